@@ -43,3 +43,12 @@ pub use storage::backup::{Backup, BackupCheck, BackupHead, NoBackup};
 pub use storage::open::OpenError;
 pub use storage::recover::{Ids, Prospect, RecoverError, Recovery};
 pub use storage::restore::{RestoreError, Restored, restore};
+
+/// Sends the log of this thread to `subscriber`, until the result is dropped.
+#[cfg(test)]
+fn capture_log(subscriber: impl tracing::Subscriber + Send + Sync) -> impl Sized {
+    // With a single subscriber, `tracing` asks only the first thread that reaches a line whether it
+    // is wanted, and that may be the thread of another test.
+    let second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    (tracing::subscriber::set_default(subscriber), second)
+}

@@ -31,14 +31,15 @@ use bytes::{BufMut, Bytes, BytesMut};
 use holm_raft_core::{Body, Incarnation, MemberId, Message, NodeId, Term};
 use std::fmt::{Debug, Write};
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::Receiver;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::subscriber::NoSubscriber;
+use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
 const CLUSTER: &str = "islands";
 
@@ -107,6 +108,7 @@ struct End {
 
 impl End {
     fn start(config: Config) -> Self {
+        LazyLock::force(&IDLE_SUBSCRIBERS);
         let me = config.me;
         let (transport, inbound) = Transport::start(config).expect("a sound configuration");
         Self { me, transport, inbound }
@@ -163,6 +165,11 @@ fn credentials(me: MemberId) -> Credentials {
     Credentials { cluster: CLUSTER.to_owned(), features: 0, ring, pair }
 }
 
+/// With fewer than two subscribers, `tracing` asks only the first thread that reaches a line
+/// whether it is wanted, and keeps the answer for all threads. With these it asks every subscriber.
+static IDLE_SUBSCRIBERS: LazyLock<[Dispatch; 2]> =
+    LazyLock::new(|| [(); 2].map(|()| Dispatch::new(NoSubscriber::new())));
+
 /// Captures the log lines of this thread, except for traces.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<String>>>);
@@ -170,6 +177,7 @@ struct Log(Arc<Mutex<Vec<String>>>);
 impl Log {
     /// Captures until the guard is dropped.
     fn begin() -> (Self, tracing::subscriber::DefaultGuard) {
+        LazyLock::force(&IDLE_SUBSCRIBERS);
         let log = Self::default();
         (log.clone(), tracing::subscriber::set_default(log))
     }
@@ -178,6 +186,15 @@ impl Log {
     fn lines_with(&self, text: &str) -> usize {
         self.0.lock().expect("whole").iter().filter(|line| line.contains(text)).count()
     }
+}
+
+#[test]
+fn a_line_is_captured_though_another_thread_has_logged_it_first() {
+    let say = || tracing::warn!("the same line");
+    let (log, _guard) = Log::begin();
+    std::thread::spawn(say).join().expect("it only logs");
+    say();
+    assert_eq!(log.lines_with("the same line"), 1);
 }
 
 impl Subscriber for Log {

@@ -367,7 +367,7 @@ mod tests {
         let logged = tempfile::NamedTempFile::new().unwrap();
         let writer = std::sync::Arc::new(logged.reopen().unwrap());
         let tracing = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
-        let _tracing = tracing::subscriber::set_default(tracing);
+        let _tracing = crate::capture_log(tracing);
         let config = crate::Config::local_cluster(1).await.unwrap().remove(0);
         let (edges, state) =
             (crate::config::edges::Edges::in_memory(), crate::state::store::Store::default());

@@ -152,7 +152,7 @@ async fn no_log_snapshot_backup_or_trace_has_a_plain_key() {
         .with_ansi(false)
         .with_writer(move || writer.clone())
         .finish();
-    let _tracing = tracing::subscriber::set_default(tracing);
+    let _tracing = crate::capture_log(tracing);
     let directory = tempfile::tempdir().unwrap();
     let secret = Secret::generate(&mut |out| out.fill(0x5a));
     let mut nodes = Vec::new();
