@@ -60,8 +60,9 @@ impl Copied {
         let mut changed = Vec::new();
         for change in keys {
             self.doubtful.remove(&change.key);
-            let known = self.keys.get(&change.key).map(|known| known.revision);
-            if known == Some(change.revision) || known.is_none() && change.removed {
+            let known = self.keys.get(&change.key);
+            // After a recovery, the same revision may have another value.
+            if known == Some(&change) || known.is_none() && change.removed {
                 continue;
             }
             if change.removed {
@@ -135,6 +136,14 @@ mod tests {
         let expected = [d.clone(), change("b", 9, None)];
         assert_eq!(copied.take(page(9, false, false, from_ref(&d))), expected);
         assert_eq!(copied.keys().cloned().collect::<Vec<_>>(), [a, d]);
+    }
+
+    #[test]
+    fn after_a_recovery_a_revision_may_have_another_value() {
+        let mut copied = Copied::default();
+        copied.take(page(1, true, false, &[change("a", 1, Some("lost"))]));
+        let new = [change("a", 1, Some("new"))];
+        assert_eq!(copied.take(page(1, true, false, &new)), new);
     }
 
     #[test]
