@@ -60,7 +60,7 @@ pub use holm_runtime::{
     Status, Stop, Storage, VerifyLog, WrongKey, join, members, restore, store, topology,
 };
 #[doc(inline)]
-pub use holm_runtime::{Latest, Table, Watch};
+pub use holm_runtime::{Latest, Table, Watch, courier};
 #[cfg(feature = "mutations")]
 pub use holm_runtime::{Mutation, mutation_is_on, with_mutation};
 pub use holm_transport::{Accept, Answer, Listener, Network, Stream, Tcp, Transit};

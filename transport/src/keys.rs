@@ -138,7 +138,10 @@ impl PrivateKey {
         text::write(Kind::Private, &self.0)
     }
 
-    pub(crate) const fn bytes(&self) -> &Zeroizing<[u8; KEY_BYTES]> {
+    /// For the seals of bundles, which are made outside this crate.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn bytes(&self) -> &Zeroizing<[u8; KEY_BYTES]> {
         &self.0
     }
 }

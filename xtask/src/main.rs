@@ -103,9 +103,10 @@ enum Task {
 }
 
 /// The fuzz targets; a test compares them with the folder.
-const FUZZ_TARGETS: [&str; 10] = [
+const FUZZ_TARGETS: [&str; 11] = [
     "core_events",
     "core_forged",
+    "node_bundles",
     "node_points",
     "node_sessions",
     "transport_frames",

@@ -22,7 +22,17 @@ const ROOMS: [(&str, &[&str]); 2] = [
     ("node/src/", &["server", "rendezvous", "session", "web", "picture"]),
     (
         "node/runtime/src/",
-        &["rendezvous", "session", "node", "driver", "storage", "state", "config", "cluster"],
+        &[
+            "courier",
+            "rendezvous",
+            "session",
+            "node",
+            "driver",
+            "storage",
+            "state",
+            "config",
+            "cluster",
+        ],
     ),
 ];
 

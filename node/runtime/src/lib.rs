@@ -9,6 +9,7 @@ extern crate madsim_tokio as tokio;
 
 pub mod cluster;
 pub mod config;
+pub mod courier;
 pub mod driver;
 pub mod node;
 pub mod rendezvous;

@@ -351,6 +351,22 @@ impl<S: StateMachine> Node<S> {
         self.status.clone()
     }
 
+    /// The cluster's epoch: 0 at first, and another number after each recovery or restore.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read).
+    pub async fn epoch(&self) -> Result<u64, Error> {
+        // A new member knows it once it has applied an entry.
+        self.read(|_| ()).await?;
+        Ok(self.system.epoch())
+    }
+
+    /// A random number from the node's [`Entropy`], which a simulation can repeat.
+    #[must_use]
+    pub fn random(&self) -> u64 {
+        self.entropy.draw()
+    }
+
     /// A copy of the member's status.
     #[must_use]
     pub fn status_now(&self) -> Status {

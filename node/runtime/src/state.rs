@@ -4,7 +4,8 @@
 pub mod answer;
 pub(crate) mod applier;
 pub mod codec;
-mod compression;
+pub(crate) mod compression;
+pub(crate) mod couriers;
 pub(crate) mod envelope;
 mod expiring;
 pub mod machine;

@@ -4,6 +4,7 @@ mod access;
 mod backup;
 mod client;
 mod completions;
+mod courier;
 mod init;
 mod inspect;
 mod join;
@@ -74,15 +75,18 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Serve(args) => return serve::run(&args),
         Command::Inspect { what: Inspect::Wal(args) } => return inspect::wal(&args),
         Command::Inspect { what: Inspect::Backup(args) } => backup::inspect(&args),
+        Command::Inspect { what: Inspect::Bundle(args) } => courier::inspect::run(&args),
         Command::Init(args) => init::run(&args),
         Command::Keygen(args) => keygen::run(&args),
         Command::Token { action } => token::run(&action),
         Command::Completions(args) => completions::run(&args),
+        Command::Demo(DemoArgs { air_gap: true, .. }) => block_on(demo::air_gap::run()),
         Command::Demo(DemoArgs { page: false, .. }) => block_on(demo::run()),
         Command::Demo(DemoArgs { open, .. }) => block_on(demo::page::run(open)),
         Command::Bench(args) => block_on(bench::run(&args)),
         Command::Counter { action, at } => block_on(client::counter(&at, &action)),
-        Command::Kv { action, at } => block_on(kv::run(&at, &action)),
+        Command::Kv { action, of, at } => block_on(kv::run(&at, of.as_deref(), &action)),
+        Command::Courier { action, at } => block_on(courier::run(&at, &action)),
         Command::Rendezvous { action, at } => block_on(rendezvous::run(&at, &action)),
         Command::Backup(args) => block_on(backup::backup(&args)),
         Command::Restore(args) => block_on(backup::restore(&args)),
@@ -122,11 +126,12 @@ struct Cli {
     command: Command,
 }
 
-const DEMO_USAGE: &str = "holm demo\n       holm demo --page [--open]";
+const DEMO_USAGE: &str = "holm demo\n       holm demo --page [--open]\n       holm demo --air-gap";
 const DEMO_EXAMPLES: &str = "\
 Examples:
   holm demo
-  holm demo --page --open";
+  holm demo --page --open
+  holm demo --air-gap";
 
 #[derive(clap::Args)]
 struct DemoArgs {
@@ -136,6 +141,9 @@ struct DemoArgs {
     /// Open that page in the browser
     #[arg(long, requires = "page")]
     open: bool,
+    /// Instead, carry a stick between two clusters that share no network
+    #[arg(long, conflicts_with = "page")]
+    air_gap: bool,
 }
 
 #[derive(Subcommand)]
@@ -143,7 +151,7 @@ enum Command {
     /// Write the configuration files, secret and keys of a new cluster
     #[command(after_help = init::EXAMPLES)]
     Init(init::InitArgs),
-    /// Generate a member's key pair, or a secret for all members
+    /// Generate a key pair for a member or a courier, or a secret for all members
     #[command(after_help = keygen::EXAMPLES)]
     Keygen(keygen::KeygenArgs),
     /// Run one member
@@ -168,6 +176,17 @@ enum Command {
     Kv {
         #[command(subcommand)]
         action: kv::KvAction,
+        /// Use the keys of this courier's other side; writes wait for the next bundle
+        #[arg(long, global = true, value_name = "COURIER")]
+        of: Option<String>,
+        #[command(flatten)]
+        at: ClientArgs,
+    },
+    /// Exchange keys and requests with a cluster without any link, by files
+    #[command(after_help = courier::EXAMPLES)]
+    Courier {
+        #[command(subcommand)]
+        action: courier::CourierAction,
         #[command(flatten)]
         at: ClientArgs,
     },
@@ -250,6 +269,9 @@ enum Inspect {
     /// Check a backup, and print which cluster it is from
     #[command(after_help = backup::INSPECT_EXAMPLES)]
     Backup(backup::InspectArgs),
+    /// Check a courier's bundle, and print what it holds
+    #[command(after_help = courier::inspect::EXAMPLES)]
+    Bundle(courier::inspect::BundleArgs),
 }
 
 #[derive(Subcommand)]
@@ -346,17 +368,17 @@ fn cell(text: &str) -> String {
 
 /// `5`, `5s` or `500ms`; at least 1 ms, at most an hour.
 fn duration(text: &str) -> Result<Duration, String> {
-    let millis = time(text, &[("ms", 1), ("s", 1000), ("", 1000)], 3_600_000);
+    let millis = scaled(text, &[("ms", 1), ("s", 1000), ("", 1000)], 3_600_000);
     let wrong = || "write a time from 1ms to 3600s, such as 10s or 500ms".to_owned();
     millis.map(Duration::from_millis).ok_or_else(wrong)
 }
 
 /// A number with one of these units, times the unit's factor: from 1 to `max`.
-fn time(text: &str, units: &[(&str, u64)], max: u64) -> Option<u64> {
+fn scaled(text: &str, units: &[(&str, u64)], max: u64) -> Option<u64> {
     let read = |(unit, factor): &(&str, u64)| {
         text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(*factor)
     };
-    units.iter().find_map(read).filter(|time| (1..=max).contains(time))
+    units.iter().find_map(read).filter(|number| (1..=max).contains(number))
 }
 
 /// The address where a member accepts others, with the default port if it names none.

@@ -335,13 +335,7 @@ impl Cluster {
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         #[cfg(windows)]
         std::os::windows::process::CommandExt::creation_flags(&mut command, NEW_PROCESS_GROUP);
-        for (name, _) in std::env::vars_os() {
-            // The caller's settings are not meant for these members.
-            let is_setting = name.to_str().is_some_and(|name| name.starts_with("HOLM_"));
-            if is_setting && name != "HOLM_LOG" {
-                command.env_remove(name);
-            }
-        }
+        without_settings(&mut command);
         if launch == Launch::Bootstrap {
             command.arg("--bootstrap");
         }
@@ -389,4 +383,14 @@ fn ports_beside(plan: &Plan) -> io::Result<Vec<u16>> {
 fn system(what: &str) -> impl Fn(io::Error) -> ClusterError {
     let what = what.to_owned();
     move |error| ClusterError::System { what: what.clone(), error }
+}
+
+/// Keeps the caller's settings from a command, since they are meant for another cluster.
+pub(super) fn without_settings(command: &mut Command) -> &mut Command {
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("HOLM_") && name != "HOLM_LOG") {
+            command.env_remove(name);
+        }
+    }
+    command
 }

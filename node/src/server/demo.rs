@@ -1,6 +1,7 @@
 //! `holm demo`: [`run`] kills the leader of three members while clients increment a counter, and
 //! checks in the end that nothing was lost.
 
+pub(super) mod air_gap;
 mod clients;
 mod display;
 pub(super) mod page;

@@ -7,6 +7,7 @@ mod body;
 mod changes;
 mod conditions;
 mod counters;
+pub(in crate::server) mod couriers;
 mod direct;
 mod gate;
 mod history;
@@ -41,7 +42,9 @@ use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use axum::routing::{MethodRouter, delete, get, post};
+use axum::routing::{MethodRouter, delete, get, post, put};
+use couriers::bundles;
+use holm_runtime::courier::PIECE_BYTES_MAX;
 use metrics::Metrics;
 use openapi::document;
 use std::sync::Arc;
@@ -89,6 +92,12 @@ fn table() -> Vec<(&'static str, MethodRouter<App>)> {
         ("/v1/counters/{name}", get(counters::read).post(counters::add)),
         ("/v1/kv", get(changes::changes).post(apply::apply)),
         ("/v1/kv/{key}", get(keys::read).put(keys::put).delete(keys::delete)),
+        ("/v1/couriers", get(couriers::list)),
+        ("/v1/couriers/{name}", put(couriers::add).delete(couriers::remove)),
+        ("/v1/couriers/{name}/requests/{number}", get(couriers::requests::answer)),
+        ("/v1/couriers/{name}/bundle", get(bundles::pack)),
+        ("/v1/bundles/packed", post(bundles::packed)),
+        ("/v1/bundles/pieces", post(bundles::take).layer(DefaultBodyLimit::max(PIECE_BYTES_MAX))),
         ("/v1/backup", get(backup::backup)),
         ("/v1/rendezvous/{key}", get(rendezvous::find)),
         (

@@ -64,6 +64,10 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail, mend)
     }
 
+    pub(crate) const fn status(&self) -> StatusCode {
+        self.status
+    }
+
     /// The limit that was reached, if one was.
     pub(crate) const fn limit(&self) -> Option<&'static str> {
         self.limit
@@ -110,6 +114,13 @@ impl Problem {
         };
         let mend = "read the key again, and expect its new revision";
         Self::new(StatusCode::CONFLICT, "conflict", detail, mend).with("revision", revision)
+    }
+
+    /// The same for several keys, which have these revisions.
+    pub(crate) fn conflicts(revisions: &BTreeMap<String, u64>) -> Self {
+        let detail = format!("{} of the keys have other revisions", revisions.len());
+        let mend = "nothing was changed: read these keys again, and expect their new revisions";
+        Self::new(StatusCode::CONFLICT, "conflict", detail, mend).with("keys", json!(revisions))
     }
 
     /// `If-Match` or `If-None-Match` does not hold.

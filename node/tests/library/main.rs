@@ -3,6 +3,7 @@
 //! file: `cargo test -p holm --test library claims`.
 
 mod addresses;
+mod air_gap_example;
 mod applying;
 mod bad_day;
 mod bad_disks;

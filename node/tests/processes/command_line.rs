@@ -158,7 +158,7 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 
 /// A failure of each command. `DIR` is a folder with `sound.toml` and a file `there`, and `PORT` is
 /// in use. Commands that ask a member find none.
-const FAILURES: [(&str, i32); 43] = [
+const FAILURES: [(&str, i32); 53] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
@@ -166,10 +166,20 @@ const FAILURES: [(&str, i32); 43] = [
     ("counter add n", 1),
     ("counter get n", 1),
     ("counter list", 1),
+    ("courier add plant --key nonsense", 2),
+    ("courier answer plant 1", 1),
+    ("courier list", 1),
+    ("courier pack plant DIR/nothing", 1),
+    ("courier pack plant DIR --key-file DIR/nothing", 1),
+    ("courier pack plant DIR --part-bytes 9", 2),
+    ("courier remove plant", 1),
+    ("courier take DIR/nothing", 1),
+    ("courier take DIR/there", 1),
     ("demo --loudly", 2),
     ("init --members 3 --dir DIR", 2),
     ("inspect backup DIR/there", 1),
     ("inspect backup DIR/nothing", 1),
+    ("inspect bundle DIR", 1),
     ("inspect wal DIR/nothing", 1),
     ("join --ticket a/4/60rk --member 127.0.0.1 --insecure --dir DIR/new", 2),
     ("join --ticket TICKET --member 127.0.0.1:1 --insecure --dir DIR/new --timeout 50ms", 1),
@@ -321,6 +331,9 @@ async fn what_is_printed_for_programs_keeps_its_form() {
     json("counter-list", &endpoint, &["counter", "list"]);
     assert!(run(&["kv", "put", "k", "v", "--endpoint", &endpoint]).status.success());
     json("kv-list", &endpoint, &["kv", "list"]);
+    let key = holm::KeyPair::random().public().to_string();
+    run(&["courier", "add", "plant", "--key", &key, "--gives", "k", "--endpoint", &endpoint]);
+    json("courier-list", &endpoint, &["courier", "list"]);
     let output = run(&["keys", "list", "-o", "json", "--endpoint", &endpoint]);
     let json = serde_json::from_slice(&output.stdout).expect("JSON");
     compare("json/keys.json", &format!("{:#}\n", shape(&json)));

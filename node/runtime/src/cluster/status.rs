@@ -5,9 +5,15 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Follows the status that one member sends to another if it understands the store's extensions
-/// (`node/extension.rs`). The first release sends nothing there, and ignores it.
-pub(crate) const KNOWS_EXTENSIONS: u8 = 1;
+/// The commands that the store has got since the first release (`node/extension.rs`). The newest
+/// one that a member knows follows the status that it sends to another. The first release sends
+/// nothing there, and ignores it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Extension {
+    None = 0,
+    Changes = 1,
+    Couriers = 2,
+}
 
 /// The status of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

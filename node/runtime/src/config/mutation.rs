@@ -59,4 +59,40 @@ holm_raft_core::mutations! {
     IndexNotRebuilt,
     /// "no confirmation": a reader takes the silence of its member for "nothing has changed".
     NoConfirmation,
+    /// Couriers, rule 1: they are not part of the cluster's snapshots.
+    CourierNotInSnapshots,
+    /// Rule 2: changes outside `gives` are packed.
+    CourierGivesEverything,
+    /// Rule 2: keys that expire are packed.
+    CourierGivesExpiring,
+    /// Rule 3: a bundle builds on one that was only packed.
+    CourierAssumesArrival,
+    /// Rule 3: a bundle with nothing new but answers counts as old.
+    CourierSkipsAnswers,
+    /// Rule 4: a bundle is taken although changes before it are missing.
+    CourierIgnoresGap,
+    /// Rule 4: readers see the keys of each piece at once.
+    CourierSwitchesEarly,
+    /// Rule 5: a request that comes again is served again.
+    CourierServesTwice,
+    /// Rule 5: the same, but only after a reset or a removal.
+    CourierForgetsServed,
+    /// Rule 5: requests outside `accepts` take effect.
+    CourierAcceptsEverything,
+    /// Rule 6: a request takes effect whatever revision it expects.
+    CourierIgnoresExpect,
+    /// Rule 7: an old bundle replaces newer keys.
+    CourierGoesBack,
+    /// Rule 8: a recovered cluster keeps its origin.
+    CourierIgnoresEpoch,
+    /// Rule 8: a new origin is accepted without a reset.
+    CourierResetsUnasked,
+    /// Rule 9: a one-way courier accepts requests.
+    CourierQueuesOneWay,
+    /// Rule 10: a bundle counts whichever key has sealed it.
+    CourierTrustsStrangers,
+    /// Rule 10: pieces are proposed before all seals are checked.
+    CourierTakesUnchecked,
+    /// Rule 11: missing parts are not named.
+    CourierOverlooksMissingParts,
 }

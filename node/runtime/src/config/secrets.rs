@@ -21,10 +21,16 @@ const NAME_FILE: &str = "name a file that `holm init` or `holm keygen` has writt
 /// The first file that can't be read, is open to others, or holds something else.
 pub fn security(secrets: &Path, key: &Path) -> Result<Security, FileError> {
     let ring = ring(secrets)?;
-    let pair = key_pair(&read("key", key, NAME_FILE)?);
-    let pair =
-        pair.map_err(|problem| FileError::new("key", format!("{}: {problem}", key.display()), ""))?;
-    Ok(Security::Sealed { pair, ring })
+    Ok(Security::Sealed { pair: pair("key", key, NAME_FILE)?, ring })
+}
+
+/// The key pair in the file at `path`.
+///
+/// # Errors
+/// As for [`read`].
+pub fn pair(name: &str, path: &Path, mend: &str) -> Result<KeyPair, FileError> {
+    let pair = key_pair(&read(name, path, mend)?);
+    pair.map_err(|problem| FileError::new(name, format!("{}: {problem}", path.display()), ""))
 }
 
 /// The ring of secrets in the file at `path`.

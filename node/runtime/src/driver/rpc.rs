@@ -5,7 +5,7 @@
 use super::Driver;
 use crate::cluster::members::LeaderAnswer;
 use crate::cluster::note::{Answer, Call, CallFailed, CallNumber, Note};
-use crate::cluster::status::KNOWS_EXTENSIONS;
+use crate::cluster::status::Extension;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, NodeId};
 use std::collections::BTreeMap;
@@ -137,7 +137,7 @@ impl Driver {
             Call::Status => {
                 let status = postcard::to_extend(&*self.status.borrow(), Vec::new());
                 let mut status = status.expect("plain values");
-                status.push(KNOWS_EXTENSIONS);
+                status.push(Extension::Couriers as u8);
                 status.extend(self.clock_marks.system.page().as_bytes());
                 self.answer_call(id, Answer::Service(Ok(status.into())));
             }

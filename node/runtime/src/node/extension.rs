@@ -1,18 +1,22 @@
-//! Commands that members of the first release can't decode: `Node::change`, for the keys of a
-//! [`Store`]. A member that can't decode a committed command stops. So the first such command is
-//! proposed only once every member has said that it can.
+//! Commands that members of the first release can't decode: `Node::change` and `Node::courier`, for
+//! a [`Store`]. A member that can't decode a committed command stops. So the first command of each
+//! kind is proposed only once every member has said that it can.
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::note::Call;
-use crate::cluster::status::{KNOWS_EXTENSIONS, Status};
+use crate::cluster::status::{Extension, Status};
 use crate::node::wait::Wait;
 use crate::node::{Node, ProposeOptions, check_size};
 use crate::state::answer::Applied;
+use crate::state::codec;
+use crate::state::couriers::Done;
+use crate::state::couriers::refusal::Refusal;
 use crate::state::envelope::{Body, Once};
-use crate::state::store::{Change, Changed, Store};
+use crate::state::store::{Change, Changed, Store, remote};
 use crate::state::system::claims::{Fence, is_key};
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use std::sync::atomic::Ordering;
 
 impl Node<Store> {
@@ -46,15 +50,38 @@ impl Node<Store> {
             // Nobody can have claimed it.
             return Err(Error::ClaimOver);
         }
+        self.extend(Extension::Changes, change.encode(), fence, options).await
+    }
+
+    /// Proposes a step of the store's couriers, and waits until it is applied here. Like the first
+    /// [`change`](Self::change), the first courier needs an answer from every member.
+    ///
+    /// # Errors
+    /// [`Error::OldMember`], or as for [`propose`](Self::propose).
+    pub async fn courier(
+        &self,
+        step: &remote::Step,
+        options: ProposeOptions,
+    ) -> Result<Applied<Result<Done, Refusal>>, Error> {
+        let command = codec::encode(step, vec![remote::NUMBER]).map_err(Error::Encode)?;
+        self.extend(Extension::Couriers, command, None, options).await
+    }
+
+    async fn extend<R: DeserializeOwned>(
+        &self,
+        extension: Extension,
+        command: Vec<u8>,
+        fence: Option<Fence>,
+        options: ProposeOptions,
+    ) -> Result<Applied<R>, Error> {
         let wait = Wait::new(options.timeout.unwrap_or(self.request_timeout()));
-        if !self.system.has_extensions.load(Ordering::Relaxed) {
+        if self.system.extension.load(Ordering::Relaxed) < extension as u8 {
             // It may have been applied before this member was restarted.
-            let known = self.read_local(Store::has_changes).await?.value;
-            if !known {
-                self.ask_for_extensions(&wait).await?;
+            let known = self.read_local(Store::extension).await?.value;
+            if known < extension {
+                self.ask_for(extension, &wait).await?;
             }
         }
-        let command = change.encode();
         check_size("a change", command.len(), self.settings.command_bytes_max)?;
         let key = options.key.map(|bytes| self.key(bytes, &command)).transpose()?;
         let once = key.map_or(Once::Anyway, Once::Keyed);
@@ -64,15 +91,15 @@ impl Node<Store> {
             None => Body::Command(command),
         };
         let Applied { reply, index } = self.propose_once(body, once, &wait).await?.extension();
-        self.system.has_extensions.store(true, Ordering::Relaxed);
+        self.system.extension.fetch_max(extension as u8, Ordering::Relaxed);
         let reply = postcard::from_bytes(&reply).map_err(|_| Error::ReplyLost)?;
         Ok(Applied { reply, index })
     }
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Checks that every other member can decode extensions.
-    async fn ask_for_extensions(&self, wait: &Wait) -> Result<(), Error> {
+    /// Checks that every other member can decode this extension.
+    async fn ask_for(&self, extension: Extension, wait: &Wait) -> Result<(), Error> {
         let members = self.members_local().await?;
         if members.index == 0 {
             return Err(wait.unavailable());
@@ -82,7 +109,7 @@ impl<S: StateMachine> Node<S> {
             let answer = self.call_for(Call::Status, node, wait.left()).await;
             let knows = answer.is_ok_and(|answer| {
                 let status = postcard::take_from_bytes::<Status>(&answer);
-                status.is_ok_and(|(_, rest)| rest.first() >= Some(&KNOWS_EXTENSIONS))
+                status.is_ok_and(|(_, rest)| rest.first() >= Some(&(extension as u8)))
             });
             if !knows {
                 return Err(Error::OldMember { node });

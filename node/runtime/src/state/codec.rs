@@ -36,6 +36,15 @@ fn refusal<T>(error: &postcard::Error) -> String {
     format!("{} can't be encoded ({error}); {}", type_name::<T>(), cure(error))
 }
 
+/// Decodes a value from exactly these bytes.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((value, [])) => Ok(value),
+        Ok(_) => Err("bytes are left over".to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
 /// Checks that a value can be decoded from the bytes that it was encoded to.
 pub fn check<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), String> {
     postcard::from_bytes::<T>(bytes).map(drop).map_err(|error| {

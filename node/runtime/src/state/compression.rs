@@ -46,8 +46,15 @@ impl Write for Compressor {
     }
 }
 
+/// Compresses one byte or more.
+pub(crate) fn compress(plain: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = selected::encoder(Vec::new())?;
+    encoder.write_all(plain)?;
+    encoder.finish()
+}
+
 /// Decompresses what must have `length` bytes.
-pub(super) fn decompress(packed: &[u8], length: u64) -> Result<Vec<u8>, String> {
+pub(crate) fn decompress(packed: &[u8], length: u64) -> Result<Vec<u8>, String> {
     // One byte more than expected shows whether there are too many.
     let plain = selected::decompress(packed, length.saturating_add(1));
     let plain = plain.map_err(|error| error.to_string())?;

@@ -66,7 +66,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Applies an extension, and returns the encoded reply. The error says why it can't be decoded.
     #[doc(hidden)]
-    fn apply_extension(&mut self, _command: &[u8]) -> Result<Vec<u8>, String> {
+    fn apply_extension(&mut self, _command: &[u8], _at: Index) -> Result<Vec<u8>, String> {
         Err("this state machine has no extensions".to_owned())
     }
 }

@@ -182,7 +182,7 @@ impl<S: StateMachine> Replica<S> {
             Body::Fenced(fence, _) if !self.is_valid(fence, now) => Ok(Err(Failed::Fenced)),
             Body::Command(command) | Body::Fenced(_, command) if S::is_extension(command) => {
                 self.state.advance(Position::of(index, now));
-                let reply = self.state.apply_extension(command);
+                let reply = self.state.apply_extension(command, index);
                 let reply = reply.map_err(|why| Unreadable::Command { index, why })?;
                 self.remember(&envelope.once, now, index, &reply);
                 Ok(Ok(Answered::Extension(Applied { reply, index })))

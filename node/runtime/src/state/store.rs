@@ -4,15 +4,21 @@
 mod change;
 #[doc(hidden)]
 pub mod page;
+pub mod remote;
 mod stored;
 #[cfg(test)]
 mod tests;
 
+use crate::cluster::status::Extension;
+use crate::state::codec::{decode, encode};
+use crate::state::couriers::Couriers;
+use crate::state::couriers::refusal::Refusal;
 use crate::state::machine::{Position, StateMachine};
 use crate::state::table::Table;
 use crate::state::tree::Tree;
 use bytes::Bytes;
 pub use change::{Change, Changed, Put};
+use holm_raft_core::{Index, bug};
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use std::time::Duration;
@@ -34,6 +40,7 @@ pub struct Store {
     now: Duration,
     /// Whether a [`Change`] was applied: then every member knows them.
     has_changes: bool,
+    couriers: Couriers<Versioned, remote::Request, remote::Answer>,
 }
 
 /// A key's value and the revision of the change that wrote it.
@@ -125,9 +132,22 @@ impl Store {
         self.keys.revision()
     }
 
-    /// Whether every member of the cluster is known to understand a [`Change`].
-    pub(crate) const fn has_changes(&self) -> bool {
-        self.has_changes
+    /// Its own keys, or those that a courier has brought.
+    ///
+    /// # Errors
+    /// [`Refusal::NoSuchCourier`].
+    #[doc(hidden)]
+    pub fn keys_of(&self, courier: Option<&str>) -> Result<&Table<Key, Versioned>, Refusal> {
+        courier.map_or(Ok(&self.keys), |name| Ok(self.couriers.get(name)?.held()))
+    }
+
+    /// The newest extension that was applied, which every member must therefore know.
+    pub(crate) const fn extension(&self) -> Extension {
+        match (self.couriers.changes(), self.has_changes) {
+            (0, false) => Extension::None,
+            (0, true) => Extension::Changes,
+            _ => Extension::Couriers,
+        }
     }
 
     fn add(&mut self, name: String, by: i64) -> Reply {
@@ -185,6 +205,7 @@ impl StateMachine for Store {
     }
 
     fn snapshot(&self) -> Self {
+        bug!(CourierNotInSnapshots => return Self { couriers: <_>::default(), ..self.clone() });
         self.clone()
     }
 
@@ -209,8 +230,11 @@ impl StateMachine for Store {
         command.first().is_some_and(|number| *number >= change::NUMBER)
     }
 
-    fn apply_extension(&mut self, command: &[u8]) -> Result<Vec<u8>, String> {
-        let changed = self.change(Change::decode(command)?);
-        Ok(postcard::to_stdvec(&changed).expect("made of strings and numbers"))
+    fn apply_extension(&mut self, command: &[u8], at: Index) -> Result<Vec<u8>, String> {
+        match command {
+            [change::NUMBER, rest @ ..] => encode(&self.change(decode(rest)?), Vec::new()),
+            [remote::NUMBER, rest @ ..] => encode(&self.courier(decode(rest)?, at), Vec::new()),
+            _ => Err("a command of a later version".to_owned()),
+        }
     }
 }

@@ -162,6 +162,11 @@ impl<K: Ord, V> Table<K, V> {
         self.forgotten
     }
 
+    /// Whether this key expires at some time.
+    pub(crate) fn expires(&self, key: &K) -> bool {
+        self.due.numbers().contains_key(key)
+    }
+
     /// When the next key expires.
     pub fn due(&self) -> Option<Duration> {
         self.due.first().map(Duration::from_millis)
@@ -188,11 +193,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     pub fn change(&mut self, changes: impl IntoIterator<Item = (K, Option<V>)>) -> u64 {
         let revision = self.revision.checked_add(1).expect("revisions never run out");
         for (key, value) in changes {
-            let changed = match value {
-                Some(value) => self.write(key, Row { revision, value }),
-                None => self.take(key, revision),
-            };
-            if changed {
+            if self.copy(key, revision, value) {
                 self.revision = revision;
             }
         }
@@ -216,6 +217,20 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
             let (_, key) = self.due.pop_first().expect("one is due");
             self.change([(key, None)]);
         }
+    }
+
+    /// Writes or removes a key under a given revision, and returns whether that changed anything.
+    /// The table's own revision stays until [`copied_up_to`](Self::copied_up_to).
+    pub(crate) fn copy(&mut self, key: K, revision: u64, value: Option<V>) -> bool {
+        match value {
+            Some(value) => self.write(key, Row { revision, value }),
+            None => self.take(key, revision),
+        }
+    }
+
+    /// All changes of another table up to this revision have been copied.
+    pub(crate) const fn copied_up_to(&mut self, revision: u64) {
+        self.revision = revision;
     }
 
     fn write(&mut self, key: K, row: Row<V>) -> bool {
@@ -253,10 +268,10 @@ fn latest<'a, K, V>((key, row): (&'a K, &'a Row<V>)) -> Latest<'a, K, V> {
     Latest { key, revision: row.revision, value: Some(&row.value) }
 }
 
-/// The length of a key in postcard.
-fn size(key: &impl Serialize) -> usize {
-    let size = postcard::serialize_with_flavor(key, postcard::ser_flavors::Size::default());
-    size.expect("a key can be encoded, as snapshots hold it")
+/// The length in postcard of a part of the state.
+pub(crate) fn size(part: &impl Serialize) -> usize {
+    let size = postcard::serialize_with_flavor(part, postcard::ser_flavors::Size::default());
+    size.expect("it can be encoded, as snapshots hold it")
 }
 
 impl<K, V> Clone for Latest<'_, K, V> {

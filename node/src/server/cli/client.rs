@@ -96,7 +96,7 @@ pub(super) const NOT_HOLM: &str = "the answer is not from a member of holm";
 /// The answer, unless it is an error.
 pub(super) fn checked(answer: Answer) -> Result<Answer, String> {
     match answer.status {
-        StatusCode::OK => Ok(answer),
+        StatusCode::OK | StatusCode::ACCEPTED => Ok(answer),
         status => Err(match answer.json::<ErrorBody>() {
             Some(ErrorBody { error, detail, .. }) if status == StatusCode::GATEWAY_TIMEOUT => {
                 format!("{error}: {detail}; {UNKNOWN_OUTCOME}")

@@ -3,10 +3,10 @@
 mod copied;
 mod watch;
 
-use super::client::{query, request, request_json};
-use super::{ClientArgs, Consistency, Failure, Output, print, time};
+use super::client::{NOT_HOLM, query, request, request_json};
+use super::{ClientArgs, Consistency, Failure, Output, print, scaled};
 use crate::server::client::{Answer, Ask, encoded};
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use clap::Subcommand;
 use copied::{Changes, Copied, lines};
@@ -24,7 +24,8 @@ Examples:
   holm kv delete greeting
   holm kv list hosts/
   holm kv watch hosts/ --endpoint north:7680,south:7680
-  holm kv apply changes.json";
+  holm kv apply changes.json
+  holm kv get config/dns --of harbour";
 
 #[derive(Subcommand)]
 pub(super) enum KvAction {
@@ -91,8 +92,12 @@ pub(super) enum KvAction {
 }
 
 /// Runs a `holm kv` command.
-pub(super) async fn run(at: &ClientArgs, action: &KvAction) -> Result<(), Failure> {
-    let change = |ask| async move { print_revision(&request(at, &ask).await?) };
+pub(super) async fn run(
+    at: &ClientArgs,
+    of: Option<&str>,
+    action: &KvAction,
+) -> Result<(), Failure> {
+    let change = |ask| async move { print_revision(&request(at, &of_courier(of, ask)).await?) };
     match action {
         KvAction::Put { key, value, expect, ttl } => {
             let ttl = ttl.map(|millis| format!("ttl_ms={millis}"));
@@ -118,7 +123,7 @@ pub(super) async fn run(at: &ClientArgs, action: &KvAction) -> Result<(), Failur
         }
         KvAction::Get { key, revision, consistency } => {
             let ask = Ask::get(format!("/v1/kv/{}{}", encoded(key), query(*consistency)));
-            let answer = request(at, &ask).await?;
+            let answer = request(at, &of_courier(of, ask)).await?;
             if *revision {
                 return print_revision(&answer);
             }
@@ -130,14 +135,15 @@ pub(super) async fn run(at: &ClientArgs, action: &KvAction) -> Result<(), Failur
             Ok(())
         }
         KvAction::List { prefix, output, consistency } => {
-            list(at, prefix, *output, *consistency).await
+            list(at, of, prefix, *output, *consistency).await
         }
-        KvAction::Watch { prefix, output } => watch::run(at, prefix, *output).await,
+        KvAction::Watch { prefix, output } => watch::run(at, of, prefix, *output).await,
     }
 }
 
 async fn list(
     at: &ClientArgs,
+    of: Option<&str>,
     prefix: &str,
     output: Output,
     consistency: Consistency,
@@ -146,13 +152,20 @@ async fn list(
     let mut copied = Copied::default();
     loop {
         let ask = Ask::get(format!("{}{consistency}", copied.next(prefix)));
-        let page: Changes = request_json(at, &ask).await?;
+        let page: Changes = request_json(at, &of_courier(of, ask)).await?;
         let more = page.more;
         copied.take(page);
         if !more {
             return print(lines(copied.keys(), output)?.as_bytes());
         }
     }
+}
+
+/// The same request for the keys of a courier's other side, if one is named.
+fn of_courier(of: Option<&str>, ask: Ask) -> Ask {
+    let Some(name) = of else { return ask };
+    let mark = if ask.path.contains('?') { '&' } else { '?' };
+    Ask { path: format!("{}{mark}of={}", ask.path, encoded(name)), ..ask }
 }
 
 fn write(method: Method, key: &str, expect: Option<u64>, ttl: Option<String>, body: Bytes) -> Ask {
@@ -174,6 +187,10 @@ fn input(argument: &OsStr) -> Result<Bytes, Failure> {
 }
 
 fn print_revision(answer: &Answer) -> Result<(), Failure> {
+    if answer.status == StatusCode::ACCEPTED {
+        let waits: serde_json::Value = answer.json().ok_or(NOT_HOLM)?;
+        return print(format!("request {} waits for a courier\n", waits["request"]).as_bytes());
+    }
     let revision = answer.revision.ok_or("the answer has no revision")?;
     print(format!("{revision}\n").as_bytes())
 }
@@ -183,5 +200,5 @@ fn lifetime(text: &str) -> Result<u64, String> {
     const DAY: u64 = 86_400_000;
     let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", DAY)];
     let wrong = || "write a time from 1ms to 400d, such as 30s or 2h".to_owned();
-    time(text, &units, 400 * DAY).ok_or_else(wrong)
+    scaled(text, &units, 400 * DAY).ok_or_else(wrong)
 }

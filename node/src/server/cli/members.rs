@@ -1,7 +1,7 @@
 //! `holm members` and `holm transfer`: list and change the members, and who leads them.
 
 use super::client::request_json;
-use super::{ClientArgs, Failure, Output, member_address, show, time};
+use super::{ClientArgs, Failure, Output, member_address, scaled, show};
 use crate::server::client::Ask;
 use axum::http::Method;
 use clap::{Args, Subcommand};
@@ -157,7 +157,7 @@ pub(super) struct TransferArgs {
 
 /// Seconds: `90s`, `30m`, `2h` or `7d`.
 fn lifetime(text: &str) -> Result<u64, String> {
-    let seconds = time(text, &[("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)], 400 * 86_400);
+    let seconds = scaled(text, &[("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)], 400 * 86_400);
     seconds.ok_or_else(|| "write a time from 1s to 400d, such as 30m, 2h or 7d".to_owned())
 }
 

@@ -1,27 +1,28 @@
 //! `POST /v1/kv`: changes several keys, or none.
 
+use super::couriers::requests;
 use super::idempotency::{Key, resolved};
 use super::input::{self, BodyInput, Query, TTL_MS_MAX};
 use super::keys::changed;
 use super::{App, KEY_BYTES_MAX, conditions};
 use crate::web::answer::Problem;
 use axum::extract::{RawQuery, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use axum::response::Response;
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
 use holm_runtime::node::ProposeOptions;
+use holm_runtime::state::store::remote::Request;
 use holm_runtime::state::store::{Change, Changed, Put};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
 
 /// `http_changed_keys_max`: the most keys in one request.
-const KEYS_MAX: usize = 128;
+pub(super) const KEYS_MAX: usize = 128;
 
 const FORM: &str = "send {\"expect\":{KEY:REVISION},\"put\":{KEY:{\"text\":TEXT}},\"delete\":[KEY]}; \
                     instead of text, value takes base64; ttl_ms is optional";
@@ -59,22 +60,20 @@ pub(super) async fn apply(
     headers: HeaderMap,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let query = Query::parse(query.as_deref(), &["claim", "token", "timeout_ms"])?;
+    let query = Query::parse(query.as_deref(), &["claim", "token", "of", "timeout_ms"])?;
     let (fence, timeout, key) = (query.fence()?, query.timeout()?, Key::of(&headers)?);
     conditions::refuse(&headers)?;
     let change = read(&input::value(body)?)?;
+    if let Some(name) = query.of() {
+        return requests::make(&app, name, Request::Change(change), (&query, &headers)).await;
+    }
     let node = app.waiting(timeout);
     let key = resolved(&node, key.as_ref()).await?;
     let applied = node.change_fenced(fence, &change, ProposeOptions { key, timeout }).await;
     let applied = applied.map_err(|error| Problem::of_write(&error))?;
     match &applied.reply {
         Changed::Applied { revision } => Ok(changed(*revision, &applied)),
-        Changed::Conflict { revisions } => {
-            let detail = format!("{} of the keys have other revisions", revisions.len());
-            let mend = "nothing was changed: read these keys again, and expect their new revisions";
-            Err(Problem::new(StatusCode::CONFLICT, "conflict", detail, mend)
-                .with("keys", json!(revisions)))
-        }
+        Changed::Conflict { revisions } => Err(Problem::conflicts(revisions)),
     }
 }
 

@@ -10,6 +10,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use base64ct::{Base64, Encoding};
+use holm_runtime::courier::Refusal;
 use holm_runtime::node::reading::{Consistency, ReadOptions, Seen};
 use holm_runtime::state::store::Store;
 use holm_runtime::state::store::page::{Found, Page, Place, Wanted};
@@ -50,6 +51,22 @@ struct Asked {
     /// When to stop waiting, and to make sure that nothing is missing.
     confirm_at: Instant,
     epoch: u64,
+    /// The courier whose keys are wanted, and their generation.
+    of: Option<String>,
+    generation: u64,
+}
+
+/// Why an attempt has no answer.
+enum NoPage {
+    Problem(Problem),
+    /// The courier was reset or removed meanwhile.
+    Replaced,
+}
+
+impl From<Problem> for NoPage {
+    fn from(problem: Problem) -> Self {
+        Self::Problem(problem)
+    }
 }
 
 /// A page at an index of the log; `None` if the member has not come that far.
@@ -59,36 +76,73 @@ pub(super) async fn changes(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    let known = ["prefix", "key", "since", "consistency", "at_least", "timeout_ms"];
+    let known = ["prefix", "key", "since", "of", "consistency", "at_least", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &known)?;
     let (wanted, since) = (query.wanted()?, query.since()?);
     let ReadOptions { consistency, timeout } = query.read_options()?;
     let (within, now) = (timeout.unwrap_or_else(|| app.node.request_timeout()), Instant::now());
     let confirm_at = now + within.saturating_sub(CONFIRM_MAX.min(within / 4));
-    let epoch = app.node.system.epoch();
-    let asked = Asked { wanted, consistency, until: now + within, confirm_at, epoch };
-    let place = since.map_or(Ok(None), |since| continued(since, epoch))?;
-    let Some(mut place) = place else { return asked.confirmed(&app, None).await };
-    match asked.until_changed(&app, &mut place).await? {
-        Some(seen) => Ok(asked.answer(seen)),
-        None => asked.confirmed(&app, Some(place)).await,
+    let (epoch, of, until) = (app.node.system.epoch(), query.of(), now + within);
+    let mut asked = Asked { wanted, of, consistency, until, confirm_at, epoch, generation: 0 };
+    loop {
+        asked.generation = asked.generation(&app).await?;
+        match asked.attempt(&app, since.clone()).await {
+            Ok(response) => return Ok(response),
+            Err(NoPage::Problem(problem)) => return Err(problem),
+            Err(NoPage::Replaced) => {}
+        }
     }
 }
 
-/// Where a client goes on in this epoch of the cluster. `None`: it has to begin anew, since an
-/// earlier epoch may have had other changes under the same revisions.
-fn continued(since: Since, epoch: u64) -> Result<Option<Place>, Problem> {
+/// Where a client goes on in this epoch of the cluster and generation of the keys. `None`: it has
+/// to begin anew, since others may have had other changes under the same revisions.
+fn continued(since: Since, epoch: u64, generation: u64) -> Result<Option<Place>, Problem> {
     if since.epoch > epoch {
         let detail = "the cluster was recovered, and this member does not know it yet";
         return Err(Problem::unavailable(detail, "ask another member"));
     }
-    Ok((since.epoch == epoch).then_some(since.place))
+    Ok((since.epoch == epoch && since.generation == generation).then_some(since.place))
+}
+
+/// The generation of a courier's keys; 0 for the store's own.
+fn generation_of(store: &Store, of: Option<&str>) -> Result<u64, Refusal> {
+    of.map_or(Ok(0), |name| Ok(store.couriers().get(name)?.generation()))
+}
+
+fn behind() -> Problem {
+    let detail = "this member is behind the answer that `since` is from";
+    Problem::unavailable(detail, "ask another member, or leave consistency out")
 }
 
 impl Asked {
+    async fn generation(&self, app: &App) -> Result<u64, Problem> {
+        let Some(of) = self.of.clone() else { return Ok(0) };
+        let look = move |store: &Store| generation_of(store, Some(&of));
+        let seen = app.node.read_with(self.options(self.consistency), look).await;
+        Ok(seen.map_err(|error| Problem::of_read(&error))?.value?)
+    }
+
+    async fn attempt(&self, app: &App, since: Option<Since>) -> Result<Response, NoPage> {
+        let Some(since) = since else { return self.confirmed(app, None).await };
+        if since.epoch == self.epoch && since.generation > self.generation && !self.asks_leader() {
+            return Err(behind().into());
+        }
+        let place = continued(since, self.epoch, self.generation)?;
+        let Some(mut place) = place else { return self.confirmed(app, None).await };
+        match self.until_changed(app, &mut place).await? {
+            Some(seen) => Ok(self.answer(seen)),
+            None => self.confirmed(app, Some(place)).await,
+        }
+    }
+
+    fn options(&self, consistency: Consistency) -> ReadOptions {
+        let left = self.until.saturating_duration_since(Instant::now());
+        ReadOptions { consistency, timeout: Some(left) }
+    }
+
     /// Waits until this member has keys to tell of. `None` if there are none up to `place`, or if
     /// the leader has to be asked because the client may miss something else.
-    async fn until_changed(&self, app: &App, place: &mut Place) -> Result<Option<Looked>, Problem> {
+    async fn until_changed(&self, app: &App, place: &mut Place) -> Result<Option<Looked>, NoPage> {
         // A client whose copy is not complete needs an answer at once, even an empty one.
         let wait = || app.waits.register(&app.node, self.wanted.clone());
         let wait = place.is_complete().then(wait).transpose()?;
@@ -115,7 +169,8 @@ impl Asked {
             tokio::select! {
                 woken = wait.woken() => woken?,
                 () = tokio::time::sleep_until(self.confirm_at) => {
-                    place.skip_to(wait.quiet_until());
+                    // That is a revision of the store's own keys.
+                    place.skip_to(wait.quiet_until().filter(|_| self.of.is_none()));
                     return Ok(None);
                 }
             }
@@ -127,7 +182,7 @@ impl Asked {
     }
 
     /// Answers with the state that the client asked for, even if there is nothing to tell.
-    async fn confirmed(&self, app: &App, place: Option<Place>) -> Result<Response, Problem> {
+    async fn confirmed(&self, app: &App, place: Option<Place>) -> Result<Response, NoPage> {
         let seen = self.look(app, self.consistency, place).await?;
         if seen.value.is_some() {
             return Ok(self.answer(seen));
@@ -136,8 +191,7 @@ impl Asked {
             // The whole cluster has not come that far: `since` is from another one.
             return Ok(self.answer(self.look(app, self.consistency, None).await?));
         }
-        let detail = "this member is behind the answer that `since` is from";
-        Err(Problem::unavailable(detail, "ask another member, or leave consistency out"))
+        Err(behind().into())
     }
 
     /// Reads the next page that has keys, or the last one.
@@ -146,15 +200,20 @@ impl Asked {
         app: &App,
         consistency: Consistency,
         mut place: Option<Place>,
-    ) -> Result<Looked, Problem> {
+    ) -> Result<Looked, NoPage> {
         let mut reset = false;
         loop {
             let (wanted, from) = (self.wanted.clone(), place.take());
-            let left = self.until.saturating_duration_since(Instant::now());
-            let options = ReadOptions { consistency, timeout: Some(left) };
-            let look = move |store: &Store| store.page(&wanted, from.as_ref());
-            let mut seen = app.node.read_with(options, look).await;
-            if let Ok(Seen { value: Some(page), .. }) = &mut seen {
+            let (of, generation) = (self.of.clone(), self.generation);
+            let look = move |store: &Store| {
+                let keys = store.keys_of(of.as_deref()).ok()?;
+                let is_same = generation_of(store, of.as_deref()) == Ok(generation);
+                is_same.then(|| keys.page(&wanted, from.as_ref()))
+            };
+            let seen = app.node.read_with(self.options(consistency), look).await;
+            let Seen { value, index } = seen.map_err(|error| Problem::of_read(&error))?;
+            let mut value = value.ok_or(NoPage::Replaced)?;
+            if let Some(page) = &mut value {
                 reset |= page.reset;
                 page.reset = reset;
                 if page.keys.is_empty() && page.more {
@@ -162,13 +221,14 @@ impl Asked {
                     continue;
                 }
             }
-            return seen.map_err(|error| Problem::of_read(&error));
+            return Ok(Seen { value, index });
         }
     }
 
     fn answer(&self, Seen { value, index }: Looked) -> Response {
         let Page { reset, keys, more, next, revision } = value.expect("a page");
-        let since = Since { epoch: self.epoch, place: next }.to_string();
+        let since =
+            Since { epoch: self.epoch, generation: self.generation, place: next }.to_string();
         let keys = keys.into_iter().map(Key::from).collect();
         let answer = Answer { revision, since, reset, more, keys };
         let mut response = json_answer(StatusCode::OK, &answer);
@@ -191,9 +251,9 @@ mod tests {
     #[test]
     fn a_client_begins_anew_after_a_recovery_and_no_old_member_answers_it() {
         let place = Place::Seen { revision: 7, key: None };
-        let since = |epoch| Since { epoch, place: place.clone() };
-        assert_eq!(continued(since(2), 2).ok(), Some(Some(place.clone())));
-        assert_eq!(continued(since(1), 2).ok(), Some(None));
-        assert!(continued(since(3), 2).is_err());
+        let since = |epoch| Since { epoch, generation: 0, place: place.clone() };
+        assert_eq!(continued(since(2), 2, 0).ok(), Some(Some(place.clone())));
+        assert_eq!(continued(since(1), 2, 0).ok(), Some(None));
+        assert!(continued(since(3), 2, 0).is_err());
     }
 }

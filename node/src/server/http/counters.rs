@@ -88,7 +88,7 @@ pub(super) async fn read(
 
 /// The store has replied as to another kind of command. That is a bug, but the client still gets an
 /// answer.
-pub(super) fn unexpected(reply: &Reply) -> Problem {
+pub(super) fn unexpected(reply: &impl std::fmt::Debug) -> Problem {
     Problem::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "unexpected reply",

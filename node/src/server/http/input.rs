@@ -121,6 +121,18 @@ impl Query {
         })
     }
 
+    /// `of`, a courier's name, if it is given.
+    pub(super) fn of(&self) -> Option<String> {
+        self.0.get("of").cloned()
+    }
+
+    /// A parameter that is `true` or `false` (default).
+    pub(super) fn flag(&self, name: &str) -> Result<bool, Problem> {
+        let Some(text) = self.0.get(name) else { return Ok(false) };
+        let wrong = |_| Problem::bad_request(format!("{name} is `{text}`"), "give true or false");
+        text.parse().map_err(wrong)
+    }
+
     /// `island`, if it is given.
     pub(super) fn island(&self) -> Option<&str> {
         self.0.get("island").map(String::as_str)

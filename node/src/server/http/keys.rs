@@ -2,6 +2,7 @@
 
 use super::conditions::Conditions;
 use super::counters::unexpected;
+use super::couriers::requests;
 use super::idempotency::{Key, resolved};
 use super::input::{self, BodyInput, PathInput, Query};
 use super::{App, KEY_BYTES_MAX};
@@ -16,7 +17,8 @@ use holm_runtime::cluster::digest;
 use holm_runtime::cluster::error::Error;
 use holm_runtime::node::{Node, ProposeOptions};
 use holm_runtime::state::answer::Applied;
-use holm_runtime::state::store::{Change, Changed as Outcome, Command, Put, Reply, Store};
+use holm_runtime::state::store::remote::{Request, Write};
+use holm_runtime::state::store::{Command, Reply, Store};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
@@ -27,12 +29,15 @@ pub(super) async fn read(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = input::name(path, KEY_BYTES_MAX)?;
-    let options = Query::parse(query.as_deref(), &Query::OF_READS)?.read_options()?;
+    let query = Query::parse(query.as_deref(), &["consistency", "at_least", "of", "timeout_ms"])?;
+    let (options, of) = (query.read_options()?, query.of());
     let conditions = Conditions::of(&headers)?;
     let wanted = key.clone();
-    let seen = app.node.read_with(options, move |store| store.key(&wanted).cloned());
+    let seen = app.node.read_with(options, move |store| {
+        store.keys_of(of.as_deref()).map(|keys| keys.get(wanted.as_str()).cloned())
+    });
     let seen = seen.await.map_err(|error| Problem::of_read(&error))?;
-    let found = seen.value.ok_or_else(|| Problem::no_such_key(&key))?;
+    let found = seen.value?.ok_or_else(|| Problem::no_such_key(&key))?;
     let revision = found.revision;
     if !conditions.if_match(revision) {
         return Err(Problem::condition_failed(revision));
@@ -53,7 +58,7 @@ pub(super) async fn put(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let key = input::name(path, KEY_BYTES_MAX)?;
-    let known = ["expect", "claim", "token", "ttl_ms", "timeout_ms"];
+    let known = ["expect", "claim", "token", "ttl_ms", "of", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &known)?;
     let (terms, ttl_ms) = (Terms::of(&query, &headers)?, query.ttl_ms()?);
     if headers.contains_key(CONTENT_RANGE) {
@@ -62,6 +67,10 @@ pub(super) async fn put(
     }
     let value = input::value(body)?;
     let put = |expect| Write { key: key.clone(), value: Some(value.clone()), ttl_ms, expect };
+    if let Some(name) = query.of() {
+        let request = Request::Write(put(terms.expect));
+        return Box::pin(requests::make(&app, name, request, (&query, &headers))).await;
+    }
     let applied = terms.propose(&app, put).await?;
     match applied.reply {
         Reply::Put { revision } => {
@@ -82,10 +91,14 @@ pub(super) async fn delete(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let key = input::name(path, KEY_BYTES_MAX)?;
-    let query = Query::parse(query.as_deref(), &["expect", "claim", "token", "timeout_ms"])?;
+    let query = Query::parse(query.as_deref(), &["expect", "claim", "token", "of", "timeout_ms"])?;
     let terms = Terms::of(&query, &headers)?;
     input::no_body(body)?;
     let delete = |expect| Write { key: key.clone(), value: None, ttl_ms: None, expect };
+    if let Some(name) = query.of() {
+        let request = Request::Write(delete(terms.expect));
+        return Box::pin(requests::make(&app, name, request, (&query, &headers))).await;
+    }
     let applied = terms.propose(&app, delete).await?;
     match applied.reply {
         Reply::Deleted { revision } => Ok(changed(revision, &applied)),
@@ -133,7 +146,7 @@ impl Terms {
         let mut expect = if self.conditions.are_none() { self.expect } else { Some(guess) };
         let mut options = ProposeOptions { key: key.clone(), timeout: self.timeout };
         for attempt in 1_u64.. {
-            let proposed = change(expect).propose(&node, self.fence.clone(), options);
+            let proposed = propose(change(expect), &node, self.fence.clone(), options);
             let applied = proposed.await.map_err(|error| Problem::of_write(&error))?;
             let Reply::Conflict { revision } = applied.reply else { return Ok(applied) };
             if !self.allows(revision) {
@@ -165,47 +178,26 @@ impl Terms {
     }
 }
 
-/// A change of one key.
-struct Write {
-    key: String,
-    /// `None` removes the key.
-    value: Option<Bytes>,
-    ttl_ms: Option<u64>,
-    expect: Option<u64>,
-}
-
-impl Write {
-    async fn propose(
-        self,
-        node: &Node<Store>,
-        fence: Option<Fence>,
-        options: ProposeOptions,
-    ) -> Result<Applied<Reply>, Error> {
-        let Self { key, value, ttl_ms, expect } = self;
-        let command = match value {
-            Some(value) if ttl_ms.is_some() => {
-                let expect = expect.map(|revision| (key.clone(), revision)).into_iter().collect();
-                let put = [(key, Put { value, ttl_ms })].into();
-                let change = Change { expect, put, ..Change::default() };
-                let Applied { reply, index } = node.change_fenced(fence, &change, options).await?;
-                let reply = match reply {
-                    Outcome::Applied { revision } => Reply::Put { revision },
-                    Outcome::Conflict { revisions } => {
-                        let revision = revisions.into_values().next().unwrap_or_default();
-                        Reply::Conflict { revision }
-                    }
-                };
-                return Ok(Applied { reply, index });
-            }
-            Some(value) => Command::Put { key, value, expect },
-            None => Command::Delete { key, expect },
-        };
-        let Some(fence) = fence else { return node.propose_with(command, options).await };
-        node.propose_fenced(fence, command, options).await.map_err(|error| match error {
-            ClaimError::Node(error) => error,
-            _ => Error::ClaimOver,
-        })
+async fn propose(
+    write: Write,
+    node: &Node<Store>,
+    fence: Option<Fence>,
+    options: ProposeOptions,
+) -> Result<Applied<Reply>, Error> {
+    if let Some(change) = write.expiring() {
+        let Applied { reply, index } = node.change_fenced(fence, &change, options).await?;
+        return Ok(Applied { reply: reply.of_one_put(), index });
     }
+    let Write { key, value, expect, .. } = write;
+    let command = match value {
+        Some(value) => Command::Put { key, value, expect },
+        None => Command::Delete { key, expect },
+    };
+    let Some(fence) = fence else { return node.propose_with(command, options).await };
+    node.propose_fenced(fence, command, options).await.map_err(|error| match error {
+        ClaimError::Node(error) => error,
+        _ => Error::ClaimOver,
+    })
 }
 
 /// The answer to a change. The order of the fields is that of the JSON.

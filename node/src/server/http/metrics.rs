@@ -1,6 +1,7 @@
 //! The text of `/metrics`. [`Metrics`] counts HTTP requests; everything else comes from the node.
 //! Names follow etcd's metrics where etcd has the same one.
 
+mod couriers;
 mod member;
 mod peers;
 mod text;
@@ -9,6 +10,7 @@ use crate::server::log;
 use axum::http::{Method, StatusCode};
 use holm_runtime::cluster::status::Status;
 use holm_runtime::config::measures::{Distribution, Measured};
+use holm_runtime::courier::Summary;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -58,6 +60,7 @@ impl Metrics {
         measured: &Measured,
         answered: &Distribution,
         refused: &BTreeMap<&'static str, u64>,
+        couriers: &[Summary],
     ) -> String {
         let mut text = Text::default();
         member::states(&mut text, status);
@@ -65,6 +68,7 @@ impl Metrics {
         member::durations(&mut text, measured, answered);
         peers::reached(&mut text, status, measured);
         peers::links(&mut text, status);
+        couriers::all(&mut text, couriers);
         self.http(&mut text, refused);
         let help = "Log lines that standard error did not take in time.";
         text.single("holm_log_lines_dropped_total", "counter", help, log::dropped());

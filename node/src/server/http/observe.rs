@@ -1,9 +1,9 @@
 //! Routes for operators: `/v1/status`, `/v1/cluster`, `/health/…`, `/metrics` and
 //! `/openapi.json`.
 
-use super::App;
 use super::input::Query;
 use super::openapi::document;
+use super::{App, couriers};
 use crate::web::access::Role;
 use crate::web::answer::{Problem, json_answer};
 use axum::Extension;
@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use holm_runtime::node::Node;
+use holm_runtime::node::reading::{Consistency, ReadOptions};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +21,8 @@ use std::time::Duration;
 const KNOWN: &[&str] = &["timeout_ms"];
 /// The longest wait for other members.
 const CLUSTER_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long the metrics wait for the state.
+const STATE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 pub(super) async fn status(
     State(app): State<App>,
@@ -112,6 +115,9 @@ pub(super) async fn metrics(
     Query::parse(query.as_deref(), KNOWN)?.timeout()?;
     let status = app.node.status().borrow().clone();
     let (measured, answered) = (app.node.measures(), app.node.answer_times());
-    let text = app.metrics.text(&status, &measured, &answered, &app.gate.refused());
+    // The other metrics matter most when the state is busy or has stopped.
+    let options = ReadOptions { consistency: Consistency::Local, timeout: Some(STATE_WAIT_MAX) };
+    let couriers = couriers::summaries(&app, options).await.unwrap_or_default();
+    let text = app.metrics.text(&status, &measured, &answered, &app.gate.refused(), &couriers);
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
 }

@@ -11,9 +11,10 @@ use std::sync::LazyLock;
 /// The parts that all operations share.
 const BASE: &str = include_str!("openapi/base.json");
 /// The groups of routes. Each has `paths`, and may have `schemas`.
-const PARTS: [&str; 7] = [
+const PARTS: [&str; 8] = [
     include_str!("openapi/backup.json"),
     include_str!("openapi/counters.json"),
+    include_str!("openapi/couriers.json"),
     include_str!("openapi/keys.json"),
     include_str!("openapi/members.json"),
     include_str!("openapi/observe.json"),

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! In a cluster that was recovered or restored, the epoch follows the revision: `a830-1f00c0de`.
+//! For the keys that a courier has brought, their generation follows both: `a830_2`.
 
 use base64ct::{Base64UrlUnpadded, Encoding};
 use holm_runtime::state::store::page::Place;
@@ -19,6 +20,8 @@ const VERSION: char = 'a';
 pub(super) struct Since {
     /// The epoch of the cluster then: revisions of another one may mean something else.
     pub(super) epoch: u64,
+    /// The generation of a courier's keys; 0 for the cluster's own.
+    pub(super) generation: u64,
     pub(super) place: Place,
 }
 
@@ -30,6 +33,7 @@ impl Since {
             Some(at) => (&text[..at], Some((&text[at..=at], decoded(&text[at + 1..])?))),
             None => (text, None),
         };
+        let (numbers, generation) = numbers.split_once('_').unwrap_or((numbers, "0"));
         let (revision, epoch) = match numbers.split_once('-') {
             Some((revision, epoch)) => (revision, u64::from_str_radix(epoch, 16).ok()?),
             None => (numbers, 0),
@@ -40,7 +44,7 @@ impl Since {
             Some((".", key)) => Place::Seen { revision, key: Some(key) },
             Some((_, key)) => Place::Listed { revision, key },
         };
-        let since = Self { epoch, place };
+        let since = Self { epoch, generation: generation.parse().ok()?, place };
         // Only one spelling is valid.
         (since.to_string() == format!("{VERSION}{text}")).then_some(since)
     }
@@ -55,6 +59,9 @@ impl fmt::Display for Since {
         write!(f, "{VERSION}{revision}")?;
         if self.epoch != 0 {
             write!(f, "-{:x}", self.epoch)?;
+        }
+        if self.generation != 0 {
+            write!(f, "_{}", self.generation)?;
         }
         match key {
             Some((kind, key)) => {
@@ -83,10 +90,12 @@ mod tests {
             (0x1f, Place::Listed { revision: 0, key: "ü".into() }, "a0-1f~w7w"),
             (u64::MAX, seen(None), "a830-ffffffffffffffff"),
         ] {
-            let since = Since { epoch, place };
+            let since = Since { epoch, generation: 0, place };
             assert_eq!(since.to_string(), text);
             assert_eq!(Since::parse(text), Some(since));
         }
+        let held = Since { epoch: 0x1f, generation: 2, place: seen(Some("???")) };
+        assert_eq!(Since::parse("a830-1f_2.Pz8_"), Some(held));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 mod claims;
 mod conditions;
+mod couriers;
 mod direct;
 mod documents;
 mod hosts;

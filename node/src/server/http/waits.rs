@@ -66,8 +66,13 @@ impl Waits {
         }
         if !waiting.watched {
             // Changes before the stream's first result are not known, so that wakes everybody.
-            let mut seen = u64::MAX;
+            let (mut seen, mut couriers) = (u64::MAX, 0);
             let changes = node.watch(move |store: &Store| match store.changed(&mut seen) {
+                // Bundles are rare, so each of them wakes everybody.
+                _ if couriers != store.couriers().changes() => {
+                    couriers = store.couriers().changes();
+                    Some(Names::TooMany)
+                }
                 Names::UpTo(_, names) if names.is_empty() => None,
                 names => Some(names),
             });

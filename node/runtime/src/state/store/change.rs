@@ -6,8 +6,8 @@
 //! members can.
 
 #[cfg(doc)]
-use super::{Command, Reply};
-use super::{Key, Store, Versioned};
+use super::Command;
+use super::{Key, Reply, Store, Versioned};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,15 +58,18 @@ impl Change {
     pub(crate) fn encode(&self) -> Vec<u8> {
         postcard::to_extend(self, vec![NUMBER]).expect("made of strings and numbers")
     }
+}
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        match bytes.split_first() {
-            Some((&NUMBER, rest)) => match postcard::take_from_bytes(rest) {
-                Ok((change, [])) => Ok(change),
-                Ok(_) => Err("bytes are left over".to_owned()),
-                Err(error) => Err(error.to_string()),
-            },
-            _ => Err("a command of a later version".to_owned()),
+impl Changed {
+    /// The same answer as a [`Command::Put`] gets, for a change that writes one key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_one_put(self) -> Reply {
+        match self {
+            Self::Applied { revision } => Reply::Put { revision },
+            Self::Conflict { revisions } => {
+                Reply::Conflict { revision: revisions.into_values().next().unwrap_or_default() }
+            }
         }
     }
 }

@@ -8,7 +8,7 @@
 mod tests;
 
 use super::{Key, Store, Versioned};
-use crate::state::table::Latest;
+use crate::state::table::{Latest, Table};
 use bytes::Bytes;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -128,12 +128,13 @@ impl Place {
     }
 }
 
-impl Store {
+#[doc(hidden)]
+impl Table<Key, Versioned> {
     /// The keys that have changed since `place`; those that exist if there is none, or if nobody
     /// knows any more what has changed since then. `None`: this member has not come that far yet.
     #[must_use]
     pub fn page(&self, wanted: &Wanted, place: Option<&Place>) -> Option<Page> {
-        let (revision, forgotten) = (self.revision(), self.keys.forgotten());
+        let (revision, forgotten) = (self.revision(), self.forgotten());
         let place = match place {
             Some(place) if place.revision() > revision => return None,
             // Of the last forgotten revision, other removals may be forgotten too.
@@ -158,7 +159,7 @@ impl Store {
     /// Lists keys by name, and then what has changed since the list was begun, at revision `since`.
     fn list(&self, wanted: &Wanted, since: u64, after: Option<&str>) -> Page {
         let first = after.map_or(Included(wanted.first()), Excluded);
-        let rows = self.keys.range::<str>((first, Unbounded));
+        let rows = self.range::<str>((first, Unbounded));
         let mut keys = Keys::default();
         let full = rows.take_while(|row| wanted.has(row.key)).any(|row| !keys.add(row));
         let last = keys.found.last().map(|found| found.key.as_str()).or(after);
@@ -181,7 +182,7 @@ impl Store {
     ) -> Page {
         let mut last = None;
         let revision = self.revision();
-        for (count, change) in self.keys.changes_after(after).enumerate() {
+        for (count, change) in self.changes_after(after).enumerate() {
             if count == CHANGES_MAX || wanted.has(change.key) && !keys.add(change) {
                 let place = |last: Latest<'_, Key, Versioned>| Place::Seen {
                     revision: last.revision,
@@ -194,6 +195,14 @@ impl Store {
         }
         let next = Place::Seen { revision, key: None };
         Page { reset: false, keys: keys.found, more: false, next, revision }
+    }
+}
+
+impl Store {
+    /// A page of its own keys.
+    #[must_use]
+    pub fn page(&self, wanted: &Wanted, place: Option<&Place>) -> Option<Page> {
+        self.keys.page(wanted, place)
     }
 
     /// Which keys have changed since revision `seen`, which then is the present one.

@@ -2,10 +2,15 @@
 //! release ignores that, so its members can take snapshots from newer ones.
 //!
 //! ```text
-//! │ counters │ keys │ revision │ version u8 = 1 │ More │
+//! │ counters │ keys │ revision │ version u8 │ More │ couriers, in version 2 │
 //! ```
+//!
+//! Version 2 is written only once a courier was added, which every member has agreed to.
 
+use super::remote::{Answer, Request};
 use super::{Key, Store, Versioned};
+use crate::cluster::status::Extension;
+use crate::state::couriers::Couriers;
 use crate::state::table::{Rest, Row, Table};
 use crate::state::tree::Tree;
 use serde::de::{Error, SeqAccess, Visitor};
@@ -15,7 +20,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
+const VERSION_WITHOUT_COURIERS: u8 = 1;
 
 /// What the first release did not have.
 #[derive(Serialize, Deserialize)]
@@ -23,6 +29,8 @@ struct More {
     now_ms: u64,
     has_changes: bool,
     keys: Rest<Key>,
+    #[serde(skip)]
+    couriers: Couriers<Versioned, Request, Answer>,
 }
 
 /// As [`Store`] was released.
@@ -53,12 +61,17 @@ impl Serialize for Keys<'_> {
 impl Serialize for Store {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let now_ms = u64::try_from(self.now.as_millis()).unwrap_or(u64::MAX);
-        let more = More { now_ms, has_changes: self.has_changes, keys: self.keys.rest() };
+        let (keys, couriers) = (self.keys.rest(), self.couriers.clone());
+        let more = More { now_ms, has_changes: self.has_changes, keys, couriers };
         let mut store = serializer.serialize_struct("Store", 4)?;
         store.serialize_field("counters", &self.counters)?;
         store.serialize_field("keys", &Keys(&self.keys))?;
         store.serialize_field("revision", &self.keys.revision())?;
-        store.serialize_field("more", &(VERSION, more))?;
+        if self.extension() < Extension::Couriers {
+            store.serialize_field("more", &(VERSION_WITHOUT_COURIERS, more))?;
+        } else {
+            store.serialize_field("more", &(VERSION, &more, &more.couriers))?;
+        }
         store.end()
     }
 }
@@ -72,12 +85,14 @@ impl<'de> Deserialize<'de> for Store {
         });
         // The first release remembered no removals.
         let none = || Rest { forgotten: revision, removed: Tree::default(), due: Tree::default() };
-        let (now, has_changes, rest) = match more {
-            Some(More { now_ms, has_changes, keys }) => (now_ms, has_changes, keys),
-            None => (0, false, none()),
+        let (now, has_changes, rest, couriers) = match more {
+            Some(More { now_ms, has_changes, keys, couriers }) => {
+                (now_ms, has_changes, keys, couriers)
+            }
+            None => (0, false, none(), Couriers::default()),
         };
         let keys = Table::restored(revision, rows.collect(), rest);
-        Ok(Self { counters, keys, now: Duration::from_millis(now), has_changes })
+        Ok(Self { counters, keys, now: Duration::from_millis(now), has_changes, couriers })
     }
 }
 
@@ -95,13 +110,18 @@ fn more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<More>, D::E
         fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Self::Value, A::Error> {
             // An error means that the bytes end here.
             let Ok(Some(version)) = parts.next_element::<u8>() else { return Ok(None) };
-            if version != VERSION {
-                let wrong = format!("a store of version {version}, this build reads {VERSION}");
+            if ![VERSION_WITHOUT_COURIERS, VERSION].contains(&version) {
+                let wrong = format!("a store of version {version}, this build reads 1 and 2");
                 return Err(A::Error::custom(wrong));
             }
-            parts.next_element()
+            let mut more: Option<More> = parts.next_element()?;
+            if let (Some(more), VERSION) = (&mut more, version) {
+                more.couriers =
+                    parts.next_element()?.ok_or_else(|| Error::missing_field("couriers"))?;
+            }
+            Ok(more)
         }
     }
 
-    deserializer.deserialize_tuple(2, Behind)
+    deserializer.deserialize_tuple(3, Behind)
 }

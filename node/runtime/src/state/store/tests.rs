@@ -167,9 +167,9 @@ fn a_change_stands_in_the_log_behind_the_number_of_the_last_command() {
     let change = Change { expect, put, delete: ["d".to_owned()].into() };
     let golden = b"\x03\x01\x01k\xac\x02\x01\x01k\x01v\x01\x05\x01\x01d";
     assert_eq!(change.encode(), golden);
-    assert_eq!(Change::decode(golden), Ok(change));
-    for wrong in [&golden[..golden.len() - 1], &[&golden[..], b"0"].concat(), b"\x04"] {
-        assert!(Change::decode(wrong).is_err(), "{wrong:?}");
+    assert_eq!(decode(&golden[1..]), Ok(change));
+    for wrong in [&golden[..golden.len() - 1], &[&golden[..], b"0"].concat(), b"\x04", b"\x05"] {
+        assert!(Store::default().apply_extension(wrong, Index(1)).is_err(), "{wrong:?}");
     }
     let last = Command::Delete { key: "k".into(), expect: None };
     let last = postcard::to_allocvec(&last).expect("encodes");

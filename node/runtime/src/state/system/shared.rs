@@ -8,7 +8,7 @@ use crate::state::retries::Retries;
 use crate::state::system::wrapping::Wrapping;
 use holm_raft_core::{Index, LogTime, bug};
 use holm_transport::{Epoch, KeyRing};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{
     Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
 };
@@ -42,8 +42,8 @@ pub struct Shared {
     name: String,
     /// The cluster's epoch.
     epoch: AtomicU64,
-    /// Whether every member is known to understand extensions of the store.
-    pub(crate) has_extensions: AtomicBool,
+    /// The newest `Extension` of the store that every member is known to understand.
+    pub(crate) extension: AtomicU8,
     /// Where browsers find this member's page, if it has one.
     page: OnceLock<String>,
 }
@@ -82,7 +82,7 @@ impl Shared {
             known_before,
             name,
             epoch,
-            has_extensions: AtomicBool::new(false),
+            extension: AtomicU8::new(0),
             page: OnceLock::new(),
         }
     }

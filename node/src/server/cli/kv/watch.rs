@@ -14,9 +14,14 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How often to look whether somebody still reads the output.
 const READER_CHECKED: Duration = Duration::from_millis(500);
 
-pub(super) async fn run(at: &ClientArgs, prefix: &str, output: Output) -> Result<(), Failure> {
+pub(super) async fn run(
+    at: &ClientArgs,
+    of: Option<&str>,
+    prefix: &str,
+    output: Output,
+) -> Result<(), Failure> {
     tokio::select! {
-        followed = follow(at, prefix, output) => followed,
+        followed = follow(at, of, prefix, output) => followed,
         () = unread() => Ok(()),
     }
 }
@@ -27,13 +32,19 @@ async fn unread() {
     }
 }
 
-async fn follow(at: &ClientArgs, prefix: &str, output: Output) -> Result<(), Failure> {
+async fn follow(
+    at: &ClientArgs,
+    of: Option<&str>,
+    prefix: &str,
+    output: Output,
+) -> Result<(), Failure> {
     let (client, mut copied) = (at.client()?, Copied::default());
     let mut failures: Option<(Instant, usize)> = None;
     for endpoint in at.endpoint.iter().cycle() {
         loop {
             let asked = Instant::now();
-            let answer = client.ask(endpoint, &Ask::get(copied.next(prefix)), at.timeout).await;
+            let ask = super::of_courier(of, Ask::get(copied.next(prefix)));
+            let answer = client.ask(endpoint, &ask, at.timeout).await;
             if answer.as_ref().is_ok_and(|answer| !answer.is_undecided()) {
                 failures = None;
                 let changes: Changes = checked(answer?)?.json().ok_or(NOT_HOLM)?;

@@ -90,3 +90,21 @@ export function drawCluster(svg, members, links) {
   });
   drawIslands(svg, drawn, links);
 }
+
+const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
+
+function ago(at) {
+  const seconds = (Date.now() - at) / 1000;
+  const unit = [[86400, "day"], [3600, "hour"], [60, "minute"]].find(([length]) => seconds >= length);
+  return unit ? `${count(Math.floor(seconds / unit[0]), unit[1])} ago` : "just now";
+}
+
+/** The texts of a courier's row. */
+export function courierCells({ name, terms, packed_at_ms: packed, ...courier }) {
+  const prefixes = (all) => (all.includes("") ? "all keys" : all.join(" ") || "nothing");
+  const here = `${count(courier.held_keys, "key")}, revision ${courier.held_revision}`;
+  const there = courier.given_revision ? `revision ${courier.given_revision}` : "nothing confirmed";
+  return [name, prefixes(terms.gives), prefixes(terms.accepts),
+    ...(packed === null ? ["nothing", ""] : [here, ago(packed)]),
+    terms.one_way ? "unknown (one way)" : there, String(courier.open_requests)];
+}

@@ -2,7 +2,7 @@
 // told, and goes on with the page of another member when this one dies. What users wrote is put in
 // as text, never as markup.
 
-import { amount, drawCluster, linksOf, membersOf, millis, troublesOf } from "/cluster.js";
+import { amount, courierCells, drawCluster, linksOf, membersOf, millis, troublesOf } from "/cluster.js";
 import { drawCurve } from "/picture.js";
 
 const EVERY_MS = 1000;
@@ -97,12 +97,14 @@ async function followRest() {
   for (;;) {
     if (state.asked !== null) {
       const quiet = (what) => what.catch(() => null);
-      const [history, members] = await Promise.all([
+      const [history, members, listed] = await Promise.all([
         quiet(ask("GET", "/v1/history")),
         quiet(ask("GET", "/v1/members?consistency=local")),
+        quiet(ask("GET", "/v1/couriers?consistency=local")),
       ]);
       if (history) state.samples = history.samples;
       if (members) state.members = members;
+      if (listed) showCouriers(listed.couriers);
       showCurves();
     }
     await sleep(2 * EVERY_MS);
@@ -172,6 +174,12 @@ function showMembers(members) {
   const at = body.contains(document.activeElement) ? document.activeElement.getAttribute("aria-label") : null;
   body.replaceChildren(...rows);
   if (at) [...body.querySelectorAll("button")].find((button) => button.ariaLabel === at)?.focus();
+}
+
+function showCouriers(couriers) {
+  const row = (courier) => element("tr", {}, ...courierCells(courier).map((text) => element("td", {}, text)));
+  byId("couriers").hidden = couriers.length === 0;
+  byId("couriers").querySelector("tbody").replaceChildren(...couriers.map(row));
 }
 
 function showCurves() {

@@ -79,6 +79,7 @@ async fn the_documents_routes_and_methods_are_the_routers() {
 /// A path of the pattern, with names that nobody has written.
 fn concrete(pattern: &str) -> String {
     // A number, where one is wanted.
+    let pattern = pattern.replace("{number}", "1");
     pattern.replace("/v1/session-keys/{key}", "/v1/session-keys/9").replace(['{', '}'], "")
 }
 
@@ -148,6 +149,7 @@ fn cases(nodes: &Nodes, needs: Needs) -> Vec<Case> {
         Case { query: "?expect=9", ..case(alone.clone()) },
         Case { origin: Some("http://elsewhere.example"), ..case(alone.clone()) },
         Case { body: vec![0; VALUE_BYTES_MAX + 1].into(), ..case(alone.clone()) },
+        Case { body: vec![0; PIECE_BYTES_MAX + 1].into(), ..case(alone.clone()) },
         Case { key: Some(REUSED), ..case(alone) },
     ];
     let token = Token::draw().expect("entropy");
@@ -221,6 +223,7 @@ async fn of_the_state(nodes: &Nodes, path: &str, method: &str) -> BTreeSet<u16> 
     }
     given.extend(members::answers(&router, path, method, REUSED).await);
     given.extend(session_keys::answers(&router, path, method).await);
+    given.extend(couriers::answers(&nodes.stopped, path, method).await);
     if path == "/v1/kv" {
         given.extend(keys::answers([&router, &nodes.stopped], method, REUSED).await);
     }

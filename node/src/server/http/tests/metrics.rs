@@ -206,7 +206,11 @@ fn scraped() -> String {
     let metrics = Metrics::default();
     metrics.count("/v1/counters/{name}", &Method::POST, StatusCode::OK, Duration::from_millis(1));
     let measured = measured();
-    metrics.text(&status(), &measured, &measured.turns, &Gate::default().refused())
+    let courier = json!({ "name": "plant", "terms": { "key": crate::PublicKey([7; 32]) },
+        "held_keys": 3, "held_revision": 9, "packed_at_ms": 1, "given_revision": 0, "answered": 0,
+        "open_requests": 2, "unconfirmed_answers": 1 });
+    let couriers = [serde_json::from_value(courier).expect("a summary")];
+    metrics.text(&status(), &measured, &measured.turns, &Gate::default().refused(), &couriers)
 }
 
 #[test]

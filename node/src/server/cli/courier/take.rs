@@ -1,0 +1,213 @@
+//! `holm courier take`: opens the bundles in a folder, and sends their pieces to a member. A bundle
+//! that is refused does not keep the others from being taken.
+
+use super::words::{ago, count, prefixes};
+use super::{KeyArgs, post};
+use crate::server::cli::client::{NOT_HOLM, checked};
+use crate::server::cli::{ClientArgs, Failure, print};
+use crate::server::client::Client;
+use crate::server::http::couriers::{OLD_BUNDLE, OTHER_ORIGIN};
+use crate::server::progress::Progress;
+use crate::server::setup::parent_of;
+use holm_runtime::courier::{
+    Bundle, BundleError, Flaw, Folder, Manifest, Medium, NewOrigin, Taken, find,
+};
+use holm_runtime::store::remote::Delivery;
+use holm_transport::KeyPair;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Args)]
+pub(in crate::server::cli) struct TakeArgs {
+    /// A folder with files that end in .bundle, or one such file
+    path: PathBuf,
+    /// Accept that the other side was recovered, restored or set up anew
+    #[arg(long)]
+    reset: bool,
+    /// Delete each bundle once it is taken
+    #[arg(long)]
+    delete: bool,
+    #[command(flatten)]
+    key: KeyArgs,
+}
+
+/// Why a bundle was not taken.
+enum NotTaken {
+    Flawed(BundleError),
+    /// The kind of error that a member has answered, and its text.
+    Refused(String, String),
+    /// No member answers, so no other bundle can be taken either.
+    Unanswered(String),
+}
+
+impl From<BundleError> for NotTaken {
+    fn from(error: BundleError) -> Self {
+        Self::Flawed(error)
+    }
+}
+
+/// One run of the command.
+struct Run<'a> {
+    at: &'a ClientArgs,
+    args: &'a TakeArgs,
+    client: Client,
+    own: KeyPair,
+    folder: Folder,
+    /// The couriers of which a bundle was taken, each with its line if none had anything new.
+    couriers: BTreeMap<String, Option<String>>,
+    errors: Vec<String>,
+    /// Bundles for others, or from before a reset. They are errors only if nothing else is there.
+    skipped: Vec<String>,
+}
+
+pub(super) async fn run(at: &ClientArgs, args: &TakeArgs) -> Result<(), Failure> {
+    let folder = folder_of(&args.path);
+    let (mut bundles, flawed) = bundles_at(&folder, &args.path)?;
+    let own = args.key.read()?;
+    // A stick that goes back and forth still has what this side has packed.
+    bundles.retain(|bundle| bundle.label().from != own.public() || !args.path.is_dir());
+    let errors = flawed.iter().map(ToString::to_string).collect();
+    let (client, couriers, skipped) = (at.client()?, BTreeMap::new(), Vec::new());
+    let mut run = Run { at, args, client, own, folder: folder.clone(), couriers, errors, skipped };
+    let mut to_reset = BTreeMap::<_, Vec<_>>::new();
+    for bundle in &bundles {
+        match run.take(bundle, NewOrigin::Refuse).await {
+            Err(NotTaken::Refused(kind, _)) if args.reset && kind == OTHER_ORIGIN => {
+                to_reset.entry(bundle.label().from).or_default().push(bundle);
+            }
+            result => run.report(bundle, result)?,
+        }
+    }
+    for bundles in to_reset.values() {
+        run.reset(bundles).await?;
+    }
+    run.end()
+}
+
+/// The path itself, or the folder of this file.
+pub(super) fn folder_of(path: &Path) -> Folder {
+    Folder(if path.is_dir() { path } else { parent_of(path) }.to_owned())
+}
+
+/// All bundles of a folder and its flawed files, or the bundle of one file.
+pub(super) fn bundles_at<'a>(
+    folder: &'a Folder,
+    path: &Path,
+) -> Result<(Vec<Bundle<'a>>, Vec<BundleError>), Failure> {
+    let unread = |error| format!("{} can't be read: {error}; is it mounted?", path.display());
+    if path.metadata().map_err(unread)?.is_dir() {
+        return Ok(find(folder).map_err(unread)?);
+    }
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    Ok((vec![Bundle::with_file(folder, &name)?], Vec::new()))
+}
+
+/// Prints all errors but the last, and fails with that.
+pub(super) fn fail_with(mut errors: Vec<String>) -> Result<(), Failure> {
+    let last = errors.pop();
+    errors.iter().for_each(|error| eprintln!("holm: {error}"));
+    last.map_or(Ok(()), |last| Err(last.into()))
+}
+
+impl Run<'_> {
+    async fn take(&self, bundle: &Bundle<'_>, new: NewOrigin) -> Result<Taken, NotTaken> {
+        let _progress = Progress::of_work(format!("taking {}", bundle.name().escape_debug()));
+        bundle.take(&self.own, new, |delivery| self.deliver(delivery)).await
+    }
+
+    async fn deliver(&self, delivery: Delivery) -> Result<Taken, NotTaken> {
+        let ask = post("/v1/bundles/pieces", &delivery);
+        drop(delivery);
+        let answer = self.client.ask_until_answered(&self.at.endpoint, &ask, self.at.timeout).await;
+        let answer = answer.map_err(|error| NotTaken::Unanswered(error.to_string()))?;
+        let body = answer.json::<Value>().unwrap_or_default();
+        let field = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
+        if answer.is_undecided() {
+            return Err(NotTaken::Unanswered(field("detail")));
+        }
+        let answer = checked(answer).map_err(|text| NotTaken::Refused(field("error"), text))?;
+        answer.json().ok_or_else(|| NotTaken::Unanswered(NOT_HOLM.to_owned()))
+    }
+
+    /// Takes the bundles of one sender that have a new origin, if it is the same one.
+    async fn reset(&mut self, bundles: &[&Bundle<'_>]) -> Result<(), Failure> {
+        let origins = bundles.iter().map(|bundle| Ok(bundle.manifest(&self.own)?.origin));
+        if origins.collect::<Result<BTreeSet<_>, BundleError>>()?.len() > 1 {
+            let names: Vec<_> = bundles.iter().map(|bundle| bundle.name()).collect();
+            let mend = "name the file that was packed last: `holm inspect bundle` shows when";
+            self.errors.push(format!("{names:?} have different new origins; {mend}"));
+            return Ok(());
+        }
+        for bundle in bundles {
+            let result = self.take(bundle, NewOrigin::Reset).await;
+            self.report(bundle, result)?;
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, bundle: &Bundle, result: Result<Taken, NotTaken>) -> Result<(), Failure> {
+        let name = bundle.name().escape_debug();
+        let (is_skipped, why) = match result {
+            Ok(taken) => return self.taken(bundle, &taken),
+            Err(NotTaken::Unanswered(why)) => {
+                return Err(
+                    format!("{name}: {why}; take it again, and it goes on from there").into()
+                );
+            }
+            Err(NotTaken::Refused(kind, text)) => (kind == OLD_BUNDLE, format!("{name}: {text}")),
+            Err(NotTaken::Flawed(error)) => {
+                (matches!(error.flaw, Flaw::ForAnother(_)), error.to_string())
+            }
+        };
+        if is_skipped { &mut self.skipped } else { &mut self.errors }.push(why);
+        Ok(())
+    }
+
+    fn taken(&mut self, bundle: &Bundle, taken: &Taken) -> Result<(), Failure> {
+        let (name, line) = (taken.name.clone(), line(taken, &bundle.manifest(&self.own)?));
+        if taken.reset || taken.keys + taken.requests + taken.refused + taken.answers > 0 {
+            print(line.as_bytes())?;
+            self.couriers.insert(name, None);
+        } else {
+            self.couriers.entry(name).or_insert(Some(line));
+        }
+        for file in bundle.files().filter(|_| self.args.delete) {
+            if let Err(error) = self.folder.remove(file) {
+                self.errors.push(format!("{file:?} is taken, but can't be deleted: {error}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn end(mut self) -> Result<(), Failure> {
+        if self.couriers.is_empty() {
+            self.errors.append(&mut self.skipped);
+            if self.errors.is_empty() {
+                let path = self.args.path.display();
+                return print(format!("there is no bundle for this side in {path}\n").as_bytes());
+            }
+        }
+        self.couriers.values().flatten().try_for_each(|line| print(line.as_bytes()))?;
+        self.skipped.iter().for_each(|why| eprintln!("holm: skipped {why}"));
+        fail_with(self.errors)
+    }
+}
+
+/// What a bundle has brought.
+fn line(taken: &Taken, manifest: &Manifest) -> String {
+    let (revision, packed) = (manifest.revision, ago(manifest.packed_at_ms));
+    let keys = match taken.keys {
+        0 if manifest.gives.is_empty() => "no keys".to_owned(),
+        0 if !taken.reset => format!("nothing new in {}", prefixes(&manifest.gives)),
+        keys => format!("{} as of revision {revision}, packed {packed}", count(keys, "key")),
+    };
+    let parts = [
+        taken.reset.then(|| "reset".to_owned()),
+        Some(keys),
+        (taken.requests > 0).then(|| format!("{} took effect", count(taken.requests, "request"))),
+        (taken.refused > 0).then(|| format!("{} refused", count(taken.refused, "request"))),
+        (taken.answers > 0).then(|| count(taken.answers, "answer")),
+    ];
+    format!("{}: {}\n", taken.name, parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
+}
