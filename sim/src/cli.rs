@@ -1,5 +1,7 @@
 //! The command line of `holm-sim`.
 
+#[cfg(madsim)]
+mod couriers;
 #[cfg(feature = "mutations")]
 mod mutants;
 mod one;
@@ -70,6 +72,14 @@ enum Command {
         /// The file for the failing schedule.
         #[arg(long, default_value = "found.schedule")]
         out: PathBuf,
+    },
+    /// Run two clusters and a courier that loses, repeats, reorders, cuts and alters bundles; exits
+    /// with 1 and the story of the first seed that fails.
+    #[cfg(madsim)]
+    Couriers {
+        /// The seeds, as FIRST..END (END is not run). A single seed prints its story.
+        #[arg(long, value_parser = parse_range)]
+        seeds: Range<u64>,
     },
     /// Merge the JSON lines of several sweeps, and print the totals.
     Merge {
@@ -291,6 +301,8 @@ impl Cli {
                 sweep::sweep(seeds, shard, jobs, format, &how)
             }
             Command::Search { seed, runs, jobs, out } => search::search(seed, runs, jobs, &out),
+            #[cfg(madsim)]
+            Command::Couriers { seeds } => couriers::sweep(seeds),
             Command::Merge { seeds, files } => sweep::merge(seeds, &files),
             Command::Replay { which, how } => one::replay(&which, &how),
             Command::Schedule { which, how } => one::schedule(&which, &how),

@@ -17,6 +17,8 @@ mod clients;
 mod clock;
 #[cfg(madsim)]
 mod configurations;
+#[cfg(madsim)]
+pub mod couriers;
 mod draw;
 #[cfg(madsim)]
 mod findings;

@@ -76,6 +76,14 @@ fn the_whole_node_keeps_its_promises_and_equal_seeds_have_equal_traces() {
 }
 
 #[test]
+fn couriers_keep_their_rules_and_equal_seeds_have_equal_stories() {
+    let out = printed(&["sim", "couriers", "--seeds", "0..20"]);
+    assert!(out.ends_with("20 seeds; 0 failing\n"), "{out}");
+    let one = ["sim", "couriers", "--seeds", "7..8"];
+    assert!(printed(&one) == printed(&one));
+}
+
+#[test]
 fn clocks_that_stray_further_than_leases_allow_for_break_lease_reads_and_nothing_else() {
     let out = printed(&["sim", "sweep", "--seeds", "0..60", "--beyond-drift", "--jobs", "2"]);
     let last = out.lines().last().expect("a line");

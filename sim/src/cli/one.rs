@@ -34,7 +34,7 @@ pub(super) fn trace(which: &Which, form: Form, how: &How) -> Ended {
 }
 
 /// Prints a long text. A closed pipe is not an error.
-fn print(text: &str) -> Result<(), String> {
+pub(super) fn print(text: &str) -> Result<(), String> {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(format!("printing: {error}")),
         _ => Ok(()),

@@ -11,7 +11,7 @@ use crate::checkers::Violation;
 use crate::core_world::random::Random;
 use crate::outcome::Tracing;
 use crate::panics::caught;
-use faults::Faults;
+pub(super) use faults::Faults;
 pub use machines::{Machine, Machines, ServiceError};
 use madsim::runtime::Runtime;
 use std::fmt;

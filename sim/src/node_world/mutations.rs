@@ -26,8 +26,7 @@ impl Bug {
     pub fn run(self, seed: u64) -> (Outcome, u64) {
         let reached = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&reached);
-        let plan = Plan::draw(seed, Mode::Within);
-        let outcome = replay_by(plan, Tracing::Off, move |run| {
+        let with_bug = move |run: &mut dyn FnMut()| {
             let reached = match self {
                 Self::Transport(bug) => holm_transport::with_mutation(Some(bug), run).1,
                 Self::Node(bug) => holm::with_mutation(Some(bug), run).1,
@@ -35,7 +34,13 @@ impl Bug {
                 Self::Core(bug) => holm_raft_core::with_mutation(Some(bug), run).1,
             };
             counted.store(reached, Ordering::Relaxed);
-        });
+        };
+        let outcome = match self {
+            Self::Node(bug) if format!("{bug:?}").starts_with("Courier") => {
+                super::couriers::run_by(seed, Tracing::Off, with_bug)
+            }
+            _ => replay_by(Plan::draw(seed, Mode::Within), Tracing::Off, with_bug),
+        };
         (outcome, reached.load(Ordering::Relaxed))
     }
 }

@@ -41,18 +41,28 @@ pub(super) fn replay_by(
     tracing: Tracing,
     around: impl FnOnce(&mut dyn FnMut()) + Send + 'static,
 ) -> Outcome {
+    on_own_thread(plan.settings.seed, tracing, around, move || run_here(&plan))
+}
+
+/// The same for any run that records findings.
+pub(super) fn on_own_thread(
+    seed: u64,
+    tracing: Tracing,
+    around: impl FnOnce(&mut dyn FnMut()) + Send + 'static,
+    run: impl Fn() + Send + 'static,
+) -> Outcome {
     // Each run has its own thread, because the standard library's hash keys and the run's findings
     // are thread-local.
     let run = move || {
         findings::begin(tracing);
         let mut go = || {
-            let ended = catch_unwind(AssertUnwindSafe(|| run_here(&plan)));
+            let ended = catch_unwind(AssertUnwindSafe(&run));
             if let Err(panic) = ended {
                 judge(Err(violation_of(&*panic)));
             }
         };
         around(&mut go);
-        outcome(plan.settings.seed)
+        outcome(seed)
     };
     let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(run);
     thread.expect("a thread").join().expect("panics are caught")

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 /// The classes of faults that there are.
 const CLASSES: [Class; 3] = [Class::Link, Class::Process, Class::Clock];
 
-pub(super) struct Faults<H> {
+pub(in crate::node_world) struct Faults<H> {
     machines: Machines<H>,
     classes: Vec<Class>,
     /// When they end, in simulated microseconds.
@@ -25,13 +25,17 @@ impl<H> Clone for Faults<H> {
 }
 
 impl<H: Clone + Send + 'static> Faults<H> {
-    pub(super) fn new(machines: &Machines<H>, only: Option<&[Class]>, until: u64) -> Self {
+    pub(in crate::node_world) fn new(
+        machines: &Machines<H>,
+        only: Option<&[Class]>,
+        until: u64,
+    ) -> Self {
         let is_wished = |class: &Class| only.is_none_or(|only| only.contains(class));
         let classes = CLASSES.into_iter().filter(is_wished).collect();
         Self { machines: machines.clone(), classes, until }
     }
 
-    pub(super) async fn run(self, mut random: Random) {
+    pub(in crate::node_world) async fn run(self, mut random: Random) {
         while !self.classes.is_empty() {
             sleep(Duration::from_millis(random.between(100, 1_500))).await;
             if now() >= self.until || any_broken() {

@@ -134,7 +134,7 @@ impl<H: Clone + Send + 'static> Machines<H> {
         }
     }
 
-    pub(super) fn start<S>(
+    pub(in crate::node_world) fn start<S>(
         seed: u64,
         sweep: &Sweep,
         service: impl Fn(Machine) -> S + Clone + Send + Sync + 'static,
@@ -180,16 +180,21 @@ impl<H: Clone + Send + 'static> Machines<H> {
         Self(Rc::new(Inner { all, net, random: RefCell::new(Random::new(seed, 7)) }))
     }
 
+    /// A machine whose process has ended, for work on its storage.
+    pub(in crate::node_world) fn stopped(&self, id: u64) -> Machine {
+        self.host(id).state.machine()
+    }
+
     pub(super) fn net(&self) -> &Net {
         &self.0.net
     }
 
     /// Marks a machine as affected by a fault; `false` if one affects it already.
-    pub(super) fn occupy(&self, id: u64) -> bool {
+    pub(in crate::node_world) fn occupy(&self, id: u64) -> bool {
         !self.host(id).is_busy.replace(true)
     }
 
-    pub(super) fn release(&self, id: u64) {
+    pub(in crate::node_world) fn release(&self, id: u64) {
         self.host(id).is_busy.set(false);
     }
 
@@ -203,7 +208,7 @@ impl<H: Clone + Send + 'static> Machines<H> {
         self.host(id).state.disk.kill();
     }
 
-    pub(super) fn power_cut(&self, id: u64) {
+    pub(in crate::node_world) fn power_cut(&self, id: u64) {
         self.end(id);
         self.0.net.power_cut(id);
         self.host(id).state.disk.power_cut();
@@ -215,7 +220,7 @@ impl<H: Clone + Send + 'static> Machines<H> {
         *host.state.handle.lock().expect("nobody panicked") = None;
     }
 
-    pub(super) fn start_again(&self, id: u64) {
+    pub(in crate::node_world) fn start_again(&self, id: u64) {
         self.0.net.powered(id);
         Handle::current().restart(self.host(id).machine.id());
     }
@@ -232,7 +237,7 @@ impl<H: Clone + Send + 'static> Machines<H> {
         &self.host(id).state.clock
     }
 
-    pub(super) fn switch_off(&self) {
+    pub(in crate::node_world) fn switch_off(&self) {
         (1..=self.0.all.len() as u64).for_each(|id| self.kill(id));
     }
 }

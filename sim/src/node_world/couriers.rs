@@ -1,0 +1,142 @@
+//! Two clusters without a link, and a courier that loses, repeats, reorders, cuts, alters and
+//! forges bundles. Meanwhile machines fail, also amid a take, and either cluster may be recovered
+//! or restored. Checkers are named after the rules in docs/couriers.md.
+//!
+//! One operator does one thing after another, and the whole state is checked after each entry.
+
+mod rules;
+mod side;
+mod stick;
+mod take;
+
+use super::findings::{any_broken, happened, judge, now};
+use super::scenario::on_own_thread;
+use crate::checkers::Check;
+use crate::core_world::random::Random;
+use crate::outcome::{Outcome, Tracing};
+use holm::courier::{NewOrigin, Refusal};
+use madsim::runtime::Runtime;
+use side::Side;
+use std::time::Duration;
+use stick::{Extent, Stick};
+use take::{NotTaken, take};
+use tokio::time::sleep;
+use tracing::subscriber::NoSubscriber;
+
+/// What a sweep must reach, or it has shown too little.
+pub const EXPECTED: &[&str] = &[
+    "bundles altered",
+    "bundles cut",
+    "bundles forged",
+    "bundles lost",
+    "bundles refused for a gap",
+    "bundles refused for their origin",
+    "bundles taken again",
+    "bundles taken out of order",
+    "bundles without a part",
+    "couriers removed and added",
+    "power cuts amid a take",
+    "recoveries",
+    "requests refused one way",
+    "requests that took effect",
+    "resets",
+    "restores",
+];
+
+/// When the faults end, in simulated microseconds.
+const FAULTS_END: u64 = 30_000_000;
+
+/// Runs a seed.
+#[must_use]
+pub fn run(seed: u64, tracing: Tracing) -> Outcome {
+    run_by(seed, tracing, |run| run())
+}
+
+/// The same inside another function.
+pub(super) fn run_by(
+    seed: u64,
+    tracing: Tracing,
+    around: impl FnOnce(&mut dyn FnMut()) + Send + 'static,
+) -> Outcome {
+    on_own_thread(seed, tracing, around, move || {
+        // A thread without a subscriber could switch off lines that runs on other threads need.
+        let _log = tracing::subscriber::set_default(NoSubscriber::new());
+        let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
+        runtime.set_time_limit(Duration::from_micros(10 * FAULTS_END));
+        runtime.block_on(async {
+            let sides = Side::both(seed);
+            judge(story(&sides, &mut Random::new(seed, 200)).await);
+            sides.iter().for_each(|side| side.machines.switch_off());
+            // The tasks are dropped when they are next polled.
+            sleep(Duration::from_millis(1)).await;
+        });
+    })
+}
+
+async fn story(sides: &[Side; 2], random: &mut Random) -> Check {
+    for side in sides {
+        side.begin(random).await?;
+    }
+    let has_disasters = !random.one_in(3);
+    // What each side has packed.
+    let mut sticks: [Vec<Stick>; 2] = Default::default();
+    while now() < FAULTS_END && !any_broken() {
+        let at = random.pick(&[0, 1]);
+        let (side, other) = (&sides[at], &sides[1 - at]);
+        match random.below(40) {
+            0..10 => side.write(random).await?,
+            10..17 => side.ask(random).await?,
+            17..24 => {
+                let extent = if random.one_in(4) { Extent::Whole } else { Extent::Usual };
+                sticks[at].push(Stick::pack(side, extent, random).await?);
+            }
+            24..36 => carry(&mut sticks[at], (side, other), random).await?,
+            36..39 => side.back_up().await,
+            _ if has_disasters => side.disaster(random).await?,
+            _ => {}
+        }
+        sleep(Duration::from_millis(random.below(100))).await;
+    }
+    for at in [0, 1, 0] {
+        carry_well(&sides[at], &sides[1 - at], random).await?;
+    }
+    rules::settled(&sides[0], &sides[1])?;
+    rules::settled(&sides[1], &sides[0])
+}
+
+/// Does to one of the sticks what couriers do.
+async fn carry(sticks: &mut Vec<Stick>, (from, to): (&Side, &Side), random: &mut Random) -> Check {
+    let Some(newest) = sticks.len().checked_sub(1) else { return Ok(()) };
+    let at = newest.saturating_sub(random.pick(&[0, 0, 0, 1, 2, 5, 20]));
+    if random.one_in(8) {
+        happened("bundles lost");
+        sticks.remove(at);
+        return Ok(());
+    }
+    if random.one_in(4) {
+        return take::spoiled(&sticks[at], to, random).await;
+    }
+    if std::mem::replace(&mut sticks[at].was_taken, true) {
+        happened("bundles taken again");
+    } else if sticks[at + 1..].iter().any(|stick| stick.was_taken) {
+        happened("bundles taken out of order");
+    }
+    // An operator resets only for a bundle that the other side vouches for.
+    let resets = sticks[at].life == from.known().life && random.one_in(2);
+    let new_origin = if resets { NewOrigin::Reset } else { NewOrigin::Refuse };
+    let pieces = if random.one_in(5) { random.between(1, 6) } else { u64::MAX };
+    take(&sticks[at], to, new_origin, pieces).await.map(drop)
+}
+
+/// Carries a new bundle, and does what a refusal advises.
+async fn carry_well(from: &Side, to: &Side, random: &mut Random) -> Check {
+    let mut taken = Ok(());
+    for extent in [Extent::Usual, Extent::Whole] {
+        let stick = Stick::pack(from, extent, random).await?;
+        taken = take(&stick, to, NewOrigin::Reset, u64::MAX).await?;
+        if !matches!(taken, Err(NotTaken::Refused(Refusal::Gap { .. }))) {
+            break;
+        }
+    }
+    rules::ensure(taken.is_ok(), rules::MADE_UP_FOR, || format!("in the end: {taken:?}"))
+}
