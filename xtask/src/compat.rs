@@ -31,7 +31,7 @@ pub(super) fn compat(args: &CompatArgs) -> Result<(), String> {
             .canonicalize()
             .map_err(|error| format!("--binary: {}: {error}", binary.display()))?,
         None => {
-            let source = source()?;
+            let source = source(target().join(format!("released-{RELEASE}")))?;
             check_program(&source)?;
             build(&source)?
         }
@@ -43,6 +43,23 @@ pub(super) fn compat(args: &CompatArgs) -> Result<(), String> {
     run(tests)?;
     println!("programs, scripts and stored data of {RELEASE} work with this build");
     Ok(())
+}
+
+/// `cargo xtask upgrades`: runs `sim/upgrades`, which depends on the release's source.
+pub(super) fn upgrades(seeds: &str) -> Result<(), String> {
+    // Cargo can't lock two packages from paths with the same name and version.
+    let manifest = source(root().join("target/released"))?.join("Cargo.toml");
+    replace_in(&manifest, "\"0.1.0\"", "\"0.0.1\"")?;
+    let mut command = cargo(&["run", "--manifest-path", "sim/upgrades/Cargo.toml"]);
+    command.args(["--target", "host-tuple", "--config", "build.rustflags=['--cfg','madsim']"]);
+    command.arg("--target-dir").arg(target()).args(["--", seeds]);
+    run(command)
+}
+
+fn replace_in(file: &Path, from: &str, to: &str) -> Result<(), String> {
+    let text = std::fs::read_to_string(file);
+    let written = text.and_then(|text| std::fs::write(file, text.replace(from, to)));
+    written.map_err(|error| format!("{}: {error}", file.display()))
 }
 
 fn target() -> PathBuf {
@@ -66,9 +83,8 @@ fn check_api() -> Result<(), String> {
     Err(format!("released, and gone or changed in the public API:\n{}", gone.join("\n")))
 }
 
-/// The release's source, checked out in the target folder.
-fn source() -> Result<PathBuf, String> {
-    let source = target().join(format!("released-{RELEASE}"));
+/// The release's source, checked out in this folder.
+fn source(source: PathBuf) -> Result<PathBuf, String> {
     let repository = root().to_str().ok_or("the repository's path is no text")?;
     let git = |words: &[&str]| output("git", &[&["-C", repository], words].concat());
     if git(&["cat-file", "-e", &format!("{RELEASE}^{{commit}}")]).is_err() {
@@ -93,11 +109,7 @@ fn source() -> Result<PathBuf, String> {
 /// Tests the release's example of an embedding program with today's library.
 fn check_program(source: &Path) -> Result<(), String> {
     let program = source.join("examples/embed");
-    let manifest = program.join("Cargo.toml");
-    let problem = |error| format!("{}: {error}", manifest.display());
-    let text = std::fs::read_to_string(&manifest).map_err(problem)?;
-    let text = text.replace("\"../../", &format!("\"{}/", root().display()));
-    std::fs::write(&manifest, text).map_err(problem)?;
+    replace_in(&program.join("Cargo.toml"), "\"../../", &format!("\"{}/", root().display()))?;
     let mut tests = cargo(&["test", "--target-dir"]);
     tests.arg(target()).current_dir(program);
     run(tests)

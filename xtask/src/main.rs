@@ -66,6 +66,13 @@ enum Task {
     /// Test programs, scripts and stored data of the release with today's build, and a rolling
     /// upgrade under load.
     Compat(compat::CompatArgs),
+    /// Run the release's code and today's in one simulated cluster, with upgrades and downgrades
+    /// at its restarts.
+    Upgrades {
+        /// The seeds, as FIRST..END.
+        #[arg(long, default_value = "0..300")]
+        seeds: String,
+    },
     /// Compare whole clusters, as processes on this machine, with other crates and databases (a
     /// quarter of an hour).
     Cluster {
@@ -140,6 +147,7 @@ fn main() -> ExitCode {
         Task::Flakey => return ended(flakey::flakey()),
         Task::Lab(args) => return ended(lab::lab(&args)),
         Task::Compat(args) => compat::compat(&args),
+        Task::Upgrades { seeds } => compat::upgrades(&seeds),
         Task::Cluster { arguments } => cluster(&arguments),
         Task::Load { minutes, seed } => load(minutes, seed),
         Task::Maelstrom { arguments } => maelstrom(&arguments),

@@ -1,0 +1,159 @@
+//! The release's code and today's in one simulated cluster, on the machines of `check_node`. At
+//! each start after a kill or a power cut, a machine may run the other version on the same disk.
+//!
+//! Clients write one key through members of both versions, and retry under the same idempotency
+//! key. Every write must take effect exactly once, every read must be linearizable, no member may
+//! stop, and all must agree in the end. Commands that the release lacks must be refused.
+
+mod edges;
+mod member;
+
+use holm::courier::{Step, Terms};
+use holm::store::Change;
+use holm::topology::Topology;
+use holm_sim::{FailedService, Machine, Machines, Sweep, check_node};
+use member::{Member, Version, public_key};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const FAULTS: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// How often each thing has happened in all seeds.
+static COUNTS: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
+
+fn count(what: &'static str, times: u64) {
+    *COUNTS.lock().expect("nobody panicked").entry(what).or_default() += times;
+}
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let seeds = std::env::args().nth(1).unwrap_or_default();
+    let (first, end) = seeds.split_once("..").ok_or("name the seeds, as in 0..300")?;
+    (first.parse()?..end.parse()?).try_for_each(run)?;
+    for (what, times) in COUNTS.lock()?.iter() {
+        println!("{times:>9}  {what}");
+    }
+    println!("seeds {seeds}; 0 failing");
+    Ok(())
+}
+
+fn run(seed: u64) -> Result<(), FailedService> {
+    let text = topology(seed);
+    let topology = Topology::parse(&text).expect("a sound topology");
+    let sweep = Sweep::seeds(seed..seed + 1).lasting(FAULTS).topology(&topology);
+    // Machine 2 then never runs today's code.
+    let has_laggard = seed.is_multiple_of(5);
+    let versions = Arc::new(Mutex::new(BTreeMap::new()));
+    let service = move |machine: Machine| {
+        let is_old =
+            machine.edges.entropy.draw().is_multiple_of(2) || has_laggard && machine.id == 2;
+        let version = if is_old { Version::Released } else { Version::Today };
+        let before = versions.lock().expect("nobody panicked").insert(machine.id, version);
+        if before.is_some_and(|before| before != version) {
+            count(if is_old { "downgrades" } else { "upgrades" }, 1);
+        }
+        let text = text.clone();
+        async move { Member::open(machine, version, &text).await }
+    };
+    let clients = move |machines: Machines<Member>| async move {
+        let history = RefCell::default();
+        tokio::try_join!(biased; client("a", &machines, &history), client("b", &machines, &history))?;
+        if has_laggard {
+            try_new_commands(&machines).await?;
+        }
+        agree(&machines, &history.into_inner()).await
+    };
+    check_node(sweep.expect("the simulator supports it"), service, clients)
+}
+
+/// Three or five members. For odd seeds all but the first only dial, so that it has to relay.
+fn topology(seed: u64) -> String {
+    let mut text = "[[islands]]\nname = 'here'\n".to_owned();
+    for id in 1..=if seed.is_multiple_of(3) { 5 } else { 3 } {
+        text += &format!("[[members]]\nid = {id}\nisland = 'here'\nkey = '{}'\n", public_key(id));
+        if id == 1 || seed.is_multiple_of(2) {
+            text += &format!("address = '10.0.0.{id}:7600'\n");
+        }
+    }
+    text
+}
+
+/// The revisions that clients have been told.
+#[derive(Default)]
+struct History {
+    written: BTreeSet<u64>,
+    highest: u64,
+}
+
+async fn client(
+    name: &str,
+    machines: &Machines<Member>,
+    history: &RefCell<History>,
+) -> Result<(), String> {
+    let begun = Instant::now();
+    for number in (0..).take_while(|_| begun.elapsed() < FAULTS) {
+        let (name, before) = (format!("{name}{number}"), history.borrow().highest);
+        let written = insist(async || machines.any().await.write(&name).await).await;
+        if written <= before || !history.borrow_mut().written.insert(written) {
+            return Err(format!("write {name} got revision {written}, after {before} was known"));
+        }
+        if machines.any().await.write(&name).await.is_some_and(|again| again != written) {
+            return Err(format!("a retry of write {name} got another revision than {written}"));
+        }
+        let before = history.borrow().highest.max(written);
+        let read = insist(async || machines.any().await.read().await).await;
+        if read < before {
+            return Err(format!("revision {read} was read after {before} was known"));
+        }
+        let highest = &mut history.borrow_mut().highest;
+        *highest = read.max(*highest);
+        count("writes", 1);
+    }
+    Ok(())
+}
+
+async fn insist(ask: impl AsyncFn() -> Option<u64>) -> u64 {
+    loop {
+        sleep(PAUSE).await;
+        if let Some(answer) = ask().await {
+            return answer;
+        }
+    }
+}
+
+/// While a member of the release is in the cluster, it must get no command that it can't decode.
+async fn try_new_commands(machines: &Machines<Member>) -> Result<(), String> {
+    for id in 1..=machines.count() {
+        let Some(Member::Today(node)) = machines.handle(id) else { continue };
+        let terms = Terms::new(public_key(1));
+        let add = Step::Add { name: "plant".into(), terms, drawn: 1, replace: false };
+        if node.change(&Change::default(), <_>::default()).await.is_ok()
+            || node.courier(&add, <_>::default()).await.is_ok()
+        {
+            return Err(format!("member {id} has proposed a command that the release lacks"));
+        }
+        count("new commands refused", 2);
+    }
+    Ok(())
+}
+
+async fn agree(machines: &Machines<Member>, history: &History) -> Result<(), String> {
+    let writes = history.written.len() as u64;
+    for id in 1..=machines.count() {
+        let revision = insist(async || machines.handle(id)?.read().await).await;
+        if revision != writes {
+            return Err(format!("member {id} has revision {revision} after {writes} writes"));
+        }
+        match machines.handle(id) {
+            Some(it @ Member::Today(_)) => {
+                count("snapshots installed by today's code", it.installed())
+            }
+            Some(it) => count("snapshots installed by the release", it.installed()),
+            None => {}
+        }
+    }
+    Ok(())
+}

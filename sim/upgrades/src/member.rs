@@ -1,0 +1,115 @@
+//! A member of either version, with the binary's store. The same source is compiled for both.
+
+use holm_sim::{Machine, ServiceError};
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_millis(400);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Version {
+    Released,
+    Today,
+}
+
+#[derive(Clone)]
+pub(crate) enum Member {
+    Released(released::Node<released::store::Store>),
+    Today(holm::Node<holm::store::Store>),
+}
+
+/// Opens a node of the crate `$holm` with sealed links, small segments and many snapshots.
+macro_rules! open {
+    ($holm:ident, $id:expr, $topology:expr, $edges:expr) => {{
+        use $holm::*;
+        let pair = KeyPair::of([$id as u8 * 8; 32].into());
+        let ring = KeyRing::of(Secret::generate(&mut |bytes| bytes.fill(1)));
+        let topology = topology::Topology::parse($topology)?;
+        let open = |start| {
+            let security = Security::Sealed { pair: pair.clone(), ring: ring.clone() };
+            let config = Config {
+                listen: topology.member($id).and_then(|it| it.address.clone()).map(Listen::Address),
+                start,
+                request_timeout: PATIENCE,
+                segment_bytes: 8 << 10,
+                command_bytes_max: 1 << 10,
+                snapshot_entries: 20,
+                snapshot_chunk_bytes: 1 << 10,
+                ..Config::new("simulated", $id, topology.clone(), security)
+            };
+            Node::open_with(config, $edges, store::Store::default())
+        };
+        let node = match open(Start::Bootstrap).await {
+            // It belongs to the cluster already.
+            Err(OpenError::Storage(_)) => open(Start::Join).await?,
+            opened => opened?,
+        };
+        let watched = node.clone();
+        tokio::spawn(
+            async move { panic!("{} stops: {}", stringify!($holm), watched.stopped().await) },
+        );
+        node
+    }};
+}
+
+/// Runs `$body` with the node, and with its crate under the name `version`.
+macro_rules! with_node {
+    ($member:expr, $version:ident, $node:ident => $body:expr) => {
+        match $member {
+            Member::Released($node) => {
+                use released as $version;
+                $body
+            }
+            Member::Today($node) => {
+                use holm as $version;
+                $body
+            }
+        }
+    };
+}
+
+pub(crate) fn public_key(id: u8) -> holm::PublicKey {
+    holm::KeyPair::of([id * 8; 32].into()).public()
+}
+
+impl Member {
+    pub(crate) async fn open(
+        machine: Machine,
+        version: Version,
+        topology: &str,
+    ) -> Result<Self, ServiceError> {
+        let Machine { id, edges, .. } = machine;
+        Ok(match version {
+            Version::Released => {
+                Self::Released(open!(released, id, topology, crate::edges::for_release(&edges)))
+            }
+            Version::Today => Self::Today(open!(holm, id, topology, edges.clone())),
+        })
+    }
+
+    /// Writes the one key, once for each `name`, and returns its revision.
+    pub(crate) async fn write(&self, name: &str) -> Option<u64> {
+        with_node!(self, version, node => {
+            use version::store::{Command, Reply};
+            let put = Command::Put { key: "key".into(), value: vec![7; 200].into(), expect: None };
+            let key = Some(name.to_owned().into());
+            let applied = node.propose_with(put, version::ProposeOptions { key, timeout: None });
+            match applied.await.ok()?.reply {
+                Reply::Put { revision } => Some(revision),
+                other => panic!("a put was answered with {other:?}"),
+            }
+        })
+    }
+
+    /// Reads its revision linearizably.
+    pub(crate) async fn read(&self) -> Option<u64> {
+        with_node!(self, version, node => {
+            let revision = |it: &version::store::Store| it.key("key").map_or(0, |it| it.revision);
+            node.read(revision).await.ok()
+        })
+    }
+
+    /// How many snapshots of a leader it has installed since its start.
+    pub(crate) fn installed(&self) -> u64 {
+        with_node!(self, version, node => version::Node::measures(node).snapshots_installed)
+    }
+}
