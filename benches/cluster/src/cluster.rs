@@ -6,6 +6,7 @@ use crate::process::Process;
 use crate::subject::{Clients, Programs, Start, Subject};
 use std::net::TcpListener;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -94,6 +95,22 @@ impl Cluster {
     /// Restarts a member that was killed.
     pub(crate) fn restart(&mut self, id: u64) -> Result<(), String> {
         self.launch(id, true)
+    }
+
+    /// Empties the storage of a member that was killed.
+    pub(crate) fn wipe(&self, id: u64) -> Result<(), String> {
+        std::fs::remove_dir_all(self.dir(id).join("data")).map_err(|error| error.to_string())
+    }
+
+    /// A command line of `holm` that asks this cluster, and runs in its folder.
+    pub(crate) fn holm(&self, line: &str) -> Command {
+        let endpoints: Vec<_> =
+            self.clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let program = self.programs.holm.as_ref().and_then(|path| path.canonicalize().ok());
+        let mut command = Command::new(program.unwrap_or("holm".into()));
+        command.args(line.split(' ')).env("HOLM_ENDPOINT", endpoints.join(","));
+        command.current_dir(self.folder.path());
+        command
     }
 
     /// SIGKILL.

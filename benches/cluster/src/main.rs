@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod cluster;
+mod couriers;
 mod data;
 mod disk;
 mod failover;

@@ -73,11 +73,7 @@ impl Process {
 
     /// Its anonymous memory, in bytes.
     pub(crate) fn anonymous(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
-        let status = status.unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-        let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-        kib.unwrap_or(0) * 1024
+        memory(self.child.id(), "RssAnon:")
     }
 
     /// Kills the process, and waits until it has ended.
@@ -98,4 +94,12 @@ impl Drop for Process {
         // It may have ended already.
         let _ = self.kill();
     }
+}
+
+/// A figure of a process's memory, in bytes; 0 once the process has ended.
+pub(crate) fn memory(process: u32, name: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
+    let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
+    kib.unwrap_or(0) * 1024
 }

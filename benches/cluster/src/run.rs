@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::load::{Load, Work};
 use crate::subject::{Programs, Subject};
 use crate::table::Results;
-use crate::{data, failover, restart, scale};
+use crate::{couriers, data, failover, restart, scale};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -81,6 +81,8 @@ enum Part {
     Data,
     /// Ever more keys; not part of the default
     Scale,
+    /// Bundles of up to 256 MiB, packed and taken; not part of the default
+    Couriers,
 }
 
 pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
@@ -122,6 +124,9 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
     if args.parts.contains(&Part::Scale) && !chosen(&[Subject::HolmHttp]).is_empty() {
         let seconds = Duration::from_secs(args.seconds);
         scale::run(&programs, &args.directory, &args.scales, seconds)?;
+    }
+    if args.parts.contains(&Part::Couriers) {
+        couriers::run(&programs, &args.directory).map_err(|error| error.to_string())?;
     }
     Ok(())
 }

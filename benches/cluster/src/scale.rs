@@ -1,5 +1,6 @@
 //! Clusters that hold ever more keys: how many writes a second they take, for how long no write is
-//! acknowledged, what memory they need, and how soon a member that was killed is back.
+//! acknowledged, what memory they need, and how soon a member is back after a kill, and after
+//! the loss of its disk.
 
 use crate::cluster::Cluster;
 use crate::data::fill;
@@ -33,7 +34,9 @@ pub(crate) fn run(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
     println!("\n{CLIENTS} clients write keys of 100 bytes for {} s, over HTTP", time.as_secs());
-    println!("      keys   filled s   each s   longest silence ms   new terms   MB   back s");
+    println!(
+        "      keys   filled s   each s   longest silence ms   new terms   MB   back s   wiped s"
+    );
     for keys in scales {
         measure(&runtime, programs, folder, *keys, time)?;
     }
@@ -68,18 +71,37 @@ fn measure(
     let follower = cluster.ids().find(|id| *id != leader).unwrap_or(1);
     cluster.kill(follower)?;
     let commit = http_status(port(leader), "commit").ok_or("the leader has no status")?;
-    let begun = Instant::now();
+    let caught_up = |begun: Instant| {
+        while http_status(port(follower), "applied").is_none_or(|applied| applied < commit) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        begun.elapsed().as_secs_f64()
+    };
     cluster.restart(follower)?;
-    while http_status(port(follower), "applied").is_none_or(|applied| applied < commit) {
-        std::thread::sleep(Duration::from_millis(10));
+    let back = caught_up(Instant::now());
+
+    cluster.kill(follower)?;
+    cluster.wipe(follower)?;
+    cluster.restart(follower)?;
+    let begun = Instant::now();
+    let line =
+        format!("members replace {follower} --timeout 60s --endpoint 127.0.0.1:{}", port(leader));
+    // It is refused until the leader has heard of the new incarnation.
+    while let output = cluster.holm(&line).output().map_err(text)?
+        && !output.status.success()
+    {
+        if begun.elapsed() > Duration::from_secs(120) {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+        }
+        std::thread::sleep(Duration::from_millis(100));
     }
+    let wiped = caught_up(begun);
     println!(
-        "{keys:>10} {:>10.1} {:>8.0} {:>20.0} {terms:>11} {:>4.0} {:>8.1}",
+        "{keys:>10} {:>10.1} {:>8.0} {:>20.0} {terms:>11} {:>4.0} {back:>8.1} {wiped:>9.1}",
         filled.as_secs_f64(),
         count(written.count) / time.as_secs_f64(),
         written.longest.as_secs_f64() * 1e3,
         count(memory) / 1e6,
-        begun.elapsed().as_secs_f64(),
     );
     Ok(())
 }
