@@ -70,11 +70,13 @@ pub fn router(node: Node<Store>) -> Router {
 
 /// The interface of a node, behind a gate.
 pub fn router_behind(gate: Arc<Gate>, node: Node<Store>) -> Router {
-    routes(App::new(gate, node))
+    routes(Shared::new(gate, node))
 }
 
-#[derive(Clone)]
-struct App {
+/// What the handlers share. Each request clones it.
+type App = Arc<Shared>;
+
+struct Shared {
     node: Arc<Node<Store>>,
     metrics: Arc<Metrics>,
     gate: Arc<Gate>,
@@ -125,18 +127,18 @@ fn table() -> Vec<(&'static str, MethodRouter<App>)> {
     ]
 }
 
-impl App {
-    fn new(gate: Arc<Gate>, node: Node<Store>) -> Self {
+impl Shared {
+    fn new(gate: Arc<Gate>, node: Node<Store>) -> App {
         let node = Arc::new(node);
         let (metrics, claims) = (Arc::default(), Arc::default());
         let (shares, waits) = (Arc::default(), Arc::default());
         let (history, pages) = (Arc::default(), Arc::default());
-        Self { node, metrics, gate, claims, shares, waits, history, pages }
+        Arc::new(Self { node, metrics, gate, claims, shares, waits, history, pages })
     }
 
     /// The node with the request's time-out, if the request has one.
-    fn waiting(&self, timeout: Option<Duration>) -> Node<Store> {
-        self.node.waiting(timeout.unwrap_or_else(|| self.node.request_timeout()))
+    fn waiting(&self, timeout: Option<Duration>) -> Arc<Node<Store>> {
+        timeout.map_or_else(|| Arc::clone(&self.node), |time| Arc::new(self.node.waiting(time)))
     }
 
     /// Counts an answer, and keeps caches from storing it. `route` is the pattern, not the path, so

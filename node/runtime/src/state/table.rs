@@ -241,7 +241,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
             None => self.removed.remove(&key).inspect(|_| self.removed_bytes -= size(&key)),
         };
         if let Some(before) = before {
-            self.changes.remove(&(before, Some(key.clone())));
+            self.changes.remove_present(&(before, Some(key.clone())));
         }
         self.changes.insert((revision, Some(key)), ()).is_none()
     }
@@ -249,7 +249,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     fn take(&mut self, key: K, revision: u64) -> bool {
         let Some((_, before)) = self.rows.remove(&key) else { return false };
         self.due.remove(&key);
-        self.changes.remove(&(before.revision, Some(key.clone())));
+        self.changes.remove_present(&(before.revision, Some(key.clone())));
         bug!(RemovalForgotten => return true);
         self.changes.insert((revision, Some(key.clone())), ());
         self.removed_bytes += size(&key);
@@ -257,7 +257,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         while self.removed.len() > REMOVALS_MAX || self.removed_bytes > REMOVED_BYTES_MAX {
             let (revision, key) = self.removed.pop_first().expect("there is one at least");
             self.removed_bytes -= size(&key);
-            self.changes.remove(&(revision, Some(key)));
+            self.changes.remove_present(&(revision, Some(key)));
             self.forgotten = revision;
         }
         true

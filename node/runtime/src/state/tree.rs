@@ -159,7 +159,15 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     {
         // Otherwise a key that is not there would cost copies.
         self.get(key)?;
-        let removed = Node::remove(&mut self.root, key);
+        self.remove_present(key)
+    }
+
+    /// The same with one search instead of two, for a key that is known to be there.
+    pub(crate) fn remove_present<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
+    where
+        K: Borrow<Q>,
+    {
+        let removed = Node::remove(&mut self.root, key)?;
         self.len -= 1;
         if self.len == 0 {
             *self = Self::default();
@@ -167,12 +175,12 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         while let Some(child) = self.root.only_child() {
             self.root = child;
         }
-        removed
+        Some(removed)
     }
 
     pub(crate) fn pop_first(&mut self) -> Option<(K, V)> {
         let key = self.first()?.0.clone();
-        self.remove(&key)
+        self.remove_present(&key)
     }
 }
 
@@ -432,12 +440,22 @@ where
     V: Clone + Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Rows<K, V>(PhantomData<(K, V)>);
+        Self::read_with(deserializer, |value| value)
+    }
+}
 
-        impl<'de, K, V> Visitor<'de> for Rows<K, V>
+impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone> Tree<K, V> {
+    /// Deserializes a map, and converts each value as it comes.
+    pub(crate) fn read_with<D: Deserializer<'de>, W: Deserialize<'de>>(
+        deserializer: D,
+        convert: fn(W) -> V,
+    ) -> Result<Self, D::Error> {
+        struct Rows<K, W, V>(fn(W) -> V, PhantomData<K>);
+
+        impl<'de, K, W, V: Clone> Visitor<'de> for Rows<K, W, V>
         where
             K: Ord + Clone + Deserialize<'de>,
-            V: Clone + Deserialize<'de>,
+            W: Deserialize<'de>,
         {
             type Value = Tree<K, V>;
 
@@ -446,10 +464,11 @@ where
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-                std::iter::from_fn(|| map.next_entry().transpose()).collect()
+                let rows = std::iter::from_fn(|| map.next_entry().transpose());
+                rows.map(|row| row.map(|(key, value)| (key, self.0(value)))).collect()
             }
         }
 
-        deserializer.deserialize_map(Rows(PhantomData))
+        deserializer.deserialize_map(Rows(convert, PhantomData))
     }
 }

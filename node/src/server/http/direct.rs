@@ -86,7 +86,7 @@ pub(super) async fn assume_client(mut request: Request, next: Next) -> Response 
 
 impl Direct {
     pub(in crate::server) fn new(gate: Arc<Gate>, node: Node<Store>) -> Self {
-        let app = App::new(gate, node);
+        let app = super::Shared::new(gate, node);
         let router = routes(app.clone());
         Self { app, router, slow_runtime: None, points: None }
     }
@@ -124,6 +124,7 @@ impl Direct {
         self.app.waits.end();
     }
 
+    /// Rare paths are boxed here and below: each request allocates and copies the whole future.
     pub(in crate::server) async fn answer(self, request: Request) -> Response {
         let Some(points) = self.points.clone() else { return self.answer_here(request).await };
         match points.locate(&request) {
@@ -133,7 +134,7 @@ impl Direct {
                 response.headers_mut().insert(SERVED_BY, HeaderValue::from(member));
                 response
             }
-            Location::Elsewhere => self.forward(points, request).await,
+            Location::Elsewhere => Box::pin(self.forward(points, request)).await,
         }
     }
 
@@ -161,16 +162,16 @@ impl Direct {
         response
     }
 
-    async fn answer_here(self, request: Request) -> Response {
+    async fn answer_here(&self, request: Request) -> Response {
         let Some((frequent, name)) = Frequent::of(&request) else {
             let routed = self.router.clone().oneshot(request);
-            let answered: Result<_, Infallible> = self.run_slow(routed).await;
+            let answered: Result<_, Infallible> = Box::pin(self.run_slow(routed)).await;
             return answered.unwrap_or_else(|never| match never {});
         };
         let method = request.method().clone();
-        let (app, begun) = (self.app.clone(), Instant::now());
+        let begun = Instant::now();
         let mut response = self.handle(frequent, name, request).await;
-        app.count(frequent.route(), &method, &mut response, begun.elapsed());
+        self.app.count(frequent.route(), &method, &mut response, begun.elapsed());
         response
     }
 
@@ -185,8 +186,8 @@ impl Direct {
         }
     }
 
-    async fn handle(self, frequent: Frequent, name: String, request: Request) -> Response {
-        let app = self.app;
+    async fn handle(&self, frequent: Frequent, name: String, request: Request) -> Response {
+        let app = Arc::clone(&self.app);
         if let Err(problem) = app.gate.check(&request, Some(frequent.route())) {
             return problem.into_response();
         }

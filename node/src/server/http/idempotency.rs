@@ -63,7 +63,7 @@ impl Key {
     pub(super) async fn resolve(&self, node: &Node<Store>) -> Result<Bytes, Problem> {
         let quoted = self.quoted.as_ref().filter(|key| key.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
         let Some(quoted) = quoted else { return Ok(self.bare.clone()) };
-        match node.reserve_key(quoted.clone()).await {
+        match Box::pin(node.reserve_key(quoted.clone())).await {
             Ok(()) => Ok(self.bare.clone()),
             Err(Error::KeyReused) => Ok(quoted.clone()),
             // Only the reservation was proposed.

@@ -185,7 +185,8 @@ async fn propose(
     options: ProposeOptions,
 ) -> Result<Applied<Reply>, Error> {
     if let Some(change) = write.expiring() {
-        let Applied { reply, index } = node.change_fenced(fence, &change, options).await?;
+        let Applied { reply, index } =
+            Box::pin(node.change_fenced(fence, &change, options)).await?;
         return Ok(Applied { reply: reply.of_one_put(), index });
     }
     let Write { key, value, expect, .. } = write;
@@ -194,7 +195,7 @@ async fn propose(
         None => Command::Delete { key, expect },
     };
     let Some(fence) = fence else { return node.propose_with(command, options).await };
-    node.propose_fenced(fence, command, options).await.map_err(|error| match error {
+    Box::pin(node.propose_fenced(fence, command, options)).await.map_err(|error| match error {
         ClaimError::Node(error) => error,
         _ => Error::ClaimOver,
     })

@@ -80,7 +80,7 @@ pub(super) fn refused_key<'a>(
     request: &Request,
 ) -> impl Future<Output = Option<Response>> + Send + use<'a> {
     let request = KeyedRequest::of(app, request);
-    async move { request?.refusal(app).await }
+    async move { Box::pin(request?.refusal(app)).await }
 }
 
 /// A request with an idempotency key.

@@ -16,7 +16,6 @@ use crate::state::tree::Tree;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::{SerializeMap, SerializeStruct};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -37,7 +36,8 @@ struct More {
 #[derive(Deserialize)]
 struct Read {
     counters: Tree<Key, i64>,
-    keys: BTreeMap<Key, Versioned>,
+    #[serde(deserialize_with = "rows")]
+    keys: Tree<Key, Row<Versioned>>,
     revision: u64,
     #[serde(default, deserialize_with = "more")]
     more: Option<More>,
@@ -79,10 +79,6 @@ impl Serialize for Store {
 impl<'de> Deserialize<'de> for Store {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Read { counters, keys, revision, more } = Read::deserialize(deserializer)?;
-        let rows = keys.into_iter().map(|(key, value)| {
-            let revision = value.revision;
-            (key, Row { revision, value })
-        });
         // The first release remembered no removals.
         let none = || Rest { forgotten: revision, removed: Tree::default(), due: Tree::default() };
         let (now, has_changes, rest, couriers) = match more {
@@ -91,9 +87,13 @@ impl<'de> Deserialize<'de> for Store {
             }
             None => (0, false, none(), Couriers::default()),
         };
-        let keys = Table::restored(revision, rows.collect(), rest);
+        let keys = Table::restored(revision, keys, rest);
         Ok(Self { counters, keys, now: Duration::from_millis(now), has_changes, couriers })
     }
+}
+
+fn rows<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tree<Key, Row<Versioned>>, D::Error> {
+    Tree::read_with(deserializer, |value: Versioned| Row { revision: value.revision, value })
 }
 
 /// Reads the version and `More`, if there is anything behind the released part.
