@@ -5,13 +5,14 @@
 mod file;
 mod progress;
 mod receive;
+mod stream;
 
 use crate::disk::{Disk, Job};
 use crate::error::Error;
 use crate::segment::is_full;
 pub use file::Snapshot;
 use file::{Unreadable, is_snapshot, is_unfinished, name_of};
-use holm_raft_core::{Chunk, EntryId, Index, Partial, SnapshotId};
+use holm_raft_core::{Chunk, EntryId, Index, Partial, SnapshotId, SnapshotMeta};
 use receive::{Receiving, Transfer, is_of_a_transfer};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -103,8 +104,26 @@ impl Snapshots {
         })
     }
 
-    /// The snapshot saved by the last [`save_job_of`](Self::save_job_of), once. Its data are a part
-    /// of the mapped file.
+    /// The same without the data in memory. `make` returns their length, and a function that writes
+    /// them. If that writes more or less, the job fails with `InvalidData`.
+    #[must_use = "nothing is saved until the job has run"]
+    pub fn stream_job<W: FnOnce(&mut dyn io::Write) -> io::Result<()>>(
+        &self,
+        meta: SnapshotMeta,
+        make: impl FnOnce() -> io::Result<(u64, W)> + Send + 'static,
+    ) -> Job {
+        let (disk, shared) = (Arc::clone(&self.disk), Arc::clone(&self.shared));
+        Box::new(move || {
+            let ((length, data), last) = (make()?, meta.last);
+            let write = |name: &str| stream::write(&*disk, name, meta, length, data);
+            let saved = save_by(&*disk, &shared, &last, write)?;
+            lock(&shared).saved = Some(saved);
+            Ok(())
+        })
+    }
+
+    /// The snapshot saved by the last [`save_job_of`](Self::save_job_of) or
+    /// [`stream_job`](Self::stream_job), once. Its data are a part of the mapped file.
     #[must_use]
     pub fn saved(&self) -> Option<Snapshot> {
         lock(&self.shared).saved.take()
@@ -251,12 +270,24 @@ fn newest_whole(
 
 /// Returns the snapshot with its data in the mapped file.
 fn save(disk: &dyn Disk, shared: &Mutex<Shared>, snapshot: &Snapshot) -> io::Result<Snapshot> {
-    let id = snapshot.id();
-    let name = name_of(&id.last);
+    save_by(disk, shared, &snapshot.meta.last, |name| write(disk, name, snapshot))
+}
+
+/// `write` creates and syncs the file with the name that it is given.
+fn save_by(
+    disk: &dyn Disk,
+    shared: &Mutex<Shared>,
+    last: &EntryId,
+    write: impl FnOnce(&str) -> io::Result<Snapshot>,
+) -> io::Result<Snapshot> {
+    let name = name_of(last);
     let unfinished = format!("{name}.new");
     remove_if_there(disk, &unfinished)?;
-    let written = write(disk, &unfinished, snapshot);
-    if written.as_ref().is_err_and(is_full) {
+    let written = write(&unfinished);
+    if written
+        .as_ref()
+        .is_err_and(|error| is_full(error) || error.kind() == io::ErrorKind::InvalidData)
+    {
         // Frees the space until the next attempt.
         remove_if_there(disk, &unfinished)?;
     }
@@ -264,7 +295,7 @@ fn save(disk: &dyn Disk, shared: &Mutex<Shared>, snapshot: &Snapshot) -> io::Res
     disk.rename(&unfinished, &name)?;
     disk.sync_directory()?;
     let mut shared = lock(shared);
-    shared.add(disk, &id.last)?;
+    shared.add(disk, last)?;
     let transfer = std::mem::replace(&mut shared.transfer, Transfer::Away);
     shared.transfer = transfer.outdated_by(disk, shared.newest)?;
     Ok(saved)

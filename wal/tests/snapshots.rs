@@ -61,6 +61,52 @@ fn what_was_encoded_leaves_the_memory_once_it_is_saved() {
     assert_eq!(Arc::strong_count(&held), 1, "what is kept is the file's");
 }
 
+/// Streams a snapshot by an encoder that announces `length` bytes, and ignores errors.
+fn stream(snapshots: &Snapshots, snapshot: Snapshot, length: u64) -> std::io::Result<()> {
+    let write = move |to: &mut dyn std::io::Write| {
+        snapshot.data.chunks(1000).for_each(|bytes| drop(to.write_all(bytes)));
+        Ok(())
+    };
+    snapshots.stream_job(snapshot.meta, move || Ok((length, write)))()
+}
+
+#[test]
+fn a_stream_is_saved_whole_or_not_at_all_wherever_the_power_is_cut() {
+    let mut saves = 0;
+    for cut in 0..96 {
+        let disk = SimDisk::new(cut, SimDisk::at_once());
+        let (snapshots, _, _) = Snapshots::open(disk.attach()).expect("opened");
+        stream(&snapshots, snapshot(1), 3000).expect("saved");
+        assert_eq!(snapshots.saved(), Some(snapshot(1)));
+        disk.stop_after(disk.operations() + cut % 12);
+        let saved = stream(&snapshots, snapshot(2), 3000);
+        disk.power_cut();
+        let newest = found(disk.attach()).expect("one is whole").expect("there was one");
+        assert!(newest == snapshot(2) || saved.is_err() && newest == snapshot(1), "{cut}");
+        saves += u32::from(saved.is_ok());
+    }
+    assert!((1..96).contains(&saves), "{saves}");
+}
+
+#[test]
+fn a_stream_of_another_length_or_with_a_failed_sync_is_not_saved() {
+    let disk = SimDisk::new(1, SimDisk::at_once());
+    let files = disk.attach();
+    let (snapshots, _, _) = Snapshots::open(files.clone()).expect("opened");
+    for length in [2000, 3001] {
+        let error = stream(&snapshots, snapshot(1), length).expect_err("it has 3000");
+        assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
+        assert!(files.list().expect("listed").is_empty());
+    }
+    let write = move |to: &mut dyn std::io::Write| {
+        disk.fail_syncs(1);
+        to.write_all(&vec![1; 8 << 20]).expect_err("it is synced on the way");
+        Ok(())
+    };
+    snapshots.stream_job(snapshot(1).meta, || Ok((8 << 20, write)))().expect_err("not durable");
+    assert_eq!(found(files).expect("sound"), None);
+}
+
 #[test]
 fn a_power_cut_at_any_step_leaves_the_old_snapshot_or_the_new_one() {
     for cut in 0..64 {

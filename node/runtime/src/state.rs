@@ -6,6 +6,7 @@ pub(crate) mod applier;
 pub mod codec;
 pub(crate) mod compression;
 pub(crate) mod couriers;
+pub(crate) mod encoded;
 pub(crate) mod envelope;
 mod expiring;
 pub mod machine;

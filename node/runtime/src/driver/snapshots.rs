@@ -23,6 +23,8 @@ use tokio::sync::oneshot;
 const RETRY_TICKS: u64 = 100;
 /// The same for one that could not be read back. A later state may not have the value that failed.
 const RETRY_UNREADABLE_TICKS: u64 = 6_000;
+/// A snapshot with more bytes is encoded a second time, into its file, instead of being kept.
+const KEPT_BYTES_MAX: u64 = 32 << 20;
 
 /// The snapshots on this member's disk, and those on their way to and from it.
 pub(crate) struct SnapshotTraffic {
@@ -164,10 +166,11 @@ impl Driver {
     pub(super) fn save_snapshot(&mut self, Copied { meta, encode }: Copied) {
         let make = move || {
             let unreadable = |error| io::Error::new(ErrorKind::InvalidData, error);
-            encode().map(|data| Snapshot::new(meta, data)).map_err(unreadable)
+            let data = encode(KEPT_BYTES_MAX).map_err(unreadable)?;
+            Ok((data.len(), |to: &mut dyn io::Write| data.write(to)))
         };
         let tell = self.reports(DiskEvent::SnapshotSaved);
-        let job = self.snapshots.files.save_job_of(make);
+        let job = self.snapshots.files.stream_job(meta, make);
         self.edges.disk.run(self.measures.timed(Measures::snapshot_saves, job), tell);
     }
 

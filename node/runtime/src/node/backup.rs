@@ -47,8 +47,9 @@ impl<S: StateMachine> Node<S> {
         };
         #[allow(deprecated, reason = "the simulator's tokio warns of it, and runs it inline")]
         let encoded = tokio::task::spawn_blocking(move || {
-            let data = (copied.encode)().map_err(|error| Error::Encode(error.to_string()))?;
-            Ok(Backup::new(copies.cluster.clone(), copies.member, copied.meta, &data))
+            let data =
+                (copied.encode)(u64::MAX).map_err(|error| Error::Encode(error.to_string()))?;
+            Ok(Backup::new(copies.cluster.clone(), copies.member, copied.meta, &data.kept()))
         });
         encoded.await.map_err(|_| Error::Encode("encoding it panicked; see its message".into()))?
     }

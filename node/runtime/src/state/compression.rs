@@ -12,14 +12,14 @@ use std::io::{self, BufWriter, Write};
 const BLOCK_BYTES: usize = 128 << 10;
 
 /// Compresses what is written to it, one byte at least, as it comes.
-pub(super) struct Compressor {
-    to: BufWriter<selected::Encoder>,
+pub(super) struct Compressor<W: Write> {
+    to: BufWriter<selected::Encoder<W>>,
     written: u64,
 }
 
-impl Compressor {
+impl<W: Write> Compressor<W> {
     /// Appends to `out`.
-    pub(super) fn new(out: Vec<u8>) -> io::Result<Self> {
+    pub(super) fn new(out: W) -> io::Result<Self> {
         let encoder = selected::encoder(out)?;
         Ok(Self { to: BufWriter::with_capacity(BLOCK_BYTES, encoder), written: 0 })
     }
@@ -29,12 +29,12 @@ impl Compressor {
         self.written
     }
 
-    pub(super) fn finish(self) -> io::Result<Vec<u8>> {
+    pub(super) fn finish(self) -> io::Result<W> {
         self.to.into_inner()?.finish()
     }
 }
 
-impl Write for Compressor {
+impl<W: Write> Write for Compressor<W> {
     fn write(&mut self, plain: &[u8]) -> io::Result<usize> {
         let taken = self.to.write(plain)?;
         self.written += taken as u64;
@@ -71,9 +71,9 @@ mod by_c {
     /// Fast, with most of the saving.
     const LEVEL: i32 = 1;
 
-    pub(super) type Encoder = zstd::stream::write::Encoder<'static, Vec<u8>>;
+    pub(super) type Encoder<W> = zstd::stream::write::Encoder<'static, W>;
 
-    pub(super) fn encoder(out: Vec<u8>) -> io::Result<Encoder> {
+    pub(super) fn encoder<W: io::Write>(out: W) -> io::Result<Encoder<W>> {
         Encoder::new(out, LEVEL)
     }
 
@@ -92,24 +92,24 @@ mod by_rust {
 
     /// Each write becomes one frame or more. The encoder finds nothing that repeats at a greater
     /// distance than a block, so larger frames would save nothing.
-    pub(super) struct Encoder(Vec<u8>);
+    pub(super) struct Encoder<W>(W);
 
     #[allow(clippy::unnecessary_wraps, reason = "the C library's may fail")]
-    pub(super) const fn encoder(out: Vec<u8>) -> io::Result<Encoder> {
+    pub(super) const fn encoder<W>(out: W) -> io::Result<Encoder<W>> {
         Ok(Encoder(out))
     }
 
-    impl Encoder {
+    impl<W> Encoder<W> {
         #[allow(clippy::unnecessary_wraps, reason = "the C library's may fail")]
-        pub(super) fn finish(self) -> io::Result<Vec<u8>> {
+        pub(super) fn finish(self) -> io::Result<W> {
             Ok(self.0)
         }
     }
 
-    impl Write for Encoder {
+    impl<W: Write> Write for Encoder<W> {
         fn write(&mut self, plain: &[u8]) -> io::Result<usize> {
             let plain = &plain[..plain.len().min(super::BLOCK_BYTES)];
-            self.0.extend(checked(compress_to_vec(plain, CompressionLevel::Fastest), plain));
+            self.0.write_all(&checked(compress_to_vec(plain, CompressionLevel::Fastest), plain))?;
             Ok(plain.len())
         }
 

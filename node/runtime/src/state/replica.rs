@@ -6,6 +6,7 @@ use crate::cluster::digest::digest;
 use crate::state::answer::{Answered, Applied, Failed, Outcome};
 use crate::state::codec;
 use crate::state::compression::{self, Compressor};
+use crate::state::encoded::{Counted, Encoded};
 use crate::state::envelope::{Body, Envelope, Key, Once};
 use crate::state::machine::{Position, StateMachine};
 use crate::state::retries::{FirstReply, Retries};
@@ -16,7 +17,7 @@ use holm_raft_core::{Index, LogTime, bug};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::any::type_name;
-use std::io;
+use std::io::{self, Write};
 use std::sync::Arc;
 
 /// A state machine, and what Holm replicates beside it.
@@ -67,8 +68,8 @@ pub(crate) struct Frozen<T> {
     is_always_readable: bool,
 }
 
-/// Encodes a frozen state, whatever its type is. The larger the state, the longer it takes.
-pub(crate) type Encode = Box<dyn FnOnce() -> Result<Bytes, Unreadable> + Send>;
+/// [`Frozen::encode`], whatever the state's type is. The larger the state, the longer it takes.
+pub(crate) type Encode = Box<dyn FnOnce(u64) -> Result<Encoded, Unreadable> + Send>;
 
 /// The version and the length.
 const HEAD_BYTES: usize = 9;
@@ -77,33 +78,47 @@ const VERSION_WITHOUT_SYSTEM: u8 = 2;
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
     pub(crate) fn encoding(self) -> Encode {
-        Box::new(|| self.encode())
+        Box::new(|kept_max| self.encode(kept_max))
     }
 
-    /// Its bytes; under one build, equal states have equal bytes. The bytes will replace the log
-    /// that led to the state, so this first checks that the state can be decoded from them.
-    pub(crate) fn encode(self) -> Result<Bytes, Unreadable> {
+    /// Its bytes; under one build, equal states have equal bytes. If there are more than
+    /// `kept_max`, they are only counted, and made again when they are written.
+    ///
+    /// The bytes will replace the log that led to the state. So unless the state is always
+    /// readable, they are kept however many they are, to check that it can be decoded from them.
+    pub(crate) fn encode(self, kept_max: u64) -> Result<Encoded, Unreadable> {
         let unreadable = |why: String| Unreadable::Encode { why };
-        let failed = |error: io::Error| unreadable(error.to_string());
-        let Self { retries, system, state, is_always_readable } = self;
+        let needs_check = !self.is_always_readable;
+        let mut counted = Counted::new(if needs_check { u64::MAX } else { kept_max });
         // The length is known at the end.
-        let head = [&[VERSION][..], &[0; HEAD_BYTES - 1]].concat();
-        let mut compressor = Compressor::new(head).map_err(failed)?;
-        codec::write(&(retries, system), &mut compressor).map_err(unreadable)?;
-        let begin = compressor.written();
-        codec::write(&state, &mut compressor).map_err(unreadable)?;
-        // The check decodes another one: no more than two are in memory at a time.
-        drop(state);
-        let length = compressor.written();
-        let mut bytes = compressor.finish().map_err(failed)?;
+        let (begin, length) = self.write(0, &mut counted).map_err(unreadable)?;
+        let Some(mut bytes) = counted.kept else {
+            let write = move |to: &mut dyn Write| self.write(length, to).map(drop);
+            return Ok(Encoded::Later { length: counted.length, write: Box::new(write) });
+        };
         bytes[1..HEAD_BYTES].copy_from_slice(&length.to_le_bytes());
-        if !is_always_readable {
+        // The check decodes another one: no more than two are in memory at a time.
+        drop(self);
+        if needs_check {
             let plain = compression::decompress(&bytes[HEAD_BYTES..], length);
             let plain = plain.map_err(unreadable)?;
             let begin = usize::try_from(begin).expect("it is in memory");
             codec::check::<T>(&plain[begin..]).map_err(unreadable)?;
         }
-        Ok(bytes.into())
+        Ok(Encoded::Kept(bytes.into()))
+    }
+
+    /// Returns where the state machine begins and ends in the plain bytes.
+    fn write(&self, length: u64, to: &mut dyn Write) -> Result<(u64, u64), String> {
+        let failed = |error: io::Error| error.to_string();
+        to.write_all(&[&[VERSION][..], &length.to_le_bytes()].concat()).map_err(failed)?;
+        let mut compressor = Compressor::new(to).map_err(failed)?;
+        codec::write(&(&self.retries, &self.system), &mut compressor)?;
+        let begin = compressor.written();
+        codec::write(&self.state, &mut compressor)?;
+        let end = compressor.written();
+        compressor.finish().map_err(failed)?;
+        Ok((begin, end))
     }
 }
 

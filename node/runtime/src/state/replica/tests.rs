@@ -52,7 +52,7 @@ fn a_retry_after_a_snapshot_is_still_applied_once() {
     let first = replica.apply(&add(5, "k"), Index(3), LogTime(1)).unwrap();
     assert_eq!(reply(first), (5, 3));
     let mut other = summing(0);
-    restore(&mut other, &replica.freeze().encode().unwrap()).unwrap();
+    restore(&mut other, &replica.freeze().encode(0).unwrap().kept()).unwrap();
     let again = other.apply(&add(5, "k"), Index(9), LogTime(2)).unwrap();
     assert_eq!(reply(again), (5, 3));
     assert_eq!(other.state.0, 5);
@@ -67,7 +67,7 @@ fn a_snapshot_of_garbage_changes_nothing_and_says_so() {
     for garbage in [&[][..], &[9, 9, 9], &[255; 40], &[2; 9], &[2; 40]] {
         assert!(restore(&mut replica, garbage).is_err());
     }
-    let whole = replica.freeze().encode().unwrap();
+    let whole = replica.freeze().encode(0).unwrap().kept();
     for at in 0..whole.len() {
         assert!(restore(&mut replica, &whole[..at]).is_err(), "{at} bytes of {}", whole.len());
     }
@@ -98,7 +98,7 @@ fn a_snapshot_has_the_system_state() {
     };
     replica.apply(&envelope(issue), Index(1), LogTime(1)).unwrap().unwrap();
     let mut other = summing(0);
-    restore(&mut other, &replica.freeze().encode().unwrap()).unwrap();
+    restore(&mut other, &replica.freeze().encode(0).unwrap().kept()).unwrap();
     let outcome = other.apply(&envelope(consume), Index(9), LogTime(2)).unwrap();
     let consumed = system::tickets::Reply::Consumed { payload: vec![5] };
     let reply = system::Reply::Ticket(consumed);
@@ -149,7 +149,7 @@ fn the_bytes_of_snapshots_stay_as_they_are() {
     let session = [1, 4, 0, 1, 1, 1, 14, 5, 100, 102];
     let tables = [&key[..], &session].concat();
     let golden = [&tables[..], &[0, 14]].concat();
-    let bytes = replica.freeze().encode().unwrap();
+    let bytes = replica.freeze().encode(0).unwrap().kept();
     assert_eq!(bytes[..9], [&[3][..], &(golden.len() as u64).to_le_bytes()].concat());
     assert_eq!(zstd::stream::decode_all(&bytes[9..]).unwrap(), golden);
 
@@ -159,5 +159,20 @@ fn the_bytes_of_snapshots_stay_as_they_are() {
     before.extend(zstd::stream::encode_all(&plain[..], 1).unwrap());
     let mut other = summing(0);
     restore(&mut other, &before).unwrap();
-    assert_eq!(other.freeze().encode().unwrap(), bytes);
+    assert_eq!(other.freeze().encode(0).unwrap().kept(), bytes);
+}
+
+#[test]
+fn a_large_store_is_not_kept_in_memory_and_has_the_same_bytes() {
+    use crate::state::store::{Command, Store};
+    let mut replica = Replica::new(Store::default(), system::Shared::in_test());
+    for key in (0..20_000).map(|number: u32| number.to_string()) {
+        let value = digest(key.as_bytes()).to_vec().into();
+        replica.state.apply(Command::Put { key, value, expect: None });
+    }
+    let kept = replica.freeze().encode(u64::MAX).unwrap().kept();
+    let (later, mut written) = (replica.freeze().encode(200_000).unwrap(), Vec::new());
+    assert!(matches!(later, Encoded::Later { length, .. } if length == kept.len() as u64));
+    later.write(&mut written).unwrap();
+    assert!(written == kept);
 }
