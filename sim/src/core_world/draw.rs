@@ -273,8 +273,8 @@ fn clients(settings: &Settings, emphasis: Emphasis, random: &mut Random) -> Vec<
     let count = match emphasis {
         _ if beyond => settings.members,
         Emphasis::Cache => 12,
-        Emphasis::Quiet => 2,
-        Emphasis::Behind | Emphasis::Late => settings.members * 5,
+        Emphasis::Quiet | Emphasis::Late => 2,
+        Emphasis::Behind => settings.members,
         _ if many => settings.members * 5,
         _ => settings.members + random.below(4),
     };

@@ -7,6 +7,9 @@ use crate::core_world::random::Random;
 
 type Happenings = Vec<(u64, Happening)>;
 
+/// The first client of a crowd, beyond the usual ones.
+const CROWD: u64 = 40;
+
 /// A combination of faults that chance alone would rarely produce.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Emphasis {
@@ -68,6 +71,10 @@ impl Emphasis {
     }
 
     fn settle(self, settings: &mut Settings, random: &mut Random) {
+        if matches!(self, Self::Behind | Self::Cache | Self::Echoes | Self::Late) {
+            // The history of a crowd on one key would take long to check.
+            settings.keys = 8;
+        }
         match self {
             Self::None | Self::Series => {}
             Self::Crashes => {
@@ -118,7 +125,7 @@ impl Emphasis {
                 settings.relaying = 0;
                 (settings.members, settings.voters) = (5, 5);
                 (settings.append_entries_max, settings.inflight_appends_max) = (64, 16);
-                settings.turn = random.pick(&[2_000, 20_000]);
+                settings.turn = 2_000;
                 settings.election_ticks = random.pick(&[10, 15]);
             }
             Self::Quiet => settings.snapshot_entries = random.pick(&[1, 1, 2]),
@@ -181,6 +188,7 @@ impl Emphasis {
                 Self::Cache => story.found_and_lost(time, member),
                 Self::Quiet => story.covered(time, member),
                 Self::Echoes if story.random.one_in(2) => story.echoes(time, member),
+                Self::Echoes if story.random.one_in(2) => story.forwarded_again(time, member),
                 Self::Behind => story.behind(time, member),
                 Self::Room if story.random.one_in(2) => story.full(time, member),
                 Self::Late => story.late(time, member),
@@ -274,6 +282,7 @@ impl Story<'_> {
             }
         }
         let still = cut + self.random.between(1_000, time_out);
+        self.crowd(still + 1, leader, 24);
         let lasting = lasting + self.random.between(1_000, 2 * time_out);
         self.happenings.push((
             still,
@@ -305,24 +314,46 @@ impl Story<'_> {
         lasting
     }
 
-    /// A leader is cut off while clients write to it. What the next leader sends it comes late, and
-    /// it stands still until there is a third one, so that it replaces its entries twice at once.
+    /// Further clients write at one member, all at once.
+    fn crowd(&mut self, time: u64, at: u64, count: u64) {
+        let keys = self.settings.keys;
+        let write = |client| (time, Happening::AddTo { client, key: client % keys, value: 1, at });
+        self.happenings.extend((CROWD..CROWD + count).map(write));
+    }
+
+    /// A leader writes entries that nobody gets, and stands still while three others lead. The
+    /// second one's entry reaches only it. So it replaces entries twice in one write, the second
+    /// time further on.
     fn late(&mut self, time: u64, member: u64) -> u64 {
-        let time_out = self.time_out();
-        let next = self.another(member);
-        let (cut, apart) = (time + 200_000, 5 * time_out);
-        let (healed, lasting) = (cut + apart, 4 * time_out);
-        let others = || (1..=self.settings.members).filter(|other| ![member, next].contains(other));
+        let (time_out, next) = (self.time_out(), self.another(member));
+        let (cut, lasting) = (time + 200_000, 7 * time_out);
+        let second = cut + self.random.between(2 * time_out, 3 * time_out);
         self.happenings.push((time, Happening::Transfer { member }));
-        self.happenings.push((cut, Happening::Isolate { member, lasting: apart }));
-        self.happenings.push((healed - time_out / 2, Happening::Transfer { member: next }));
-        self.happenings.extend(others().map(|b| (healed, Happening::Part { a: next, b, lasting })));
-        let factor = self.random.pick(&[30, 100]);
-        self.happenings.push((healed, Happening::Slow { from: next, to: member, factor, lasting }));
-        // After it has refused the first entries, and before the right ones arrive.
-        let still = healed + self.random.between(15_000, 100_000);
-        self.happenings.push((still, Happening::Pause { member, lasting: 3 * time_out }));
-        apart + lasting
+        self.crowd(cut + 1, member, 6);
+        self.happenings.push((cut + 10_000, Happening::Pause { member, lasting }));
+        self.happenings.push((second, Happening::Transfer { member: next }));
+        for to in (1..=self.settings.members).filter(|other| *other != member) {
+            self.happenings.push((cut, Happening::Cut { from: member, to, lasting }));
+            if to != next {
+                // Their votes wait for their disks, and leave after the cut.
+                self.happenings.push((second, Happening::Stall { member: to, lasting: 50_000 }));
+                let lasting = 3 * time_out;
+                self.happenings.push((second + 40_000, Happening::Cut { from: next, to, lasting }));
+            }
+        }
+        200_000 + lasting
+    }
+
+    /// A leader appends forwarded proposals, but its answers are lost. It restarts, and gets some
+    /// of them again.
+    fn forwarded_again(&mut self, time: u64, leader: u64) -> u64 {
+        let (to, asked, lasting) = (self.another(leader), time + 200_000, 30_000);
+        self.happenings.push((time, Happening::Transfer { member: leader }));
+        let lost = Happening::Lossy { from: leader, to, millionths: 1_000_000, lasting };
+        self.happenings.push((asked, lost));
+        self.crowd(asked + 1, to, 8);
+        self.happenings.push((asked + lasting, Happening::Kill { member: leader, lasting: 1_000 }));
+        200_000 + 2 * self.time_out()
     }
 
     /// A member restarts, and then its requests get no answers, except for those to its last
@@ -346,6 +377,8 @@ impl Story<'_> {
             self.happenings.push((time + lasting + after, Happening::PowerCut { member, lasting }));
         } else {
             let (operations, cuts) = (self.random.pick(&[5, 20, 60]), self.random.between(2, 3));
+            // One write then fills several segments.
+            self.crowd(time, member, 8);
             self.happenings.push((time, Happening::LightsOut { member, operations, cuts }));
         }
         100_000

@@ -102,6 +102,13 @@ impl Member {
             found.push(entry);
         }
         found.restored();
+        let time = found.entry(recovered.last.index).map_or(recovered.start.time, |last| last.time);
+        ensure((recovered.last_time == time).into(), "log time outlives a restart", || {
+            format!(
+                "{} ends its log at {time:?}, and goes on from {:?}",
+                self.me, recovered.last_time
+            )
+        })?;
         durable::finds(self.me, &self.shadow, &found)?;
         if !self.doubtful {
             let crash = if self.lost_power { Crash::PowerCut } else { Crash::Kill };
