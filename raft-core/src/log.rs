@@ -196,11 +196,14 @@ impl Log {
     }
 }
 
-/// The most marks that are kept.
+/// With this many marks, or twice as many as were kept last time, they are thinned out.
 const MARKS_MAX: usize = 1024;
 /// The gap between two marks is at most 1/20 of their distance from the log's end. That leaves
 /// about 40 · ln(n / 20) marks for n entries: 985 for 10^12.
 const STEP: u64 = 20;
+/// The most bytes in a gap between entries that the log still has. Within a gap that is larger than
+/// the window, a follower would get only one entry for each round trip.
+const GAP_BYTES_MAX: u64 = 1 << 20;
 
 /// The size of the entries, as running sums at some indexes: close together at the log's end, and
 /// ever further apart towards its beginning. Limits in bytes rely on it. Estimates err on the safe
@@ -210,6 +213,10 @@ const STEP: u64 = 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Weights {
     marks: Vec<Mark>,
+    /// How many marks were left when they were last thinned out.
+    kept: usize,
+    /// The log is compacted up to here.
+    start: Index,
 }
 
 /// All entries up to `index` weigh `sum`, counted from the first mark.
@@ -223,7 +230,7 @@ impl Weights {
     /// From the running sums of a log on disk, ascending. Entries outside them count as weightless.
     pub(crate) fn restore(sums: &[(Index, u64)]) -> Self {
         let mark = |(index, sum): &(Index, u64)| Mark { index: *index, sum: *sum };
-        let mut weights = Self { marks: sums.iter().map(mark).collect() };
+        let mut weights = Self { marks: sums.iter().map(mark).collect(), ..Self::default() };
         weights.thin_out();
         weights
     }
@@ -234,20 +241,27 @@ impl Weights {
         let mut kept = Vec::from([last]);
         for pair in self.marks.windows(2).rev() {
             let [older, mark] = [pair[0].index.0, pair[1].index.0];
-            let newer = kept.last().map_or(mark, |kept| kept.index.0);
-            if mark < newer && (newer - older) * STEP > last.index.0 - older {
+            let newer = *kept.last().expect("the last mark is kept");
+            let is_wide = (newer.index.0 - older) * STEP > last.index.0 - older;
+            let is_heavy = newer.index > self.start && newer.sum - pair[0].sum > GAP_BYTES_MAX;
+            if mark < newer.index.0 && (is_wide || is_heavy) {
                 kept.push(pair[1]);
             }
         }
         // All sums count from the first mark.
         kept.extend(self.marks.first().filter(|first| first.index < last.index));
         kept.reverse();
-        self.marks = kept;
+        (self.kept, self.marks) = (kept.len(), kept);
+    }
+
+    /// The entries up to `start` will not be sent any more.
+    pub(crate) const fn compact(&mut self, start: Index) {
+        self.start = start;
     }
 
     /// The entry at `index` was appended.
     pub(crate) fn append(&mut self, index: Index, weight: u64) {
-        if self.marks.len() == MARKS_MAX {
+        if self.marks.len() >= MARKS_MAX.max(2 * self.kept) {
             self.thin_out();
         }
         if self.marks.is_empty() {
@@ -414,10 +428,25 @@ mod tests {
     }
 
     #[test]
+    fn a_follower_that_is_far_behind_gets_most_of_a_window() {
+        let mut appended = Weights::default();
+        (1..=1_000_000).for_each(|index| appended.append(Index(index), 1024));
+        let sums: Vec<_> = (0..=1_000_000).map(|index| (Index(index), index * 1024)).collect();
+        for known in [appended, Weights::restore(&sums)] {
+            assert!(known.marks.len() < 5_000, "{} for a GB", known.marks.len());
+            for after in (0..990_000).step_by(997) {
+                let sent = known.reach(Index(after), 8 << 20).0.saturating_sub(after);
+                assert!((6 << 10..=8 << 10).contains(&sent), "{sent} entries after {after}");
+            }
+        }
+    }
+
+    #[test]
     fn the_newest_entries_are_weighed_exactly() {
         let mut known = Weights::default();
         for index in 1..=1_000_000 {
             known.append(Index(index), 4096);
+            known.compact(Index(index.saturating_sub(10_000)));
         }
         assert!(known.marks.len() <= MARKS_MAX);
         assert_eq!(known.between(Index(999_985), Index(999_995)), 10 * 4096);

@@ -182,6 +182,7 @@ impl Core {
         let (index, log) = (start.id.index, &mut self.log);
         if index > log.start().index && index <= log.applying() && log.contains(start.id) {
             log.compact(start.id);
+            self.weights.compact(start.id.index);
             self.membership.compact(index);
             self.writes.compact(start);
         }

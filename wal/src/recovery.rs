@@ -52,8 +52,11 @@ pub struct Torn {
 }
 
 impl Recovered {
-    /// The most samples of the log's size that a core gets; it keeps as many as it needs.
-    const WEIGHTS_MAX: usize = 4096;
+    /// How many samples of the log's size a core gets; it keeps as many as it needs. A long log has
+    /// one for each 16 KiB, so that a follower's window always spans several.
+    fn samples(wal: &Wal) -> usize {
+        usize::try_from(wal.bytes() >> 14).unwrap_or(usize::MAX).max(4096)
+    }
 
     /// What a core continues from, with this log. The driver adds the newest snapshot, and the part
     /// that has arrived of another one: [`Snapshots::open`](crate::Snapshots::open) returns both.
@@ -73,7 +76,7 @@ impl Recovered {
             last: self.last.index,
             last_time: self.last_time,
             configurations: self.configurations.iter().map(decoded).collect::<Result<_, _>>()?,
-            weights: wal.weights(Self::WEIGHTS_MAX),
+            weights: wal.weights(Self::samples(wal)),
             ..Restored::default()
         })
     }
