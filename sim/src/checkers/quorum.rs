@@ -84,6 +84,8 @@ pub fn halves(configuration: &Configuration) -> [BTreeSet<MemberId>; 2] {
 
 fn durable(log: &Shadow, index: Index, chain: Option<Chain>) -> bool {
     let compacted = log.acked.start.index >= index;
-    let held = log.floor() >= index && log.chain(index) == chain;
+    // The model forgets an entry when its compaction is written, the disk when that is durable.
+    let is_being_compacted = log.start.index > index;
+    let held = log.floor() >= index && (is_being_compacted || log.chain(index) == chain);
     compacted || held
 }
