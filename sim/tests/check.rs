@@ -260,7 +260,7 @@ fn clients_check_their_replies_and_what_they_read() {
     let failed = check(Auction::<Capped>::default(), bidders(), Sweep::seeds(0..20));
     let failed = failed.expect_err("somebody bids more");
     assert_eq!(failed.violation.checker, "client", "{failed}");
-    assert!(failed.violation.says.contains(": 60 after 6"), "{failed}");
+    assert!(failed.violation.says.contains(": 60 after 75"), "{failed}");
 }
 
 #[test]
