@@ -35,7 +35,7 @@ impl Encoded {
     }
 }
 
-/// Counts what is written, and keeps it until it is too much.
+/// Counts the written bytes, and keeps them unless they exceed `kept_max`.
 pub(super) struct Counted {
     pub(super) length: u64,
     pub(super) kept: Option<Vec<u8>>,

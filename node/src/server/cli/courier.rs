@@ -53,7 +53,7 @@ pub(super) enum CourierAction {
     Pack(pack::PackArgs),
     /// Take the bundles for this side from a folder or file
     Take(take::TakeArgs),
-    /// Print the status and body of a request's answer; fails while there is none
+    /// Print the status and body of a request's answer; fails until it has arrived
     Answer {
         /// The courier
         name: String,
