@@ -30,7 +30,7 @@ use std::fmt;
 pub struct Violation {
     /// The checker that found it.
     pub checker: &'static str,
-    /// What it found.
+    /// The finding.
     pub says: String,
 }
 

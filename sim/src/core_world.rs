@@ -160,7 +160,7 @@ struct Simulation {
     calm: bool,
     kept_down: Option<usize>,
     messages: u64,
-    /// What the run goes through, if a search wants to know.
+    /// The situations reached, if a search needs them.
     situations: Option<Situations>,
     settled: bool,
     violation: Option<Violation>,
@@ -256,7 +256,7 @@ impl Simulation {
         self.run_observed().0
     }
 
-    /// Also returns what it went through.
+    /// Also returns the situations reached.
     fn run_observed(mut self) -> (Outcome, Option<Situations>) {
         // A failed assertion in the core or the log is a broken invariant, too.
         let ended = caught(|| {

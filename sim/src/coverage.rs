@@ -13,7 +13,7 @@ const ROLES: &[&str] = Raft::ROLES;
 /// The kinds of messages.
 const KINDS: &[&str] = Body::NAMES;
 
-/// Messages that many runs bring to members in every role.
+/// Messages that a long sweep delivers to every role.
 const TAKEN_BY_ALL: [&str; 13] = [
     "pre-vote",
     "pre-voted",
@@ -29,9 +29,9 @@ const TAKEN_BY_ALL: [&str; 13] = [
     "read",
     "read-at",
 ];
-/// Others, with the roles that take them in many runs. In another role a member gets them only as
-/// the answer to a question from before, or from one leader during another's term or election. Of a
-/// message that is in neither list, somebody must take one.
+/// Other messages, with the roles that a long sweep delivers them to. Other roles get them only as
+/// late answers, or from one leader during another's term or election. A message in neither list
+/// must reach at least one role.
 const TAKEN_BY: [(&str, &[&str]); 4] = [
     ("rejected", &["follower", "leader"]),
     ("timeout-now", &["follower"]),
@@ -92,7 +92,7 @@ impl World {
         }
     }
 
-    /// Events that a sweep must reach, or it has shown too little.
+    /// Events that a sweep must reach to pass.
     const fn expected(self) -> &'static [&'static str] {
         match self {
             Self::Core => &[],
@@ -101,7 +101,7 @@ impl World {
     }
 }
 
-/// Counts of what was reached.
+/// Counts of events reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
     /// Where.

@@ -72,7 +72,7 @@ pub use mutations::Bug;
 #[cfg(madsim)]
 pub use running::{replay, run, shrink};
 
-/// Events that a sweep must reach besides all words of schedules, or it has shown too little.
+/// Events that a sweep must reach to pass, besides all words of schedules.
 pub(crate) const EXPECTED: &[&str] = &[
     "answers in a claim's name",
     "backups taken",

@@ -52,7 +52,7 @@ pub struct Outcome {
     pub micros: u64,
     /// A hash of all replies and states of the embedder's state machine; 0 without one.
     pub digest: u64,
-    /// What the run reached.
+    /// The run's coverage.
     pub coverage: Coverage,
     /// The broken invariant, if there is one.
     pub violation: Option<Violation>,

@@ -92,7 +92,7 @@ impl PendingHandshakes {
             self.attempts.retain(|_, bucket| bucket.ready_at(rate, now) > now);
         }
         if self.attempts.len() >= ADDRESSES_MAX && !self.attempts.contains_key(from) {
-            // So many addresses at once are an attack: turn new ones away.
+            // This many addresses at once is an attack: refuse new ones.
             return false;
         }
         let rate = NonZeroU64::from(shared.limits.handshakes_per_second);

@@ -17,7 +17,7 @@ pub struct Config {
     pub cluster: String,
     /// Which recovery of the cluster this member belongs to.
     pub epoch: Epoch,
-    /// Who this member is.
+    /// This member's id.
     pub me: MemberId,
     /// The bound listener for peers; `None` for a member that only dials.
     pub listener: Option<Listener>,

@@ -43,7 +43,7 @@ pub(crate) async fn dial(
 }
 
 impl DialError {
-    /// What it counts as, if the other end failed the handshake.
+    /// The refusal to count, if the peer failed the handshake.
     pub(crate) fn refusal(&self) -> Option<(Refusal, &str)> {
         match self {
             Self::Refused(refused) => Some((refused.why, &refused.detail)),

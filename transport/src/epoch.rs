@@ -20,8 +20,8 @@ impl Epoch {
         self == other || self == Self::NONE_YET || other == Self::NONE_YET
     }
 
-    /// Folds the epoch into the two bytes that a hello has for it: 0 and [`u16::MAX`] stand for the
-    /// two constants above, and for nothing else.
+    /// Folds the epoch into a hello's two bytes. 0 and [`u16::MAX`] are reserved for the two
+    /// constants above.
     pub(crate) fn short(self) -> u16 {
         match self {
             Self::FIRST => 0,

@@ -29,8 +29,8 @@ pub struct KeyPair {
     public: PublicKey,
 }
 
-/// Random bytes from the operating system, for new keys only: what a running member draws comes
-/// from its configured seed.
+/// Random bytes from the operating system, for new keys only: a running member draws from its
+/// configured seed.
 fn random(out: &mut [u8]) {
     // Unlike /dev/urandom, it waits until the system has collected enough entropy after its start.
     #[cfg(unix)]

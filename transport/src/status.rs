@@ -19,10 +19,10 @@ pub struct PeerStatus {
     pub held: Duration,
     /// The round trip of the latest ping.
     pub round_trip: Option<Duration>,
-    /// What was written to its link since start, including frames it relays, and what other links
-    /// carried for it.
+    /// Traffic written to its link since start, including frames it relays, plus traffic for it on
+    /// other links.
     pub sent: Traffic,
-    /// What was received from its link since start, or through relays.
+    /// Traffic received since start, on its link or through relays.
     pub received: Traffic,
     /// Frames lost since start, by reason; reasons that did not occur are absent.
     pub lost: BTreeMap<Lost, u64>,

@@ -32,7 +32,7 @@ pub struct Transport {
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// What a transport delivers.
+/// An event from a transport.
 ///
 /// Frames arrive in the order in which a connection carried them. When a connection replaces
 /// another one of the same member, or a route through relays, there is neither a `Down` nor an
@@ -43,7 +43,7 @@ pub enum Inbound {
     Message(Message),
     /// A note, from the application of the member at the other end.
     Note {
-        /// Who sent it.
+        /// The sender.
         from: MemberId,
         /// Its bytes; at most `note_bytes_max`.
         note: Bytes,
@@ -53,7 +53,7 @@ pub enum Inbound {
         /// The member.
         peer: MemberId,
     },
-    /// It is not reached any more. A member that restarts, or comes back in another incarnation,
+    /// It is no longer reachable. A member that restarts, or comes back in another incarnation,
     /// goes down before it comes up again.
     Down {
         /// The member.

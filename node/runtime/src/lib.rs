@@ -1,7 +1,7 @@
-//! A member that runs, compiled once for all programs that embed it.
+//! The runtime of a member, compiled once for all embedders.
 //!
-//! This crate is the inside of `holm`: depend on `holm`, which exports what users need. What stands
-//! here beyond that may change at any time.
+//! This crate is internal: depend on `holm`, which re-exports the public API. Everything else here
+//! may change at any time.
 #![forbid(unsafe_code)]
 
 #[cfg(madsim)]

@@ -1,5 +1,4 @@
-//! The storage of a member that does not run: how it is opened, repaired, recovered and restored;
-//! and the format of backups.
+//! Opens, repairs, recovers and restores a stopped member's storage, and defines the backup format.
 
 pub mod backup;
 pub(crate) mod links;

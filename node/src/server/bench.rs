@@ -148,7 +148,7 @@ fn line(round: &Round) -> String {
     )
 }
 
-/// The smallest latency that `hundredths` of 100 do not exceed; zero if there are none.
+/// The latency at percentile `hundredths`; zero if there are no samples.
 fn quantile(ascending: &[Duration], hundredths: usize) -> Duration {
     let rank = (ascending.len() * hundredths).div_ceil(100);
     ascending.get(rank.saturating_sub(1)).copied().unwrap_or_default()

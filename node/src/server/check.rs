@@ -65,7 +65,7 @@ fn check_permissions(folder: &Path, lock: &Path) -> io::Result<()> {
     }
 }
 
-/// Windows only tells when a file is made, which a check must not do.
+/// Windows reveals this only on creating a file, which a check can't do.
 #[cfg(windows)]
 fn check_permissions(_folder: &Path, _lock: &Path) -> io::Result<()> {
     Ok(())

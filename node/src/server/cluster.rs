@@ -57,15 +57,15 @@ pub enum ClusterError {
     /// The operating system refused something.
     #[error("{what}: {error}")]
     System {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// What the system said.
+        /// The system's error.
         error: io::Error,
     },
-    /// A member has ended, or did not do in time what was waited for.
+    /// A member exited, or a wait for it timed out.
     #[error("{what}{log}")]
     Member {
-        /// What was waited for.
+        /// The awaited event.
         what: String,
         /// The end of the member's log.
         log: String,

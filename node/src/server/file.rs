@@ -1,5 +1,5 @@
-//! The configuration of `holm serve`: [`ServeConfig`] is what the file, the environment and the
-//! flags say together, checked. The table of all settings is in `settings`.
+//! The configuration of `holm serve`: [`ServeConfig`] merges and validates the file, the
+//! environment and the flags. The table of all settings is in `settings`.
 
 mod hosts;
 mod http_options;
@@ -38,7 +38,7 @@ pub struct ServeConfig {
     pub node: u64,
     /// Where the log and the snapshots are.
     pub storage: Storage,
-    /// Whether a cluster may be formed although most voters keep nothing over a restart.
+    /// Whether a cluster may be formed although most voters keep their log in memory.
     pub allow_memory_majority: bool,
     /// Where members are accepted, as `host:port`; `None` if this member only dials.
     pub listen: Option<String>,

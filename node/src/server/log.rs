@@ -12,8 +12,8 @@ use std::time::Duration;
 
 /// The size of the queue, in bytes.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
-/// The most bytes of several lines in one write (`PIPE_BUF`): up to there, a pipe does not mix in
-/// what other processes write.
+/// The most bytes of several lines in one write (`PIPE_BUF`). Pipe writes up to this size are
+/// atomic.
 const WRITE_BYTES_MAX: usize = 4096;
 /// How long [`Log::flush`] waits while nobody reads.
 pub(super) const FLUSH_MAX: Duration = Duration::from_millis(500);

@@ -1,5 +1,5 @@
-//! Writes new files so that they are complete or not there, and overwrites none. The files of a new
-//! cluster are in the library (`Setup`).
+//! Writes new files atomically, and never overwrites one. The files of a new cluster are in the
+//! library (`Setup`).
 
 pub(super) use holm_runtime::config::setup::{
     SEALED, Serves, Setup, config_text, key_text, make_private_folder, parent_of, quoted,

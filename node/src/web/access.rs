@@ -64,7 +64,7 @@ pub struct KnownToken {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tokens(Vec<KnownToken>);
 
-/// What a member tells another one about the client whose request it forwards.
+/// The client's details, sent along with a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ForwardedClient {
     /// The client's role on the member that it asked.
@@ -213,7 +213,7 @@ impl Tokens {
 }
 
 impl Role {
-    /// Checks that this role may do what needs the other.
+    /// Checks that this role includes `needs`.
     pub(crate) fn may(self, needs: Self) -> Result<(), Denied> {
         if self < needs { Err(Denied::Role { has: self, needs }) } else { Ok(()) }
     }

@@ -160,7 +160,7 @@ impl Problem {
         }
     }
 
-    /// An error that the library has and this file does not know.
+    /// A library error that this file does not handle.
     pub(crate) fn unforeseen(error: &dyn std::error::Error) -> Self {
         let mend = "report this as a defect of holm";
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "unforeseen", error.to_string(), mend)

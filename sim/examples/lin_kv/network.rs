@@ -16,7 +16,7 @@ pub(crate) struct Network {
     /// Of 1,000 messages.
     loss: u64,
     random: Random,
-    /// Who does not hear whom.
+    /// The cut directions.
     cut: BTreeSet<(String, String)>,
     is_over: bool,
     sent: u64,

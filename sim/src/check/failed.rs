@@ -25,7 +25,7 @@ pub struct Failed {
     pub violation: Violation,
     /// Its schedule, reduced to what the failure needs; [`replay`](crate::replay) runs it.
     pub schedule: String,
-    /// What is in the schedule.
+    /// The schedule's summary.
     words: String,
     /// How to see the run, or where it was written.
     view: String,

@@ -68,15 +68,15 @@ impl Sweep {
         Ok(self)
     }
 
-    /// Has only faults of these classes. Without any, members only come and go.
+    /// Injects only these classes of faults. With none, members only come and go.
     #[must_use]
     pub fn faults(mut self, classes: &[Class]) -> Self {
         self.wishes.faults = Some(classes.to_vec());
         self
     }
 
-    /// Has faults for so long, in simulated time, at least a second; otherwise for 2 to 8 seconds.
-    /// Then all members must recover.
+    /// Sets how long faults last in simulated time: at least a second, by default 2 to 8. Then all
+    /// members must recover.
     #[must_use]
     pub fn lasting(mut self, faults: Duration) -> Self {
         let micros = u64::try_from(faults.as_micros()).unwrap_or(u64::MAX);

@@ -1,5 +1,5 @@
-//! What a test brings besides its state machine: a [`Workload`] has the [`Client`]s, an invariant
-//! and a model.
+//! A test's inputs besides its state machine: a [`Workload`] has the [`Client`]s, an invariant and
+//! a model.
 
 use crate::core_world::random::Random;
 use holm::{Position, StateMachine};
@@ -38,7 +38,7 @@ pub trait Client<M: StateMachine>: Send {
         Ok(())
     }
 
-    /// It reads the state, which has everything that any client was answered before.
+    /// Checks a read of the state, which includes all commands answered before it.
     ///
     /// # Errors
     /// If the state is wrong.
@@ -56,8 +56,8 @@ impl<M: StateMachine> Workload<M> {
         Self::of_clients(move |_| Drawing(Arc::clone(&draw)))
     }
 
-    /// Takes its commands from clients, which also check what they are answered. `client` creates
-    /// the one with this number, from 1.
+    /// Takes its commands from clients, which also check their replies. `client` creates a client
+    /// from its number, counted from 1.
     #[must_use]
     pub fn of_clients<C: Client<M> + 'static>(
         client: impl Fn(u64) -> C + Send + Sync + 'static,

@@ -1,6 +1,6 @@
-//! Committed entries never change (paper §5.4, figure 3; TLA+ `LogInv`): all members agree on what
-//! is committed, and none drops it. Log time never falls along them, and only counts what leaders
-//! have led: things expire by it.
+//! Committed entries never change (paper §5.4, figure 3; TLA+ `LogInv`): all members agree on them,
+//! and none drops one. Log time, which drives expiry, never decreases along them and advances only
+//! while there is a leader.
 
 use super::shadow::{Chain, Shadow};
 use super::{Check, Violation, ensure};
@@ -75,8 +75,7 @@ impl Committed {
         Ok(())
     }
 
-    /// Checks that log time has only counted the time that leaders had, by their clocks: at most
-    /// this many milliseconds.
+    /// Checks that log time is at most `millis`, the time available to leaders by their clocks.
     ///
     /// # Errors
     /// If it is ahead of that.

@@ -1,7 +1,6 @@
-//! Leaders and voters hear each other, or give each other up (paper §5.2, thesis §6.2; no name in
-//! TLA+): a leader that no majority of voters has answered for two election time-outs has stepped
-//! down, and a voter that has heard from no leader or candidate for as long has campaigned. Times
-//! are the member's own ticks.
+//! Loss of contact is detected (paper §5.2, thesis §6.2; no name in TLA+): a leader steps down
+//! within two election time-outs of last hearing from a majority of voters, and a voter campaigns
+//! within two of last hearing from a leader or candidate. Times are the member's own ticks.
 
 use super::quorum::decide;
 use super::{Check, ensure};
@@ -15,11 +14,11 @@ const LATE: u64 = 5;
 pub struct Contact {
     /// Its term and role after its last tick or message.
     known: (Term, &'static str),
-    /// When something last put off its next election, or its last campaign.
+    /// When its election timer was last reset, or it last campaigned.
     put_off: u64,
     /// When each member last answered it as the leader of this term.
     answered: Vec<(MemberId, u64)>,
-    /// The configuration that it leads by, and since when.
+    /// Its configuration as leader, and since when.
     configured: (Index, u64),
 }
 
@@ -32,12 +31,12 @@ pub enum MayCampaign {
     No,
 }
 
-/// What a message says about contact, before its receiver takes it.
+/// A message's effect on contact, noted before it is delivered.
 #[derive(Clone, Copy, Debug)]
 pub struct Said {
     from: MemberId,
     term: Term,
-    /// Whether it may put off the receiver's next election.
+    /// Whether it may reset the receiver's election timer.
     puts_off: bool,
     /// Whether it answers a leader.
     answers: bool,
@@ -76,7 +75,7 @@ impl Contact {
         self.put_off = now;
     }
 
-    /// The member has taken a message, and is then as in `after`.
+    /// Records a delivered message; `after` is the resulting state.
     pub fn takes(&mut self, said: Said, after: &Glance, now: u64) {
         let before = self.known.0;
         self.moves(after, now);
@@ -88,7 +87,7 @@ impl Contact {
         }
     }
 
-    /// The member is as in `after`. Another role or term begins with a new timer.
+    /// Records the member's state. A new role or term restarts the timer.
     fn moves(&mut self, after: &Glance, now: u64) {
         if self.known != (after.term, after.role) {
             self.known = (after.term, after.role);
@@ -123,13 +122,13 @@ impl Contact {
         may_campaign: MayCampaign,
     ) -> Check {
         self.moves(after, now);
-        // It may be noticed late that something put off the election.
+        // A reset of the election timer may be noticed late.
         let patience = 2 * election_ticks + 2 * LATE;
         if after.role == "leader" {
             if self.configured.0 != set_at {
                 self.configured = (set_at, now);
             }
-            // It judges once in an election time-out, by the configuration then in force.
+            // It checks its quorum once per election time-out, in the current configuration.
             let since = self.put_off.max(self.configured.1);
             if now - since <= patience {
                 return Ok(());

@@ -1,7 +1,7 @@
-//! The promises that leases rely on (thesis §6.4.1). A leader that has asked another member to take
-//! over no longer reads by its lease. A member that has heard from its leader votes for no other
-//! for one election time-out, unless the leader hands over. A member that has just restarted, and
-//! may have heard from a leader before, grants no pre-vote for as long (thesis §4.2.3).
+//! The promises that leases rely on (thesis §6.4.1). A leader that has begun a leadership transfer
+//! no longer reads by its lease. A member that has heard from its leader votes for no other for one
+//! election time-out, except in a transfer. A member that has just restarted, and may have heard
+//! from a leader before, grants no pre-vote for as long (thesis §4.2.3).
 
 use super::{Check, ensure};
 use holm_raft_core::{Ballot, Body, Cause, Glance, MemberId, Message, Term};
@@ -10,10 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The promises so far.
 #[derive(Debug, Default)]
 pub struct Leases {
-    /// Leaders that have handed over, with their terms.
+    /// Leaders that began a transfer, with their terms.
     handed_over: BTreeSet<(MemberId, Term)>,
-    /// Members that campaign because a leader handed over, with their terms: anybody may vote for
-    /// them.
+    /// Targets of leadership transfers, with their terms: any member may vote for them.
     successors: BTreeSet<(MemberId, Term)>,
     /// The leader that each member heard last.
     heard: BTreeMap<MemberId, Heard>,
@@ -84,7 +83,7 @@ impl Leases {
     /// Checks a read that is served at once, in the event that asked for it, and so by lease.
     ///
     /// # Errors
-    /// If the member has handed over in this term.
+    /// If the member began a transfer in this term.
     pub fn served_at_once(&self, me: MemberId, glance: &Glance) -> Check {
         let over = glance.role == "leader" && self.handed_over.contains(&(me, glance.term));
         ensure((!over).into(), Self::HANDED_OVER, || {

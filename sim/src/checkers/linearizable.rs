@@ -110,7 +110,7 @@ const STEPS_MAX: u64 = 2_000_000;
 pub enum Verdict {
     /// There is a valid order.
     Possible,
-    /// There is none.
+    /// No valid order.
     Impossible {
         /// The most operations that can be put into a valid order.
         longest: usize,
@@ -174,7 +174,7 @@ pub fn search(operations: &[Operation], steps_max: u64) -> Verdict {
 /// A call of a client to any object, for [`find_order`].
 #[derive(Clone, Debug)]
 pub struct Call<O, A> {
-    /// What it asks for.
+    /// The operation.
     pub what: O,
     /// When it began, counted over all calls and answers.
     pub begun: u64,
@@ -182,9 +182,9 @@ pub struct Call<O, A> {
     pub ended: Option<(u64, A)>,
 }
 
-/// Searches for an order in which an object can have answered these calls, one after the other,
-/// that agrees with when they began and ended. `next` is the object: from a state and a call it
-/// makes the next state and the answer.
+/// Searches for a sequential order of these calls that explains their answers and respects when
+/// they began and ended. `next` models the object: it maps a state and a call to the next state and
+/// the answer.
 pub fn find_order<O, A: PartialEq, S: Clone + Ord>(
     mut calls: Vec<Call<O, A>>,
     first: S,
@@ -192,7 +192,7 @@ pub fn find_order<O, A: PartialEq, S: Clone + Ord>(
     steps_max: u64,
 ) -> Verdict {
     calls.sort_by_key(|call| call.begun);
-    // Usually there is hardly a choice, and it takes longer to note where the search has been.
+    // Most histories hardly branch, so first try without the cost of tracking visited states.
     let few = (calls.len() as u64 * 4).min(steps_max);
     let search = Searching { calls: &calls, next: &next };
     match search.run(first.clone(), few, None) {
@@ -211,7 +211,7 @@ struct Searching<'a, O, A, F> {
 }
 
 impl<O, A: PartialEq, F> Searching<'_, O, A, F> {
-    /// Searches depth first. Does not go twice where `seen` says that it has been.
+    /// Searches depth first, skipping the states recorded in `seen`.
     fn run<S: Clone + Ord>(
         &self,
         first: S,

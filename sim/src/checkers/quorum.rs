@@ -48,7 +48,7 @@ pub fn commits<'a>(
 /// Whether the members for which `holds` is true are a majority of each half. Counted here, because
 /// the core's own count may be wrong.
 pub fn decide(configuration: &Configuration, holds: impl Fn(MemberId) -> bool) -> bool {
-    // For each half: how many vote, and how many of those hold.
+    // For each half: its voters, and how many satisfy `holds`.
     let (mut old, mut new) = ((0, 0), (0, 0));
     for (member, standing) in configuration.members() {
         let (in_old, in_new) = match standing {

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 pub struct Chain(pub u64);
 
 impl Chain {
-    /// The hash with one more entry.
+    /// Extends the hash by an entry.
     #[must_use]
     pub fn then(self, entry: &Entry) -> Self {
         let mut hash = self.0;
@@ -48,7 +48,7 @@ pub struct Shadow {
     pending: VecDeque<Pending>,
     /// A write that failed, and may have been written in part or completely.
     attempted: Option<Box<Pending>>,
-    /// What is durable.
+    /// Durable state.
     pub acked: Acked,
 }
 
@@ -65,7 +65,7 @@ struct Pending {
     after: Acked,
 }
 
-/// What a crash must not lose.
+/// State that survives a crash.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Acked {
     /// The latest durable write.
@@ -117,8 +117,8 @@ impl Shadow {
                 .any(|write| write.after.hard_state == hard_state && write.ends.contains(&end))
     }
 
-    /// Whether the log ends like this if everything that was written is there. A failed write may
-    /// have got as far as to any of its steps.
+    /// Whether the log ends like this if no write was lost. A failed write may have stopped after
+    /// any of its steps.
     #[must_use]
     pub fn ends_with(&self, end: (EntryId, Chain), hard_state: HardState) -> bool {
         let failed = self.attempted.as_ref();
@@ -211,7 +211,7 @@ impl Shadow {
         let take = (to.0 + 1).saturating_sub(from.0);
         let (skip, take) = (usize::try_from(skip), usize::try_from(take));
         let (skip, take) = (skip.unwrap_or(usize::MAX), take.unwrap_or(0));
-        // A range of a queue can be skipped to without walking it.
+        // `range` seeks without walking the queue.
         let end = skip.saturating_add(take).min(self.entries.len());
         self.entries.range(skip.min(end)..end).map(|(entry, _)| entry)
     }

@@ -27,7 +27,7 @@ struct Found {
     /// How often each checker caught it.
     checkers: BTreeMap<&'static str, u64>,
     reached: u64,
-    /// How many events the first schedule had, and how many are left of it.
+    /// The first schedule's event count before and after shrinking.
     events: Option<(usize, usize)>,
 }
 

@@ -43,7 +43,7 @@ pub(super) fn search(seed: u64, runs: u64, jobs: usize, out: &Path) -> Ended {
     };
     let written = std::fs::write(out, plan.text());
     written.map_err(|error| format!("writing {} failed: {error}; name a file", out.display()))?;
-    // It fails by itself, whatever was searched before.
+    // The failure must reproduce outside the search.
     let again = core_world::replay(plan, Tracing::Off).violation;
     debug_assert_eq!(again, outcome.violation);
     let violation = outcome.violation.map(|violation| violation.to_string()).unwrap_or_default();

@@ -30,7 +30,7 @@ pub(super) struct Clients {
     requests: Vec<Vec<(RequestNumber, u64, u64)>>,
     /// When a client was last answered.
     pub(super) answered: u64,
-    /// What the clients are for a guest, if there is one.
+    /// The guest's clients, if there is a guest.
     of_guest: Option<Box<dyn GuestClients>>,
 }
 
@@ -339,7 +339,7 @@ impl Simulation {
         }
     }
 
-    /// Tells a guest's client what it was answered, or shows it what it reads.
+    /// Passes a guest's client its reply, or the state that it reads.
     fn tell_guests_client(&mut self, client: u64, current: &Current) -> Check {
         let Some(of_guest) = &mut self.clients.of_guest else { return Ok(()) };
         let Request::Write(_) = current.kind else {

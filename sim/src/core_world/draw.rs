@@ -24,7 +24,7 @@ impl Plan {
         Self::draw_with(seed, mode, &wishes)
     }
 
-    /// The plan of this seed, but for what the caller has decided.
+    /// The plan of this seed, with the caller's overrides.
     pub(crate) fn draw_with(seed: u64, mode: Mode, wishes: &Wishes) -> Self {
         let mut random = Random::new(seed, 1);
         let random = &mut random;
@@ -61,7 +61,7 @@ impl Plan {
     }
 }
 
-/// What the caller decides instead of the seed.
+/// The caller's overrides of the seed's choices.
 #[derive(Clone, Debug)]
 pub(crate) struct Wishes {
     pub(crate) topology: Option<Given>,
@@ -264,9 +264,9 @@ fn clients(settings: &Settings, emphasis: Emphasis, random: &mut Random) -> Vec<
     let reads = if beyond || emphasis == Emphasis::Leases { 60 } else { drawn };
     let drawn = random.pick(&[0, 50, 100]);
     let leases = if beyond || emphasis == Emphasis::Leases { 100 } else { drawn };
-    // With a client at each member, one of them asks whoever is cut off. Each waits for its last
-    // answer, so a leader without a majority gets many writes only from many. Not where replication
-    // is so slow that all would be busy with their retries.
+    // With a client at each member, one always reaches the isolated member. Clients wait for their
+    // answers, so it takes many to pile up writes at a leader without a majority. Skip this if
+    // replication is so slow that all would just retry.
     let is_fast = settings.append_entries_max * settings.inflight_appends_max >= 24;
     let many = !beyond && is_fast && random.one_in(if emphasis.has_groups() { 1 } else { 3 });
     let mut value = 0;

@@ -34,7 +34,7 @@ pub(crate) trait GuestFactory: Send + Sync {
 pub(crate) trait GuestClients: Send {
     /// The encoded command that a client sends with one of the world's own.
     fn asks(&mut self, with: &Command) -> Result<Bytes, Violation>;
-    /// A member has applied a command, perhaps not as the first.
+    /// A member applied a command, possibly after others did.
     fn applied(&mut self, applied: &GuestApplied) -> Check;
     /// A client gets the reply to its command.
     fn replied(&mut self, client: u64) -> Check;
@@ -74,7 +74,7 @@ impl State {
     }
 
     /// Applies an entry, if it is a command and not older than its client's last one. A leader's
-    /// first entry stands for a mark, which only brings its log time.
+    /// no-op entry acts as a clock mark: it only advances log time.
     pub(super) fn apply(&mut self, entry: &Entry) -> Result<Option<(Command, Applied)>, Violation> {
         let to = Position::of(entry.id.index, entry.time);
         if entry.kind == EntryKind::Noop

@@ -37,7 +37,7 @@ pub(super) struct Member {
     pub(super) disk: SimDisk,
     jobs: Arc<Mutex<Vec<Job>>>,
     pub(super) running: Option<Box<Running>>,
-    /// What its log must hold.
+    /// The model of its log.
     pub(super) shadow: Shadow,
     /// Its disk may be damaged: it counts as gone until it was restarted.
     pub(super) doubtful: bool,
@@ -72,7 +72,7 @@ pub(super) enum Stop {
     /// Its log is damaged, as found when it was opened or read.
     Damaged(String),
     Rotten(String),
-    /// Its disk has nothing with which it may continue.
+    /// Its disk holds no usable state.
     Lost(String),
     /// An invariant is broken.
     Broken(Violation),
@@ -125,7 +125,7 @@ pub(super) struct Effects {
 pub(super) enum Answer {
     /// The read may be served at this index, which is applied.
     Read { index: Index },
-    /// What became of a proposal.
+    /// A proposal's outcome.
     Proposed(Fate),
     /// Ask another member.
     Refused,
@@ -136,7 +136,7 @@ pub(super) enum Answer {
 pub(super) struct Clock {
     /// In thousandths.
     rate: u64,
-    /// The simulated and the own time at which it was last set, in microseconds.
+    /// Simulated and local time when it was last set, in microseconds.
     set: (u64, u64),
 }
 
@@ -155,7 +155,7 @@ impl Clock {
         self.micros(now) / 1_000
     }
 
-    /// How long a duration of its own takes in simulated time, in microseconds.
+    /// Converts a duration on this clock to simulated microseconds.
     pub(super) const fn takes(&self, micros: u64) -> u64 {
         micros * 1_000 / self.rate
     }

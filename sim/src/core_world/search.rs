@@ -1,5 +1,5 @@
-//! Guided search: [`Search`] keeps the plans whose runs went through a situation that was new, and
-//! varies them, so that runs go where chance alone seldom does.
+//! Guided search: [`Search`] keeps the plans whose runs reached a new situation, and mutates them
+//! to reach states that random runs seldom do.
 
 use super::happening::{Class, Happening};
 use super::plan::{Plan, Settings};
@@ -9,7 +9,7 @@ use super::{Mode, Outcome, Simulation, Tracing};
 
 /// The most plans that are kept; the oldest go first.
 const KEPT_MAX: usize = 500;
-/// Settings that a plan may take over from another one.
+/// Settings that a plan may copy from another one.
 const EXCHANGED: [&str; 13] = [
     "turn",
     "disk_high",
@@ -97,7 +97,7 @@ impl Search {
         plan.happenings.retain(|(_, one)| one.class() == Class::Client || !random.one_in(4));
     }
 
-    /// Takes over the faults and operators' steps of some time from another plan.
+    /// Copies the faults and operators' steps in a time span from another plan.
     fn splice(&mut self, plan: &mut Plan, other: &Plan) {
         let end = plan.settings.faults_end;
         let (from, length) = (self.random.below(end), self.random.between(100_000, 2_000_000));
@@ -130,7 +130,7 @@ impl Search {
     }
 }
 
-/// The same happening in a plan with so many members.
+/// Adapts a happening to this number of members.
 fn among(happening: &Happening, members: u64) -> Happening {
     let mut happening = happening.clone();
     for key in crate::schedule::MEMBERS {

@@ -1,5 +1,5 @@
-//! What a run went through, for the [search](super::search): each pair of consecutive situations in
-//! which a member took a message, as a bit. A situation is coarse: the member's role, the kind of
+//! A run's coverage for the [search](super::search): a bit for each pair of consecutive situations
+//! in which a member received a message. A situation is coarse: the member's role, the kind of
 //! message, how the two compare, and what the member was busy with.
 
 use super::member::Member;
@@ -59,7 +59,7 @@ impl Situations {
     }
 }
 
-/// How the log that a message speaks of compares with the receiver's.
+/// Compares the log position in a message with the receiver's log.
 fn logs(message: &Message, glance: &Glance) -> Ordering {
     match &message.body {
         Body::PreVote { last } | Body::Vote { last, .. } => last.cmp(&glance.last),

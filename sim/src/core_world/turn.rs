@@ -82,8 +82,7 @@ impl Simulation {
         }
     }
 
-    /// A member is about to take a message. An answer to a request of an earlier start says
-    /// nothing.
+    /// Called before a message is delivered. Ignores answers to requests from an earlier start.
     fn note_answer(&mut self, to: usize, message: &Message) {
         let boot = match message.body {
             Body::Proposed { boot, .. } | Body::ReadAt { boot, .. } => Some(boot.0),

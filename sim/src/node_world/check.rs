@@ -18,7 +18,7 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long faults last, unless the sweep says so.
+/// How long faults last by default.
 const LASTING: Duration = Duration::from_secs(10);
 /// How long the clients may take to finish when the faults are over.
 const RECOVERY: Duration = Duration::from_secs(60);
@@ -73,7 +73,7 @@ where
 {
     for seed in sweep.seeds.clone() {
         let (sweep, service, clients) = (sweep.clone(), service.clone(), clients.clone());
-        // Each run has its own thread, for the reasons of the other runs of this world.
+        // One thread per run: hash keys and findings are thread-local.
         let run = move || {
             findings::begin(Tracing::Kept);
             let ended = caught(|| {

@@ -23,7 +23,7 @@ use take::{NotTaken, take};
 use tokio::time::sleep;
 use tracing::subscriber::NoSubscriber;
 
-/// What a sweep must reach, or it has shown too little.
+/// Events that a sweep must reach to pass.
 pub const EXPECTED: &[&str] = &[
     "bundles altered",
     "bundles cut",
@@ -78,7 +78,7 @@ async fn story(sides: &[Side; 2], random: &mut Random) -> Check {
         side.begin(random).await?;
     }
     let has_disasters = !random.one_in(3);
-    // What each side has packed.
+    // Each side's packed bundles.
     let mut sticks: [Vec<Stick>; 2] = Default::default();
     while now() < FAULTS_END && !any_broken() {
         let at = random.pick(&[0, 1]);
@@ -104,7 +104,7 @@ async fn story(sides: &[Side; 2], random: &mut Random) -> Check {
     rules::settled(&sides[1], &sides[0])
 }
 
-/// Does to one of the sticks what couriers do.
+/// Loses, damages or delivers a random stick.
 async fn carry(sticks: &mut Vec<Stick>, (from, to): (&Side, &Side), random: &mut Random) -> Check {
     let Some(newest) = sticks.len().checked_sub(1) else { return Ok(()) };
     let at = newest.saturating_sub(random.pick(&[0, 0, 0, 1, 2, 5, 20]));

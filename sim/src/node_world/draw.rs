@@ -159,8 +159,8 @@ fn faults(
 /// The member with the slow clock, in the mode in which clocks drift too much.
 const SLOW: u64 = 1;
 
-/// What leases could break by when clocks drift too much: leaders that are isolated but do not
-/// notice, because their clock is slow.
+/// Faults that can break leases when clocks drift too much: isolated leaders whose slow clock keeps
+/// them from noticing.
 fn beyond(plan: &Plan, random: &mut Random) -> Vec<(u64, Happening)> {
     let mut drawn = Vec::new();
     let mut time = random.between(500_000, 1_500_000);
@@ -267,7 +267,7 @@ fn clients(plan: &Plan, mode: Mode, random: &mut Random) -> Vec<(u64, Happening)
 }
 
 impl Place {
-    /// The simulated duration of what takes `micros` by this clock.
+    /// Converts `micros` on this clock to simulated time.
     #[must_use]
     pub const fn real(&self, micros: u64) -> u64 {
         micros * 1_000_000 / self.rate

@@ -8,7 +8,7 @@ use holm::Edges;
 use holm::join::{JoinError, JoinTicket, join};
 use std::time::Duration;
 
-/// What a machine needs to join.
+/// A machine's means to join.
 #[derive(Clone)]
 pub(super) struct Invitation {
     pub(super) ticket: JoinTicket,

@@ -33,7 +33,7 @@ pub(super) struct Member {
     pub(super) disk_busy: Cell<bool>,
 }
 
-/// What all members share.
+/// State shared by members.
 struct Common {
     plan: Arc<Plan>,
     net: Net,

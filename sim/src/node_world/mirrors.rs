@@ -1,6 +1,6 @@
-//! Readers that keep a copy of a part of the state, and ask another member each time. What one
-//! member tells as changed must turn the copy into what that member has, whichever member the copy
-//! was from, and whatever happened since: kills, cuts, installed snapshots.
+//! Readers that mirror part of the state, and ask a different member each time. Applying a member's
+//! changes must make the copy equal to that member's state, wherever the copy came from and
+//! whatever happened since: kills, cuts, installed snapshots.
 
 use super::clients::Observed;
 use super::findings::{any_broken, broken, happened};
@@ -30,9 +30,9 @@ struct Mirror {
     commands: BTreeMap<u64, Latest>,
 }
 
-/// What a member tells a reader.
+/// A member's reply to a reader.
 struct Told {
-    /// What has changed since the reader's revision; `None` if that is not known.
+    /// The changes since the reader's revision; `None` if they are unknown.
     changes: Option<Vec<(u64, Option<Latest>)>>,
     revision: u64,
     /// All of it, for comparison.
@@ -55,7 +55,7 @@ impl Told {
     }
 }
 
-/// Follows the state until the clients have had enough.
+/// Follows the state until the clients are done.
 pub(super) async fn follow(members: Rc<Vec<Member>>, observed: Rc<Observed>, mut random: Random) {
     let mut mirror = Mirror::default();
     while !observed.stop.get() && !any_broken() {
@@ -70,7 +70,7 @@ pub(super) async fn follow(members: Rc<Vec<Member>>, observed: Rc<Observed>, mut
 }
 
 impl Mirror {
-    /// `answered` is the number of commands that clients had an answer to before.
+    /// `answered` is the number of commands acknowledged before this call.
     async fn ask(&mut self, node: &Node<Register>, number: u64, answered: u64) {
         let revision = self.revision;
         let news = node.watch(move |register: &Register| Told::since(register, revision));
@@ -91,8 +91,7 @@ impl Mirror {
         }
     }
 
-    /// A member that is cut off tells of no changes either, so a leader has to confirm that there
-    /// are none.
+    /// An isolated member also reports no changes, so a leader must confirm that there are none.
     async fn confirm(&mut self, node: &Node<Register>, number: u64, answered: u64) {
         let revision = self.revision;
         let look = move |register: &Register| (register.applied(), Told::since(register, revision));

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 const ONE_VOTE: &str = "one vote a term";
 const DURABLE: &str = "answers wait for the disk";
 
-/// What a member has promised in its messages.
+/// The promises in a member's messages.
 #[derive(Default)]
 struct Promises {
     /// The highest term in which it voted, campaigned or acknowledged entries.
     term: u64,
     /// Its latest vote, and the term of that.
     vote: (u64, u64),
-    /// What it has acknowledged in its current turn, and the term of that.
+    /// Its acknowledgement in the current turn, with the term.
     matched: (u64, u64),
 }
 

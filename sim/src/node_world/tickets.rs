@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 const NAME: &str = "tickets are consumed once";
 
-/// What is known about a ticket.
+/// A ticket's known history.
 struct Ticket {
     text: Rc<str>,
     /// When it was requested, in microseconds, and for how many milliseconds it is valid.
@@ -50,7 +50,7 @@ enum TicketAnswer {
 }
 
 impl Client {
-    /// Has a ticket issued, by the first member that answers.
+    /// Gets a ticket from the first member that answers.
     pub(super) async fn issue(&self, ticket: u64, millis: u64, mut at: u64) {
         let op = self.begin("issue", ticket, millis, at);
         while self.should_continue() {

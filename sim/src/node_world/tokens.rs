@@ -75,7 +75,7 @@ impl Client {
         JARS.with_borrow_mut(|jars| jars.insert(self.id(), jar));
     }
 
-    /// Has its sessions revoked, if it has one.
+    /// Revokes its sessions, if it has one.
     pub(super) async fn log_out(&self, at: u64) {
         let mut jar = JARS.with_borrow_mut(|jars| jars.remove(&self.id()).unwrap_or_default());
         if let (Some(node), Some(session)) = (self.member(at).running(), jar.session.take()) {
@@ -106,7 +106,7 @@ impl Client {
         JARS.with_borrow_mut(|jars| jars.insert(self.id(), jar));
     }
 
-    /// Has the keys rotated.
+    /// Rotates the keys.
     pub(super) async fn rotate(&self, at: u64) {
         let Some(node) = self.member(at).running() else { return };
         let op = self.begin("rotate-keys", 0, 0, at);

@@ -1,4 +1,4 @@
-//! Lets the release's code use a simulated machine: its traits, for today's edges.
+//! Implements the release's traits for today's simulated edges.
 
 use bytes::Bytes;
 use released::{Answer, Listener, Stream};

@@ -81,7 +81,7 @@ fn topology(seed: u64) -> String {
     text
 }
 
-/// The revisions that clients have been told.
+/// The revisions returned to clients.
 #[derive(Default)]
 struct History {
     written: BTreeSet<u64>,

@@ -461,7 +461,7 @@ impl Harness<'_> {
         self.depth.beyond += usize::from(from == FAR);
     }
 
-    /// What must hold after each step.
+    /// Checks each step's invariants.
     fn check(&mut self) {
         self.take_delivered();
         let Limits { queue_frames_max, queue_bytes_max, .. } = limits();

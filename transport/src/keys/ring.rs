@@ -96,10 +96,10 @@ pub enum RingError {
     /// There are too many.
     #[error("line {line} is one secret too many; keep {} at most", KeyRing::SECRETS_MAX)]
     TooMany {
-        /// Where the first one too many stands, counted from 1.
+        /// The line of the first excess secret, counted from 1.
         line: usize,
     },
-    /// There is none.
+    /// No secrets.
     #[error("there is no secret; write one a line, each begins with {}", Kind::Secret.prefix())]
     Empty,
 }

@@ -27,7 +27,7 @@ const HEAD_BYTES: usize = 40;
 /// The bytes of a neighbour.
 const NODE_BYTES: usize = size_of::<u64>();
 
-/// What a member publishes about its links.
+/// A member's advertisement of its links.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     /// The member that published it.

@@ -75,7 +75,7 @@ pub(crate) enum Update {
     Changed,
     /// Nothing new.
     Same,
-    /// It names somebody who is not a member.
+    /// It names a non-member.
     Stranger,
 }
 

@@ -37,7 +37,7 @@ use wire::Head;
 /// The longest message of a handshake, in bytes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256;
 
-/// What this member needs for a handshake.
+/// This member's handshake credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct Credentials {
     /// The cluster's name.
@@ -52,7 +52,7 @@ pub(crate) struct Credentials {
 
 /// The result of a handshake.
 pub(crate) struct Established {
-    /// Who the peer says it is.
+    /// Its claimed identity.
     pub(crate) introduction: Introduction,
     /// The public key whose private part the peer has proved to hold.
     pub(crate) key: PublicKey,

@@ -27,7 +27,7 @@ pub(crate) enum Wear {
     Good,
     /// An eighth is left: begin a new handshake.
     Due,
-    /// The key must not be used any more.
+    /// The key must no longer be used.
     Spent,
 }
 

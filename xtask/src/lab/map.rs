@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 
-/// The port between members where an address names none.
+/// The default port for links between members.
 const MEMBER_PORT: u16 = 7600;
 
 /// Islands, members and links, as in the file.

@@ -25,7 +25,7 @@ const CLOSED_RULES: u32 = 200;
 /// The name of the nftables table.
 const TABLE: &str = "inet holm_lab";
 
-/// What blocks forbidden connections.
+/// How forbidden dials are blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Firewall {
     Nft,

@@ -55,7 +55,7 @@ fn cost(hash: u64) -> u64 {
     let hash = hash.max(1);
     let shift = hash.leading_zeros();
     let whole = u64::from(63 - shift);
-    // In [2^63, 2^64), which stands for [1, 2).
+    // In [2^63, 2^64), which represents [1, 2).
     let mut mantissa = hash << shift;
     let mut log = whole;
     for _ in 0..DIGITS {

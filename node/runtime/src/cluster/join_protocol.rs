@@ -1,5 +1,5 @@
-//! What a node that is not connected as a member may ask one: to join with a ticket, and whether it
-//! is still a member. Questions and answers are a byte for the version, then postcard.
+//! Requests from a node that has no member link: to join with a ticket, or to check that it is
+//! still a member. Requests and answers are a version byte, then postcard.
 
 use crate::cluster::topology::Link;
 use holm_raft_core::{Incarnation, MemberId, NodeId};
@@ -13,11 +13,11 @@ const VERSION: u8 = 1;
 pub(crate) enum Question {
     Join {
         ticket: String,
-        /// Its `MemberInfo`. The key is the one that it proves, and an empty island stands for that
-        /// of the asked member.
+        /// Its `MemberInfo`. The key comes from the handshake; an empty island means the answering
+        /// member's island.
         info: Vec<u8>,
     },
-    /// Which incarnation is the member with the number of the asking node?
+    /// Which incarnation has the sender's member number?
     Occupant,
 }
 
@@ -32,7 +32,7 @@ pub(crate) enum Said {
     Occupant(Occupant),
 }
 
-/// What a new member has to know.
+/// The reply to an admitted node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Admission {
     /// All members with their `MemberInfo`, including the new one.
@@ -41,7 +41,7 @@ pub(crate) struct Admission {
     pub(crate) links: Vec<Link>,
 }
 
-/// The incarnation that is the member with a number, in the committed configuration.
+/// The incarnation that has a given member number in the committed configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Occupant {
     /// The index of that configuration.
@@ -71,7 +71,7 @@ pub(crate) fn question() -> Vec<u8> {
     encode(&Question::Occupant)
 }
 
-/// The occupant in an encoded answer, if that is what it says.
+/// Decodes an answer; `None` unless it names an occupant.
 pub(crate) fn told(answer: &[u8]) -> Option<Occupant> {
     match decode(answer)? {
         Said::Occupant(occupant) => Some(occupant),

@@ -25,14 +25,14 @@ pub struct Members {
     pub members: Vec<Member>,
 }
 
-/// A member, as the configuration describes it and the asked member sees it.
+/// A member, from the configuration and the reporting member's view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// Its number.
     pub node: u64,
     /// Its incarnation: a random number drawn when its data directory was created.
     pub incarnation: IncarnationNumber,
-    /// What it may do.
+    /// Voting status.
     pub standing: Standing,
     /// Its island.
     pub island: String,
@@ -50,7 +50,7 @@ pub struct Member {
     pub matched: Option<u64>,
     /// How many entries it is behind the leader.
     pub trails: Option<u64>,
-    /// How the asked member reaches it: `self`, `direct`, `inbound`, `via N` or `not connected`.
+    /// The reporting member's route to it: `self`, `direct`, `inbound`, `via N` or `not connected`.
     pub reached: String,
     /// How long this has been so, in milliseconds.
     pub reached_for_ms: u64,
@@ -74,7 +74,7 @@ pub enum Standing {
     Joining,
 }
 
-/// Where a member keeps its log, and so what is left of it after a restart.
+/// Where a member keeps its log, which decides what survives a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StorageKind {
@@ -188,7 +188,7 @@ pub struct ChangeOptions {
     /// Only change the members if they are still those of this index ([`Members::index`]). `None`:
     /// change them in any case.
     pub expect: Option<Index>,
-    /// Risks to take, for which the change would be refused otherwise.
+    /// Accepted risks, which would otherwise block the change.
     pub allow: Vec<Risk>,
     /// How long to wait. `None`: [`Config::request_timeout`](crate::Config::request_timeout).
     pub timeout: Option<Duration>,
@@ -235,7 +235,7 @@ pub enum Refusal {
     Nothing {
         /// The member's number.
         node: u64,
-        /// What it is.
+        /// Its standing.
         standing: Standing,
     },
     /// The key and the kind of storage can't change without a new incarnation.
@@ -306,7 +306,7 @@ pub enum Refusal {
     NoVoter {
         /// The member's number.
         node: u64,
-        /// What it is.
+        /// Its standing.
         standing: Standing,
     },
     /// There is no other voter to lead.
@@ -321,7 +321,7 @@ pub enum Refusal {
          again"
     )]
     NotTakenOver {
-        /// Who was to lead.
+        /// The target.
         to: u64,
     },
 }
@@ -338,12 +338,12 @@ pub enum NotChanged {
     Failed(#[from] Error),
 }
 
-/// What a member can ask of the leader.
+/// A member's request to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LeaderRequest {
     Change {
         change: Change,
-        /// Only if the members are those that were set at this index.
+        /// Only if the current configuration has this index.
         expect: u64,
         allow: Vec<Risk>,
         attempt: Attempt,
@@ -352,19 +352,19 @@ pub(crate) enum LeaderRequest {
     Transfer { to: Option<u64> },
 }
 
-/// Whether the same was asked before, and may have been done.
+/// Whether this is a retry that may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Attempt {
     First,
     Again,
 }
 
-/// What the leader answers.
+/// The leader's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LeaderAnswer {
     /// It is committed, at this index.
     Changed { index: u64 },
-    /// Leadership is being handed over.
+    /// Leadership is being transferred.
     Transferring { from: u64, to: u64 },
     /// Not done, and never will be.
     Refused(Refusal),

@@ -1,5 +1,5 @@
-//! What members tell each other beside the Raft protocol: each kind of [`Note`], and its bytes. The
-//! first byte is the kind. Numbers are little-endian, and u64 unless it says otherwise.
+//! Messages between members outside the Raft protocol: [`Note`] and its encoding. The first byte is
+//! the kind. Numbers are little-endian, and u64 unless stated otherwise.
 //!
 //! ```text
 //!  1  ready                │ nothing, or a byte if the member keeps its log in memory
@@ -28,16 +28,16 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// What one member tells another.
+/// A message outside of Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
-    /// "My storage is empty, and I am to form the cluster."
+    /// "My storage is empty; I'm ready to form the cluster."
     Ready(StorageKind),
     /// "The cluster is formed, and you are a member."
     Formed(Configuration),
     /// "The cluster is formed, and you are not a member."
     FormedWithoutYou,
-    /// The leader says how far each member's log is.
+    /// The leader reports each member's progress.
     Overview(Overview),
     /// "My log is damaged: which entries do you have here?"
     RepairRequest(RangeInclusive<Index>),
@@ -51,7 +51,7 @@ pub(crate) enum Note {
     CallEnded(CallNumber),
 }
 
-/// How far each member's log is, as the leader of a term knows.
+/// Each member's replication progress, from the leader of a term.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Overview {
     pub(crate) term: u64,
@@ -61,8 +61,8 @@ pub(crate) struct Overview {
     pub(crate) matched: BTreeMap<NodeId, u64>,
 }
 
-/// The entries that a member can offer for the repair of another one's log: from the first missing
-/// one on, as many as fit. None if it does not have the first.
+/// Entries offered to repair another member's log: as many as fit, starting at the first missing
+/// one. Empty if the sender lacks that entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RepairOffer {
     /// Whether the member leads, and all these entries are committed.
@@ -79,10 +79,10 @@ pub(crate) struct CallNumber {
     pub(crate) number: u64,
 }
 
-/// What a member asks of another, and waits for.
+/// An RPC request to another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Call {
-    /// To change the members or the leader. Only the leader can.
+    /// Changes the members or the leader. Sent to the leader.
     Leader(LeaderRequest),
     /// For the program that embeds the other member (`Node::serve_calls`).
     Service(Bytes),
@@ -166,7 +166,7 @@ impl Note {
                     }
                     Err(CallFailed::Unserved) => note.put_u8(1),
                     Err(CallFailed::Busy) => note.put_u8(2),
-                    // Only the calling member can know of the others.
+                    // The other errors arise only at the caller.
                     Err(_) => note.put_u8(u8::MAX),
                 }
             }

@@ -5,9 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The commands that the store has got since the first release (`node/extension.rs`). The newest
-/// one that a member knows follows the status that it sends to another. The first release sends
-/// nothing there, and ignores it.
+/// Store commands added since the first release (`node/extension.rs`). A member appends the newest
+/// one it supports to the status it sends to peers. The first release neither sends nor reads this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Extension {
     None = 0,
@@ -77,7 +76,7 @@ impl Status {
     }
 }
 
-/// What a member does.
+/// A member's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Role {
@@ -95,7 +94,7 @@ pub enum Role {
     Leader,
     /// It has stopped.
     Stopped,
-    /// The status is that of a version with other roles.
+    /// A role that this version does not know.
     Unknown,
 }
 
@@ -148,8 +147,8 @@ pub enum DiskState {
     /// Nothing.
     #[default]
     Ok,
-    /// A write has taken longer than an election time-out. After four time-outs, a leader with such
-    /// a disk hands over.
+    /// A write has taken longer than an election time-out. After four, a leader transfers
+    /// leadership.
     Stalled,
     /// It is full: the member accepts no proposals and acknowledges no new entries.
     Full,

@@ -38,7 +38,7 @@ use reach::Reach;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The port between members where an address names none.
+/// The default port for links between members.
 pub const MEMBER_PORT: u16 = 7600;
 
 /// The islands of a cluster, its members, and the links between islands.
@@ -280,12 +280,12 @@ impl Topology {
     }
 }
 
-/// An address as `host:port`, with `port` if it has none. IPv6 addresses stand in brackets.
+/// An address as `host:port`, with `port` if it has none. IPv6 addresses go in brackets.
 ///
 /// # Errors
 /// What is wrong with the address, and how to write it.
 pub fn with_port(text: &str, port: u16) -> Result<String, String> {
-    // A variable that was set from a file may end with a line end.
+    // A variable set from a file may end with a newline.
     let text = text.trim();
     let (host, written) = match text.rsplit_once(':') {
         Some((host, digits)) if !text.ends_with(']') => (host, Some(digits)),

@@ -1,5 +1,5 @@
-//! What a node uses of its machine: `Edges` (disk, clock, entropy, network). All the rest of a node
-//! is deterministic, so a simulator that passes its own edges can replay a run from one seed.
+//! A node's access to its machine: `Edges` (disk, clock, entropy, network). The rest of a node is
+//! deterministic, so a simulator that passes its own edges can replay a run from one seed.
 
 use holm_transport::{Network, Tcp};
 use holm_wal::{Disk, MemoryDisk, RealDisk};
@@ -13,7 +13,7 @@ pub struct Edges {
     pub disk: Arc<dyn Disk>,
     /// Tells the time.
     pub clock: Arc<dyn Clock>,
-    /// Draws the random numbers by which one start differs from another.
+    /// Supplies random numbers, which differ at each start.
     pub entropy: Arc<dyn Entropy>,
     /// Opens connections to the others, and listens for theirs.
     pub network: Arc<dyn Network>,
@@ -25,7 +25,7 @@ pub trait Clock: Send + Sync {
     fn now(&self) -> u64;
 }
 
-/// A source of random numbers that nobody can predict.
+/// A source of unpredictable random numbers.
 pub trait Entropy: Send + Sync {
     /// The next number.
     fn draw(&self) -> u64;

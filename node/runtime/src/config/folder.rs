@@ -8,7 +8,7 @@ use crate::config::{Config, Listen, Storage, secrets, text};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 
-/// What `holm init` and `holm join` write into a member's configuration file.
+/// A member's configuration file, as `holm init` and `holm join` write it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct MemberFile {

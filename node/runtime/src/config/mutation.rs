@@ -21,9 +21,9 @@ holm_raft_core::mutations! {
     MemoryComesBackAsBefore,
     /// A member in memory that has restarted is never admitted again.
     MemoryLeftOutside,
-    /// A member takes any configuration without it for its removal, even one from before it joined.
+    /// A member treats any configuration without it as its removal, even one from before it joined.
     OlderRosterBelieved,
-    /// A ticket to join can be used again and again.
+    /// A join ticket can be reused.
     TicketAdmitsTwice,
     /// "ticket consumed twice"
     TicketForEverybody,
@@ -51,13 +51,13 @@ holm_raft_core::mutations! {
     BackupOfAnotherIndex,
     /// A backup has no retry table.
     BackupWithoutRetries,
-    /// "removal forgotten": a table does not tell of removed keys.
+    /// "removal forgotten": a table does not report removed keys.
     RemovalForgotten,
-    /// "wake-up lost": those who wait for a change don't hear of it.
+    /// "wake-up lost": watchers are not notified of a change.
     WakeUpLost,
     /// "index not rebuilt": a table from a snapshot does not know its latest changes.
     IndexNotRebuilt,
-    /// "no confirmation": a reader takes the silence of its member for "nothing has changed".
+    /// "no confirmation": a reader treats its member's silence as "nothing has changed".
     NoConfirmation,
     /// Couriers, rule 1: they are not part of the cluster's snapshots.
     CourierNotInSnapshots,
@@ -89,7 +89,7 @@ holm_raft_core::mutations! {
     CourierResetsUnasked,
     /// Rule 9: a one-way courier accepts requests.
     CourierQueuesOneWay,
-    /// Rule 10: a bundle counts whichever key has sealed it.
+    /// Rule 10: a bundle sealed with any key is accepted.
     CourierTrustsStrangers,
     /// Rule 10: pieces are proposed before all seals are checked.
     CourierTakesUnchecked,

@@ -10,7 +10,7 @@ use std::io::{ErrorKind, Read};
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// The most that is read of such a file, in bytes.
+/// The most bytes to read from such a file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const NAME_FILE: &str = "name a file that `holm init` or `holm keygen` has written";
@@ -89,7 +89,7 @@ pub fn read(name: &str, path: &Path, mend: &str) -> Result<Zeroizing<String>, Fi
         FileError::new(name, problem, mend)
     };
     let mut file = File::open(path).map_err(unreadable)?;
-    // Of the open file, since another one may be at the path by now.
+    // Check the open file: the path may name another one by now.
     #[cfg(unix)]
     check_private(name, path, &file.metadata().map_err(unreadable)?)?;
     let mut bytes = Zeroizing::new(Vec::new());
@@ -102,7 +102,7 @@ pub fn read(name: &str, path: &Path, mend: &str) -> Result<Zeroizing<String>, Fi
     }
 }
 
-/// Windows has access control lists instead, which are not checked.
+/// Fails if others can access the file. Windows ACLs are not checked.
 #[cfg(unix)]
 fn check_private(name: &str, path: &Path, metadata: &std::fs::Metadata) -> Result<(), FileError> {
     use std::os::unix::fs::MetadataExt;

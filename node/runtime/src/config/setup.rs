@@ -72,13 +72,13 @@ impl Setup {
         };
         let written = self.write(&temporary, serves, "");
         if cfg!(windows) {
-            // There a folder can't replace another one. This only removes an empty one.
+            // Windows can't rename onto a folder. This only removes an empty one.
             let _ = std::fs::remove_dir(folder);
         }
         // This replaces an empty directory only.
         let created = written.and_then(|()| std::fs::rename(&temporary, folder));
         if created.is_err() {
-            // What failed first is the error to report.
+            // Report the original error.
             let _ = std::fs::remove_dir_all(&temporary);
         }
         created.and_then(|()| sync_folder(parent))
@@ -171,7 +171,7 @@ pub fn sync_folder(path: &Path) -> io::Result<()> {
     if cfg!(windows) { Ok(()) } else { File::open(path)?.sync_all() }
 }
 
-/// The folder that a file is in, or is to be in.
+/// A file's folder; the file need not exist.
 pub fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,

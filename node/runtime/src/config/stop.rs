@@ -13,7 +13,7 @@ pub enum Stop {
     Refused(String),
     /// It is no longer a member: it was removed, or replaced by another incarnation.
     Removed(String),
-    /// It can't go on without its state becoming different from that of its peers.
+    /// Continuing would make its state diverge from its peers'.
     Fault(String),
 }
 

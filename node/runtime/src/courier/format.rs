@@ -35,7 +35,7 @@ pub(super) const EXTENSION: &str = ".bundle";
 /// The smallest size to which parts can be limited, in bytes.
 pub const PART_BYTES_MIN: u64 = 256;
 
-/// What anybody can read of a bundle. Only its receiver can check it.
+/// A bundle's cleartext metadata. Only the receiver can verify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Label {
     /// The sender's key.
@@ -45,7 +45,7 @@ pub struct Label {
     pub(super) ephemeral: PublicKey,
     /// Milliseconds since 1970 by the sender's clock.
     pub packed_at_ms: u64,
-    /// The bundle has the keys that changed after this revision. With 0 it is whole.
+    /// The bundle has the keys changed after this revision; 0 means all keys.
     pub since: u64,
     /// The sender's revision.
     pub revision: u64,
@@ -62,7 +62,7 @@ pub(super) struct Head {
 }
 
 impl Label {
-    /// A random number that tells this bundle from others.
+    /// A random number that identifies this bundle.
     pub(super) fn id(&self) -> u64 {
         (&self.ephemeral.0[..]).get_u64_le()
     }

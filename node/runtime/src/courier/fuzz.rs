@@ -1,4 +1,4 @@
-//! What fuzzing calls: `fuzz_bundles`.
+//! The fuzz target `fuzz_bundles`.
 
 use super::format::{DIGEST_BYTES, HEAD_BYTES};
 use super::{InMemory, NewOrigin, Step, Terms, find};

@@ -35,7 +35,7 @@ pub fn find(medium: &dyn Medium) -> io::Result<(Vec<Bundle<'_>>, Vec<BundleError
     for name in names {
         match Bundle::of_part(medium, &name) {
             Ok(Bundle { label, parts, found, .. }) => {
-                // Each after those that it may build on; of those alike the newest first.
+                // Sort by base revision, then newest first.
                 let order = (label.since, Reverse(label.revision), label, parts);
                 let empty = Bundle { medium, label, parts, found: BTreeMap::new() };
                 bundles.entry(order).or_insert(empty).found.extend(found);
@@ -74,7 +74,7 @@ impl<'a> Bundle<'a> {
         }
     }
 
-    /// What it says of itself.
+    /// Its cleartext metadata.
     #[must_use]
     pub const fn label(&self) -> &Label {
         &self.label

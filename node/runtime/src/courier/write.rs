@@ -21,7 +21,7 @@ pub struct Writer<'a> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Written {
-    /// What it holds.
+    /// Its contents.
     pub manifest: Manifest,
     /// The names of its parts.
     pub files: Vec<String>,
@@ -172,7 +172,7 @@ impl Drafts<'_> {
 impl Drop for Drafts<'_> {
     fn drop(&mut self) {
         for part in 1..=self.lengths.len() {
-            // A draft that stays does no harm: nobody takes it.
+            // A leftover draft is harmless: readers skip it.
             let _ = self.medium.remove(&self.name(part));
         }
     }

@@ -11,7 +11,7 @@ use holm_raft_core::MemberId;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// What a handle needs to make backups.
+/// A handle's state for backups.
 #[derive(Debug)]
 pub(crate) struct Copies {
     pub(crate) cluster: String,

@@ -14,7 +14,7 @@ use holm_raft_core::Index;
 use tokio::sync::oneshot;
 
 impl<S: StateMachine> Node<S> {
-    /// The members, by a configuration at least as new as the one in force before the call.
+    /// The members, from a configuration no older than the one in force before the call.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no leader with a quorum confirms this in time;
@@ -23,7 +23,7 @@ impl<S: StateMachine> Node<S> {
         self.members_with(ReadOptions::default()).await
     }
 
-    /// The members, as new as asked for, with its own time-out.
+    /// The members, with the given consistency and time-out.
     ///
     /// # Errors
     /// As for [`members`](Self::members).
@@ -116,7 +116,7 @@ impl<S: StateMachine> Node<S> {
                     expect = now;
                     continue;
                 }
-                // Another change is under way: it is waited for.
+                // Another change is in progress: wait for it.
                 LeaderAnswer::Refused(Refusal::Pending)
                     if options.expect.is_none() && attempt == Attempt::First =>
                 {

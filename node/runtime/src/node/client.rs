@@ -14,8 +14,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Proposes commands that take effect at most once, however often they have to be proposed until
-/// there is an answer; made by [`Node::client`].
+/// Proposes commands that take effect at most once, however often they are retried; made by
+/// [`Node::client`].
 ///
 /// The first command opens a session. It expires after
 /// [`Config::idempotency_retention`](crate::Config::idempotency_retention) without a command, in
@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 pub struct Client<S: StateMachine> {
     node: Node<S>,
     numbers: Mutex<Numbers>,
-    /// Notified whenever a command is answered, or its caller has gone.
+    /// Notified whenever a command is answered or abandoned.
     ended: Notify,
     /// Held while a session is opened.
     opening: tokio::sync::Mutex<()>,
@@ -40,7 +40,7 @@ struct Numbers {
 }
 
 impl Numbers {
-    /// Up to here all commands are answered, or their callers have gone.
+    /// All commands up to this number are answered or abandoned.
     fn answered(&self) -> u64 {
         self.open.first().map_or(self.last, |first| first - 1)
     }
@@ -133,7 +133,7 @@ impl<S: StateMachine> Client<S> {
             return Ok(session);
         }
         let once = Once::OpensSession { retention: self.node.retention() };
-        // If an earlier attempt has opened one as well, that expires.
+        // Any session opened by an earlier attempt just expires.
         let nothing = Body::Command(Bytes::new());
         let opened = self.node.propose_once(nothing, once, wait).await;
         let session = opened.map_err(|error| wait.not_begun(error))?.opened();

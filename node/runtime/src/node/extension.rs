@@ -22,8 +22,8 @@ use std::sync::atomic::Ordering;
 impl Node<Store> {
     /// Changes several keys, or none, and waits until that is applied here.
     ///
-    /// The first change needs an answer from every member, since members of version 0.1.0 would
-    /// stop at it. After that, they can't be members any more.
+    /// The first change needs an answer from every member, since version 0.1.0 would stop at it.
+    /// After that, no member may run that version.
     ///
     /// # Errors
     /// [`Error::OldMember`], or as for [`propose`](Self::propose).
@@ -47,7 +47,7 @@ impl Node<Store> {
         options: ProposeOptions,
     ) -> Result<Applied<Changed>, Error> {
         if fence.as_ref().is_some_and(|fence| !is_key(&fence.key)) {
-            // Nobody can have claimed it.
+            // No such claim can exist.
             return Err(Error::ClaimOver);
         }
         self.extend(Extension::Changes, change.encode(), fence, options).await

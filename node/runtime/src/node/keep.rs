@@ -56,7 +56,7 @@ impl<S: StateMachine> Node<S> {
         self.system.look(|state, _| state.tickets.payload(&name).map(<[u8]>::to_vec))
     }
 
-    /// Encrypts a value, since the log would show it. To decrypt it takes `key`, and the cluster's
+    /// Encrypts a value, since the log would expose it. Decrypting needs `key`, and the cluster's
     /// secret if there is one.
     #[doc(hidden)]
     pub fn seal_note(&self, key: &[u8], note: &[u8]) -> Vec<u8> {

@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// What a reader saw, and up to which index of the log the state was applied.
+/// The result of a read, with the applied index at which it ran.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen<R> {
-    /// What the closure returned.
+    /// The closure's result.
     pub value: R,
     /// How new the state is.
     pub index: Index,
@@ -21,15 +21,14 @@ pub struct Seen<R> {
 /// How new the state has to be that is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// With every write that was answered before the call, on any member. Takes a round to a
-    /// majority.
+    /// Sees every write answered before the call, on any member. Costs a round trip to a majority.
     #[default]
     Linearizable,
     /// The same, without a round if this member leads and has a lease.
     Lease,
-    /// What is applied on this member, however old.
+    /// This member's applied state, however old.
     Local,
-    /// What is applied on this member, once it includes this index.
+    /// This member's state, once it has applied this index.
     From(Index),
 }
 

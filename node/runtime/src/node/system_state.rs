@@ -12,8 +12,7 @@ use bytes::Bytes;
 
 impl<S: StateMachine> Node<S> {
     /// Proposes a command for the system state and waits until it is applied here. It takes effect
-    /// once, however often it has to be proposed until there is an answer. Dropping the future does
-    /// not cancel it.
+    /// once, however often it is retried. Dropping the future does not cancel it.
     ///
     /// # Errors
     /// As for [`propose`](Self::propose).

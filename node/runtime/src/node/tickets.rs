@@ -53,11 +53,11 @@ pub enum TicketError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Made {
     New,
-    /// Somebody else has made one with this name.
+    /// A ticket with this name already exists.
     Taken,
 }
 
-/// If this member's idea of log time is outdated, it is told the right one and tries again.
+/// An attempt with an outdated log time gets the current one back, and is retried.
 const ATTEMPTS_MAX: u32 = 4;
 
 impl<S: StateMachine> Node<S> {
@@ -72,17 +72,16 @@ impl<S: StateMachine> Node<S> {
 impl<S: StateMachine> Tickets<S> {
     /// The most bytes of a purpose.
     pub const PURPOSE_BYTES_MAX: usize = 64;
-    /// The most bytes of what a ticket carries.
+    /// The largest payload, in bytes.
     pub const PAYLOAD_BYTES_MAX: usize = 1024;
-    /// The most bytes that a consumer is named by.
+    /// The longest consumer name, in bytes.
     pub const CONSUMER_BYTES_MAX: usize = 64;
 
-    /// Issues a ticket that can be consumed for `ttl`, 1 s to 400 days in log time. Log time stands
-    /// still while there is no leader, so a ticket may expire late, but never early. The consumer
-    /// gets the payload. That is stored in the log as it is, so it must not be a secret.
+    /// Issues a ticket that can be consumed for `ttl`, 1 s to 400 days in log time. Log time pauses
+    /// while there is no leader, so a ticket may expire late, but never early. The consumer gets
+    /// the payload, which the log stores unencrypted, so it must not be a secret.
     ///
-    /// The ticket is committed once this has returned. If the future is dropped, a ticket may
-    /// remain that nobody has.
+    /// The ticket is committed on return. Dropping the future may leave an orphaned ticket.
     ///
     /// # Errors
     /// [`TicketError::Full`], [`TicketError::Lifetime`], or an error of [`Node::propose`].
@@ -104,13 +103,13 @@ impl<S: StateMachine> Tickets<S> {
         }
     }
 
-    /// The name of a ticket that nobody can consume, but that reserves something for the first who
-    /// makes it, until the ticket is forgotten.
+    /// The name of a ticket that can't be consumed. It reserves `of` for its first creator until
+    /// the ticket is forgotten.
     pub(crate) fn reservation(&self, of: &[u8]) -> Name {
         Name(digest::of(&[b"holm reservation", &self.purpose, of]))
     }
 
-    /// Makes a ticket with this name, unless somebody else has made it with another payload.
+    /// Creates a ticket with this name, unless one exists with another payload.
     pub(crate) async fn make(
         &self,
         name: Name,

@@ -1,7 +1,7 @@
-//! [`Watch`]: what a closure finds in the state of a member, again and again as the state changes.
+//! [`Watch`] streams the results of a closure as a member's state changes.
 //!
-//! The closure travels. [`Watch::next`] sends it to the task that owns the state, and it comes back
-//! with what it has found. So it never runs while nobody waits for its result.
+//! [`Watch::next`] sends the closure to the task that owns the state, which returns it with its
+//! result. So it runs only after a result was requested.
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 /// The most [`Watch`]es of one member at a time.
 pub(crate) const WATCHES_MAX: usize = 256;
 
-/// A stream of what a closure finds in the state of a member; made by [`Node::watch`].
+/// A stream of a closure's results on a member's state; made by [`Node::watch`].
 pub struct Watch<S: StateMachine, R> {
     /// Does not keep the member running.
     requests: mpsc::WeakSender<Request>,
@@ -35,18 +35,18 @@ struct Closure<S, R> {
     seen: Option<Index>,
 }
 
-/// What the closure has found, and itself.
+/// The result and the closure itself.
 type Found<S, R> = (R, Closure<S, R>);
 type Tell<S, R> = oneshot::Sender<Found<S, R>>;
 
-/// The closure with the task that owns the state.
+/// The closure while the state's task holds it.
 struct Looking<S, R>(Option<(Closure<S, R>, Tell<S, R>)>);
 
 impl<S: StateMachine> Node<S> {
-    /// Tells what `look` finds in the state of this member, as a stream. The closure runs at once,
-    /// and then after each batch of commands that was applied and each snapshot that was installed
-    /// here, until it returns `Some`. It runs again once the next result is asked for, if the state
-    /// has changed since. So a slow reader misses states in between, but never the newest one.
+    /// Streams the results of `look` on this member's state. The closure runs at once, and then
+    /// after each applied batch of commands and each installed snapshot, until it returns `Some`.
+    /// It runs again when the next result is requested, if the state has changed since. So a slow
+    /// reader misses intermediate states, but never the newest one.
     ///
     /// Commands wait while the closure runs, so it should be quick. It must not panic.
     ///

@@ -41,8 +41,8 @@ const ROUNDED_MS: u64 = 2;
 /// was suspended. So if you check [`still_mine`](Self::still_mine) *before each answer*, no two
 /// members answer for a key.
 ///
-/// What the kernel was already sending when the process was suspended can't be recalled. A receiver
-/// that must not accept such late messages compares [`token`](Self::token)s, as
+/// Data that the kernel was already sending when the process was suspended can't be recalled. To
+/// reject such late messages, a receiver compares [`token`](Self::token)s, as
 /// [`propose_fenced`](Node::propose_fenced) does for commands.
 ///
 /// Clones are the same claim. Dropping them does not end it: call [`release`](Self::release), or
@@ -80,7 +80,7 @@ impl Lease {
         until != OVER && self.clock.now() < until
     }
 
-    /// The log has granted the claim for this long. It was asked to at `asked`.
+    /// Records a grant of this length, requested at `asked`.
     fn extend(&self, mut asked: u64, millis: u64) {
         bug!(ClaimCountedFromItsAnswer => asked = self.clock.now());
         let granted = asked.saturating_add(usable(millis)).min(OVER - 1);

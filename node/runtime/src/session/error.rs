@@ -52,13 +52,13 @@ pub enum SessionError {
         "{name:?} is not a valid cookie name; use 1 to 64 letters, digits, hyphens or underscores"
     )]
     Name {
-        /// What was given.
+        /// The given name.
         name: String,
     },
     /// The cookie's domain is not valid.
     #[error("{domain:?} is not a valid domain; use 1 to 253 letters, digits, hyphens and dots")]
     Domain {
-        /// What was given.
+        /// The given domain.
         domain: String,
     },
     /// A time is out of bounds.
@@ -66,11 +66,11 @@ pub enum SessionError {
     Time {
         /// Which.
         what: &'static str,
-        /// What was given.
+        /// The given value.
         is: Duration,
-        /// The least it may be.
+        /// The minimum.
         least: Duration,
-        /// The most it may be.
+        /// The maximum.
         most: Duration,
     },
     /// Too many subjects are remembered as revoked. Nothing was changed.
@@ -82,7 +82,7 @@ pub enum SessionError {
     /// There is no such key.
     #[error("there is no key {key}; list the keys to see which there are")]
     UnknownKey {
-        /// What was named.
+        /// The key's number.
         key: u32,
     },
     /// The cluster did not answer.

@@ -1,5 +1,5 @@
-//! Fuzzing of what clients present, and of the system state's bytes in a log or snapshot. `cargo
-//! test` also runs this over the kept corpus.
+//! Fuzzes client input, and the system state's bytes in a log or snapshot. `cargo test` also runs
+//! this over the saved corpus.
 
 use super::Ticket;
 use super::token::fuzz_token;
@@ -8,9 +8,9 @@ use crate::state::system::{Command, State};
 use bytes::Bytes;
 use holm_raft_core::{Index, LogTime};
 
-/// Decodes `data` as what its first byte says: a token, a ticket, an envelope, a list of system
-/// commands, or a system state. Whatever is decoded must encode and decode to the same again.
-/// Returns whether it was decoded.
+/// Decodes `data` as the type its first byte selects: a token, a ticket, an envelope, a list of
+/// system commands, or a system state. Decoded values must survive a round trip. Returns whether it
+/// decoded.
 pub fn fuzz_sessions(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     match kind % 5 {
@@ -37,7 +37,7 @@ fn fuzz_envelope(data: &[u8]) -> bool {
     true
 }
 
-/// Before each command stands its length, in two bytes.
+/// Each command has a two-byte length prefix.
 fn fuzz_commands(mut data: &[u8]) -> bool {
     let (mut state, mut read) = (State::default(), false);
     let mut at = 0;

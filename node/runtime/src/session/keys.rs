@@ -52,8 +52,7 @@ impl<S: StateMachine> Node<S> {
 }
 
 impl<S: StateMachine> Keys<S> {
-    /// All keys, the oldest first, by everything that was committed before the call. There are none
-    /// before the first use of sessions.
+    /// All keys, oldest first, from a linearizable read. Empty until sessions are first used.
     ///
     /// # Errors
     /// As for [`Node::read`].

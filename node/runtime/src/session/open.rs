@@ -22,9 +22,9 @@ pub struct Opener<S: StateMachine> {
     catch_ups: Arc<CatchUps>,
 }
 
-/// Questions to the leader about tokens that this member can't judge yet. There is one at a time,
-/// and it serves all tokens that arrived before it began. So no caller waits for more than two,
-/// even if others present tokens with invented keys.
+/// Catch-ups with the leader, for tokens that this member can't verify yet. One runs at a time and
+/// serves all tokens that arrived before it began. So no caller waits for more than two, even if
+/// others present tokens with invented keys.
 #[derive(Default)]
 struct CatchUps {
     begun: AtomicU64,
@@ -48,7 +48,7 @@ impl<S: StateMachine> Clone for Opener<S> {
 /// An opened session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opened<T> {
-    /// What was sealed.
+    /// The sealed state.
     pub state: T,
     /// How long it is still valid, in milliseconds of log time.
     pub left_ms: u64,
@@ -79,7 +79,7 @@ impl<S: StateMachine> Opener<S> {
         Self { node, sealing, catch_ups: Arc::default() }
     }
 
-    /// Opens a token that any member has sealed, by the state that is applied here.
+    /// Opens a token sealed by any member, using the locally applied state.
     ///
     /// It asks the leader first only if this member may be behind: it does not know the token's
     /// key, or a revocation from before the token was sealed, or it has restarted and not yet
@@ -97,7 +97,7 @@ impl<S: StateMachine> Opener<S> {
         let arrived = self.catch_ups.begun.load(Ordering::Acquire);
         let mut last = self.catch_ups.last.lock().await;
         if last.number <= arrived {
-            // No question that began after this token arrived has ended yet.
+            // No catch-up has both begun and ended since this token arrived.
             let number = self.catch_ups.begun.fetch_add(1, Ordering::AcqRel) + 1;
             let answered = self.catch_up().await.is_ok();
             *last = CatchUp { number, answered };
@@ -110,8 +110,8 @@ impl<S: StateMachine> Opener<S> {
         self.attempt(token).map_err(|_| self.refuse())
     }
 
-    /// Opens a token by everything that was committed before the call: a session that was revoked
-    /// by then is refused. This costs a round to a majority.
+    /// Opens a token after a linearizable read, so a session revoked before the call is refused.
+    /// This costs a round trip to a majority.
     ///
     /// # Errors
     /// [`Refused`], whatever is wrong, even if no leader with a majority answered.
@@ -123,8 +123,8 @@ impl<S: StateMachine> Opener<S> {
         self.attempt(token).map_err(|_| self.refuse())
     }
 
-    /// Opens a token by the state that is applied here, and never asks the leader: where
-    /// [`open`](Self::open) would, it refuses.
+    /// Opens a token using the locally applied state. Refuses it where [`open`](Self::open) would
+    /// ask the leader.
     ///
     /// # Errors
     /// [`Refused`], whatever is wrong.
@@ -157,7 +157,7 @@ impl<S: StateMachine> Opener<S> {
             sealing.system.look(|state, last| (state.epochs.of(subject), last.index.0))
         });
         let epoch = subject.map_or(0, |(_, epoch)| epoch);
-        // An epoch is an index, and this member has not applied the log up to there.
+        // The epoch is a log index that this member has not applied yet.
         if epoch > applied {
             return Err(NotOpened::Behind);
         }

@@ -15,14 +15,14 @@ pub(crate) struct Ring {
 }
 
 struct Unwrapped {
-    /// What it was unwrapped from.
+    /// The key in wrapped form.
     wrapped: Wrapped,
     key: Arc<SecretKey>,
 }
 
-/// What [`Ring::find`] finds under a number.
+/// The result of [`Ring::find`].
 pub(crate) enum Lookup {
-    /// The key, and what it may be used for.
+    /// The key and its permitted use.
     Key(Arc<SecretKey>, Use),
     /// The key was revoked, its grace has ended, or this member does not have its secret.
     Gone,
@@ -30,7 +30,7 @@ pub(crate) enum Lookup {
     NotYetAdded,
 }
 
-/// What a key may be used for.
+/// A key's permitted use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Use {
     /// It is active: it seals and opens.

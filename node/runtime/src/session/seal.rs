@@ -32,15 +32,15 @@ impl<S: StateMachine> Clone for Sessions<S> {
     }
 }
 
-/// Which session was opened. A session that is sealed in its place is revoked with it.
+/// Identifies an opened session. Revoking it also revokes its replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     pub(crate) key: u32,
-    /// What is sealed beside the state.
+    /// Metadata sealed with the state.
     pub inside: Inside,
 }
 
-/// What sealing and opening share.
+/// State for sealing and opening.
 pub struct Sealing {
     pub(crate) system: Arc<Shared>,
     pub(crate) ring: Ring,
@@ -120,8 +120,8 @@ impl<S: StateMachine> Node<S> {
     /// and sealing fails for now.
     ///
     /// # Errors
-    /// An option that is out of its bounds, [`SessionError::NoSecret`], or what
-    /// [`propose`](Self::propose) may fail with.
+    /// An option out of bounds, [`SessionError::NoSecret`], or any error of
+    /// [`propose`](Self::propose).
     pub async fn sessions(&self, options: SessionOptions) -> Result<Sessions<S>, SessionError> {
         options.check()?;
         if self.system.secrets().is_none() {
@@ -160,7 +160,7 @@ impl<S: StateMachine> Node<S> {
     /// has applied the revocation. Dropping the future does not undo it.
     ///
     /// # Errors
-    /// [`SessionError::SubjectsFull`], or what [`propose`](Self::propose) may fail with.
+    /// [`SessionError::SubjectsFull`], or any error of [`propose`](Self::propose).
     pub async fn revoke_sessions(&self, subject: &[u8]) -> Result<(), SessionError> {
         let command = system::Command::Revoke(subject_of(self.system.name(), subject));
         match self.propose_system(&command).await?.reply {

@@ -28,7 +28,7 @@ const KEY_BYTES_MAX: usize = 5;
 /// The most bytes of a token: browsers accept no longer cookie, attributes included.
 pub(crate) const TOKEN_BYTES_MAX: usize = 4096;
 
-/// What a token is for. It does not open in another context.
+/// The context a token is bound to. It opens in no other.
 #[derive(Clone, Debug)]
 pub(crate) struct Context {
     /// The parts, each after its length.
@@ -50,7 +50,7 @@ impl Context {
     }
 }
 
-/// What is sealed beside the state.
+/// Metadata sealed with the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inside {
     /// In log time.
@@ -112,12 +112,12 @@ fn text_of(bytes: &[u8]) -> String {
 pub(crate) struct Token {
     bytes: Vec<u8>,
     head: usize,
-    /// The number of its key; anybody could have written it there.
+    /// The number of its key, not yet authenticated.
     pub(crate) key: u32,
 }
 
 impl Token {
-    /// Decodes a text; `None` if it is no token.
+    /// Decodes a token; `None` if it is invalid.
     pub(crate) fn read(text: &str) -> Option<Self> {
         if text.len() > TOKEN_BYTES_MAX {
             return None;

@@ -42,7 +42,7 @@ pub enum OpenError {
     Listen {
         /// The address.
         address: String,
-        /// What the system said.
+        /// The system's error.
         source: std::io::Error,
     },
     /// The transport refused its settings.
@@ -50,7 +50,7 @@ pub enum OpenError {
     Transport(#[from] transport::Error),
 }
 
-/// What to do where a cluster can't be formed. The binary has a flag for it, and replaces this.
+/// Advice for when a cluster can't be formed. The binary substitutes its own flag.
 pub const JOIN_INSTEAD: &str = "open it with `Start::Join`";
 
 /// An opened storage.
@@ -59,7 +59,7 @@ pub(crate) struct Found {
     pub(crate) snapshots: Snapshots,
     pub(super) recovered: Option<Recovered>,
     pub(crate) snapshot: Option<Snapshot>,
-    /// The part that has arrived of a leader's snapshot.
+    /// A partly received snapshot from a leader.
     receiving: Option<Partial>,
 }
 

@@ -96,7 +96,7 @@ pub enum RecoverError {
     Quorum {
         /// All voters.
         voters: Ids,
-        /// The voters that are there, including this member.
+        /// The reachable voters, including this member.
         there: Ids,
     },
     /// Writing to the storage failed. Run the recovery again.
@@ -244,7 +244,7 @@ impl Recovery {
     }
 }
 
-/// Writes the file that says what was done, in place of that of an earlier attempt.
+/// Writes the recovery report, replacing that of an earlier attempt.
 fn note(disk: &dyn Disk, name: &str, said: &[u8]) -> io::Result<()> {
     match disk.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

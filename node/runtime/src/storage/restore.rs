@@ -45,7 +45,7 @@ pub enum RestoreError {
     Storage {
         /// The member's number.
         node: u64,
-        /// What the disk or the log said.
+        /// The disk or log error.
         error: holm_wal::Error,
     },
 }

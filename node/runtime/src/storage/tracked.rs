@@ -1,6 +1,6 @@
-//! `Tracked`: a disk that counts its jobs. A job may hold the disk, and whoever drops it last
-//! closes it. A stopping node first waits until no job holds its disk, so that the same directory
-//! can be opened again as soon as the node has stopped.
+//! `Tracked`: a disk that counts its jobs. Jobs may hold the disk, which closes with its last
+//! reference. A stopping node waits until no job holds its disk, so that the directory can be
+//! reopened as soon as the node has stopped.
 
 use holm_wal::{Disk, Done, File, Job, Lasts};
 use std::io;

@@ -1,6 +1,6 @@
-//! The claims that a member holds for others: [`ClaimCache`]. A client claims a key and renews the
-//! claim itself. A key that requests carry is claimed for them, and the claim is renewed for as
-//! long as they come.
+//! The claims that a member holds for others: [`ClaimCache`]. Clients renew their explicit claims
+//! themselves. A request's routing key is claimed automatically, and renewed while requests keep
+//! coming.
 
 use crate::rendezvous::{Claim, ClaimError};
 use bytes::Bytes;
@@ -32,7 +32,7 @@ struct Entry<S: StateMachine> {
 pub(crate) struct Claimant {
     /// Made of its idempotency key, or drawn.
     pub(crate) id: Option<u64>,
-    /// Its connection, if nobody else uses that.
+    /// Its connection, unless that is shared.
     pub(crate) connection: Option<u64>,
 }
 
@@ -75,7 +75,7 @@ impl<S: StateMachine> ClaimCache<S> {
         if let Some((entry, claim)) = known.as_ref().and_then(|it| Some((it, it.claim.get()?)))
             && token.map_or_else(|| entry.client.is(&client), |token| token == claim.token())
         {
-            // It may be over by this member's clock and still last by the log.
+            // It may have expired by this member's clock but not in the log.
             match claim.with_node(node).renew_for(time).await {
                 Err(ClaimError::Lost) => {}
                 renewed => return renewed.map(|()| claim.clone()),
@@ -90,7 +90,7 @@ impl<S: StateMachine> ClaimCache<S> {
         Ok(claim)
     }
 
-    /// The claim on a key, if it lasts by this member's clock.
+    /// The claim on a key, if valid by this member's clock.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Claim<S>> {
         self.lock().get(key)?.claim.get().filter(|claim| claim.still_mine()).cloned()
     }
@@ -141,7 +141,7 @@ impl<S: StateMachine> ClaimCache<S> {
                 entry.used.store(now, Ordering::Relaxed);
                 return Ok(Arc::clone(entry));
             }
-            // By the log it may still last, and then it is granted to the same client only.
+            // The log may still hold the claim, and grants it only to the same client.
             Some(entry) => entry.client,
             None => Claimant { id: Some(node.entropy.draw()), connection: None },
         };
@@ -167,7 +167,7 @@ impl<S: StateMachine> ClaimCache<S> {
     }
 }
 
-/// Inserts an entry, in place of those that are over if there is no room.
+/// Inserts an entry, evicting expired ones if the cache is full.
 fn insert<S: StateMachine>(
     entries: &mut BTreeMap<Bytes, Arc<Entry<S>>>,
     key: Bytes,
@@ -176,7 +176,7 @@ fn insert<S: StateMachine>(
     if entries.len() >= CLAIMS_MAX {
         entries.retain(|_, entry| match entry.claim.get() {
             Some(claim) => claim.still_mine(),
-            // Somebody is claiming it.
+            // A claim is in progress.
             None => Arc::strong_count(entry) > 1,
         });
     }

@@ -403,8 +403,8 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
-    /// Serves what another member forwards, and never forwards it again. If that member stops
-    /// waiting, a request that changes nothing is dropped, as it is when a client hangs up here.
+    /// Serves a forwarded request, and never forwards it again. If the sender stops waiting, a
+    /// read-only request is dropped, as it is when a client hangs up here.
     async fn answer_call(
         &self,
         from: u64,

@@ -95,7 +95,7 @@ impl ForwardedResponse {
     }
 }
 
-/// The response to the client, from what another member has answered.
+/// Builds the client's response from another member's answer.
 pub(super) fn response(
     status: u16,
     headers: Headers,

@@ -19,7 +19,7 @@ impl Out {
     pub(super) fn has_reader() -> bool {
         let stdout = io::stdout();
         let mut ends = [PollFd::new(&stdout, PollFlags::empty())];
-        // An error of the pipe is reported whatever is asked for.
+        // `poll` reports errors even if no events are requested.
         let polled = poll(&mut ends, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
         polled.is_err() || !ends[0].revents().contains(PollFlags::ERR)
     }

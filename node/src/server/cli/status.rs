@@ -1,5 +1,5 @@
-//! `holm status`: what each endpoint says of itself, or with `--cluster` what one member knows of
-//! all, as JSON or as tables of the members and their links.
+//! `holm status`: each endpoint's own status, or with `--cluster` one member's view of all, as JSON
+//! or as tables of the members and their links.
 
 mod links;
 

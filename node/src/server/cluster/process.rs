@@ -1,5 +1,5 @@
-//! What tests do with the process of a member: `Cluster` pauses and stops it, and reads its memory
-//! use and its files.
+//! Process control for tests: `Cluster` pauses and stops a member, and reads its memory use and its
+//! files.
 
 use super::{Cluster, ClusterError, POLL_PAUSE, system};
 #[cfg(unix)]

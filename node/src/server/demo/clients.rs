@@ -22,14 +22,14 @@ pub(super) struct Clients {
     stop: Arc<AtomicBool>,
 }
 
-/// What the clients have done so far.
+/// The clients' totals so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally {
     /// Increments that were answered with 200.
     pub(super) acknowledged: u64,
     /// Retries of increments.
     pub(super) retried: u64,
-    /// Of the acknowledged attempt that began last: when it began, and when it was acknowledged.
+    /// Start and end of the most recently started attempt that was acknowledged.
     latest: Option<(Instant, Instant)>,
 }
 

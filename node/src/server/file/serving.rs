@@ -16,7 +16,7 @@ use std::time::Duration;
 /// How a member serves HTTP.
 #[derive(Clone, Debug, Default)]
 pub struct Serving {
-    /// The tokens that clients may show; without any, everybody is answered.
+    /// The accepted tokens; if there are none, all clients are served.
     pub tokens: Tokens,
     /// The certificate and the other settings of TLS; `None` for plain HTTP.
     pub tls: Option<Arc<ServerConfig>>,

@@ -11,8 +11,8 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-/// Makes the settings from a table with a struct for each group of flags, and the keys that stand
-/// in the file only. A row is
+/// Generates the settings from a table with a struct for each group of flags, followed by the
+/// file-only keys. A row is
 ///
 /// ```text
 /// /// The help of the flag
@@ -38,8 +38,7 @@ macro_rules! settings {
         )*
         file only { $($key:ident: $value:ty;)* }
     ) => {
-        /// What a member is told: the keys of its file, and the flags and variables that override
-        /// them.
+        /// A member's settings: the keys of its file, overridden by flags and variables.
         #[derive(Default, Deserialize)]
         #[serde(default, deny_unknown_fields)]
         pub(super) struct Settings {
@@ -228,8 +227,8 @@ settings! {
 }
 
 impl Settings {
-    /// The settings in a file's `text`, overridden by what was given. Paths in the file are
-    /// relative to its `folder`, given ones to the working directory.
+    /// The settings in a file's `text`, with overrides applied. Paths in the file are relative to
+    /// its `folder`, those in overrides to the working directory.
     pub(super) fn parse(
         text: &str,
         folder: &Path,

@@ -81,8 +81,8 @@ impl KnownBug {
         (outcome.violation.map(|violation| violation.checker), reached)
     }
 
-    /// How many events a seed has that fails with this bug, and how many are left of them. Only in
-    /// the core's world.
+    /// The event count of a seed that fails with this bug, before and after shrinking. Only in the
+    /// core's world.
     pub(super) fn shrink(self, seed: u64) -> Option<(usize, usize)> {
         let plan = Plan::draw(seed, Mode::Within);
         let shrink = || core_world::shrink(&plan, TRIES_MAX);

@@ -1,5 +1,5 @@
-//! What a plan may stress: [`Emphasis`], some kinds of faults that are frequent together, and short
-//! stories of faults that only matter in their order.
+//! The focus of a plan: an [`Emphasis`] makes some kinds of faults frequent together, and adds
+//! stories, short fault sequences whose order matters.
 
 use crate::core_world::happening::{Class, Happening};
 use crate::core_world::plan::Settings;
@@ -18,14 +18,14 @@ pub(super) enum Emphasis {
     /// Power cuts during disk operations: for rare steps of the log, and crashes in the middle of
     /// them.
     Crashes,
-    /// Much is written, and then a process or the power fails, and soon the power once more.
+    /// Heavy writes, then a kill or a power cut, soon followed by a power cut.
     Cache,
     /// Leader changes, and power cuts while a member writes a term and entries together.
     Terms,
     /// Members that fall behind, and leader changes during snapshot transfers.
     Snapshots,
-    /// Groups of members that can't reach each other, each with its own leader and clients: logs
-    /// part, and are cut when the groups meet.
+    /// Partitions, each with its own leader and clients: logs diverge, and are truncated when the
+    /// partitions heal.
     Groups,
     /// The same while the membership changes.
     Members,
@@ -121,7 +121,7 @@ impl Emphasis {
                 settings.turn = random.pick(&[0, 2_000, 20_000]);
             }
             Self::Late => {
-                // Otherwise a relay would connect those who are apart.
+                // Otherwise a relay would bridge the partition.
                 settings.relaying = 0;
                 (settings.members, settings.voters) = (5, 5);
                 (settings.append_entries_max, settings.inflight_appends_max) = (64, 16);
@@ -178,7 +178,7 @@ impl Emphasis {
         self == Self::Late
     }
 
-    /// Its stories, from the time on when there is a leader.
+    /// Its stories, starting once there is a leader.
     pub(super) fn stories(self, settings: &Settings, random: &mut Random) -> Happenings {
         let mut story = Story { settings, random, happenings: Vec::new() };
         let mut time = story.random.between(500_000, 1_200_000);
@@ -202,8 +202,8 @@ impl Emphasis {
     }
 }
 
-/// Faults that only matter in their order. Each method adds some from a time on, and returns how
-/// long they last.
+/// Fault sequences whose order matters. Each method adds one at a given time, and returns its
+/// duration.
 struct Story<'a> {
     settings: &'a Settings,
     random: &'a mut Random,
@@ -221,12 +221,12 @@ impl Story<'_> {
         1 + (member + self.random.below(self.settings.members - 1)) % self.settings.members
     }
 
-    /// Two groups of members can't reach each other, or nobody anybody. Some members notice, and
-    /// sometimes messages still pass in one direction. In half of the cases a member or its disk
-    /// stands still from then on until after the groups have met, and more leaders come and go.
+    /// Splits the members into two groups, or isolates them all. Some members notice, and sometimes
+    /// messages still pass in one direction. Half the time, a member or its disk stalls until after
+    /// the partition heals, and more leaders come and go.
     fn groups(&mut self, time: u64) -> u64 {
         let lasting = self.random.between(100_000, 1_500_000);
-        // A small group often has the leader and one follower, who write what will be dropped.
+        // A small group is often the leader and one follower, whose writes will be dropped.
         let pair = 1 << self.random.below(self.settings.members)
             | 1 << self.random.below(self.settings.members);
         let any = self.random.between(1, (1 << self.settings.members) - 2);
@@ -269,8 +269,8 @@ impl Story<'_> {
         lasting + after
     }
 
-    /// A leader is cut off with one follower, until the others have another leader. The follower's
-    /// disk stands still amid what the old one sent.
+    /// Isolates a leader with one follower until the others elect a new leader. The follower's disk
+    /// stalls while writing the old leader's entries.
     fn behind(&mut self, time: u64, leader: u64) -> u64 {
         let member = self.another(leader);
         let time_out = self.time_out();
@@ -321,9 +321,9 @@ impl Story<'_> {
         self.happenings.extend((CROWD..CROWD + count).map(write));
     }
 
-    /// A leader writes entries that nobody gets, and stands still while three others lead. The
-    /// second one's entry reaches only it. So it replaces entries twice in one write, the second
-    /// time further on.
+    /// A leader writes entries that reach nobody, then stalls while three others lead. It alone
+    /// gets the second one's entry, so it truncates twice in one write, the second time at a higher
+    /// index.
     fn late(&mut self, time: u64, member: u64) -> u64 {
         let (time_out, next) = (self.time_out(), self.another(member));
         let (cut, lasting) = (time + 200_000, 7 * time_out);
@@ -356,8 +356,7 @@ impl Story<'_> {
         200_000 + 2 * self.time_out()
     }
 
-    /// A member restarts, and then its requests get no answers, except for those to its last
-    /// process.
+    /// A member restarts, and then receives only answers meant for its previous process.
     fn echoes(&mut self, time: u64, member: u64) -> u64 {
         let (after, lasting) =
             (self.random.between(30_000, 120_000), self.random.between(200_000, 450_000));

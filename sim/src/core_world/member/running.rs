@@ -55,9 +55,9 @@ pub(in crate::core_world) struct Running {
     pub(super) wrote_mixed: bool,
     /// How many messages have dropped entries since the last write.
     pub(in crate::core_world) truncations: u32,
-    /// Where the state was when there was no room for its snapshot.
+    /// The applied index when a snapshot did not fit on the disk.
     no_room_at: Index,
-    /// What is committed, as noted for the next start. Not in schedules of version 2.
+    /// The commit index, saved for the next start. Not in schedules of version 2.
     note: Option<CommitNote>,
     batches: u64,
     batches_synced: u64,
@@ -65,7 +65,7 @@ pub(in crate::core_world) struct Running {
     pub(in crate::core_world) syncs: u64,
 }
 
-/// What a `Running` is made of.
+/// The parts of a `Running`.
 pub(super) struct RunningParts {
     pub(super) me: MemberId,
     pub(super) raft: Raft,
@@ -223,8 +223,8 @@ impl Running {
         Ok(())
     }
 
-    /// Starts a sync, if there is something to sync and none is under way. What is committed is
-    /// noted on the way, as by the node's driver.
+    /// Starts a sync, if one is needed and none is in progress. Also saves the commit note, as the
+    /// node's driver does.
     fn sync(&mut self) {
         let Some(sync) = self.wal.begin_sync() else { return };
         self.syncing = WriteNumber(self.writes);

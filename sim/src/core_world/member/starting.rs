@@ -209,7 +209,7 @@ impl Member {
 /// After this many rounds in which no member had the missing entries, the disk counts as lost.
 const REPAIRS_MAX: u32 = 10;
 
-/// What a member offers for the repair of another log.
+/// A member's offer to repair another log.
 pub(in crate::core_world) struct Offer<'a> {
     pub(in crate::core_world) log: &'a Shadow,
     /// The current leader's commit index.

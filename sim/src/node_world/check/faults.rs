@@ -1,4 +1,4 @@
-//! The faults that a service must survive: `Faults` brings one after another about.
+//! The faults that a service must survive: `Faults` injects them one by one.
 
 use super::machines::Machines;
 use crate::core_world::random::Random;

@@ -1,5 +1,5 @@
-//! The machines of a service: a [`Machine`] is what the service sees of its own, [`Machines`] what
-//! clients and faults see of all.
+//! The machines of a service: [`Machine`] is the service's view of one, [`Machines`] the view that
+//! clients and faults have of all.
 
 use crate::check::Sweep;
 use crate::core_world::random::Random;
@@ -30,8 +30,8 @@ const DISK: (u64, u64) = (50, 3_000);
 pub struct Machine {
     /// Its number, from 1.
     pub id: u64,
-    /// The configuration of its node. It may be changed before the node is opened, but for the
-    /// members and their addresses.
+    /// Its node's configuration. All but the members and their addresses may be changed before the
+    /// node is opened.
     pub config: Config,
     /// Its disk, clock, entropy and network.
     pub edges: Edges,
@@ -42,7 +42,7 @@ pub struct Machine {
 #[derive(Default)]
 struct Formed {
     is_formed: AtomicBool,
-    /// It was found out just now, so that the service has to start again.
+    /// This was only just discovered, so the service must restart.
     is_news: AtomicBool,
 }
 

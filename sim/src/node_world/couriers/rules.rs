@@ -1,4 +1,4 @@
-//! What must hold of a side after each entry, and of both in the end.
+//! The invariants of a side after each entry, and of both at the end.
 
 use super::side::Side;
 use crate::checkers::{Check, Violation};
@@ -20,13 +20,13 @@ pub(super) const ORIGINS: &str = "a new origin needs a reset";
 pub(super) const ONE_WAY: &str = "one way";
 pub(super) const SPOILED: &str = "spoiled bundles are refused by name";
 
-/// What each side calls the other.
+/// Each side's name for the other.
 pub(super) const OTHER: &str = "other";
 /// A given key whose value counts its side's origins.
 pub(super) const LIFE: &str = "out/life";
 /// The value of every key that expires.
 pub(super) const BRIEF: &str = "brief";
-/// Requests for keys that begin like this take effect, have a conflict, and are not accepted.
+/// Key prefixes of requests that succeed, conflict and are forbidden, respectively.
 pub(super) const SOUND: &str = "in/sound/";
 pub(super) const STALE: &str = "in/stale/";
 pub(super) const FORBIDDEN: &str = "forbidden/";
@@ -38,7 +38,7 @@ pub(super) struct Keys {
     rows: BTreeMap<String, (u64, Bytes)>,
 }
 
-/// What the checks know of a side.
+/// The checkers' model of a side.
 #[derive(Default)]
 pub(super) struct Known {
     /// Its state after the latest entry.
@@ -46,7 +46,7 @@ pub(super) struct Known {
     /// Counts its origins, from 1.
     pub(super) life: u8,
     pub(super) epoch: u64,
-    /// The revision of the last bundle in this life that was asked to be whole.
+    /// The revision of the last full bundle requested in this life.
     pub(super) last_whole: u64,
     /// The keys of the requests that were open in this life, by number.
     pub(super) asked: BTreeMap<u64, String>,
@@ -127,7 +127,7 @@ impl Known {
     }
 }
 
-/// After the faults and three bundles, `side` holds what `other` gives, and has all its answers.
+/// Checks at the end that `side` has the keys `other` shares, and an answer to each request.
 pub(super) fn settled(side: &Side, other: &Side) -> Check {
     let (here, there) = (side.known(), other.known());
     let (held, given) = (here.held().rows, there.given().rows);

@@ -1,4 +1,4 @@
-//! A bundle on its way, with what the checks know of it, and the ways to spoil it.
+//! A bundle in transit, its metadata for the checks, and ways to damage it.
 
 use super::rules::{self, Keys, OTHER, ensure};
 use super::side::Side;
@@ -65,7 +65,7 @@ impl Stick {
         Self { files, manifest, pieces, life: known.life, given: known.given(), was_taken: false }
     }
 
-    /// Its files after an accident, and the words of which the refusal must have one.
+    /// A damaged copy of its files, and phrases of which the refusal must have one.
     pub(super) fn spoiled(&self, random: &mut Random) -> (InMemory, &'static [&'static str]) {
         let mut files = self.files.clone();
         let name = random.pick(&self.files.0.keys().collect::<Vec<_>>());

@@ -22,7 +22,7 @@ impl From<BundleError> for NotTaken {
     }
 }
 
-/// Takes a sound stick. The power goes before the piece with the number `pieces`.
+/// Takes an intact stick. The power fails before piece number `pieces`.
 pub(super) async fn take(
     stick: &Stick,
     side: &Side,

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 /// Members as numbers from 0, in the topology's order.
 pub(super) struct Reach<'a> {
     topology: &'a Topology,
-    /// From which island nobody may dial which other.
+    /// Island pairs (from, to) that may not dial.
     closed: BTreeSet<(&'a str, &'a str)>,
     /// For each member, those that it can dial or that can dial it: one connection serves both
     /// directions.
@@ -19,7 +19,7 @@ pub(super) struct Reach<'a> {
 enum Through {
     /// Those that relay.
     Relays,
-    /// All, to find out whether only `relay = false` stands in the way.
+    /// All, to check whether `relay = false` is the only obstacle.
     Anybody,
 }
 

@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 /// How long to wait for a majority to confirm the configuration: less than a stranger may wait.
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(500);
 
-/// The answer must be confirmed by a majority: a member that is behind, cut off or removed itself
-/// might send others away wrongly.
+/// A majority must confirm the answer: a member that is behind, cut off or itself removed might
+/// wrongly report a removal.
 pub(super) async fn answer<S: StateMachine>(node: &Node<S>, stranger: &Stranger) -> Said {
     match look(node, stranger.from.node).await {
         Ok(Some(occupant)) => Said::Occupant(occupant),

@@ -24,7 +24,7 @@ const CODED_BYTES: usize = BITS_BYTES + 2;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Ticket(Zeroizing<[u8; BITS_BYTES]>);
 
-/// A text is not a ticket. The error does not repeat the text.
+/// The text is not a ticket. The error does not quote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is no ticket: it has 28 letters and digits, of which one is wrong; copy it again")]
 pub struct MistypedTicket;
@@ -46,8 +46,8 @@ impl Ticket {
         Name(digest::of(&[b"holm ticket", &self.0[..]]))
     }
 
-    /// Its text, for the one who is to use it: 34 lower-case letters, digits and hyphens, which can
-    /// be part of a URL or a user name.
+    /// Its text, for the recipient: 34 lower-case letters, digits and hyphens, which can be part of
+    /// a URL or a user name.
     #[must_use]
     pub fn reveal(&self) -> Zeroizing<String> {
         let coded = self.coded();
@@ -161,7 +161,7 @@ mod tests {
             prop_assert_eq!(longer, Err(MistypedTicket));
         }
 
-        /// What is read is the one ticket of that text.
+        /// A text parses only to the ticket it spells.
         #[test]
         fn any_text_is_read_as_what_it_says_or_refused(text in "[0-9a-zA-Z-]{20,40}|\\PC*") {
             if let Ok(read) = text.parse::<Ticket>() {

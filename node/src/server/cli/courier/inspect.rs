@@ -1,5 +1,5 @@
-//! `holm inspect bundle`: shows what bundles say of themselves, and with the receiver's key what
-//! they hold. It asks no member.
+//! `holm inspect bundle`: shows the labels of bundles and, given the receiver's key, their
+//! contents. It contacts no member.
 
 use super::KeyArgs;
 use super::take::{bundles_at, fail_with, folder_of};

@@ -54,7 +54,7 @@ struct Run<'a> {
     client: Client,
     own: KeyPair,
     folder: Folder,
-    /// The couriers of which a bundle was taken, each with its line if none had anything new.
+    /// The couriers whose bundles were taken, each with a line to print if nothing was new.
     couriers: BTreeMap<String, Option<String>>,
     errors: Vec<String>,
     /// Bundles for others, or from before a reset. They are errors only if nothing else is there.
@@ -65,7 +65,7 @@ pub(super) async fn run(at: &ClientArgs, args: &TakeArgs) -> Result<(), Failure>
     let folder = folder_of(&args.path);
     let (mut bundles, flawed) = bundles_at(&folder, &args.path)?;
     let own = args.key.read()?;
-    // A stick that goes back and forth still has what this side has packed.
+    // A stick that goes back and forth still holds this side's own bundles.
     bundles.retain(|bundle| bundle.label().from != own.public() || !args.path.is_dir());
     let errors = flawed.iter().map(ToString::to_string).collect();
     let (client, couriers, skipped) = (at.client()?, BTreeMap::new(), Vec::new());
@@ -130,7 +130,7 @@ impl Run<'_> {
         answer.json().ok_or_else(|| NotTaken::Unanswered(NOT_HOLM.to_owned()))
     }
 
-    /// Takes the bundles of one sender that have a new origin, if it is the same one.
+    /// Takes one sender's bundles from a new origin, if all have the same origin.
     async fn reset(&mut self, bundles: &[&Bundle<'_>]) -> Result<(), Failure> {
         let origins = bundles.iter().map(|bundle| Ok(bundle.manifest(&self.own)?.origin));
         if origins.collect::<Result<BTreeSet<_>, BundleError>>()?.len() > 1 {
@@ -194,7 +194,7 @@ impl Run<'_> {
     }
 }
 
-/// What a bundle has brought.
+/// Summarizes a taken bundle.
 fn line(taken: &Taken, manifest: &Manifest) -> String {
     let (revision, packed) = (manifest.revision, ago(manifest.packed_at_ms));
     let keys = match taken.keys {

@@ -1,5 +1,4 @@
-//! [`Copied`]: the keys of a cluster as this command has them, kept up to date by the answers to
-//! `GET /v1/kv`.
+//! [`Copied`]: a local copy of a cluster's keys, kept up to date by the answers to `GET /v1/kv`.
 
 use crate::server::cli::status::aligned;
 use crate::server::cli::{Failure, Output, cell};
@@ -34,14 +33,14 @@ pub(super) struct Change {
 #[derive(Default)]
 pub(super) struct Copied {
     keys: BTreeMap<String, Change>,
-    /// Keys that have not come again since the copy had to be begun anew. Those that are left in
-    /// the end were removed meanwhile.
+    /// Keys not seen since the copy was reset. Any left after the last page were removed in the
+    /// meantime.
     doubtful: BTreeSet<String>,
     since: Option<String>,
 }
 
 impl Copied {
-    /// The path that asks for what comes next.
+    /// The path of the next request.
     pub(super) fn next(&self, prefix: &str) -> String {
         let since = self.since.as_deref().map(|since| format!("&since={}", encoded(since)));
         format!("/v1/kv?prefix={}{}", encoded(prefix), since.unwrap_or_default())
@@ -51,7 +50,7 @@ impl Copied {
         self.keys.values()
     }
 
-    /// Takes over an answer, and returns what it has changed.
+    /// Applies an answer, and returns the actual changes.
     pub(super) fn take(&mut self, changes: Changes) -> Vec<Change> {
         let Changes { revision, since, reset, more, keys } = changes;
         if reset {

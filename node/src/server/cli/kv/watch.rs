@@ -1,4 +1,4 @@
-//! `holm kv watch`: follows the keys, whichever members answer, until nobody reads its output.
+//! `holm kv watch`: follows the keys through any available member, until its output is closed.
 
 use super::copied::{Changes, Copied, lines};
 use crate::server::cli::client::{NOT_HOLM, checked};
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 /// The pause before the next member is asked after one has failed.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often to look whether somebody still reads the output.
+/// How often to check whether the output is still open.
 const READER_CHECKED: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(

@@ -44,7 +44,7 @@ pub(super) fn text(statuses: &BTreeMap<u64, &Status>) -> String {
     text
 }
 
-/// Each asked member with each other member as it sees that one.
+/// Each queried member's view of each other member.
 fn pairs<'a>(
     statuses: &'a BTreeMap<u64, &'a Status>,
 ) -> impl Iterator<Item = (u64, &'a MemberStatus)> {
@@ -90,7 +90,7 @@ fn matrix(text: &mut String, statuses: &BTreeMap<u64, &Status>, ids: &BTreeSet<u
     line(text, LEGEND);
 }
 
-/// How `from` reaches `to`: as it says itself, or else as the asked members heard from it.
+/// How `from` reaches `to`: from its own status, or else from its reports to others.
 fn cell(statuses: &BTreeMap<u64, &Status>, from: u64, to: u64) -> String {
     if from == to {
         return SELF.into();
