@@ -1,22 +1,25 @@
 //! The queue of jobs for a disk's threads: [`Jobs`]. Each job wakes only one thread. Every write
-//! waits for a sync, and threads that wake for nothing would take processor time from it.
+//! waits for a sync, and threads that wake for nothing would take processor time from it. The
+//! thread that worked last is woken first, since its memory is still in the processor's cache.
 
 use crate::disk::{Done, Job};
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Thread};
 
 /// A queue of jobs.
 pub(super) struct Jobs {
     waiting: Mutex<Waiting>,
-    wake: Condvar,
     jobs_max: usize,
 }
 
 struct Waiting {
     jobs: VecDeque<(Job, Done)>,
     state: State,
+    /// The parked threads, the latest last.
+    idle: Vec<Thread>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,8 +31,8 @@ enum State {
 
 impl Jobs {
     pub(super) fn new(jobs_max: usize) -> Self {
-        let waiting = Waiting { jobs: VecDeque::new(), state: State::Open };
-        Self { waiting: Mutex::new(waiting), wake: Condvar::new(), jobs_max }
+        let waiting = Waiting { jobs: VecDeque::new(), state: State::Open, idle: Vec::new() };
+        Self { waiting: Mutex::new(waiting), jobs_max }
     }
 
     /// Adds a job, or returns it if too many wait or the queue is closed.
@@ -39,16 +42,18 @@ impl Jobs {
             return Err((job, done));
         }
         waiting.jobs.push_back((job, done));
+        let idle = waiting.idle.pop();
         // Otherwise the woken thread would have to wait for the lock.
         drop(waiting);
-        self.wake.notify_one();
+        idle.inspect(Thread::unpark);
         Ok(())
     }
 
     /// The threads do the waiting jobs and end.
     pub(super) fn close(&self) {
-        self.lock().state = State::Closed;
-        self.wake.notify_all();
+        let mut waiting = self.lock();
+        waiting.state = State::Closed;
+        waiting.idle.iter().for_each(Thread::unpark);
     }
 
     /// Does jobs until the queue is closed and empty.
@@ -60,15 +65,20 @@ impl Jobs {
     }
 
     fn next(&self) -> Option<(Job, Done)> {
-        let mut waiting = self.lock();
+        let me = thread::current();
         loop {
+            let mut waiting = self.lock();
+            // `park` may return without a reason.
+            waiting.idle.retain(|idle| idle.id() != me.id());
             if let Some(job) = waiting.jobs.pop_front() {
                 return Some(job);
             }
             if waiting.state == State::Closed {
                 return None;
             }
-            waiting = self.wake.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+            waiting.idle.push(me.clone());
+            drop(waiting);
+            thread::park();
         }
     }
 
@@ -83,7 +93,6 @@ mod tests {
     use super::*;
     use std::sync::Arc;
     use std::sync::mpsc;
-    use std::thread;
     use std::time::Duration;
 
     #[test]
