@@ -17,6 +17,10 @@ use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
 
+/// Large files are synced in steps of this size. The log's syncs wait for whatever the device was
+/// given before them.
+pub(crate) const STEP_BYTES: u64 = 2 << 20;
+
 /// Work that may take as long as a disk takes.
 pub type Job = Box<dyn FnOnce() -> io::Result<()> + Send>;
 /// Gets the result of a [`Job`]. Called once, on any thread; it must not block.

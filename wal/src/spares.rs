@@ -14,8 +14,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 /// How many files are made in advance: one for the time when the current segment is full. On a full
 /// disk it is kept for hard states and truncations.
 const MADE_MAX: usize = 1;
-/// Used-up segments are recycled until there are this many spares.
-const KEPT_MAX: usize = 2;
 /// How many bytes are zeroed at the beginning of a recycled file: the header, the state record and
 /// the next record's head, in whole sectors.
 const BLANK_BYTES: usize = (BEGIN_BYTES + RECORD_BYTES).next_multiple_of(512);
@@ -76,6 +74,8 @@ struct Stock {
 pub(crate) struct Chores {
     /// Used-up segments, oldest first.
     pub(crate) retired: Vec<Spare>,
+    /// They are recycled until there are this many spares.
+    pub(crate) kept_max: usize,
     /// Spare files of an earlier run.
     pub(crate) left: Vec<String>,
     /// Footers of durable segments: the segment's number, and the footer file's contents.
@@ -190,7 +190,7 @@ impl Shared {
 
     fn work(&self, disk: &Weak<dyn Disk>, chores: Chores) -> io::Result<()> {
         for Spare { name, file, .. } in chores.retired {
-            self.step(disk, |disk| self.retire(disk, &name, file))?;
+            self.step(disk, |disk| self.retire(disk, &name, file, chores.kept_max))?;
         }
         for name in chores.left {
             self.step(disk, |disk| self.discard(disk, name))?;
@@ -258,11 +258,17 @@ impl Shared {
     /// Makes a used-up segment a spare, if one is wanted and no reader holds bytes of the file.
     /// Otherwise removes it. Either is durable before the next segment's turn, so that no segment
     /// survives a newer one.
-    fn retire(&self, disk: &dyn Disk, name: &str, file: Arc<dyn File>) -> io::Result<()> {
+    fn retire(
+        &self,
+        disk: &dyn Disk,
+        name: &str,
+        file: Arc<dyn File>,
+        kept_max: usize,
+    ) -> io::Result<()> {
         if let Some(sequence) = segment_sequence(name) {
             footer::remove(disk, sequence)?;
         }
-        let wanted = self.stock().files.len() < KEPT_MAX && file.len() == self.segment_bytes;
+        let wanted = self.stock().files.len() < kept_max && file.len() == self.segment_bytes;
         let mut free = file.reclaim();
         bug!(RecycledUnderAReader => free = true);
         if !wanted || !free {

@@ -179,7 +179,10 @@ impl Wal {
             let segment = segments.iter().find(|segment| segment.sequence == sequence);
             segment.map(|segment| segment.end() < durable_end)
         });
-        self.spares.keep_up(&self.disk, Chores { retired, left, footers });
+        // The log is likely to grow by as much as it holds now. Removing files and making new ones
+        // would write everything twice, and a device that discards them holds up syncs meanwhile.
+        let kept_max = self.segments.len() + 1;
+        self.spares.keep_up(&self.disk, Chores { retired, kept_max, left, footers });
     }
 
     /// How many of the oldest segments are used up: their entries are compacted away, and both the

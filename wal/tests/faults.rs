@@ -195,6 +195,19 @@ fn what_a_sync_found_no_room_for_is_refused_no_more_once_another_has_written_it(
 }
 
 #[test]
+fn a_log_keeps_one_spare_more_than_it_has_segments() {
+    let disk = SimDisk::new(1, SimDisk::at_once());
+    let mut wal = written(&disk, 300);
+    let compact = Some(LogStart { id: entry(200).id, time: LogTime(200) });
+    wal.append(&Batch { compact, ..Batch::default() }).expect("written");
+    sync(&mut wal);
+    let names = disk.attach().list().expect("listed");
+    let count = |kind| names.iter().filter(|name| name.starts_with(kind)).count();
+    assert!(count("segment-") > 5, "{names:?}");
+    assert_eq!(count("spare-"), count("segment-") + 1);
+}
+
+#[test]
 fn a_used_up_segment_that_there_is_no_room_to_clear_is_removed_and_the_log_goes_on() {
     let disk = SimDisk::new(1, SimDisk::at_once());
     let full = Faults { full_syncs: 1_000_000, ..Faults::default() };

@@ -111,6 +111,7 @@ impl Map {
 
     /// Loads all pages for writing, in the page cache's smallest units: see "large folios" in
     /// `docs/wal-format.md`. If the kernel can't, writes are slower.
+    #[cfg(feature = "floors")]
     pub(super) fn populate(&self) {
         #[cfg(target_os = "linux")]
         if let Some(raw) = &self.raw {

@@ -151,19 +151,22 @@ impl RealDisk {
     }
 
     fn fill(&self, file: fs::File, writes: Writes, bytes: u64) -> io::Result<Arc<RealFile>> {
-        let space = self.calls.allocate(&file, bytes)?;
-        if space == Space::Unknown {
-            write_zeroes(&file, bytes)?;
+        match (self.calls.allocate(&file, bytes)?, writes) {
+            // The zeroes take the space. Where that is allocated already, they spare each later
+            // sync an update of the file's extents.
+            (Space::Unknown, _) | (Space::Allocated, Writes::Buffered) => {
+                write_zeroes(&file, bytes, fs::File::sync_data)?;
+            }
+            (Space::CopiedOnWrite, Writes::Buffered) => file.sync_data()?,
+            (_, Writes::Direct) => {}
+            #[cfg(feature = "floors")]
+            (_, Writes::Stores) => {
+                let file = self.map(file, writes)?;
+                file.map.populate();
+                return file.sync().map(|()| file);
+            }
         }
-        let file = self.map(file, writes)?;
-        if space == Space::Allocated && writes != Writes::Direct {
-            file.map.populate();
-        }
-        // On NFS only a sync reports that there was no room for the zeroes.
-        if space == Space::Unknown || writes != Writes::Direct {
-            file.file.sync_data()?;
-        }
-        Ok(file)
+        self.map(file, writes)
     }
 }
 

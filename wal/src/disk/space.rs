@@ -1,5 +1,6 @@
 //! The space of files on the real disk, and making directories.
 
+use crate::disk::STEP_BYTES;
 use crate::disk::system::{FileExt, open_directory, sync_names};
 use std::fs;
 use std::io;
@@ -18,8 +19,13 @@ pub(super) enum Space {
     Unknown,
 }
 
-/// Fills a file with zeroes, to take its space where that can't be allocated.
-pub(super) fn write_zeroes(file: &fs::File, bytes: u64) -> io::Result<()> {
+/// Fills a file with zeroes, and calls `sync` after each [`STEP_BYTES`] and at the end.
+pub(super) fn write_zeroes(
+    file: &fs::File,
+    bytes: u64,
+    mut sync: impl FnMut(&fs::File) -> io::Result<()>,
+) -> io::Result<()> {
+    // Not more at a time: see "large folios" in `docs/wal-format.md`.
     const ZEROES: &[u8] = &[0; 64 << 10];
     let mut at = 0;
     while at < bytes {
@@ -27,8 +33,11 @@ pub(super) fn write_zeroes(file: &fs::File, bytes: u64) -> io::Result<()> {
         let piece = &ZEROES[..rest.min(ZEROES.len())];
         file.write_all_at(piece, at)?;
         at += piece.len() as u64;
+        if at.is_multiple_of(STEP_BYTES) && at < bytes {
+            sync(file)?;
+        }
     }
-    Ok(())
+    sync(file)
 }
 
 /// Makes a directory and its missing parents. `sync` is called for the parent of each new one, to
@@ -58,6 +67,16 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zeroes_are_synced_in_steps() {
+        let path = std::env::temp_dir().join(format!("holm-wal-zeroes-{}", std::process::id()));
+        let (file, mut synced) = (fs::File::create(&path).expect("made"), Vec::new());
+        let sync = |file: &fs::File| file.metadata().map(|metadata| synced.push(metadata.len()));
+        write_zeroes(&file, 2 * STEP_BYTES + 7, sync).expect("written");
+        assert_eq!(synced, [STEP_BYTES, 2 * STEP_BYTES, 2 * STEP_BYTES + 7]);
+        fs::remove_file(path).expect("there");
+    }
 
     #[test]
     fn the_parent_of_each_directory_that_was_made_is_synced() {

@@ -22,7 +22,7 @@ pub(super) struct WriteBuffer {
 /// Where the two overlap, `filling` has the newer bytes.
 #[derive(Default)]
 pub(super) struct Pieces {
-    /// Being in_flush, or refused by an earlier flush.
+    /// Being flushed, or refused by an earlier flush.
     in_flush: Option<Arc<Piece>>,
     filling: Piece,
     /// Memory for the next piece.
@@ -82,6 +82,7 @@ impl Pieces {
         let bytes = &mut self.filling.bytes;
         if from + len >= held {
             bytes.truncate(from);
+            bytes.reserve(len);
             slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
         } else {
             let mut at = from;

@@ -2,13 +2,10 @@
 //! checksum.
 
 use super::file::{Snapshot, encode_header};
-use crate::disk::{Disk, File};
+use crate::disk::{Disk, File, STEP_BYTES};
 use crc32fast::Hasher;
 use holm_raft_core::SnapshotMeta;
 use std::io::{self, ErrorKind, Write};
-
-/// The file is synced in steps of this size, so that the log's syncs never wait for all of it.
-const SYNC_BYTES: u64 = 8 << 20;
 
 pub(super) fn write(
     disk: &dyn Disk,
@@ -53,13 +50,13 @@ impl Stream<'_> {
         self.file.write(self.at, &[bytes])?;
         self.hasher.update(bytes);
         let start = std::mem::replace(&mut self.at, end);
-        if start / SYNC_BYTES == end / SYNC_BYTES { Ok(()) } else { self.file.sync() }
+        if start / STEP_BYTES == end / STEP_BYTES { Ok(()) } else { self.file.sync() }
     }
 }
 
 impl Write for Stream<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let bytes = &bytes[..bytes.len().min(usize::try_from(SYNC_BYTES).expect("a few MiB"))];
+        let bytes = &bytes[..bytes.len().min(usize::try_from(STEP_BYTES).expect("a few MiB"))];
         if self.failed.is_none() {
             self.failed = self.append(bytes).err();
         }

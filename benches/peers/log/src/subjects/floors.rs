@@ -1,6 +1,6 @@
 //! Lower bounds for any log: the same bytes, without heads, checksums or an index, copied into a
 //! mapped file or written with one `pwrite` per batch, then `fdatasync`. Both files have been
-//! written before, in small pages.
+//! written before.
 
 use super::{Durability, Log, Result, Subject, Syncs};
 use bytes::Bytes;
