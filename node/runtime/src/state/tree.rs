@@ -2,15 +2,13 @@
 //! clone still has is copied before it changes. So the state is frozen for a snapshot at once,
 //! however large it is.
 
+mod stored;
 #[cfg(test)]
 mod tests;
 
-use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
-use std::marker::PhantomData;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::slice;
 use std::sync::Arc;
@@ -62,7 +60,13 @@ impl<K, V> Tree<K, V> {
     }
 
     pub(crate) fn first(&self) -> Option<(&K, &V)> {
-        self.iter().next()
+        let mut node = &self.root;
+        loop {
+            match &**node {
+                Node::Leaf(rows) => return rows.first().map(|(key, value)| (key, value)),
+                Node::Branch(children) => node = &children[0].1,
+            }
+        }
     }
 
     pub(crate) fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
@@ -226,7 +230,10 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     /// Appends the right neighbour, which has this key.
     fn append(&mut self, key: K, right: Self) {
         match (self, right) {
-            (Self::Leaf(rows), Self::Leaf(more)) => rows.extend(more),
+            (Self::Leaf(rows), Self::Leaf(more)) => {
+                rows.reserve_exact(more.len());
+                rows.extend(more);
+            }
             (Self::Branch(children), Self::Branch(mut more)) => {
                 more[0].0 = key;
                 children.extend(more);
@@ -259,13 +266,27 @@ impl<K, V> Node<K, V> {
     }
 }
 
+/// Like a binary search, but in steps of `STRIDE` and then one by one. That is faster, because the
+/// processor can fetch the next keys ahead. It starts at the end, where an index by time grows.
 fn find<K: Borrow<Q>, V, Q: Ord + ?Sized>(rows: &[(K, V)], key: &Q) -> Result<usize, usize> {
-    rows.binary_search_by(|(known, _)| known.borrow().cmp(key))
+    const STRIDE: usize = 8;
+    let mut end = rows.len();
+    while end > STRIDE && rows[end - STRIDE].0.borrow() > key {
+        end -= STRIDE;
+    }
+    for (at, (known, _)) in rows[..end].iter().enumerate().rev() {
+        match known.borrow().cmp(key) {
+            Ordering::Greater => {}
+            Ordering::Equal => return Ok(at),
+            Ordering::Less => return Err(at + 1),
+        }
+    }
+    Err(0)
 }
 
 /// The child that has this key, if any has.
 fn child<K: Borrow<Q>, C, Q: Ord + ?Sized>(children: &[(K, C)], key: &Q) -> usize {
-    children[1..].partition_point(|(first, _)| first.borrow().cmp(key) != Ordering::Greater)
+    find(&children[1..], key).map_or_else(|at| at, |at| at + 1)
 }
 
 /// Adds an item, and returns the right half if there are too many. One at the end becomes a half of
@@ -291,10 +312,10 @@ fn add<T>(items: &mut Vec<T>, at: usize, item: T, len_max: usize) -> Option<Vec<
 fn join<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at: usize) {
     let len_max = children[at].1.len_max();
     let left = at.saturating_sub(1);
-    let is_small = children[at].1.len() < len_max / 4;
+    let is_small = children[at].1.len() <= len_max / 2;
     if is_small
         && let Some((_, right)) = children.get(left + 1)
-        && children[left].1.len() + right.len() <= len_max / 4 * 3
+        && children[left].1.len() + right.len() < len_max
     {
         let (key, right) = children.remove(left + 1);
         Arc::make_mut(&mut children[left].1).append(key, Arc::unwrap_or_clone(right));
@@ -418,57 +439,5 @@ impl<K: Ord + Clone> Tree<K, ()> {
         let mut keys: Vec<_> = keys.collect();
         keys.sort_unstable();
         keys.into_iter().map(|key| (key, ())).collect()
-    }
-}
-
-/// Like any other map.
-impl<K: Serialize, V: Serialize> Serialize for Tree<K, V> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Postcard has to know the length beforehand, and `collect_map` would not tell it.
-        let rows = self.iter();
-        let mut map = serializer.serialize_map(Some(self.len))?;
-        for (key, value) in rows {
-            serde::ser::SerializeMap::serialize_entry(&mut map, key, value)?;
-        }
-        serde::ser::SerializeMap::end(map)
-    }
-}
-
-impl<'de, K, V> Deserialize<'de> for Tree<K, V>
-where
-    K: Ord + Clone + Deserialize<'de>,
-    V: Clone + Deserialize<'de>,
-{
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::read_with(deserializer, |value| value)
-    }
-}
-
-impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone> Tree<K, V> {
-    /// Deserializes a map, and converts each value as it comes.
-    pub(crate) fn read_with<D: Deserializer<'de>, W: Deserialize<'de>>(
-        deserializer: D,
-        convert: fn(W) -> V,
-    ) -> Result<Self, D::Error> {
-        struct Rows<K, W, V>(fn(W) -> V, PhantomData<K>);
-
-        impl<'de, K, W, V: Clone> Visitor<'de> for Rows<K, W, V>
-        where
-            K: Ord + Clone + Deserialize<'de>,
-            W: Deserialize<'de>,
-        {
-            type Value = Tree<K, V>;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "a map")
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-                let rows = std::iter::from_fn(|| map.next_entry().transpose());
-                rows.map(|row| row.map(|(key, value)| (key, self.0(value)))).collect()
-            }
-        }
-
-        deserializer.deserialize_map(Rows(convert, PhantomData))
     }
 }
