@@ -2,7 +2,7 @@
 //! readers choose how fresh the state has to be.
 
 use crate::local::{first_to_stop, open};
-use holm::{Consistency, Error, Index, Node, ReadOptions, Seen, StateMachine, Stop};
+use holm::{Consistency, Error, Index, Node, Position, ReadOptions, Seen, StateMachine, Stop};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::time::Duration;
@@ -105,6 +105,52 @@ async fn the_state_is_frozen_and_copied_on_another_thread_than_the_members() {
     let status = nodes[0].status().wait_for(goes_on).await.unwrap().clone();
     assert_eq!(status.stopped, None);
     nodes[0].backup(ReadOptions::default()).await.unwrap();
+}
+
+/// Notes whether it has expired on the members' thread.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Alarm {
+    now: Duration,
+    due: Option<Duration>,
+    held_up_members: Option<bool>,
+}
+
+impl StateMachine for Alarm {
+    type Command = Duration;
+    type Reply = ();
+    type Snapshot = Self;
+
+    fn apply(&mut self, after: Duration) {
+        self.due = Some(self.now + after);
+    }
+
+    fn advance(&mut self, to: Position) {
+        self.now = to.time;
+        if self.due.take_if(|due| *due <= to.time).is_some() {
+            self.held_up_members = Some(RUNS_MEMBERS.get());
+        }
+    }
+
+    fn due(&self) -> Option<Duration> {
+        self.due
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+}
+
+#[tokio::test]
+async fn things_expire_on_another_thread_than_the_members_even_the_first_time() {
+    let nodes = open::<Alarm>(|_| ()).await;
+    RUNS_MEMBERS.set(true);
+    nodes[0].propose(Duration::from_millis(100)).await.unwrap();
+    while nodes[0].read(|alarm| alarm.due.is_some()).await.unwrap() {}
+    assert_eq!(nodes[0].read(|alarm| alarm.held_up_members).await.unwrap(), Some(false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,14 +4,15 @@
 //!
 //! Commands are applied on the async runtime until a batch takes `SLOW_MS` or more. From then on
 //! they are applied on a blocking thread, until a batch is quick again. Work on the whole state
-//! (freezing, copying, restoring) always runs on a blocking thread: the runtime may have only one
-//! thread, and it must also send heartbeats.
+//! (freezing, copying, restoring) and batches that are known to be slow always run on a blocking
+//! thread: the runtime may have only one thread, and it must also send heartbeats.
 
 use crate::StateMachine;
 use crate::config::edges::Clock;
 use crate::config::measures::Measures;
 use crate::state::answer::{Reply, Serve, Watcher, answer};
 use crate::state::envelope::Envelope;
+use crate::state::machine::Position;
 use crate::state::replica::{Encode, Replica, Unreadable};
 use holm_raft_core::{Index, LogTime, SnapshotMeta, bug};
 use holm_wal::Snapshot;
@@ -38,15 +39,6 @@ pub(crate) enum Work {
     Copy(SnapshotMeta, oneshot::Sender<Option<Copied>>),
     /// Replace the state by the leader's snapshot.
     Restore(Snapshot),
-}
-
-impl Work {
-    const fn is_on_the_whole_state(&self) -> bool {
-        match self {
-            Self::Freeze(_) | Self::Copy(..) | Self::Restore(_) => true,
-            Self::Apply(_) | Self::Read(_) | Self::Watch(..) => false,
-        }
-    }
 }
 
 /// Committed commands: all those up to the index `to`.
@@ -154,7 +146,7 @@ impl<S: StateMachine> Applier<S> {
     async fn run(mut self) {
         let mut pace = Pace::Quick;
         while let Some(work) = self.channels.work.recv().await {
-            if pace == Pace::Slow || work.is_on_the_whole_state() {
+            if pace == Pace::Slow || self.may_block(&work) {
                 #[allow(
                     deprecated,
                     reason = "the simulator's tokio warns of it, and runs it inline"
@@ -173,6 +165,19 @@ impl<S: StateMachine> Applier<S> {
                     tokio::task::yield_now().await;
                 }
             }
+        }
+    }
+
+    /// Whether this work may take long, even if the work before it was quick.
+    fn may_block(&self, work: &Work) -> bool {
+        match work {
+            Work::Freeze(_) | Work::Copy(..) | Work::Restore(_) => true,
+            Work::Apply(batch) => {
+                let mut onces = batch.commands.iter().map(|command| &command.envelope.once);
+                self.replica.state.may_block(Position::of(batch.to, batch.time))
+                    || onces.any(|once| self.replica.forgets_many(once, batch.time))
+            }
+            Work::Read(_) | Work::Watch(..) => false,
         }
     }
 

@@ -69,6 +69,12 @@ impl<K: Ord + Clone, V: Entry<K> + Clone> Expiring<K, V> {
         }
     }
 
+    /// Whether forgetting what is due would take about a millisecond or more.
+    pub(crate) fn has_many_due(&self, now: LogTime) -> bool {
+        let due = || self.expiry.keys().take_while(|(forgotten, _)| *forgotten <= now.0);
+        self.due().is_some_and(|first| first <= now) && due().nth(1_000).is_some()
+    }
+
     /// When the next entry is forgotten.
     pub(crate) fn due(&self) -> Option<LogTime> {
         self.expiry.first().map(|((forgotten, _), ())| LogTime(*forgotten))

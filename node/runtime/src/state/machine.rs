@@ -48,6 +48,16 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// Whether applying the log up to this position may take long. If so, that happens on a thread
+    /// that may block, which costs two wake-ups. If not, it happens on the async runtime, and moves
+    /// to such a thread only after a batch has taken 2 ms.
+    ///
+    /// By default this is true when something is [`due`](Self::due), since much may expire at once.
+    /// Always return `true` if a single command can take tens of milliseconds.
+    fn may_block(&self, to: Position) -> bool {
+        self.due().is_some_and(|due| due <= to.time)
+    }
+
     /// Whether every snapshot can be decoded again, so that none needs a check, which takes as much
     /// memory as the state.
     #[doc(hidden)]

@@ -172,6 +172,28 @@ impl<S: StateMachine> Replica<S> {
         self.system.reached(index, time);
     }
 
+    /// Whether such a command makes many replies expire, as the first one after a pause may.
+    pub(crate) fn forgets_many(&self, once: &Once, now: LogTime) -> bool {
+        match once {
+            Once::Anyway | Once::Idempotent => false,
+            Once::Keyed(_) => self.system.retries().keys.has_many_due(now),
+            Once::InSession(_) | Once::OpensSession { .. } => {
+                self.system.retries().sessions.has_many_due(now)
+            }
+        }
+    }
+
+    /// Forgets them in a copy: requests take the lock, perhaps on the member's thread.
+    fn forget_many(&self, once: &Once, now: LogTime) {
+        let mut copy = self.system.retries().clone();
+        if let Once::Keyed(_) = once {
+            copy.keys.expire(now)
+        } else {
+            copy.sessions.expire(now)
+        }
+        std::mem::swap(&mut *self.system.retries(), &mut copy);
+    }
+
     /// Applies a committed command, unless it was applied before or is refused.
     pub(crate) fn apply(
         &mut self,
@@ -179,6 +201,9 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         now: LogTime,
     ) -> Result<Outcome<S::Reply>, Unreadable> {
+        if self.forgets_many(&envelope.once, now) {
+            self.forget_many(&envelope.once, now);
+        }
         let known = match &envelope.once {
             Once::Anyway | Once::Idempotent => Ok(None),
             Once::OpensSession { retention } => {

@@ -62,6 +62,21 @@ fn a_retry_after_a_snapshot_is_still_applied_once() {
 }
 
 #[test]
+fn many_keys_that_expire_at_once_are_foreseen_and_forgotten_like_few() {
+    let mut replica = summing(0);
+    for nth in 0..1_500 {
+        let once = Once::Keyed(key(format!("{nth}").into(), b"", 10_000));
+        replica.apply(&Envelope { once, ..add(1, "") }, Index(nth), LogTime(nth)).unwrap().unwrap();
+    }
+    let (next, late) = (add(1, "next"), LogTime(11_199));
+    assert!(!replica.forgets_many(&next.once, LogTime(10_500)));
+    assert!(!replica.forgets_many(&Once::Anyway, late));
+    assert!(replica.forgets_many(&next.once, late));
+    replica.forget_many(&next.once, late);
+    assert_eq!(replica.system.retries().keys.len(), 300);
+}
+
+#[test]
 fn a_snapshot_of_garbage_changes_nothing_and_says_so() {
     let mut replica = summing(7);
     for garbage in [&[][..], &[9, 9, 9], &[255; 40], &[2; 9], &[2; 40]] {
