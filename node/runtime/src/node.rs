@@ -114,7 +114,8 @@ impl<S: StateMachine> Node<S> {
     /// Dropping the future does not cancel the command.
     ///
     /// # Errors
-    /// [`Error::Unknown`] if it may or may not take effect; with any other error it never will.
+    /// After [`Error::Unknown`] or [`Error::Stopped`] it may or may not take effect, and after
+    /// [`Error::ReplyLost`] it has. With any other error it never will.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
         self.propose_with(command, ProposeOptions::default()).await
     }

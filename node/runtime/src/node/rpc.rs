@@ -1,4 +1,4 @@
-//! Calls between members, as a handle makes and serves them: `Node::call`, `Node::status_of`,
+//! Calls between members, as a handle makes and serves them: `Node::call` and
 //! `Node::serve_calls`. The driver's side is `driver/rpc.rs`.
 
 use crate::StateMachine;
@@ -34,13 +34,8 @@ impl<S: StateMachine> Node<S> {
         self.call_for(Call::Service(question), to, within).await
     }
 
-    /// Asks another member for its status. The error says in words why there is none.
-    #[doc(hidden)]
-    pub async fn status_of(&self, to: u64, within: Duration) -> Result<Status, String> {
-        self.status_and_page_of(to, within).await.map(|(status, _)| status)
-    }
-
-    /// The same, and where browsers find its page; empty if it has none.
+    /// Asks another member for its status, and where browsers find its page (empty if it has
+    /// none). The error says why there is no answer.
     #[doc(hidden)]
     pub async fn status_and_page_of(
         &self,
