@@ -130,6 +130,8 @@ pub(crate) struct Driver {
 /// What the driver waits for.
 enum Input {
     Tick,
+    /// Other tasks have run, and brought nothing new.
+    Yielded,
     Request(Request),
     Inbound(Inbound),
     Disk(DiskEvent),
@@ -154,6 +156,7 @@ impl Driver {
                 tracing::error!(node = self.config.node, why, "stopped");
             }
         }
+        self.note_commit();
         self.publish(Some(&stop));
         // Dropping their channels tells the callers.
         self.applying.stop().await;
@@ -167,6 +170,9 @@ impl Driver {
         self.act().await?;
         self.trace_turn();
         loop {
+            if self.batching.is_yielding() {
+                tokio::task::yield_now().await;
+            }
             let first = tokio::select! {
                 biased;
                 _ = ticker.tick() => Input::Tick,
@@ -174,6 +180,7 @@ impl Driver {
                 report = self.applying.reports.recv() => Input::Report(report),
                 Some(inbound) = self.inbound.recv() => Input::Inbound(inbound),
                 request = self.requests.recv() => request.map_or(Input::Abandoned, Input::Request),
+                () = async {}, if self.batching.is_yielding() => Input::Yielded,
             };
             let begun = Instant::now();
             self.take(first)?;
@@ -215,6 +222,7 @@ impl Driver {
     fn take(&mut self, input: Input) -> Result<(), Stop> {
         match input {
             Input::Tick => self.tick(),
+            Input::Yielded => Ok(()),
             Input::Request(request) => self.on_request(request),
             Input::Disk(event) => self.disk_event(event),
             Input::Report(Some(report)) => self.on_report(report),
@@ -306,7 +314,6 @@ impl Driver {
             self.acknowledge();
         }
         self.send_commits();
-        self.note_commit();
         if !self.raft.is_full() && !self.wal.waits_for_room() {
             self.has_room();
         }

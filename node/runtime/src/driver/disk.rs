@@ -1,5 +1,5 @@
-//! What the driver does with its log: writes, syncs off its path, releases what a write held back
-//! once it is durable.
+//! The driver and its log: it writes, syncs in the background, and sends the messages that waited
+//! for a write once that is durable.
 
 use super::{Driver, log_failed};
 use crate::config::measures::Measures;
@@ -8,23 +8,23 @@ use holm_raft_core::{EntryId, Event, Index, Message, Persist, WriteNumber, bug};
 use holm_wal::{Batch, CommitNote, Done, Job};
 use std::io;
 
-/// Something that a disk's own thread reports.
+/// The result of a disk job.
 pub(crate) enum DiskEvent {
     Synced(io::Result<()>),
     SnapshotSaved(io::Result<()>),
     ChunksStored(io::Result<()>),
 }
 
-/// Messages that speak for a write.
+/// Messages that wait until a write is durable.
 pub(crate) struct Held {
     write: WriteNumber,
     messages: Vec<Message>,
 }
 
-/// What is committed, as it is noted for the next start.
+/// Notes the commit index for the next start.
 pub(crate) struct CommitNotes {
     note: CommitNote,
-    /// Up to where it is noted, or about to be.
+    /// The index that is noted, or about to be.
     noted: Index,
 }
 
@@ -44,8 +44,8 @@ impl CommitNotes {
 }
 
 impl Driver {
-    /// Writes what the core asks for, and keeps back what may be said only once it is durable.
-    /// What there is no room for goes back to the core, which asks for it again later.
+    /// Writes what the core asks for, and holds its messages until that is durable.
+    /// If the disk is full, the write goes back to the core, which asks for it again later.
     pub(super) async fn persist(&mut self, mut persist: Persist) -> Result<(), Stop> {
         if let Some(meta) = persist.snapshot.take() {
             self.install(&meta).await?;
@@ -75,8 +75,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Starts a sync, if there is something to sync and none is under way. What is committed is
-    /// noted on the way: that costs no thread a wake-up of its own.
+    /// Starts a sync, if there is something to sync and none is under way. The same job notes the
+    /// commit index, which saves waking another thread.
     pub(super) fn start_sync(&mut self) {
         if let Some(job) = self.wal.begin_sync() {
             let sync = self.measures.timed(Measures::syncs, job.into_job());
@@ -88,7 +88,7 @@ impl Driver {
         }
     }
 
-    /// Notes what is committed, where no sync has done it.
+    /// Notes the commit index, unless a sync has.
     pub(super) fn note_commit(&mut self) {
         if let Some(job) = self.commit_note() {
             self.edges.disk.run(job, Box::new(drop));
@@ -122,7 +122,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Tells the core what is durable, and lets out what was held back for it.
+    /// Tells the core what is durable, and sends the messages that waited for it.
     pub(super) fn acknowledge(&mut self) {
         let durable = self.wal.durable();
         if durable <= self.acknowledged {
@@ -138,7 +138,7 @@ impl Driver {
         self.raft.handle(Event::Persisted(durable));
     }
 
-    /// Who tells the driver that a job of its disk is done.
+    /// A callback that sends the result of a disk job to the driver.
     pub(super) fn reports(&self, event: fn(io::Result<()>) -> DiskEvent) -> Done {
         let events = self.disk_events.0.clone();
         Box::new(move |result| {

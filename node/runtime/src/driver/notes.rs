@@ -1,4 +1,4 @@
-//! Notes of other members: what they say beside the Raft protocol, and who acts on it here.
+//! Dispatches notes: the messages between members that are not part of Raft.
 
 use super::{CallId, Driver};
 use crate::cluster::note::Note;

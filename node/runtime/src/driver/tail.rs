@@ -12,8 +12,8 @@ const TAIL_ENTRIES_MAX: usize = 2048;
 /// The most bytes that they weigh together.
 const TAIL_BYTES_MAX: u64 = 1 << 20;
 
-/// The newest entries of the log that are not handed over to be applied yet; fewer, if they are
-/// many. Invariants: they follow one another; `bytes` is what they weigh.
+/// The newest entries of the log that the applier does not have yet, within the limits above.
+/// Invariants: they are consecutive; `bytes` is their weight.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     entries: VecDeque<Entry>,
@@ -43,7 +43,7 @@ impl Tail {
         }
     }
 
-    /// What stands up to here is not needed any more.
+    /// Drops the entries up to this index.
     pub(super) fn forget_to(&mut self, index: Index) {
         while self.entries.front().is_some_and(|first| first.id.index <= index) {
             self.forget_first();
@@ -76,8 +76,8 @@ impl Tail {
             room = room.saturating_sub(entry.weight());
             fits
         };
-        let wanted = self.entries.range(skipped..).take(wanted).enumerate();
-        wanted.take_while(fits).map(|(_, entry)| entry.clone()).collect()
+        let count = self.entries.range(skipped..).take(wanted).enumerate().take_while(fits).count();
+        self.entries.range(skipped..skipped + count).cloned().collect()
     }
 }
 

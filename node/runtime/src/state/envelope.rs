@@ -134,10 +134,19 @@ pub(crate) struct Place {
 
 impl Envelope {
     /// The most bytes that an envelope adds to a command.
-    pub(crate) const OVERHEAD_MAX: usize = 19 + 25 + Key::BYTES_MAX + 10 + Placement::KEY_BYTES_MAX;
+    pub(crate) const OVERHEAD_MAX: usize =
+        Self::FIELDS_MAX + Key::BYTES_MAX + 10 + Placement::KEY_BYTES_MAX;
+    /// The same without key and fence.
+    const FIELDS_MAX: usize = 19 + 25;
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(Self::OVERHEAD_MAX + self.body.bytes().len());
+        // Allocators are quickest with small blocks.
+        let overhead = match (&self.body, &self.once) {
+            (Body::Fenced(..), _) => Self::OVERHEAD_MAX,
+            (_, Once::Keyed(key)) => Self::FIELDS_MAX + key.bytes.len(),
+            _ => Self::FIELDS_MAX,
+        };
+        let mut bytes = BytesMut::with_capacity(overhead + self.body.bytes().len());
         bytes.put_u8(VERSION);
         bytes.put_u8(match self.body {
             Body::Command(_) => 0,
