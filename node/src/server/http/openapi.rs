@@ -49,8 +49,9 @@ impl Document {
         let missing = Needs::Role(Role::Read);
         let Some(path) = path else { return missing };
         let Some(operations) = self.needs.get(path) else { return Needs::Role(Role::Admin) };
-        let method = if method == Method::HEAD { "get".into() } else { lower(method) };
-        operations.get(&method).copied().unwrap_or(missing)
+        let method = if method == Method::HEAD { "get" } else { method.as_str() };
+        let found = operations.iter().find(|(name, _)| name.eq_ignore_ascii_case(method));
+        found.map_or(missing, |(_, needs)| *needs)
     }
 
     /// The methods of a route, as in `GET, PUT or DELETE`.
@@ -79,7 +80,8 @@ impl Document {
                 assert!(paths.insert(path.clone(), operations).is_none(), "{path} stands twice");
             }
             for (name, schema) in taken(part.get("schemas")) {
-                whole["components"]["schemas"][name] = schema;
+                let before = std::mem::replace(&mut whole["components"]["schemas"][&name], schema);
+                assert!(before.is_null(), "the schema {name} stands twice");
             }
         }
         let needs = paths.iter().map(|(path, operations)| (path.clone(), needs(operations)));
@@ -131,8 +133,4 @@ fn parsed(text: &str) -> Value {
 
 fn taken(object: Option<&Value>) -> Map<String, Value> {
     object.and_then(Value::as_object).cloned().unwrap_or_default()
-}
-
-fn lower(method: &Method) -> String {
-    method.as_str().to_ascii_lowercase()
 }
