@@ -246,7 +246,11 @@ pub(crate) fn json_answer(status: StatusCode, body: &impl serde::Serialize) -> R
     match serde_json::to_vec(body) {
         Ok(mut bytes) => {
             bytes.push(b'\n');
-            (status, [(CONTENT_TYPE, "application/json")], bytes).into_response()
+            let mut response = Response::new(bytes.into());
+            *response.status_mut() = status;
+            let json = const { HeaderValue::from_static("application/json") };
+            response.headers_mut().insert(CONTENT_TYPE, json);
+            response
         }
         Err(error) => {
             let detail = json!({ "error": "not encoded", "detail": error.to_string(),
@@ -257,11 +261,11 @@ pub(crate) fn json_answer(status: StatusCode, body: &impl serde::Serialize) -> R
 }
 
 pub(crate) fn index_header(index: Index) -> (HeaderName, HeaderValue) {
-    (HeaderName::from_static(INDEX_HEADER), HeaderValue::from(index.0))
+    (const { HeaderName::from_static(INDEX_HEADER) }, HeaderValue::from(index.0))
 }
 
 pub(crate) fn revision_header(revision: u64) -> (HeaderName, HeaderValue) {
-    (HeaderName::from_static(REVISION_HEADER), HeaderValue::from(revision))
+    (const { HeaderName::from_static(REVISION_HEADER) }, HeaderValue::from(revision))
 }
 
 /// A key's revision as the entity tag of its value (RFC 9110, section 8.8.3).

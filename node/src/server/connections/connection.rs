@@ -42,7 +42,7 @@ impl HttpServer {
             shared.request_began();
             request.extensions_mut().insert(caller);
             let request: Request = request.map(Body::new);
-            let (answer, state) = (http.clone().answer(request), Arc::clone(&shared));
+            let (answer, state) = (http.answer(request), Arc::clone(&shared));
             Box::pin(async move {
                 let answer = answer.await;
                 Ok::<_, Infallible>(answer.map(|inner| AnswerBody { inner, state }))
@@ -52,7 +52,7 @@ impl HttpServer {
             // hyper's time-out does not tell a slow head from an idle connection; ours does.
             .header_read_timeout(None)
             .max_buf_size(HEAD_BYTES_MAX)
-            .max_headers(HEADERS_MAX)
+            // `HEADERS_MAX` is hyper's default. Setting it would slow each request down.
             .serve_connection(TokioIo::new(stream), service);
         let mut stopping = false;
         let ended = loop {

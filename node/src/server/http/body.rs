@@ -53,7 +53,8 @@ impl Bodies {
         let share = Arc::new(Share { bodies: Arc::clone(self), taken: AtomicUsize::new(0) });
         let held = Arc::clone(&share);
         let until = Instant::now() + within;
-        let bounded = |inner| Body::new(LimitedBody { inner, share, until, late: None });
+        let bounded =
+            |inner| Body::new(LimitedBody { inner, share, until, late: None, waited: false });
         (request.map(bounded), Some(held))
     }
 }
@@ -76,7 +77,9 @@ struct LimitedBody {
     inner: Body,
     share: Arc<Share>,
     until: Instant,
-    /// Made when the body is first waited for. Most bodies arrive with the head and need no timer.
+    /// hyper passes on even a body that came with the head only after one poll in vain.
+    waited: bool,
+    /// Made at the second wait: most bodies need no timer.
     late: Option<Pin<Box<Sleep>>>,
 }
 
@@ -100,6 +103,10 @@ impl HttpBody for LimitedBody {
                 self.share.take(bytes)?;
                 Ok(frame)
             }));
+        }
+        if !std::mem::replace(&mut self.waited, true) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
         let until = self.until;
         let sleep = self.late.get_or_insert_with(|| Box::pin(sleep_until(until)));

@@ -17,11 +17,14 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::node::Node;
 use holm_runtime::state::store::Store;
-use std::convert::Infallible;
+use percent_encoding::percent_decode_str;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::runtime::Handle;
 use tower::ServiceExt;
+
+type Answering = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// Answers requests exactly as the router does.
 #[derive(Clone)]
@@ -44,7 +47,7 @@ enum Frequent {
 }
 
 impl Frequent {
-    /// Recognizes such a request, and returns the name in its path. Names that have to be decoded
+    /// Recognizes such a request, and returns the name in its path. Names that are not UTF-8
     /// and long bodies are left to the router.
     fn of(request: &Request) -> Option<(Self, String)> {
         let path = request.uri().path();
@@ -55,11 +58,12 @@ impl Frequent {
             (&Method::POST, _, Some("/v1/counters/")) => (Self::AddToCounter, &path[13..]),
             _ => return None,
         };
-        let plain = !name.is_empty() && !name.contains(['%', '/']);
+        let plain = !name.is_empty() && !name.contains('/');
         let short = request.body().size_hint().exact().is_some_and(|bytes| {
             usize::try_from(bytes).is_ok_and(|bytes| bytes <= VALUE_BYTES_MAX)
         });
-        (plain && short).then(|| (frequent, name.to_owned()))
+        let name = percent_decode_str(name).decode_utf8().ok()?;
+        (plain && short).then(|| (frequent, name.into_owned()))
     }
 
     /// The pattern of its route.
@@ -124,17 +128,21 @@ impl Direct {
         self.app.waits.end();
     }
 
-    /// Rare paths are boxed here and below: each request allocates and copies the whole future.
-    pub(in crate::server) async fn answer(self, request: Request) -> Response {
-        let Some(points) = self.points.clone() else { return self.answer_here(request).await };
+    /// Not an `async fn`: its future would be as large as that of the rarest path, and each level
+    /// would copy the request once more.
+    pub(in crate::server) fn answer(&self, request: Request) -> Answering {
+        let Some(points) = &self.points else { return self.answer_here(request) };
         match points.locate(&request) {
-            Location::Anywhere => self.answer_here(request).await,
+            Location::Anywhere => self.answer_here(request),
             Location::Here(member) => {
-                let mut response = self.answer_here(request).await;
-                response.headers_mut().insert(SERVED_BY, HeaderValue::from(member));
-                response
+                let answering = self.answer_here(request);
+                Box::pin(async move {
+                    let mut response = answering.await;
+                    response.headers_mut().insert(SERVED_BY, HeaderValue::from(member));
+                    response
+                })
             }
-            Location::Elsewhere => Box::pin(self.forward(points, request)).await,
+            Location::Elsewhere => Box::pin(self.clone().forward(points.clone(), request)),
         }
     }
 
@@ -162,17 +170,21 @@ impl Direct {
         response
     }
 
-    async fn answer_here(&self, request: Request) -> Response {
+    fn answer_here(&self, request: Request) -> Answering {
         let Some((frequent, name)) = Frequent::of(&request) else {
-            let routed = self.router.clone().oneshot(request);
-            let answered: Result<_, Infallible> = Box::pin(self.run_slow(routed)).await;
-            return answered.unwrap_or_else(|never| match never {});
+            let this = self.clone();
+            return Box::pin(async move {
+                let Ok(response) = this.run_slow(this.router.clone().oneshot(request)).await;
+                response
+            });
         };
-        let method = request.method().clone();
-        let begun = Instant::now();
-        let mut response = self.handle(frequent, name, request).await;
-        self.app.count(frequent.route(), &method, &mut response, begun.elapsed());
-        response
+        let app = Arc::clone(&self.app);
+        Box::pin(async move {
+            let (method, begun) = (request.method().clone(), Instant::now());
+            let mut response = Self::handle(Arc::clone(&app), frequent, name, request).await;
+            app.count(frequent.route(), &method, &mut response, begun.elapsed());
+            response
+        })
     }
 
     /// Runs what may take long, on the runtime for it if there is one.
@@ -186,8 +198,7 @@ impl Direct {
         }
     }
 
-    async fn handle(&self, frequent: Frequent, name: String, request: Request) -> Response {
-        let app = Arc::clone(&self.app);
+    async fn handle(app: App, frequent: Frequent, name: String, request: Request) -> Response {
         if let Err(problem) = app.gate.check(&request, Some(frequent.route())) {
             return problem.into_response();
         }

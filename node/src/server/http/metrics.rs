@@ -25,8 +25,13 @@ const MICROS: [u64; 10] =
 /// and methods come from a fixed list, so clients can't create new series.
 #[derive(Default)]
 pub(super) struct Metrics {
-    answers: Mutex<BTreeMap<(String, &'static str, u16), u64>>,
-    durations: Mutex<BTreeMap<String, Distribution>>,
+    routes: Mutex<BTreeMap<String, Route>>,
+}
+
+struct Route {
+    /// By method and status.
+    answers: BTreeMap<(&'static str, u16), u64>,
+    durations: Distribution,
 }
 
 impl Metrics {
@@ -39,18 +44,17 @@ impl Metrics {
             Method::DELETE => "DELETE",
             _ => "other",
         };
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        *answers.entry((route.to_owned(), method, status.as_u16())).or_default() += 1;
-        drop(answers);
-        let mut durations = self.durations.lock().unwrap_or_else(PoisonError::into_inner);
-        let empty = || {
+        let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        if !routes.contains_key(route) {
             let counts = vec![0; MICROS.len() + 1];
-            Distribution { bounds: &MICROS, counts, sum: 0 }
-        };
-        let of_route = durations.entry(route.to_owned()).or_insert_with(empty);
+            let durations = Distribution { bounds: &MICROS, counts, sum: 0 };
+            routes.insert(route.to_owned(), Route { answers: BTreeMap::new(), durations });
+        }
+        let Route { answers, durations } = routes.get_mut(route).expect("added above");
+        *answers.entry((method, status.as_u16())).or_default() += 1;
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        of_route.counts[MICROS.partition_point(|bound| *bound < micros)] += 1;
-        of_route.sum += micros;
+        durations.counts[MICROS.partition_point(|bound| *bound < micros)] += 1;
+        durations.sum += micros;
     }
 
     /// All metrics of a member with this status.
@@ -77,19 +81,19 @@ impl Metrics {
 
     fn http(&self, text: &mut Text, refused: &BTreeMap<&'static str, u64>) {
         text.family("holm_http_answers_total", "counter", "HTTP answers.");
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        for ((route, method, status), count) in answers.iter() {
-            let status = status.to_string();
-            text.sample(
-                &[("route", route.as_str()), ("method", method), ("status", &status)],
-                count,
-            );
+        let routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        for (route, Route { answers, .. }) in routes.iter() {
+            for ((method, status), count) in answers {
+                let status = status.to_string();
+                text.sample(
+                    &[("route", route.as_str()), ("method", method), ("status", &status)],
+                    count,
+                );
+            }
         }
-        drop(answers);
         let help = "How long HTTP requests took, from their head to their answer.";
         text.family("holm_http_request_duration_seconds", "histogram", help);
-        let durations = self.durations.lock().unwrap_or_else(PoisonError::into_inner);
-        for (route, durations) in durations.iter() {
+        for (route, Route { durations, .. }) in routes.iter() {
             text.seconds(&[("route", route)], durations);
         }
         text.family("holm_http_refused_total", "counter", "HTTP refused for a limit.");

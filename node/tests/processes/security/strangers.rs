@@ -37,6 +37,9 @@ async fn what_is_too_large_is_refused_by_the_limits_name() {
     assert_refused(&member.exchange(path.as_bytes()).await, "431", "http_head_bytes_max");
     let header = format!("GET / HTTP/1.1\r\nx: {}\r\n\r\n", "a".repeat(17_000));
     assert_refused(&member.exchange(header.as_bytes()).await, "431", "http_head_bytes_max");
+    let most = "x: y\r\n".repeat(98);
+    let most = format!("GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{most}\r\n");
+    assert!(member.exchange(most.as_bytes()).await.starts_with("HTTP/1.1 200"));
     let many = format!("GET / HTTP/1.1\r\n{}\r\n", "x: y\r\n".repeat(101));
     assert_refused(&member.exchange(many.as_bytes()).await, "431", "http_head_bytes_max");
     let head =

@@ -15,6 +15,10 @@ async fn what_goes_past_the_router_is_answered_and_counted_as_the_router_does() 
         ("PUT", "/v1/kv/a", "value"),
         ("PUT", "/v1/kv/a?expect=7", "value"),
         ("PUT", "/v1/kv/a%2Fb", "value"),
+        ("GET", "/v1/kv/%61%2fb", ""),
+        ("GET", "/v1/kv/a%252Fb", ""),
+        ("GET", "/v1/kv/%C3%A4+%zz%", ""),
+        ("GET", "/v1/kv/%FF", ""),
         ("PUT", "/v1/kv/a/b", "value"),
         ("PUT", "/v1/kv/", "value"),
         ("PUT", "/v1/kv/a", large.as_str()),
@@ -92,7 +96,8 @@ async fn all_but_frequent_requests_are_answered_on_the_runtime_for_slow_ones() {
         ("POST", "/v1/counters/n", &here),
         ("GET", "/v1/counters/n", &here),
         ("GET", "/v1/backup", &there),
-        ("PUT", "/v1/kv/a%2Fb", &there),
+        ("PUT", "/v1/kv/a%2Fb", &here),
+        ("DELETE", "/v1/kv/a", &there),
     ] {
         let (sender, ended) = std::sync::mpsc::channel();
         let request = Request::builder().method(method).uri(uri);
