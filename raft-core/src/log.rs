@@ -57,6 +57,7 @@ impl Log {
     }
 
     /// The id of the last entry, or where the log starts if there is none.
+    #[inline]
     pub(crate) fn last(&self) -> EntryId {
         self.id(self.last).expect("the last index is within the log")
     }

@@ -62,53 +62,32 @@ fn count(voters: impl Iterator<Item = NodeId>, votes: &BTreeMap<NodeId, bool>) -
 
 /// The highest number that a majority of each half has reached; 0 without voters.
 pub fn reached(configuration: &Configuration, mut reached_by: impl FnMut(NodeId) -> u64) -> u64 {
-    let (mut new, mut old) = (Half::default(), Half::default());
-    // This runs on every acknowledgement, so there is one pass for both halves.
-    for (node, (_, standing)) in &configuration.members {
+    // This runs on every acknowledgement. Most clusters fit here without an allocation.
+    let (mut few, mut many) = ([(0, false, false); 8], Vec::new());
+    let count = configuration.members.len();
+    let voters = few.get_mut(..count).unwrap_or_else(|| {
+        many.resize(count, (0, false, false));
+        &mut many
+    });
+    let (mut new, mut old) = (0, 0);
+    for (voter, (node, (_, standing))) in voters.iter_mut().zip(&configuration.members) {
         let (mut in_new, mut in_old) = (standing.votes(), standing.voted());
         bug!(JointQuorumOverTheUnion => (in_new, in_old) = (in_new || in_old, in_new || in_old));
         if in_new || in_old {
-            let reached = reached_by(*node);
-            if in_new {
-                new.push(reached);
-            }
-            if in_old {
-                old.push(reached);
-            }
+            *voter = (reached_by(*node), in_new, in_old);
+            (new, old) = (new + usize::from(in_new), old + usize::from(in_old));
         }
     }
-    new.reached().min(old.reached())
-}
-
-/// The numbers that the voters of one half have reached.
-#[derive(Default)]
-struct Half {
-    /// Most clusters fit here without an allocation.
-    few: [u64; 8],
-    many: Vec<u64>,
-    count: usize,
-}
-
-impl Half {
-    fn push(&mut self, reached: u64) {
-        match self.few.get_mut(self.count) {
-            Some(place) => *place = reached,
-            None => {
-                if self.many.is_empty() {
-                    self.many.extend(self.few);
-                }
-                self.many.push(reached);
-            }
+    voters.sort_unstable_by_key(|(reached, ..)| *reached);
+    // From the highest number down, until neither half lacks a voter for its majority.
+    let mut lacks = (majority(new), majority(old));
+    for &(reached, in_new, in_old) in voters.iter().rev() {
+        lacks = (lacks.0.saturating_sub(in_new.into()), lacks.1.saturating_sub(in_old.into()));
+        if lacks == (0, 0) {
+            return reached;
         }
-        self.count += 1;
     }
-
-    fn reached(&mut self) -> u64 {
-        let few = &mut self.few[..self.count.min(8)];
-        let each = if self.many.is_empty() { few } else { &mut self.many[..] };
-        each.sort_unstable_by(|a, b| b.cmp(a));
-        each.get(majority(self.count) - 1).copied().unwrap_or(0)
-    }
+    0
 }
 
 /// The highest index that a majority of the voters holds durably.

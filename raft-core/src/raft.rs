@@ -227,20 +227,21 @@ impl Raft {
     }
 
     /// What to do now. Empty when nothing happened since the last call.
+    #[inline]
     pub fn ready(&mut self) -> Ready {
         self.send_appends();
         let committed = self.core.log.next_to_apply();
         bug!(ConfigurationAtApply => self.replicate_to_members());
         bug!(ConfigurationAtApply => self.after_commit());
-        let out = core::mem::take(&mut self.core.out);
+        let out = &mut self.core.out;
         Ready {
             persist: self.core.writes.take(self.core.log.last().index),
-            send: out.send,
-            chunks: out.chunks,
+            send: core::mem::take(&mut out.send),
+            chunks: core::mem::take(&mut out.chunks),
             committed,
-            proposals: out.proposals,
-            reads: out.reads,
-            changes: out.changes,
+            proposals: core::mem::take(&mut out.proposals),
+            reads: core::mem::take(&mut out.reads),
+            changes: core::mem::take(&mut out.changes),
         }
     }
 

@@ -93,6 +93,9 @@ impl Raft {
         let bound = u64::from(self.core.config.stalled_write_ticks);
         let stalled = self.core.writes.oldest().checked_sub(bound);
         let full = self.core.writes.full_for().and_then(|ticks| ticks.checked_sub(HAND_OVER_TICKS));
+        if stalled.is_none() && full.is_none() {
+            return false;
+        }
         let next = self.next_leader();
         let failed = |overdue: Option<u64>| overdue.is_some_and(|ticks| ticks >= patience);
         // If the disk is full and nobody else can lead, stepping down does not help.

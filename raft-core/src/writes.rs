@@ -139,6 +139,7 @@ impl Writes {
     }
 
     /// The next write, if there is anything to write or to say, and room for it.
+    #[inline]
     pub(crate) fn take(&mut self, log_end: Index) -> Option<Persist> {
         if !self.dirty {
             return None;
@@ -159,6 +160,7 @@ impl Writes {
     }
 
     /// The next write without its entries, and with the messages that do not need them.
+    #[cold]
     fn take_all_but_entries(&mut self) -> Option<Persist> {
         let next = &mut self.next;
         let written = next.entries.first().expect("checked by the caller").id.index.prev();
@@ -189,6 +191,7 @@ impl Writes {
         Some(self.hand_out(persist, written))
     }
 
+    #[inline]
     fn hand_out(&mut self, mut persist: Persist, end: Index) -> Persist {
         self.last_number.0 += 1;
         persist.number = self.last_number;
