@@ -86,8 +86,14 @@ pub(crate) fn run(
 
 /// A request of Holm's, with this body.
 pub(crate) fn request(method: &str, path: &str, body: &str) -> Vec<u8> {
+    request_with(method, path, "", body)
+}
+
+/// The same with more header lines.
+pub(crate) fn request_with(method: &str, path: &str, lines: &str, body: &str) -> Vec<u8> {
     let length = body.len();
-    let head = format!("{method} {path} HTTP/1.1\r\nHost: b\r\nContent-Length: {length}\r\n\r\n");
+    let head =
+        format!("{method} {path} HTTP/1.1\r\nHost: b\r\n{lines}Content-Length: {length}\r\n\r\n");
     [head.as_bytes(), body.as_bytes()].concat()
 }
 
@@ -265,7 +271,7 @@ async fn wait_idly(ports: &[u16], clients: usize) -> io::Result<Vec<HttpConnecti
 
 /// Writes this many keys, and lists them.
 async fn list(port: u16, etcd: bool, keys: usize) -> io::Result<Duration> {
-    fill(port, etcd, keys, "v").await?;
+    fill(port, etcd, keys, "v", None).await?;
     let begun = Instant::now();
     let mut found = 0;
     if etcd {
@@ -295,11 +301,13 @@ pub(crate) async fn fill(
     etcd: bool,
     keys: usize,
     value: &'static str,
+    ttl_ms: Option<u64>,
 ) -> io::Result<()> {
     let mut clients = JoinSet::new();
     for client in 0..FILLING {
         clients.spawn(async move {
             let mut writer = Writer::open(port, etcd).await?;
+            let ttl = ttl_ms.map_or_else(String::new, |ms| format!(",\"ttl_ms\":{ms}"));
             for first in (0..keys).step_by(FILLED_AT_ONCE).skip(client).step_by(FILLING) {
                 let range = first..(first + FILLED_AT_ONCE).min(keys);
                 let names: Vec<_> = range.map(|key| format!("list/{key:08}")).collect();
@@ -308,7 +316,7 @@ pub(crate) async fn fill(
                     Writer::Holm(connection) => {
                         let put: Vec<_> = names
                             .iter()
-                            .map(|key| format!("\"{key}\":{{\"text\":\"{value}\"}}"))
+                            .map(|key| format!("\"{key}\":{{\"text\":\"{value}\"{ttl}}}"))
                             .collect();
                         let body = format!("{{\"put\":{{{}}}}}", put.join(","));
                         connection.say(&request("POST", "/v1/kv", &body)).await?;

@@ -64,6 +64,9 @@ pub(crate) struct RunArgs {
     /// For how many seconds they are written
     #[arg(long, default_value_t = 60)]
     seconds: u64,
+    /// These keys expire in a day, and 237,000 writes have an idempotency key
+    #[arg(long)]
+    expiring: bool,
     /// The threads of embedded members; 0 for a single-threaded runtime
     #[arg(long, default_value_t = 0)]
     workers: usize,
@@ -123,7 +126,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
     }
     if args.parts.contains(&Part::Scale) && !chosen(&[Subject::HolmHttp]).is_empty() {
         let seconds = Duration::from_secs(args.seconds);
-        scale::run(&programs, &args.directory, &args.scales, seconds)?;
+        scale::run(&programs, &args.directory, &args.scales, seconds, args.expiring)?;
     }
     if args.parts.contains(&Part::Couriers) {
         couriers::run(&programs, &args.directory).map_err(|error| error.to_string())?;

@@ -3,7 +3,7 @@
 //! the loss of its disk.
 
 use crate::cluster::Cluster;
-use crate::data::fill;
+use crate::data::{fill, request_with};
 use crate::load::count;
 use crate::outside::{HttpConnection, http_status};
 use crate::subject::{Programs, Subject};
@@ -14,6 +14,9 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 const CLIENTS: u64 = 64;
+const TTL_MS: u64 = 86_400_000;
+/// About the most idempotency keys that one address may use.
+const KEYED: u64 = 237_000;
 /// The value of each key: 100 bytes.
 const VALUE: &str = "0123456789012345678901234567890123456789012345678901234567890123456789\
                      012345678901234567890123456789";
@@ -30,6 +33,7 @@ pub(crate) fn run(
     folder: &Path,
     scales: &[u64],
     time: Duration,
+    expiring: bool,
 ) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
@@ -38,7 +42,7 @@ pub(crate) fn run(
         "      keys   filled s   each s   longest silence ms   new terms   MB   back s   wiped s"
     );
     for keys in scales {
-        measure(&runtime, programs, folder, *keys, time)?;
+        measure(&runtime, programs, folder, *keys, time, expiring)?;
     }
     Ok(())
 }
@@ -49,6 +53,7 @@ fn measure(
     folder: &Path,
     keys: u64,
     time: Duration,
+    expiring: bool,
 ) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
     let mut cluster = Cluster::start(Subject::HolmHttp, programs, folder, false)?;
@@ -57,13 +62,14 @@ fn measure(
     let leader = cluster.leader()?;
     let begun = Instant::now();
     let count_of_keys = usize::try_from(keys).map_err(|error| error.to_string())?;
-    runtime.block_on(fill(port(leader), false, count_of_keys, VALUE)).map_err(text)?;
+    let ttl_ms = expiring.then_some(TTL_MS);
+    runtime.block_on(fill(port(leader), false, count_of_keys, VALUE, ttl_ms)).map_err(text)?;
     let filled = begun.elapsed();
 
     let term = |port: u16| http_status(port, "term").unwrap_or(0);
     let leader = cluster.leader()?;
     let before = term(port(leader));
-    let written = runtime.block_on(write(port(leader), keys, time));
+    let written = runtime.block_on(write(port(leader), keys, time, expiring));
     let leader = cluster.leader()?;
     let terms = term(port(leader)) - before;
     let memory = cluster.anonymous();
@@ -107,7 +113,7 @@ fn measure(
 }
 
 /// All clients write random keys, one after the other. After an error they connect again.
-async fn write(port: u16, keys: u64, time: Duration) -> Acknowledged {
+async fn write(port: u16, keys: u64, time: Duration, expiring: bool) -> Acknowledged {
     let begun = Instant::now();
     let none = Acknowledged { latest: begun, longest: Duration::ZERO, count: 0 };
     let acknowledged = Arc::new(Mutex::new(none));
@@ -116,12 +122,16 @@ async fn write(port: u16, keys: u64, time: Duration) -> Acknowledged {
         let acknowledged = Arc::clone(&acknowledged);
         clients.spawn(async move {
             let mut random = client;
+            let query = if expiring { format!("?ttl_ms={TTL_MS}") } else { String::new() };
+            let mut keyed = 0..if expiring { KEYED / CLIENTS } else { 0 };
             while begun.elapsed() < time {
                 let Ok(mut connection) = HttpConnection::open(port).await else { continue };
                 while begun.elapsed() < time {
                     random = random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
-                    let path = format!("/v1/kv/list%2F{:08}", (random >> 33) % keys);
-                    let request = crate::data::request("PUT", &path, VALUE);
+                    let path = format!("/v1/kv/list%2F{:08}{query}", (random >> 33) % keys);
+                    let key =
+                        keyed.next().map(|nth| format!("Idempotency-Key: {client}-{nth}\r\n"));
+                    let request = request_with("PUT", &path, &key.unwrap_or_default(), VALUE);
                     if connection.say(&request).await.is_err() {
                         break;
                     }
