@@ -1,7 +1,6 @@
 //! A member with a damaged log gets the damaged entries from the others before it takes part again.
 
-use holm::topology::Topology;
-use holm::{Config, Listen, Node, Security, Start, StateMachine, Storage};
+use holm::{Config, Node, Security, Start, StateMachine, Storage};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
@@ -46,34 +45,33 @@ fn rot(folder: &Path, word: &str) {
     assert_eq!(rotted, 1, "the word stands in the log once");
 }
 
-/// A member on its disk, bound to its address in the topology.
-fn on_disk(folder: &Path, node: u64, topology: &Topology) -> Config {
-    let address = topology.member(node).unwrap().address.clone();
-    Config {
-        storage: Storage::Disk(folder.join(node.to_string())),
-        listen: address.map(Listen::Address),
-        request_timeout: Duration::from_secs(30),
-        segment_bytes: 1 << 20,
-        command_bytes_max: 1 << 10,
-        ..Config::new("local", node, topology.clone(), Security::Insecure)
-    }
-}
-
-/// Free addresses for three members, of which the third only dials.
-async fn topology() -> Topology {
-    let mut topology = Config::local_cluster(3).await.unwrap().remove(0).topology;
-    topology.members[2].address = None;
-    topology
+/// Three members on their disks, at new addresses; the third only dials. The listeners stay bound,
+/// so that no other test takes their ports.
+async fn on_disks(folder: &Path, start: Start) -> Vec<Config> {
+    let mut configs = Config::local_cluster(3).await.unwrap();
+    configs[2].listen = None;
+    let on_disk = |Config { node, listen, mut topology, .. }| {
+        topology.members[2].address = None;
+        Config {
+            storage: Storage::Disk(folder.join(node.to_string())),
+            listen,
+            start,
+            request_timeout: Duration::from_secs(30),
+            segment_bytes: 1 << 20,
+            command_bytes_max: 1 << 10,
+            ..Config::new("local", node, topology, Security::Insecure)
+        }
+    };
+    configs.into_iter().map(on_disk).collect()
 }
 
 #[tokio::test]
 async fn a_member_whose_log_has_rotted_fetches_the_damaged_entries_from_the_others() {
     let folder = tempfile::tempdir().unwrap();
-    let (before, now) = (topology().await, topology().await);
+    let before = on_disks(folder.path(), Start::Bootstrap).await;
+    let now = on_disks(folder.path(), Start::Join).await;
     let mut nodes = Vec::new();
-    for node in 1..=3 {
-        let config = on_disk(folder.path(), node, &before);
-        let config = Config { start: Start::Bootstrap, ..config };
+    for config in before {
         nodes.push(Node::open(config, Words::default()).await.unwrap());
     }
     for number in 0..60 {
@@ -89,8 +87,7 @@ async fn a_member_whose_log_has_rotted_fetches_the_damaged_entries_from_the_othe
 
     // All members have new addresses, which are only in the topology file, before and after the
     // repair.
-    for node in 1..=3 {
-        let config = on_disk(folder.path(), node, &now);
+    for config in now {
         nodes.push(Node::open(config, Words::default()).await.unwrap());
     }
     nodes[0].propose("one more".to_owned()).await.unwrap();
