@@ -1,6 +1,8 @@
 //! Leader election: pre-votes, votes and how they are counted (paper §5.2, §5.4.1; thesis §4.2.3,
 //! §9.6), and the randomized time-outs behind them.
 
+pub(crate) mod transfer;
+
 use crate::interface::Outbound;
 use crate::message::{Ballot, Body, Cause, Message};
 use crate::mutation::bug;

@@ -1,5 +1,7 @@
-//! What a driver sees of the core: it hands in [`Event`]s, does what each [`Ready`] says, and looks
-//! at the [`Status`].
+//! What a driver sees of the core: it passes in [`Event`]s, does what each [`Ready`] says, and
+//! looks at the [`Status`].
+
+pub(crate) mod config;
 
 use crate::membership::{ChangeError, Configuration, Leave, Step};
 use crate::message::Message;

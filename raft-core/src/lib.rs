@@ -49,18 +49,16 @@ extern crate std;
 // thesis:
 //
 // raft         §5.1, figure 2        state, terms, roles, who handles which message
-// election     §5.2, §5.4.1          votes, pre-votes, time-outs
+// election     §5.2, §5.4.1          votes, pre-votes, time-outs, transfer (thesis §3.10)
 // replication  §5.3, §5.4.2          appending, commitment, what a leader knows of each follower
 // log          §5.3                  terms, and what is durable, committed and applied
 // membership   §6, thesis §4         configurations and how they change
 // snapshot     §7                    compaction, sending and receiving snapshots
-// proposals    §8                    commands, also those that followers pass on
-// reads        §8, thesis §6.4       linearizable reads by rounds and by leases
-// transfer     thesis §3.10          leadership transfer
-// quorum                             majorities, also of joint configurations
-// writes                             what waits for the disk
+// requests     §8, thesis §6.4       commands, and linearizable reads by rounds and by leases
+// quorum       §6                    majorities, also of joint configurations
+// writes       thesis §10.2          what waits for the disk
 //
-// message, interface, config and types hold what others see.
+// message, interface and types hold what others see.
 
 /// Gives each variant its name, and lists the names: nobody has to keep a second list.
 macro_rules! names {
@@ -80,7 +78,6 @@ macro_rules! names {
     };
 }
 
-mod config;
 mod election;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
@@ -90,19 +87,17 @@ mod membership;
 mod message;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
 mod mutation;
-mod proposals;
 pub mod quorum;
 mod raft;
-mod reads;
 mod replication;
+mod requests;
 mod snapshot;
-mod transfer;
 mod types;
 mod writes;
 
-pub use config::{Config, ConfigError, Restored, Switch};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{Forged, Outcome, fuzz_events, fuzz_forged};
+pub use interface::config::{Config, ConfigError, Restored, Switch};
 pub use interface::{
     Dropped, Event, Fate, FollowerStatus, Glance, LogStart, Outbound, Persist, Ready, Status,
 };

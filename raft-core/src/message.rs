@@ -365,8 +365,8 @@ fn is_readable(entry: &Entry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Restored};
     use crate::interface::Event;
+    use crate::interface::config::{Config, Restored};
     use crate::membership::{Member, Standing};
     use crate::raft::Raft;
     use crate::snapshot::SnapshotMeta;

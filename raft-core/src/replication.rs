@@ -3,14 +3,14 @@
 
 mod progress;
 
+use crate::election::transfer::Transfer;
 use crate::interface::Outbound;
 use crate::membership::Configuration;
 use crate::message::Body;
 use crate::mutation::bug;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
-use crate::reads::ReadQueue;
-use crate::transfer::Transfer;
+use crate::requests::reads::ReadQueue;
 use crate::types::{Entry, EntryId, EntryKind, Index, LogTime, MemberId, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -387,8 +387,8 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Restored};
     use crate::interface::Event;
+    use crate::interface::config::{Config, Restored};
     use crate::membership::Member;
     use crate::message::{Ballot, Message};
     use crate::types::{Boot, HardState, Incarnation, RequestNumber, Term};

@@ -205,8 +205,8 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Restored, Switch};
     use crate::interface::Event;
+    use crate::interface::config::{Config, Restored, Switch};
     use crate::membership::Member;
     use crate::message::{Ballot, Body, Message};
     use crate::types::{Boot, Incarnation, RequestNumber, Term};

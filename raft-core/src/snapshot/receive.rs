@@ -213,7 +213,7 @@ impl Raft {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Restored};
+    use crate::interface::config::{Config, Restored};
     use crate::interface::{Event, Ready};
     use crate::membership::{Configuration, Member};
     use crate::message::Message;

@@ -217,7 +217,7 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::interface::config::Config;
 
     #[test]
     fn a_round_serves_only_reads_that_arrived_before_it_began() {

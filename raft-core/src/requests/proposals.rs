@@ -189,8 +189,8 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Restored, Switch};
     use crate::interface::Event;
+    use crate::interface::config::{Config, Restored, Switch};
     use crate::message::Message;
     use crate::types::{Incarnation, Index, NodeId, Term};
     use std::vec::Vec;
