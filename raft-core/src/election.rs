@@ -255,9 +255,7 @@ impl Core {
     }
 }
 
-/// The core's only randomness, for election time-outs: a SplitMix64 (Steele, Lea, Flood: "Fast
-/// splittable pseudorandom number generators", OOPSLA 2014), seeded from [`Config`]. Not for
-/// secrets.
+/// The core's only randomness, for election time-outs. Its seed is in the `Config`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Rng(u64);
 
@@ -267,11 +265,7 @@ impl Rng {
     }
 
     pub(crate) const fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        split_mix(&mut self.0)
     }
 
     /// A number from `low`, which is at least 1, up to but not including twice `low`.
@@ -279,4 +273,14 @@ impl Rng {
         let drawn = self.next_u64() % u64::from(low);
         low + u32::try_from(drawn).expect("less than a u32")
     }
+}
+
+/// The next number of SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number
+/// generators", OOPSLA 2014). Holm's crates draw their seeded numbers from it. Not for secrets.
+pub const fn split_mix(state: &mut u64) -> u64 {
+    *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+    let mut z = *state;
+    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    z ^ (z >> 31)
 }

@@ -95,6 +95,8 @@ mod snapshot;
 mod types;
 mod writes;
 
+#[doc(hidden)]
+pub use election::split_mix;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{Forged, Outcome, fuzz_events, fuzz_forged};
 pub use interface::config::{Config, ConfigError, Restored, Switch};

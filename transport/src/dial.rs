@@ -83,13 +83,10 @@ impl Backoff {
         ceiling / 2 + (ceiling / 2).mul_f64(self.fraction())
     }
 
-    /// The next number from 0 to below 1, by SplitMix64 (Steele, Lea and Flood, 2014).
+    /// The next number from 0 to below 1.
     fn fraction(&mut self) -> f64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.random;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        let bits = u32::try_from((mixed ^ (mixed >> 31)) >> 32).unwrap_or(u32::MAX);
+        let bits =
+            u32::try_from(holm_raft_core::split_mix(&mut self.random) >> 32).unwrap_or(u32::MAX);
         f64::from(bits) / (f64::from(u32::MAX) + 1.0)
     }
 }

@@ -96,13 +96,7 @@ fn disk_with(image: &[u8]) -> Arc<dyn Disk> {
 #[must_use]
 pub fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed;
-    let mut next = || {
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)).to_le_bytes()
-    };
+    let mut next = || holm_raft_core::split_mix(&mut state).to_le_bytes();
     let mut bytes: Vec<u8> = (0..len.div_ceil(8)).flat_map(|_| next()).collect();
     bytes.truncate(len);
     bytes

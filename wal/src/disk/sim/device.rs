@@ -90,12 +90,7 @@ impl Device {
     }
 
     pub(super) fn draw(&mut self, below: u64) -> u64 {
-        // SplitMix64 (Steele, Lea and Flood 2014).
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % below
+        holm_raft_core::split_mix(&mut self.random) % below
     }
 
     fn draw_place(&mut self, below: usize) -> usize {
