@@ -3,7 +3,6 @@
 
 mod descriptors;
 mod jobs;
-pub(crate) mod look;
 pub(crate) mod map;
 pub(crate) mod memory;
 pub(crate) mod real;
@@ -11,6 +10,7 @@ pub(crate) mod real;
 pub(crate) mod sim;
 mod space;
 mod system;
+pub(crate) mod unchanged;
 mod write_buffer;
 
 use bytes::Bytes;

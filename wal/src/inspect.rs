@@ -1,7 +1,7 @@
 //! Inspecting a log without changing it: `inspect` prints segments and records, and where a log is
 //! damaged.
 
-use crate::disk::{Disk, look::LookDisk};
+use crate::disk::{Disk, unchanged::UnchangedDisk};
 use crate::error::Error;
 use crate::format::{
     BEGIN_BYTES, Behind, HEADER_BYTES, Header, HeaderError, Keeps, RECORD_BYTES, Record,
@@ -49,7 +49,7 @@ const DATA_BYTES: usize = 64;
 /// printed and part of the verdict.
 pub fn inspect(path: &Path, depth: Depth, out: &mut dyn Write) -> Result<Verdict, Error> {
     let shown = path.display().to_string();
-    let disk = LookDisk::new(path);
+    let disk = UnchangedDisk::new(path, std::fs::File::options().read(true));
     let names = disk.list().map_err(Error::io("listing", &shown))?;
     for name in &names {
         let printed = match segment_sequence(name) {

@@ -65,6 +65,8 @@ pub use commit_note::CommitNote;
 pub use disk::map::exit_on_unreadable_page;
 #[cfg(any(test, feature = "sim"))]
 pub use disk::sim::{Faults, Lie, Runner, SimDisk};
+#[doc(hidden)]
+pub use disk::unchanged::UnchangedDisk;
 pub use disk::{Disk, Done, File, Job, Lasts, memory::MemoryDisk, real::RealDisk};
 pub use error::Error;
 pub use format::Identity;

@@ -3,16 +3,15 @@
 
 use super::file::ServeConfig;
 use super::serve::ServeError;
-use bytes::Bytes;
 use holm_runtime::config::edges::Edges;
 use holm_runtime::config::{Config, Start, Storage};
 use holm_runtime::state::store::Store;
 use holm_runtime::storage::open::{self, OpenError};
-use holm_wal::{Disk, Done, File, Job, MemoryDisk};
-use std::fs;
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use holm_wal::UnchangedDisk;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
 
 /// How often a damaged log is read before that is reported: a running member may have removed a
 /// segment that was just listed.
@@ -26,7 +25,11 @@ pub(super) fn check(config: ServeConfig, start: Start) -> Result<String, ServeEr
     let held = match &config.storage {
         Storage::Memory => "it keeps nothing on disk".to_owned(),
         Storage::Disk(path) => {
-            edges.disk = Arc::new(UnchangedDisk { path: path.clone(), created: MemoryDisk::new() });
+            if path.exists() {
+                // Also for writing, because a start needs that permission.
+                edges.disk =
+                    Arc::new(UnchangedDisk::new(path, File::options().read(true).write(true)));
+            }
             let existing = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
             let usable = if existing.is_dir() {
                 check_permissions(existing, &path.join("lock"))
@@ -80,92 +83,5 @@ fn start_error(error: OpenError, config: &Config) -> ServeError {
             ServeError::Log(format!("{why}; {first}"))
         }
         error => error,
-    }
-}
-
-/// A directory that is read but never changed. New files are kept in memory; other changes are
-/// ignored, and jobs don't run.
-struct UnchangedDisk {
-    path: PathBuf,
-    created: MemoryDisk,
-}
-
-struct UnchangedFile {
-    /// Locked while a read moves its position.
-    file: Mutex<fs::File>,
-    len: u64,
-}
-
-impl Disk for UnchangedDisk {
-    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
-        self.created.create(name, bytes)
-    }
-
-    fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        match self.created.open(name) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            created => return created,
-        }
-        // Also for writing, because a start needs that permission.
-        let file = fs::File::options().read(true).write(true).open(self.path.join(name))?;
-        let len = file.metadata()?.len();
-        Ok(Arc::new(UnchangedFile { file: Mutex::new(file), len }))
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.created.rename(from, to)
-    }
-
-    fn remove(&self, _: &str) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn list(&self) -> io::Result<Vec<String>> {
-        let mut names = self.created.list()?;
-        match fs::read_dir(&self.path) {
-            Ok(entries) => {
-                for entry in entries {
-                    names.extend(entry?.file_name().into_string());
-                }
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-        names.sort_unstable();
-        Ok(names)
-    }
-
-    fn sync_directory(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn run(&self, _: Job, _: Done) {}
-}
-
-impl File for UnchangedFile {
-    fn len(&self) -> u64 {
-        self.len
-    }
-
-    fn write(&self, _: u64, _: &[&[u8]]) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
-        self.copy(offset, len)
-    }
-
-    fn copy_to(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        file.seek(SeekFrom::Start(offset))?;
-        file.read_exact(buffer)
-    }
-
-    fn reclaim(&self) -> bool {
-        true
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Ok(())
     }
 }
