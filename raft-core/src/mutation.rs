@@ -17,6 +17,13 @@ macro_rules! bug {
             $($wrong)*
         }
     };
+    // A bug that another crate lists.
+    ($owner:ident::$name:ident => $($wrong:tt)*) => {
+        #[cfg(feature = "mutations")]
+        if $owner::mutation_is_on($owner::Mutation::$name) {
+            $($wrong)*
+        }
+    };
 }
 pub(crate) use bug;
 

@@ -217,10 +217,7 @@ impl Member {
         self.switch_off();
         self.disk.power_cut();
         self.me.incarnation.0 += 1;
-        #[cfg(feature = "mutations")]
-        if raft::mutation_is_on(raft::Mutation::WipedDiskVotesAgain) {
-            self.me.incarnation.0 -= 1;
-        }
+        raft::bug!(raft::WipedDiskVotesAgain => self.me.incarnation.0 -= 1);
         self.disk = SimDisk::new(seed, runner(&self.jobs));
         self.shadow = Shadow::default();
         (self.doubtful, self.unrepaired, self.proven_after) = (false, 0, 0);

@@ -8,6 +8,7 @@ use super::machine::{Latest, Register};
 use super::member::Member;
 use crate::core_world::random::Random;
 use holm::{Node, ReadOptions, Seen};
+use holm_raft_core::bug;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -97,10 +98,7 @@ impl Mirror {
         let look = move |register: &Register| (register.applied(), Told::since(register, revision));
         #[allow(unused_mut, reason = "known bugs change it")]
         let mut options = ReadOptions::default();
-        #[cfg(feature = "mutations")]
-        if holm::mutation_is_on(holm::Mutation::NoConfirmation) {
-            options.consistency = holm::Consistency::Local;
-        }
+        bug!(holm::NoConfirmation => options.consistency = holm::Consistency::Local);
         let Ok(Seen { value: (applied, told), .. }) = node.read_with(options, look).await else {
             return;
         };
