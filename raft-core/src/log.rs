@@ -413,18 +413,18 @@ mod tests {
                 all[range].iter().sum()
             };
             let exact = weigh(Index(after), Index(to));
-            let told = known.between(Index(after), Index(to));
+            let estimate = known.between(Index(after), Index(to));
             // A gap has at most 200 of 4,000 entries. There is one at each end, and one at the cut.
-            prop_assert!(told >= exact && told <= exact + 3 * 200 * 5_000, "{} of {}", told, exact);
+            prop_assert!(estimate >= exact && estimate <= exact + 3 * 200 * 5_000, "{} of {}", estimate, exact);
             let reach = known.reach(Index(after), exact);
             if reach > Index(after) {
                 prop_assert!(weigh(Index(after), reach) <= exact);
             }
             let restored: Vec<(Index, u64)> =
                 (1..=last).map(|to| (Index(to), weigh(Index(0), Index(to)))).collect();
-            let told = Weights::restore(&restored).between(Index(after), Index(to));
+            let estimate = Weights::restore(&restored).between(Index(after), Index(to));
             // Nothing is known before the first sum.
-            prop_assert!(told >= exact || after == 0, "{} of {}", told, exact);
+            prop_assert!(estimate >= exact || after == 0, "{} of {}", estimate, exact);
         }
     }
 

@@ -15,7 +15,7 @@ use crate::types::{Entry, EntryId, EntryKind, Index, LogTime, MemberId, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
-pub(crate) use progress::{Progress, Window};
+pub(crate) use progress::{InflightLimits, Progress};
 
 /// The state of a leader. Its lease is in [`Core`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -30,7 +30,7 @@ pub(crate) struct Writes {
     dirty: bool,
     /// The end of the log in the writes handed out so far.
     written: Index,
-    inflight: VecDeque<Inflight>,
+    inflight: VecDeque<PendingWrite>,
     last_number: WriteNumber,
     /// The latest acknowledgement that waits for the disk, and the write it waits for.
     promised: Option<(MemberId, Term, Index)>,
@@ -40,7 +40,7 @@ pub(crate) struct Writes {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Inflight {
+struct PendingWrite {
     number: WriteNumber,
     /// The end of the log that this write makes durable.
     end: Index,
@@ -196,7 +196,7 @@ impl Writes {
         self.last_number.0 += 1;
         persist.number = self.last_number;
         let (number, since) = (persist.number, self.ticks);
-        self.inflight.push_back(Inflight { number, end, since, before: self.written });
+        self.inflight.push_back(PendingWrite { number, end, since, before: self.written });
         self.written = end;
         persist
     }

@@ -1,7 +1,7 @@
 //! A connection whose two ends have identified each other: `run` reads and writes it until it ends.
 //! It answers pings, delivers what arrives, and notices when the other end has gone silent.
 
-use crate::frame::{Flags, Head, Kind, LENGTH_BYTES};
+use crate::frame::{Flags, FrameKind, Head, LENGTH_BYTES};
 use crate::hello::Hello;
 use crate::incoming::Incoming;
 use crate::outgoing::Outgoing;
@@ -180,7 +180,7 @@ impl Io<'_> {
                 () = sleep_until(ping_at) => (),
             }
             if Instant::now() >= ping_at {
-                scheduler.put_signal(out, None, Kind::Ping, self.peer.stamp());
+                scheduler.put_signal(out, None, FrameKind::Ping, self.peer.stamp());
                 ping_at = Instant::now() + timing.keepalive_interval;
             }
             scheduler.fill(out);
@@ -212,7 +212,7 @@ impl Io<'_> {
     }
 
     fn put_welcome(self, out: &mut Outgoing) {
-        let head = Head::new(Kind::Welcome, self.shared.me.node, self.member.node);
+        let head = Head::new(FrameKind::Welcome, self.shared.me.node, self.member.node);
         if out.is_sealed() {
             return out.put(head, |_| ());
         }
@@ -222,7 +222,7 @@ impl Io<'_> {
 
     /// Says why the connection is closed, and gives the other end time to finish.
     async fn close(self, writer: &mut (impl AsyncWrite + Unpin), out: &mut Outgoing) -> End {
-        let head = Head::new(Kind::Close, self.shared.me.node, self.member.node);
+        let head = Head::new(FrameKind::Close, self.shared.me.node, self.member.node);
         out.clear(0);
         out.put(head.with(Flags::NONE), |sink| sink.fields().put_u8(CLOSE_DUPLICATE));
         if write_out(writer, out).await.is_ok() {

@@ -19,7 +19,7 @@
 
 use crate::connection::{By, CLOSE_DUPLICATE, Connection, write_out};
 use crate::dial::DialError;
-use crate::frame::{Frame, Head, Kind, OVERHEAD_BYTES_MAX};
+use crate::frame::{Frame, FrameKind, Head, OVERHEAD_BYTES_MAX};
 use crate::hello::{BODY_BYTES_MAX, Hello, Links, Opening};
 use crate::incoming::Incoming;
 use crate::keys::PublicKey;
@@ -50,9 +50,9 @@ pub(crate) async fn answer(shared: &Shared, stream: Stream) -> Result<Option<Con
     let mut handshake = Handshake::new(shared, stream);
     let links = if shared.is_sealed() { Links::Sealed } else { Links::Insecure };
     let opening = Opening { links, challenge: shared.with_random(Challenge::draw) };
-    handshake.frames.send(NodeId(0), Kind::Hello, |out| opening.put(out)).await?;
+    handshake.frames.send(NodeId(0), FrameKind::Hello, |out| opening.put(out)).await?;
     let Frame { head, body } = handshake.frames.receive().await?;
-    if head.kind != Kind::Hello {
+    if head.kind != FrameKind::Hello {
         return Err(Refused::new(Refusal::Garbage, "its first frame is not a hello"));
     }
     match shared.credentials() {
@@ -116,7 +116,9 @@ impl<'a> Handshake<'a> {
         let (responder, second) = self
             .shared
             .with_random(|random| Responder::accept(credentials, channel, own, first, random))?;
-        self.frames.send(head.source, Kind::Hello, |out| out.extend_from_slice(&second)).await?;
+        self.frames
+            .send(head.source, FrameKind::Hello, |out| out.extend_from_slice(&second))
+            .await?;
         let Frame { body: third, .. } = self.frames.receive().await?;
         let called = responder.called();
         let established = responder.finish(&third)?;
@@ -144,7 +146,7 @@ impl<'a> Handshake<'a> {
         };
         self.frames.allow(QUESTION_BYTES_MAX);
         let Frame { head, body } = self.frames.receive().await?;
-        if head.kind != Kind::Note || head.source != from.node {
+        if head.kind != FrameKind::Note || head.source != from.node {
             return Err(Refused::new(Refusal::Garbage, "it sent something other than a question"));
         }
         let (reply, answer) = oneshot::channel();
@@ -153,7 +155,7 @@ impl<'a> Handshake<'a> {
         strangers.try_send(stranger).map_err(|_| busy())?;
         let answer = answer.await.map_err(|_| busy())?;
         assert!(answer.len() <= ANSWER_BYTES_MAX, "an answer fits a frame for strangers");
-        self.frames.send(from.node, Kind::Note, |out| out.extend_from_slice(&answer)).await
+        self.frames.send(from.node, FrameKind::Note, |out| out.extend_from_slice(&answer)).await
     }
 
     async fn introduce_sealed(
@@ -175,7 +177,7 @@ impl<'a> Handshake<'a> {
 
     async fn introduce_insecure(mut self, peer: NodeId) -> Result<Connection, DialError> {
         let hello = Hello::of(self.shared);
-        self.frames.send(peer, Kind::Hello, |out| hello.put(out)).await?;
+        self.frames.send(peer, FrameKind::Hello, |out| hello.put(out)).await?;
         let Frame { head, body } = self.receive_welcome(peer).await?;
         let hello = Hello::take(&body)?;
         self.shared.check_hello(&hello, head)?;
@@ -190,8 +192,10 @@ impl<'a> Handshake<'a> {
                 let detail = format!("member {} answered in place of {peer}", frame.head.source);
                 Refused::new(Refusal::Destination, detail)
             }
-            Kind::Welcome => return Ok(frame),
-            Kind::Close if frame.body == [CLOSE_DUPLICATE][..] => return Err(DialError::Duplicate),
+            FrameKind::Welcome => return Ok(frame),
+            FrameKind::Close if frame.body == [CLOSE_DUPLICATE][..] => {
+                return Err(DialError::Duplicate);
+            }
             _ => Refused::new(Refusal::Garbage, "it sent something other than a welcome"),
         };
         Err(refused.into())
@@ -229,10 +233,10 @@ impl FrameStream {
         with: NodeId,
         (initiator, first): (Initiator, Bytes),
     ) -> Result<Established, DialError> {
-        self.send(with, Kind::Hello, |out| out.extend_from_slice(&first)).await?;
+        self.send(with, FrameKind::Hello, |out| out.extend_from_slice(&first)).await?;
         let Frame { body: second, .. } = self.receive().await?;
         let (third, established) = initiator.finish(&second)?;
-        self.send(with, Kind::Hello, |out| out.extend_from_slice(&third)).await?;
+        self.send(with, FrameKind::Hello, |out| out.extend_from_slice(&third)).await?;
         Ok(established)
     }
 
@@ -245,7 +249,7 @@ impl FrameStream {
     pub(crate) async fn send(
         &mut self,
         to: NodeId,
-        kind: Kind,
+        kind: FrameKind,
         put: impl FnOnce(&mut BytesMut),
     ) -> Result<(), Refused> {
         self.outgoing.put(Head::new(kind, self.me, to), |sink| put(sink.fields()));

@@ -35,7 +35,7 @@ pub(crate) const VERSION: u8 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     /// The type of the body.
-    pub(crate) kind: Kind,
+    pub(crate) kind: FrameKind,
     /// How to read the body.
     pub(crate) flags: Flags,
     /// How many more members may relay the frame.
@@ -59,7 +59,7 @@ pub(crate) struct Frame {
 
 /// The type of a frame's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FrameKind {
     /// A message of the handshake on a new connection.
     Hello,
     /// The dialled member accepts the connection.
@@ -134,7 +134,7 @@ impl Head {
     pub(crate) const BYTES: usize = 28;
 
     /// For a frame between the two ends of a connection.
-    pub(crate) fn new(kind: Kind, source: NodeId, destination: NodeId) -> Self {
+    pub(crate) fn new(kind: FrameKind, source: NodeId, destination: NodeId) -> Self {
         Self { kind, flags: Flags::NONE, hops: 0, group: 0, source, destination }
     }
 
@@ -160,7 +160,7 @@ impl Head {
         }
         let code = bytes.get_u8();
         Ok(Self {
-            kind: Kind::from_code(code).ok_or(FrameError::Kind(code))?,
+            kind: FrameKind::from_code(code).ok_or(FrameError::Kind(code))?,
             flags: Flags::from_code(bytes.get_u8())?,
             hops: bytes.get_u8(),
             group: bytes.get_u64_le(),
@@ -170,7 +170,7 @@ impl Head {
     }
 }
 
-impl Kind {
+impl FrameKind {
     pub(crate) const ALL: [Self; 10] = [
         Self::Hello,
         Self::Message,

@@ -8,7 +8,7 @@ pub(crate) mod session;
 
 pub use session::fuzz_session;
 
-use crate::frame::{CHECKSUM_BYTES, Frame, Head, Kind, LENGTH_BYTES};
+use crate::frame::{CHECKSUM_BYTES, Frame, FrameKind, Head, LENGTH_BYTES};
 use crate::hello::{Hello, Opening};
 use crate::incoming::Incoming;
 use crate::message;
@@ -92,16 +92,16 @@ fn reencode_body(frame: Frame) -> Option<BytesMut> {
     let mut out = BytesMut::new();
     let Frame { head, body } = frame;
     match head.kind {
-        Kind::Message => {
+        FrameKind::Message => {
             let message = message::take(head.source, head.destination, body.freeze()).ok()?;
             message::put(&message, &mut out);
             assert_eq!(out.len(), message::length(&message), "a message's length is wrong");
         }
-        Kind::Hello => match Opening::take(&body) {
+        FrameKind::Hello => match Opening::take(&body) {
             Ok(opening) => opening.put(&mut out),
             Err(_) => Hello::take(&body).ok()?.put(&mut out),
         },
-        Kind::Welcome => Hello::take(&body).ok()?.put(&mut out),
+        FrameKind::Welcome => Hello::take(&body).ok()?.put(&mut out),
         _ => return None,
     }
     Some(out)

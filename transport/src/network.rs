@@ -1,7 +1,7 @@
 //! The interface to the network: [`Network`] opens connections and listens for them. [`Tcp`] is the
 //! real one; a simulator passes one with faults.
 
-use crate::frame::{Head, Kind};
+use crate::frame::{FrameKind, Head};
 #[cfg(not(madsim))]
 use crate::race;
 use bytes::Bytes;
@@ -75,7 +75,7 @@ impl Transit {
     /// Whether it is part of the handshake between the two members, whose messages may be repeated.
     #[must_use]
     pub fn is_greeting(&self) -> bool {
-        self.head.kind == Kind::Greeting
+        self.head.kind == FrameKind::Greeting
     }
 }
 

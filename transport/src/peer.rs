@@ -4,7 +4,7 @@
 use crate::config::{Limits, Peer};
 use crate::connection::Connection;
 use crate::queue::{Item, Payload, Queue};
-use crate::relayed::{Relayed, Sessions};
+use crate::relayed::{PeerSessions, Relayed};
 use crate::status::{Counts, Lost, PeerStatus, Reached, Traffic};
 use crate::transport::Inbound;
 use holm_raft_core::{MemberId, NodeId};
@@ -139,7 +139,7 @@ impl PeerHandle {
     pub(crate) fn set_config(&self, config: Peer) {
         let before = std::mem::replace(&mut *lock(&self.config), config.clone());
         if before.key != config.key {
-            self.relayed.sessions(|sessions| *sessions = Sessions::default());
+            self.relayed.sessions(|sessions| *sessions = PeerSessions::default());
         }
         if before != config {
             self.config_changed.notify_one();

@@ -3,7 +3,7 @@
 //! can't starve this member's own frames, nor the reverse.
 
 use crate::config::Limits;
-use crate::frame::{Head, Kind, OVERHEAD_BYTES_MAX};
+use crate::frame::{FrameKind, Head, OVERHEAD_BYTES_MAX};
 use crate::message::{self, Class};
 use crate::peer::{PeerHandle, lock};
 use crate::status::Lost;
@@ -37,7 +37,7 @@ pub(crate) enum Payload {
     /// A note from the application above the transport.
     Note(Bytes),
     /// A number: a ping, a pong, or the welcome to a session.
-    Signal(Kind, u64),
+    Signal(FrameKind, u64),
     /// An encoded body, for the other end or to be relayed.
     Frame(Head, Bytes),
 }

@@ -2,7 +2,7 @@
 //! and counts why. Relayed frames are handled in the same way once they are decrypted.
 
 use crate::connection::{CLOSE_DUPLICATE, End};
-use crate::frame::{Flags, Frame, Head, Kind};
+use crate::frame::{Flags, Frame, FrameKind, Head};
 use crate::message;
 use crate::peer::{PeerHandle, Process};
 use crate::pieces::{Assembly, Joined};
@@ -29,22 +29,22 @@ pub(crate) fn receive(
     let me = shared.me.node;
     match head.kind {
         _ if head.group != 0 => peer.lost(Lost::Misaddressed, 1),
-        Kind::Relayed | Kind::Greeting if head.destination != me => {
+        FrameKind::Relayed | FrameKind::Greeting if head.destination != me => {
             shared.pass_on(peer, head, body.freeze());
         }
-        Kind::Relayed => receive_relayed(shared, peer, head, body),
-        Kind::Greeting => shared.receive_greeting(peer, head, &body),
+        FrameKind::Relayed => receive_relayed(shared, peer, head, body),
+        FrameKind::Greeting => shared.receive_greeting(peer, head, &body),
         _ if head.source != member.node || head.destination != me => {
             peer.lost(Lost::Misaddressed, 1);
         }
-        Kind::Route => shared.receive_record(peer, &body),
-        Kind::Close if body == [CLOSE_DUPLICATE][..] => return Break(End::Duplicate),
-        Kind::Close => return Break(End::Failed("the peer closed the connection".into())),
-        Kind::Hello | Kind::Welcome => {
+        FrameKind::Route => shared.receive_record(peer, &body),
+        FrameKind::Close if body == [CLOSE_DUPLICATE][..] => return Break(End::Duplicate),
+        FrameKind::Close => return Break(End::Failed("the peer closed the connection".into())),
+        FrameKind::Hello | FrameKind::Welcome => {
             peer.lost(Lost::Malformed, 1);
             return Break(End::Failed("the peer sent a second hello".into()));
         }
-        Kind::Message | Kind::Note | Kind::Ping | Kind::Pong => {
+        FrameKind::Message | FrameKind::Note | FrameKind::Ping | FrameKind::Pong => {
             if let Some(body) = whole(peer, head.flags, body, |piece| assembly.join(piece)) {
                 deliver(shared, peer, member, head.kind, body, |ping| peer.queue.answer(ping));
             }
@@ -71,7 +71,7 @@ fn receive_relayed(shared: &Shared, link: &PeerHandle, head: Head, body: BytesMu
     let Some(body) = whole(&source, flags, body, join) else { return };
     let pong = |ping| {
         // A lost pong does no harm: another ping follows.
-        let _ = source.send(Payload::Signal(Kind::Pong, ping));
+        let _ = source.send(Payload::Signal(FrameKind::Pong, ping));
     };
     deliver(shared, &source, member, kind, body, pong);
 }
@@ -100,12 +100,12 @@ fn deliver(
     shared: &Shared,
     peer: &Arc<PeerHandle>,
     member: MemberId,
-    kind: Kind,
+    kind: FrameKind,
     body: BytesMut,
     send_pong: impl FnOnce(u64),
 ) {
     match kind {
-        Kind::Message => match message::take(member.node, shared.me.node, body.freeze()) {
+        FrameKind::Message => match message::take(member.node, shared.me.node, body.freeze()) {
             Ok(message) if message.from == member && message.to == shared.me => {
                 peer.try_deliver(Inbound::Message(message));
             }
@@ -115,20 +115,20 @@ fn deliver(
                 peer.lost(Lost::Malformed, 1);
             }
         },
-        Kind::Note if body.len() > shared.limits.note_bytes_max => peer.lost(Lost::TooLong, 1),
-        Kind::Note => peer.try_deliver(Inbound::Note { from: member, note: body.freeze() }),
-        Kind::Ping | Kind::Pong => {
+        FrameKind::Note if body.len() > shared.limits.note_bytes_max => peer.lost(Lost::TooLong, 1),
+        FrameKind::Note => peer.try_deliver(Inbound::Note { from: member, note: body.freeze() }),
+        FrameKind::Ping | FrameKind::Pong => {
             let Ok(number) = body[..].try_into().map(u64::from_le_bytes) else {
                 return peer.lost(Lost::Malformed, 1);
             };
-            if kind == Kind::Pong {
+            if kind == FrameKind::Pong {
                 peer.pong(number);
             } else {
                 send_pong(number);
             }
         }
         // Opening it has confirmed the session; there is nothing else in it.
-        Kind::Welcome => (),
+        FrameKind::Welcome => (),
         _ => peer.lost(Lost::Malformed, 1),
     }
 }

@@ -20,7 +20,7 @@
 mod tests;
 
 use crate::config::Limits;
-use crate::frame::{Flags, Head, Kind, TAG_BYTES};
+use crate::frame::{Flags, FrameKind, Head, TAG_BYTES};
 use crate::outgoing::{Outgoing, Sink};
 use crate::peer::{Process, lock};
 use crate::pieces::{Assembly, Joined};
@@ -40,16 +40,16 @@ const NAMES_BYTES: usize = 16;
 const INNER_HEAD_BYTES: usize = 2;
 
 /// The session state with one member, and its incomplete message.
-pub(crate) struct Relayed(Mutex<State>);
+pub(crate) struct Relayed(Mutex<SessionState>);
 
-struct State {
-    sessions: Sessions,
+struct SessionState {
+    sessions: PeerSessions,
     assembly: Assembly,
 }
 
 /// The sessions with one member.
 #[derive(Default)]
-pub(crate) struct Sessions {
+pub(crate) struct PeerSessions {
     /// Encrypts new frames.
     current: Option<Session>,
     /// The previous session, whose frames may still arrive.
@@ -73,7 +73,7 @@ pub(crate) struct Session {
 /// The decrypted content of a relayed frame.
 #[derive(Debug)]
 pub(crate) struct Inner {
-    pub(crate) kind: Kind,
+    pub(crate) kind: FrameKind,
     pub(crate) flags: Flags,
     pub(crate) body: BytesMut,
 }
@@ -81,7 +81,7 @@ pub(crate) struct Inner {
 impl Relayed {
     pub(crate) fn new(limits: Limits) -> Self {
         let assembly = Assembly::new(limits.message_bytes_max.max(limits.note_bytes_max));
-        Self(Mutex::new(State { sessions: Sessions::default(), assembly }))
+        Self(Mutex::new(SessionState { sessions: PeerSessions::default(), assembly }))
     }
 
     /// Encodes a frame for the other member, encrypted if links are sealed.
@@ -89,7 +89,7 @@ impl Relayed {
         &self,
         out: &mut Outgoing,
         head: Head,
-        (kind, flags): (Kind, Flags),
+        (kind, flags): (FrameKind, Flags),
         body: impl FnOnce(&mut dyn Sink),
     ) -> Result<(), Lost> {
         let inner = |sink: &mut dyn Sink| {
@@ -142,7 +142,7 @@ impl Relayed {
     }
 
     /// Gives access to the sessions.
-    pub(crate) fn sessions<T>(&self, work: impl FnOnce(&mut Sessions) -> T) -> T {
+    pub(crate) fn sessions<T>(&self, work: impl FnOnce(&mut PeerSessions) -> T) -> T {
         work(&mut lock(&self.0).sessions)
     }
 }
@@ -154,7 +154,7 @@ impl fmt::Debug for Relayed {
     }
 }
 
-impl Sessions {
+impl PeerSessions {
     /// The process at the other end of the current session.
     pub(crate) fn process(&self) -> Option<Process> {
         self.current.as_ref().map(|session| session.process)
@@ -251,7 +251,7 @@ fn inner(mut body: BytesMut) -> Result<Inner, Lost> {
     if body.len() < INNER_HEAD_BYTES {
         return Err(Lost::Malformed);
     }
-    let kind = Kind::from_code(body.get_u8()).ok_or(Lost::Malformed)?;
+    let kind = FrameKind::from_code(body.get_u8()).ok_or(Lost::Malformed)?;
     let flags = Flags::from_code(body.get_u8()).map_err(|_| Lost::Malformed)?;
     Ok(Inner { kind, flags, body })
 }

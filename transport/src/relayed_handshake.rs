@@ -16,7 +16,7 @@ pub(crate) mod tests;
 
 use crate::dial::doubled;
 use crate::peer::Process;
-use crate::relayed::{Session, Sessions};
+use crate::relayed::{PeerSessions, Session};
 use crate::secure::handshake::{
     Channel, Credentials, Established, Initiator, Introduction, Responder,
 };
@@ -149,7 +149,7 @@ impl RelayedHandshakes {
     }
 }
 
-impl Sessions {
+impl PeerSessions {
     /// Handles a handshake message from this member. `verify` verifies who is at the other end.
     pub(crate) fn receive(
         &mut self,

@@ -1,7 +1,7 @@
 //! Relaying: [`Shared::pass_on`] forwards frames between other members, and the records that say
 //! who has links to whom are received, sent and forwarded.
 
-use crate::frame::{Flags, Head, Kind};
+use crate::frame::{Flags, FrameKind, Head};
 use crate::network;
 use crate::peer::{PeerHandle, Process, RelayRoute};
 use crate::queue::{Lane, Payload, Queue};
@@ -62,7 +62,7 @@ impl Shared {
         let floods = self.routing().table.drain();
         for flood in floods {
             let Some(peer) = self.peer(flood.to) else { continue };
-            let head = Head::new(Kind::Route, self.me.node, flood.to);
+            let head = Head::new(FrameKind::Route, self.me.node, flood.to);
             // A lost record is sent again later.
             let _ = peer.queue.send(Payload::Frame(head, flood.bytes));
         }
@@ -130,7 +130,7 @@ impl Shared {
             Ok(Reply::Greeting(body)) => self.send_greeting(&link.queue, peer.node, body),
             Ok(Reply::Welcome) => {
                 // If it is lost, the third message is repeated.
-                let _ = link.queue.send_relayed(Payload::Signal(Kind::Welcome, 0), &peer);
+                let _ = link.queue.send_relayed(Payload::Signal(FrameKind::Welcome, 0), &peer);
                 self.changed.notify_one();
             }
             Err(refused) => {
@@ -142,7 +142,7 @@ impl Shared {
 
     /// Sends a message of the relayed handshake with `to`. If it is lost, it is sent again.
     pub(crate) fn send_greeting(&self, link: &Queue, to: NodeId, body: Bytes) {
-        let head = Head::new(Kind::Greeting, self.me.node, to).with(Flags::URGENT);
+        let head = Head::new(FrameKind::Greeting, self.me.node, to).with(Flags::URGENT);
         let head = Head { hops: self.hops_max(), ..head };
         let _ = link.send(Payload::Frame(head, body));
     }

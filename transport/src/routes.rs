@@ -1,7 +1,7 @@
 //! Maintains the routes: [`maintain`] is the task that reacts to changed links, finds routes
 //! through relays, and keeps sessions with the members that need them.
 
-use crate::frame::Kind;
+use crate::frame::FrameKind;
 use crate::peer::{PeerHandle, RelayRoute};
 use crate::queue::Payload;
 use crate::relayed_handshake::LocalSide;
@@ -41,7 +41,7 @@ fn relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRoute>, 
     let Some(route) = shared.relay_route_to(peer) else { return (None, Duration::MAX) };
     let ping = |route: RelayRoute| {
         let at = peer.ping(shared.timing.keepalive_interval, || {
-            let stamp = Payload::Signal(Kind::Ping, peer.stamp());
+            let stamp = Payload::Signal(FrameKind::Ping, peer.stamp());
             // A lost ping does no harm: another one follows.
             let _ = route.next.queue.send_relayed(stamp, peer);
         });

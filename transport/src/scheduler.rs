@@ -2,7 +2,7 @@
 //! first, splits the long ones into pieces, and encodes them as frames. Urgent frames go out
 //! between two pieces, so that they wait for one batch at most.
 
-use crate::frame::{Flags, Head, Kind, OVERHEAD_BYTES_MAX};
+use crate::frame::{Flags, FrameKind, Head, OVERHEAD_BYTES_MAX};
 use crate::message;
 use crate::outgoing::{Outgoing, Sink};
 use crate::peer::PeerHandle;
@@ -36,7 +36,7 @@ pub(crate) struct Scheduler<'a> {
 /// The rest of a long item.
 #[derive(Debug)]
 struct Cut {
-    kind: Kind,
+    kind: FrameKind,
     rope: Rope,
     place: PieceHead,
     receiver: Option<Arc<PeerHandle>>,
@@ -66,7 +66,7 @@ impl<'a> Scheduler<'a> {
     pub(crate) fn fill(&mut self, out: &mut Outgoing) {
         let enough = self.shared.limits.write_batch_bytes;
         if let Some(ping) = self.peer.queue.pong() {
-            self.put_signal(out, None, Kind::Pong, ping);
+            self.put_signal(out, None, FrameKind::Pong, ping);
         }
         while out.bytes() < enough
             && let Some(item) = self.urgent()
@@ -91,7 +91,7 @@ impl<'a> Scheduler<'a> {
         &mut self,
         out: &mut Outgoing,
         receiver: Option<&Arc<PeerHandle>>,
-        kind: Kind,
+        kind: FrameKind,
         number: u64,
     ) {
         let put = |sink: &mut dyn Sink| sink.fields().put_u64_le(number);
@@ -156,22 +156,22 @@ impl<'a> Scheduler<'a> {
             Payload::Message(message) => {
                 let put = |sink: &mut dyn Sink| message::put(&message, sink);
                 if long(message::length(&message)) {
-                    return self.cut(Kind::Message, Rope::of(put), receiver);
+                    return self.cut(FrameKind::Message, Rope::of(put), receiver);
                 }
-                self.put_frame(out, receiver, (Kind::Message, Flags::NONE), flags, put);
+                self.put_frame(out, receiver, (FrameKind::Message, Flags::NONE), flags, put);
             }
             Payload::Note(note) => {
                 let put = |sink: &mut dyn Sink| sink.data(&note);
                 if long(note.len()) {
-                    return self.cut(Kind::Note, Rope::of(put), receiver);
+                    return self.cut(FrameKind::Note, Rope::of(put), receiver);
                 }
-                self.put_frame(out, receiver, (Kind::Note, Flags::NONE), flags, put);
+                self.put_frame(out, receiver, (FrameKind::Note, Flags::NONE), flags, put);
             }
         }
     }
 
     /// Starts to send an item in pieces.
-    fn cut(&mut self, kind: Kind, rope: Rope, receiver: Option<&Arc<PeerHandle>>) {
+    fn cut(&mut self, kind: FrameKind, rope: Rope, receiver: Option<&Arc<PeerHandle>>) {
         self.number = self.number.wrapping_add(1);
         let whole = u32::try_from(rope.bytes()).expect("measured before it was queued");
         let place = PieceHead { number: self.number, offset: 0, whole };
@@ -197,7 +197,7 @@ impl<'a> Scheduler<'a> {
         &mut self,
         out: &mut Outgoing,
         receiver: Option<&Arc<PeerHandle>>,
-        (kind, flags): (Kind, Flags),
+        (kind, flags): (FrameKind, Flags),
         outer: Flags,
         body: impl FnOnce(&mut dyn Sink),
     ) {
@@ -206,7 +206,8 @@ impl<'a> Scheduler<'a> {
             None => out.put(Head::new(kind, me, self.peer.node).with(flags), body),
             Some(peer) => {
                 let hops = self.shared.hops_max();
-                let head = Head { hops, ..Head::new(Kind::Relayed, me, peer.node).with(outer) };
+                let head =
+                    Head { hops, ..Head::new(FrameKind::Relayed, me, peer.node).with(outer) };
                 let before = out.bytes();
                 if let Err(reason) = peer.relayed.put(out, head, (kind, flags), body) {
                     return peer.lost(reason, 1);

@@ -6,7 +6,7 @@ use crate::config::{Security, Timing};
 use crate::dial::DialError;
 use crate::direct_handshake::FrameStream;
 use crate::epoch::Epoch;
-use crate::frame::{Frame, Kind};
+use crate::frame::{Frame, FrameKind};
 use crate::hello::{Hello, Links, Opening};
 use crate::keys::PublicKey;
 use crate::network::{Network, Stream};
@@ -122,7 +122,7 @@ async fn exchange(stream: Stream, caller: &Caller, question: &[u8]) -> Result<An
         (Security::Insecure, Links::Insecure) => {
             let (incarnation, cluster) = (me.incarnation, cluster.clone());
             let hello = Hello { incarnation, start: 0, cluster, epoch: Epoch::NONE_YET.short() };
-            frames.send(ANYBODY, Kind::Hello, |out| hello.put(out)).await?;
+            frames.send(ANYBODY, FrameKind::Hello, |out| hello.put(out)).await?;
             // Insecure links don't prove an incarnation, so there is none.
             (MemberId { node: head.source, ..MemberId::default() }, None)
         }
@@ -150,9 +150,9 @@ async fn exchange(stream: Stream, caller: &Caller, question: &[u8]) -> Result<An
         }
     };
     frames.allow(ANSWER_BYTES_MAX);
-    frames.send(ANYBODY, Kind::Note, |out| out.extend_from_slice(question)).await?;
+    frames.send(ANYBODY, FrameKind::Note, |out| out.extend_from_slice(question)).await?;
     let Frame { head, body } = frames.receive().await?;
-    if head.kind != Kind::Note || head.source != by.node {
+    if head.kind != FrameKind::Note || head.source != by.node {
         let detail = "it sent something other than an answer";
         return Err(Refused::new(Refusal::Garbage, detail).into());
     }

@@ -26,10 +26,10 @@ const SEQUENCE: u32 = 0;
 pub struct CommitNote {
     disk: Arc<dyn Disk>,
     found: Vec<EntryId>,
-    shared: Arc<Shared>,
+    shared: Arc<NoteFile>,
 }
 
-struct Shared {
+struct NoteFile {
     salt: u32,
     slots: Mutex<Slots>,
     /// Whether a job exists: one at a time.
@@ -42,7 +42,7 @@ struct Slots {
 }
 
 /// Allows the next job when it is dropped, even if its own job never ran.
-struct Turn(Arc<Shared>);
+struct Turn(Arc<NoteFile>);
 
 impl Drop for Turn {
     fn drop(&mut self) {
@@ -65,7 +65,7 @@ impl CommitNote {
         found.sort_unstable_by_key(|(last, _)| std::cmp::Reverse(last.index));
         let next = found.first().map_or(0, |(_, at)| SLOT_BYTES - at);
         let slots = Mutex::new(Slots { file, next });
-        let shared = Arc::new(Shared { salt, slots, busy: AtomicBool::new(false) });
+        let shared = Arc::new(NoteFile { salt, slots, busy: AtomicBool::new(false) });
         Self { disk, found: found.into_iter().map(|(last, _)| last).collect(), shared }
     }
 
@@ -91,7 +91,7 @@ impl CommitNote {
     }
 }
 
-impl Shared {
+impl NoteFile {
     fn write(&self, disk: &dyn Disk, last: EntryId) -> io::Result<()> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let file = match slots.file.take() {

@@ -4,7 +4,7 @@
 
 use crate::disk::Disk;
 use crate::format::{
-    Header, STATE_BODY_BYTES, State, VERSION, checksum_of, put_state, state_at, u32_at, u64_at,
+    Checkpoint, Header, STATE_BODY_BYTES, VERSION, checksum_of, put_state, state_at, u32_at, u64_at,
 };
 use crate::positions::Location;
 use crate::segment::Segment;
@@ -25,7 +25,7 @@ pub(crate) struct Footer {
     /// The highest index that was ever written into it.
     pub(crate) highest: Index,
     /// The state at its end.
-    pub(crate) state: State,
+    pub(crate) state: Checkpoint,
     /// The first index whose entry is not in an earlier segment.
     pub(crate) first: Index,
     /// The locations of the entries from `first` on.

@@ -78,7 +78,7 @@ pub(crate) enum HeaderError {
 
 /// The state at the beginning of a segment, so that recovery needs no earlier one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct Checkpoint {
     pub(crate) hard_state: HardState,
     pub(crate) start: LogStart,
     /// The last entry before this segment. The next entry follows it, unless a truncation or
@@ -98,7 +98,7 @@ pub(crate) enum Keeps {
 /// One record of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Record<'a> {
-    State(State),
+    State(Checkpoint),
     HardState(HardState),
     Compact {
         start: LogStart,
@@ -347,16 +347,16 @@ impl<'a> Record<'a> {
 }
 
 /// Appends a state's fields.
-pub(crate) fn put_state(state: &State, out: &mut Vec<u8>) {
+pub(crate) fn put_state(state: &Checkpoint, out: &mut Vec<u8>) {
     out.extend_from_slice(&fields(hard_state_fields(&state.hard_state)));
     out.extend_from_slice(&fields(start_fields(&state.start)));
     out.extend_from_slice(&state.last.0.to_le_bytes());
 }
 
 /// Decodes a state's fields.
-pub(crate) fn state_at(detail: u8, body: &[u8]) -> State {
+pub(crate) fn state_at(detail: u8, body: &[u8]) -> Checkpoint {
     let hard_state = hard_state(detail, body);
-    State { hard_state, start: start(&body[24..]), last: Index(u64_at(body, 48)) }
+    Checkpoint { hard_state, start: start(&body[24..]), last: Index(u64_at(body, 48)) }
 }
 
 /// The checksum of bytes other than a record.

@@ -6,7 +6,7 @@ use crate::append::record;
 use crate::disk::{Disk, File};
 use crate::error::Error;
 use crate::format::{
-    ALIGN, Found, HEADER_BYTES, Header, Identity, RECORD_BYTES, Record, State, seed,
+    ALIGN, Checkpoint, Found, HEADER_BYTES, Header, Identity, RECORD_BYTES, Record, seed,
 };
 use crate::replay::{Reading, Replay};
 use crate::scan::Scanner;
@@ -94,7 +94,7 @@ impl Wal {
 enum Next {
     Entry(EntryId),
     /// The next segment's beginning.
-    State(State),
+    State(Checkpoint),
 }
 
 /// What was found out, or why it can't be.
@@ -268,7 +268,7 @@ impl Repair {
 fn behind(
     scanner: &mut Scanner<'_>,
     segment: &Segment,
-    following: Option<&(Header, State)>,
+    following: Option<&(Header, Checkpoint)>,
 ) -> Finding<(Range<usize>, Next)> {
     let (end, next) = if let Some(end) = scanner.next_record(segment.used + ALIGN, segment.salt)? {
         let found = scanner.find(end, segment.salt)?;
@@ -291,7 +291,7 @@ fn behind(
 fn known(
     next: &Next,
     table: &Table,
-    following: Option<State>,
+    following: Option<Checkpoint>,
 ) -> Result<(Known, HardState), &'static str> {
     let Some(following) = following else { return Err("it may cover a hard state") };
     if following.start != table.start() {
@@ -339,7 +339,7 @@ pub(crate) fn beginning(
     disk: &dyn Disk,
     names: &[String],
     sequence: u32,
-) -> io::Result<Option<(Header, State)>> {
+) -> io::Result<Option<(Header, Checkpoint)>> {
     let is_there = names.iter().any(|name| segment_sequence(name) == Some(sequence));
     if !is_there {
         return Ok(None);

@@ -3,8 +3,8 @@
 use crate::disk::{Disk, File};
 use crate::error::Error;
 use crate::format::{
-    ALIGN, BEGIN_BYTES, Behind, ENTRY_BYTES, HEADER_BYTES, Header, RECORD_BYTES, Record, State,
-    seed,
+    ALIGN, BEGIN_BYTES, Behind, Checkpoint, ENTRY_BYTES, HEADER_BYTES, Header, RECORD_BYTES,
+    Record, seed,
 };
 use crate::positions::Location;
 use bytes::Bytes;
@@ -48,7 +48,7 @@ impl Segment {
     pub(crate) fn begin(
         file: Arc<dyn File>,
         header: &Header,
-        state: State,
+        state: Checkpoint,
         unsynced: u64,
     ) -> Result<Self, Error> {
         let mut bytes = Vec::with_capacity(BEGIN_BYTES + RECORD_BYTES);

@@ -23,12 +23,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct Snapshots {
     disk: Arc<dyn Disk>,
     damaged: Vec<String>,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<Catalog>>,
 }
 
 /// What the jobs share. No job holds the lock while it writes, renames or syncs, because the log's
 /// owner needs it and must not wait for the disk.
-struct Shared {
+struct Catalog {
     /// The last entry of the newest snapshot.
     newest: Index,
     /// The names of damaged snapshots.
@@ -70,7 +70,7 @@ impl Snapshots {
         let partial = receiving.as_ref().map(|receiving| receiving.partial().clone());
         let transfer = receiving.map_or(Transfer::None, Transfer::UnderWay);
         let shared =
-            Shared { newest, damaged: damaged.clone(), transfer, received: None, saved: None };
+            Catalog { newest, damaged: damaged.clone(), transfer, received: None, saved: None };
         let shared = Arc::new(Mutex::new(shared));
         Ok((Self { disk, damaged, shared }, snapshot, partial))
     }
@@ -211,7 +211,7 @@ impl Snapshots {
     }
 }
 
-impl Shared {
+impl Catalog {
     /// Takes the transfer for a job, which puts it back if it succeeds.
     fn take(&mut self) -> io::Result<Transfer> {
         match std::mem::replace(&mut self.transfer, Transfer::Away) {
@@ -241,7 +241,7 @@ impl Shared {
     }
 }
 
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+fn lock(shared: &Mutex<Catalog>) -> MutexGuard<'_, Catalog> {
     // After a panic of a job the transfer is `Away`, and the rest is consistent.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -269,14 +269,14 @@ fn newest_whole(
 }
 
 /// Returns the snapshot with its data in the mapped file.
-fn save(disk: &dyn Disk, shared: &Mutex<Shared>, snapshot: &Snapshot) -> io::Result<Snapshot> {
+fn save(disk: &dyn Disk, shared: &Mutex<Catalog>, snapshot: &Snapshot) -> io::Result<Snapshot> {
     save_by(disk, shared, &snapshot.meta.last, |name| write(disk, name, snapshot))
 }
 
 /// `write` creates and syncs the file with the name that it is given.
 fn save_by(
     disk: &dyn Disk,
-    shared: &Mutex<Shared>,
+    shared: &Mutex<Catalog>,
     last: &EntryId,
     write: impl FnOnce(&str) -> io::Result<Snapshot>,
 ) -> io::Result<Snapshot> {

@@ -28,10 +28,10 @@ pub(crate) struct Spare {
 /// A log's spare files. After it is dropped, its jobs don't touch the disk any more; dropping waits
 /// for the current step of a running job.
 pub(crate) struct Spares {
-    shared: Arc<Shared>,
+    shared: Arc<SparesInner>,
 }
 
-struct Shared {
+struct SparesInner {
     segment_bytes: u64,
     stock: Mutex<Stock>,
     /// Held by the job during each of its steps.
@@ -88,7 +88,7 @@ impl Spares {
         let number = left.iter().filter_map(|name| spare_number(name)).max().unwrap_or(0);
         let stock = Mutex::new(Stock { number, ..Stock::default() });
         let [gate, naming] = [Gate::Open; 2].map(Mutex::new);
-        Self { shared: Arc::new(Shared { segment_bytes, stock, gate, naming }) }
+        Self { shared: Arc::new(SparesInner { segment_bytes, stock, gate, naming }) }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -160,7 +160,7 @@ impl Drop for Spares {
 }
 
 /// The renames that wait for the next sync.
-pub(crate) struct Naming(Arc<Shared>);
+pub(crate) struct Naming(Arc<SparesInner>);
 
 impl Naming {
     /// Renames the files, oldest first. After an error the next sync does the rest.
@@ -183,7 +183,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Shared {
+impl SparesInner {
     fn stock(&self) -> MutexGuard<'_, Stock> {
         lock(&self.stock)
     }

@@ -3,7 +3,7 @@
 //! to both.
 
 use crate::footer::Footer;
-use crate::format::{Keeps, Record, State};
+use crate::format::{Checkpoint, Keeps, Record};
 use crate::positions::{Location, Positions};
 use holm_raft_core::{EntryId, EntryKind, HardState, Index, LogStart, Term, bug};
 use std::collections::VecDeque;
@@ -32,7 +32,7 @@ pub(crate) struct Table {
 
 impl Table {
     /// The index at the beginning of a segment with this state.
-    pub(crate) fn new(state: &State) -> Result<Self, &'static str> {
+    pub(crate) fn new(state: &Checkpoint) -> Result<Self, &'static str> {
         if state.last < state.start.id.index {
             return Err("the log would end before its start");
         }
@@ -216,10 +216,10 @@ impl Table {
     }
 
     /// The state for a new segment.
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> Checkpoint {
         let mut hard_state = self.hard_state;
         bug!(SegmentWithoutTheVote => hard_state.vote = None);
-        State { hard_state, start: self.start, last: self.last().index }
+        Checkpoint { hard_state, start: self.start, last: self.last().index }
     }
 
     /// Whether entries after the start are missing.

@@ -5,7 +5,7 @@ use crate::append::GATHERED_RECORD_BYTES_MAX;
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::footer::Footers;
-use crate::format::{BEGIN_BYTES, Behind, ENTRY_BYTES, Header, Identity, RECORD_BYTES, State};
+use crate::format::{BEGIN_BYTES, Behind, Checkpoint, ENTRY_BYTES, Header, Identity, RECORD_BYTES};
 use crate::segment::{Segment, make, segment_sequence};
 use crate::spares::Spares;
 use crate::sync::{Covered, Names, UnsyncedSince};
@@ -132,7 +132,7 @@ impl Wal {
             _ => {}
         }
         let file = make(&*disk, Self::UNFINISHED, options.segment_bytes)?;
-        let state = State::default();
+        let state = Checkpoint::default();
         let header = Header { identity, sequence: 1, base: 0, behind: Behind::Zeroes };
         let segment = Segment::begin(file, &header, state, 0)?;
         let name = segment.name();

@@ -38,7 +38,7 @@ pub(crate) use membership::PendingChanges;
 pub(crate) use peer_access::PeerAccess;
 pub use removal_check::RemovalCheck;
 pub(crate) use removal_check::stranger;
-pub(crate) use requests::{Confirm, Proposal, Request, Waiting};
+pub(crate) use requests::{Confirm, DriverRequest, Proposal, Waiting};
 pub(crate) use rollbacks::Rollbacks;
 #[cfg(test)]
 pub(crate) use rpc::CALLS_WAITING_MAX;
@@ -61,7 +61,7 @@ use crate::config::measures::Measures;
 use crate::config::stop::Stop;
 use crate::state::applier::Report;
 
-use disk::{DiskEvent, Held};
+use disk::{AfterSync, DiskEvent};
 use holm_raft_core::{Body, Boot, Event, MemberId, NodeId, Raft, WriteNumber};
 use holm_transport::{Inbound, Transport};
 use holm_wal::Wal;
@@ -91,11 +91,11 @@ pub(crate) struct Driver {
     pub(crate) clock_marks: ClockMarks,
     pub(crate) transport: Transport,
     pub(crate) inbound: mpsc::Receiver<Inbound>,
-    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) requests: mpsc::Receiver<DriverRequest>,
     /// At most one sync, one save and one store are under way, so this holds at most three.
     pub(crate) disk_events: (mpsc::UnboundedSender<DiskEvent>, mpsc::UnboundedReceiver<DiskEvent>),
     /// Messages that wait until a write is durable.
-    pub(crate) held: VecDeque<Held>,
+    pub(crate) held: VecDeque<AfterSync>,
     pub(crate) acknowledged: WriteNumber,
     pub(crate) health: Health,
     pub(crate) waiting: Waiting,
@@ -132,7 +132,7 @@ enum Input {
     Tick,
     /// Other tasks have run, and brought nothing new.
     Yielded,
-    Request(Request),
+    Request(DriverRequest),
     Inbound(Inbound),
     Disk(DiskEvent),
     /// From the state's task. `None`: the task has ended, which only a panic can cause.

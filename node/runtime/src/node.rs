@@ -28,10 +28,10 @@ use crate::config::measures::{Distribution, Measured, Measures};
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::driver::room::Room;
-use crate::driver::{Confirm, Proposal, Request};
+use crate::driver::{Confirm, DriverRequest, Proposal};
 use crate::node::backup::Copies;
 use crate::node::client::Client;
-use crate::node::reading::{Answer, Consistency, ReadOptions, Reading, Seen};
+use crate::node::reading::{Consistency, ReadOptions, ReadResult, Reading, Seen};
 use crate::node::wait::Settings;
 use crate::state::answer::Answered;
 use crate::state::answer::{Applied, Failed};
@@ -52,7 +52,7 @@ pub(crate) use wait::Wait;
 /// A member of a cluster, running. Clones are handles to the same member; it stops when
 /// [`shutdown`](Self::shutdown) is called or the last of them is dropped.
 pub struct Node<S: StateMachine> {
-    pub(crate) requests: mpsc::Sender<Request>,
+    pub(crate) requests: mpsc::Sender<DriverRequest>,
     status: watch::Receiver<Status>,
     placement: watch::Receiver<Placement>,
     stopped: watch::Receiver<Option<Stop>>,
@@ -167,7 +167,7 @@ impl<S: StateMachine> Node<S> {
                 reply: Box::new(reply),
                 place: Arc::clone(&place),
             };
-            self.ask(Request::Propose(proposal))?;
+            self.ask(DriverRequest::Propose(proposal))?;
             let failed = match wait.within(answer).await {
                 Some(Ok(Ok(answered))) => return Ok(pending.answered(answered)),
                 Some(Ok(Err(failed))) => failed,
@@ -307,7 +307,7 @@ impl<S: StateMachine> Node<S> {
             let attempt = wait.attempt();
             let (serve, refused) = read.serve();
             let until = self.until(&attempt);
-            self.ask(Request::Read { confirm, until, serve })?;
+            self.ask(DriverRequest::Read { confirm, until, serve })?;
             let failed = match attempt.within(read.answered(&mut answer, refused)).await {
                 Some(Ok(seen)) => return Ok(seen),
                 Some(Err(Some(failed))) => failed,
@@ -324,10 +324,10 @@ impl<S: StateMachine> Node<S> {
         &self,
         from: Index,
         wait: &Wait,
-        (mut answer, read): (Answer<R>, Reading<S, R>),
+        (mut answer, read): (ReadResult<R>, Reading<S, R>),
     ) -> Result<Seen<R>, Error> {
         let (serve, refused) = read.serve();
-        self.ask(Request::ReadLocal { from, until: self.until(wait), serve })?;
+        self.ask(DriverRequest::ReadLocal { from, until: self.until(wait), serve })?;
         match wait.within(read.answered(&mut answer, refused)).await {
             Some(Ok(seen)) => Ok(seen),
             Some(Err(Some(failed))) => Err(wait.error(failed)),
@@ -408,7 +408,7 @@ impl<S: StateMachine> Node<S> {
     /// [`Error::Insecure`] or [`Error::Stopped`].
     pub async fn change_secrets(&self, ring: KeyRing) -> Result<(), Error> {
         let (reply, answer) = oneshot::channel();
-        let request = Request::ChangeSecrets { ring, reply };
+        let request = DriverRequest::ChangeSecrets { ring, reply };
         self.requests.send(request).await.map_err(|_| self.stopped_error())?;
         answer.await.map_err(|_| self.stopped_error())?
     }
@@ -432,11 +432,11 @@ impl<S: StateMachine> Node<S> {
     /// stopped completely.
     pub async fn shutdown(&self) -> Stop {
         // This fails only if the member has stopped already.
-        let _ = self.requests.send(Request::Shutdown).await;
+        let _ = self.requests.send(DriverRequest::Shutdown).await;
         self.stopped().await
     }
 
-    pub(crate) fn ask(&self, request: Request) -> Result<(), Error> {
+    pub(crate) fn ask(&self, request: DriverRequest) -> Result<(), Error> {
         self.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::Busy { limit: "inbox_requests_max" },
             mpsc::error::TrySendError::Closed(_) => self.stopped_error(),

@@ -5,7 +5,7 @@ use super::cli::{Failure, print};
 use super::client::{Ask, Client, Endpoint};
 use super::cluster::Cluster;
 use super::descriptors;
-use super::progress::Progress;
+use super::progress::Spinner;
 use super::signals::until_interrupted;
 use axum::http::StatusCode;
 use clap::Args;
@@ -69,7 +69,7 @@ async fn rounds(args: &BenchArgs) -> Result<(), Failure> {
     let settings = format!(
         "http_connections_max = {connections}\nhttp_connections_per_address_max = {connections}\n"
     );
-    let starting = Progress::of_work("starting three members");
+    let starting = Spinner::of_work("starting three members");
     let mut cluster = Cluster::start_own(MEMBERS, &settings, START_MAX).await?;
     drop(starting);
     let header = format!(
@@ -97,7 +97,7 @@ async fn rounds(args: &BenchArgs) -> Result<(), Failure> {
 async fn measure(endpoint: &Endpoint, clients: u64, duration: Duration) -> Result<Round, String> {
     let start = Instant::now();
     let end = start + duration;
-    let progress = Progress::of_seconds(format!("{clients} clients"), duration.as_secs());
+    let progress = Spinner::of_seconds(format!("{clients} clients"), duration.as_secs());
     let tasks: Vec<_> =
         (0..clients).map(|_| tokio::task::spawn(increment(endpoint.clone(), end))).collect();
     let mut round = Round { clients, elapsed: Duration::ZERO, latencies: Vec::new(), failed: 0 };

@@ -128,7 +128,7 @@ impl HttpServer {
 
 /// Closes a connection, after telling the client why if there is a reason.
 async fn close<I: AsyncRead + AsyncWrite + Unpin>(mut io: I, why: Option<Problem>) {
-    let told = async {
+    let closing = async {
         if let Some(problem) = &why {
             io.write_all(&problem.bytes()).await?;
         }
@@ -141,7 +141,7 @@ async fn close<I: AsyncRead + AsyncWrite + Unpin>(mut io: I, why: Option<Problem
         std::io::Result::Ok(())
     };
     // It does not matter if the client has gone.
-    let _ = tokio::time::timeout(CLOSING_MAX, told).await;
+    let _ = tokio::time::timeout(CLOSING_MAX, closing).await;
 }
 
 /// The last descriptors are kept for the log and the other members.

@@ -62,13 +62,13 @@ async fn handle(
     stopping: &watch::Sender<bool>,
     reread: &Notify,
 ) {
-    let told = async {
+    let requested = async {
         while signals.next().await == Signal::Reread {
             reread.notify_one();
         }
     };
     tokio::select! {
-        () = told => {}
+        () = requested => {}
         () = until => {}
     }
     tracing::info!("stopping");

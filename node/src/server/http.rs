@@ -70,13 +70,13 @@ pub fn router(node: Node<Store>) -> Router {
 
 /// The interface of a node, behind a gate.
 pub fn router_behind(gate: Arc<Gate>, node: Node<Store>) -> Router {
-    routes(Shared::new(gate, node))
+    routes(Context::new(gate, node))
 }
 
 /// What the handlers share. Each request clones it.
-type App = Arc<Shared>;
+type App = Arc<Context>;
 
-struct Shared {
+struct Context {
     node: Arc<Node<Store>>,
     metrics: Arc<Metrics>,
     gate: Arc<Gate>,
@@ -127,7 +127,7 @@ fn table() -> Vec<(&'static str, MethodRouter<App>)> {
     ]
 }
 
-impl Shared {
+impl Context {
     fn new(gate: Arc<Gate>, node: Node<Store>) -> App {
         let node = Arc::new(node);
         let (metrics, claims) = (Arc::default(), Arc::default());

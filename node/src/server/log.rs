@@ -29,10 +29,10 @@ pub(super) fn dropped() -> u64 {
 
 /// A handle to the queue. Each `write` adds one line and never blocks.
 #[derive(Clone, Default)]
-pub(super) struct Log(Arc<Shared>);
+pub(super) struct Log(Arc<LogBuffer>);
 
 #[derive(Default)]
-struct Shared {
+struct LogBuffer {
     queue: Mutex<Queue>,
     /// Notified when lines were added, and when they were written.
     changed: Condvar,
@@ -128,8 +128,9 @@ impl Log {
             DROPPED.fetch_add(unwritten, Ordering::Relaxed);
             lost += dropped + unwritten;
             if lost > 0 && unwritten == 0 {
-                let told = format!("holm: {lost} log lines were dropped here: nobody took them\n");
-                if self.write_all(&mut out, told.as_bytes()) == 0 {
+                let notice =
+                    format!("holm: {lost} log lines were dropped here: nobody took them\n");
+                if self.write_all(&mut out, notice.as_bytes()) == 0 {
                     lost = 0;
                 }
             }
@@ -212,8 +213,8 @@ mod tests {
         thread::spawn(move || own.write_to(Reader { takes, taken }));
         log.add(&[b'x'; QUEUE_BYTES_MAX + 1]);
         take.send(()).expect("it waits");
-        let told = pieces.recv().expect("a piece");
-        assert_eq!(told, b"holm: 1 log lines were dropped here: nobody took them\n");
+        let notice = pieces.recv().expect("a piece");
+        assert_eq!(notice, b"holm: 1 log lines were dropped here: nobody took them\n");
         log.flush();
         log.add(b"next\n");
         take.send(()).expect("it waits");
@@ -243,8 +244,8 @@ mod tests {
             let piece = pieces.recv().expect("a piece");
             assert!(piece.len() == WRITE_BYTES_MAX && piece.ends_with(b"\n"), "whole lines");
         }
-        let told = pieces.recv().expect("a piece");
-        assert_eq!(told, b"holm: 6 log lines were dropped here: nobody took them\n");
+        let notice = pieces.recv().expect("a piece");
+        assert_eq!(notice, b"holm: 6 log lines were dropped here: nobody took them\n");
         log.flush();
         log.add(b"last\n");
         take.send(()).expect("it waits");

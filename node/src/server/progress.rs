@@ -1,4 +1,4 @@
-//! [`Progress`] shows how far a long job is, on standard error and only on a terminal.
+//! [`Spinner`] shows how far a long job is, on standard error and only on a terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::IsTerminal;
@@ -8,9 +8,9 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_millis(120);
 
 /// An animated line, removed when this is dropped.
-pub(super) struct Progress(ProgressBar);
+pub(super) struct Spinner(ProgressBar);
 
-impl Progress {
+impl Spinner {
     /// A job of unknown length.
     pub(super) fn of_work(what: impl Into<String>) -> Self {
         Self::with(ProgressBar::new_spinner(), "{spinner} {msg} {elapsed}", what)
@@ -42,7 +42,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for Spinner {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }

@@ -3,7 +3,7 @@
 
 use crate::interface::LogStart;
 use crate::membership::{Configuration, ConfigurationError};
-use crate::replication::Window;
+use crate::replication::InflightLimits;
 use crate::snapshot::{Partial, Pieces, SnapshotMeta};
 use crate::types::{Boot, Entry, EntryId, EntryKind, HardState, Index, LogTime, MemberId};
 use alloc::vec::Vec;
@@ -103,8 +103,8 @@ impl Config {
         }
     }
 
-    pub(crate) const fn window(&self) -> Window {
-        Window {
+    pub(crate) const fn window(&self) -> InflightLimits {
+        InflightLimits {
             appends_max: self.inflight_appends_max,
             entries_max: self.append_entries_max,
             bytes_max: self.inflight_bytes_max,

@@ -397,7 +397,7 @@ mod tests {
             Configuration::decode(Bytes::from_static(&[2, 0, 0, 0])),
             Err(ConfigurationError::Version(2))
         );
-        let told = std::string::ToString::to_string(&ConfigurationError::Version(2));
-        assert_eq!(told, "configuration of format version 2, this build reads 1");
+        let message = std::string::ToString::to_string(&ConfigurationError::Version(2));
+        assert_eq!(message, "configuration of format version 2, this build reads 1");
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Progress {
     sent_in: u64,
     /// Whether it answered anything since the last quorum check.
     pub(crate) active: bool,
-    state: State,
+    state: Mode,
 }
 
 /// The last index of each unanswered append.
@@ -34,7 +34,7 @@ type Inflight = VecDeque<Index>;
 
 /// Limits on what is in flight.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Window {
+pub(crate) struct InflightLimits {
     pub(crate) appends_max: usize,
     /// In one append.
     pub(crate) entries_max: u64,
@@ -42,7 +42,7 @@ pub(crate) struct Window {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum State {
+enum Mode {
     /// Unknown where the logs agree. `asked` while an append is unanswered.
     Probe { asked: bool },
     /// Appends are sent without waiting for answers. `nudge`: the last one may be lost, and no
@@ -63,31 +63,36 @@ impl Progress {
             round: 0,
             sent_in: 0,
             active: true,
-            state: State::Probe { asked: false },
+            state: Mode::Probe { asked: false },
         }
     }
 
     /// Whether the window allows another append.
-    pub(crate) fn may_send(&self, window: Window) -> bool {
+    pub(crate) fn may_send(&self, window: InflightLimits) -> bool {
         match &self.state {
-            State::Probe { asked } => !asked,
-            State::Replicate { nudge: true, .. } => true,
-            State::Replicate { inflight, .. } => inflight.len() < window.appends_max,
-            State::Snapshot(_) => false,
+            Mode::Probe { asked } => !asked,
+            Mode::Replicate { nudge: true, .. } => true,
+            Mode::Replicate { inflight, .. } => inflight.len() < window.appends_max,
+            Mode::Snapshot(_) => false,
         }
     }
 
     /// Whether to send an append for its answer, even without entries.
     pub(crate) const fn must_ask(&self) -> bool {
-        matches!(self.state, State::Probe { .. } | State::Replicate { nudge: true, .. })
+        matches!(self.state, Mode::Probe { .. } | Mode::Replicate { nudge: true, .. })
     }
 
     /// The last index that the next append may carry; `next.prev()` if the window is full.
-    pub(crate) fn window_end(&self, log_end: Index, window: Window, weights: &Weights) -> Index {
+    pub(crate) fn window_end(
+        &self,
+        log_end: Index,
+        window: InflightLimits,
+        weights: &Weights,
+    ) -> Index {
         let prev = self.next.prev();
         let after = match &self.state {
-            State::Replicate { nudge: true, .. } => return prev,
-            State::Replicate { inflight, .. } if !inflight.is_empty() => self.matched,
+            Mode::Replicate { nudge: true, .. } => return prev,
+            Mode::Replicate { inflight, .. } if !inflight.is_empty() => self.matched,
             _ => prev,
         };
         let most = log_end.min(Index(prev.0 + window.entries_max));
@@ -102,9 +107,9 @@ impl Progress {
     /// The state's name in the status.
     pub(crate) const fn name(&self) -> &'static str {
         match self.state {
-            State::Probe { .. } => "probe",
-            State::Replicate { .. } => "replicate",
-            State::Snapshot(_) => "snapshot",
+            Mode::Probe { .. } => "probe",
+            Mode::Replicate { .. } => "replicate",
+            Mode::Snapshot(_) => "snapshot",
         }
     }
 
@@ -114,15 +119,15 @@ impl Progress {
         self.sent_in = round;
         self.commit_sent = self.commit_sent.max(commit);
         match &mut self.state {
-            State::Probe { asked } => *asked = true,
-            State::Replicate { inflight, nudge } => {
+            Mode::Probe { asked } => *asked = true,
+            Mode::Replicate { inflight, nudge } => {
                 *nudge = false;
                 if last >= self.next {
                     inflight.push_back(last);
                     self.next = last.next();
                 }
             }
-            State::Snapshot(_) => unreachable!("no appends during a snapshot"),
+            Mode::Snapshot(_) => unreachable!("no appends during a snapshot"),
         }
     }
 
@@ -133,21 +138,21 @@ impl Progress {
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());
         match &mut self.state {
-            State::Replicate { inflight, .. } => {
+            Mode::Replicate { inflight, .. } => {
                 while inflight.front().is_some_and(|last| *last <= matched) {
                     inflight.pop_front();
                 }
             }
             // The log has moved on from the snapshot it installed, or this answer is older than
             // that.
-            State::Snapshot(sending) if self.matched < now.log_start => {
+            Mode::Snapshot(sending) if self.matched < now.log_start => {
                 if sending.is_done(self.matched) {
                     self.install(now);
                 }
             }
-            State::Probe { .. } | State::Snapshot(_) => {
+            Mode::Probe { .. } | Mode::Snapshot(_) => {
                 self.next = self.matched.next();
-                self.state = State::Replicate { inflight: Inflight::new(), nudge: false };
+                self.state = Mode::Replicate { inflight: Inflight::new(), nudge: false };
             }
         }
         news
@@ -157,15 +162,15 @@ impl Progress {
     /// to ask again. The answer to an older question changes nothing.
     pub(crate) fn rejected(&mut self, prev: Index, agree: Index) -> bool {
         let stale = match self.state {
-            State::Probe { .. } => prev != self.next.prev(),
-            State::Replicate { .. } => prev <= self.matched,
-            State::Snapshot(_) => true,
+            Mode::Probe { .. } => prev != self.next.prev(),
+            Mode::Replicate { .. } => prev <= self.matched,
+            Mode::Snapshot(_) => true,
         };
         if stale {
             return false;
         }
         self.next = agree.next().min(prev).max(self.matched.next());
-        self.state = State::Probe { asked: false };
+        self.state = Mode::Probe { asked: false };
         true
     }
 
@@ -173,7 +178,7 @@ impl Progress {
     /// may be lost: ask again. Returns whether there is something to ask.
     pub(crate) fn heartbeat_answered(&mut self, round: u64) -> bool {
         self.round = self.round.max(round);
-        if let State::Snapshot(sending) = &mut self.state {
+        if let Mode::Snapshot(sending) = &mut self.state {
             sending.answered();
             return false;
         }
@@ -181,30 +186,30 @@ impl Progress {
             return false;
         }
         match &mut self.state {
-            State::Probe { asked } => *asked = false,
-            State::Replicate { inflight, nudge } => *nudge = !inflight.is_empty(),
-            State::Snapshot(_) => unreachable!("returned above"),
+            Mode::Probe { asked } => *asked = false,
+            Mode::Replicate { inflight, nudge } => *nudge = !inflight.is_empty(),
+            Mode::Snapshot(_) => unreachable!("returned above"),
         }
         self.must_ask()
     }
 
     /// The log no longer reaches back to the follower: begins to send a snapshot.
     pub(crate) fn install(&mut self, now: Baseline) {
-        self.state = State::Snapshot(Sending::new(now));
+        self.state = Mode::Snapshot(Sending::new(now));
     }
 
     /// The snapshot on its way to the follower.
     pub(crate) const fn sending(&self) -> Option<&Sending> {
         match &self.state {
-            State::Snapshot(sending) => Some(sending),
-            State::Probe { .. } | State::Replicate { .. } => None,
+            Mode::Snapshot(sending) => Some(sending),
+            Mode::Probe { .. } | Mode::Replicate { .. } => None,
         }
     }
 
     pub(crate) const fn sending_mut(&mut self) -> Option<&mut Sending> {
         match &mut self.state {
-            State::Snapshot(sending) => Some(sending),
-            State::Probe { .. } | State::Replicate { .. } => None,
+            Mode::Snapshot(sending) => Some(sending),
+            Mode::Probe { .. } | Mode::Replicate { .. } => None,
         }
     }
 
@@ -220,7 +225,7 @@ mod tests {
     use crate::types::{EntryId, Incarnation, NodeId, Term};
 
     const START: Baseline = Baseline { appended_bytes: 0, log_start: Index(0) };
-    const WINDOW: Window = Window { appends_max: 2, entries_max: 4, bytes_max: 50 };
+    const WINDOW: InflightLimits = InflightLimits { appends_max: 2, entries_max: 4, bytes_max: 50 };
 
     /// Each entry weighs 10 bytes, except the tenth, which weighs 100.
     fn weights() -> Weights {
@@ -295,14 +300,18 @@ mod tests {
         assert!(!follower.appended(Index(11), START), "no news");
         follower.sent(Index(12), Index(0), 1);
         let end = |window| follower.window_end(Index(20), window, &weights()).0;
-        assert_eq!(end(Window { bytes_max: 40, ..WINDOW }), 15, "three more beside the first");
-        assert_eq!(end(Window { bytes_max: 19, ..WINDOW }), 12, "none more");
-        assert_eq!(end(Window { entries_max: 2, ..WINDOW }), 14);
+        assert_eq!(
+            end(InflightLimits { bytes_max: 40, ..WINDOW }),
+            15,
+            "three more beside the first"
+        );
+        assert_eq!(end(InflightLimits { bytes_max: 19, ..WINDOW }), 12, "none more");
+        assert_eq!(end(InflightLimits { entries_max: 2, ..WINDOW }), 14);
         assert_eq!(follower.window_end(Index(13), WINDOW, &weights()), Index(13));
-        assert!(!follower.may_send(Window { appends_max: 1, ..WINDOW }));
-        assert!(follower.may_send(Window { appends_max: 2, ..WINDOW }));
+        assert!(!follower.may_send(InflightLimits { appends_max: 1, ..WINDOW }));
+        assert!(follower.may_send(InflightLimits { appends_max: 2, ..WINDOW }));
         follower.appended(Index(12), START);
-        assert!(follower.may_send(Window { appends_max: 1, ..WINDOW }), "it is answered");
+        assert!(follower.may_send(InflightLimits { appends_max: 1, ..WINDOW }), "it is answered");
     }
 
     #[test]

@@ -15,11 +15,11 @@ use bytes::Bytes;
 /// appended twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Dedup {
-    boots: VecDeque<(Boot, Window)>,
+    boots: VecDeque<(Boot, SeenNumbers)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Window {
+struct SeenNumbers {
     newest: u64,
     /// Bit n stands for `newest - n`.
     bits: u128,
@@ -34,7 +34,7 @@ impl Dedup {
             if self.boots.len() == Self::BOOTS_MAX {
                 self.boots.pop_front();
             }
-            self.boots.push_back((boot, Window::default()));
+            self.boots.push_back((boot, SeenNumbers::default()));
         }
         let (_, window) =
             self.boots.iter_mut().find(|(known, _)| *known == boot).expect("added above");
@@ -42,7 +42,7 @@ impl Dedup {
     }
 }
 
-impl Window {
+impl SeenNumbers {
     fn insert(&mut self, number: u64) -> bool {
         if number > self.newest {
             let shift = number - self.newest;

@@ -15,8 +15,8 @@ const PATIENCE_GROWS_TO: u32 = 16;
 /// The state of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Sending {
-    state: State,
-    window: Window,
+    state: Phase,
+    window: PieceWindow,
     /// Ticks since the last news, the last repeat, or the last piece left this member.
     waited: u32,
     /// Ticks without news after which a piece is sent again; 0: the shortest wait.
@@ -41,14 +41,14 @@ pub(crate) struct Baseline {
 
 /// How many pieces may be under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Window {
+enum PieceWindow {
     Open,
     /// One: the earlier pieces may be lost, or only late.
     One,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum State {
+enum Phase {
     /// Offers the newest snapshot. The follower has not said which one it takes.
     Offer { sent: bool },
     /// The follower has `stored` bytes of this snapshot; the next piece begins at `next`.
@@ -64,24 +64,24 @@ pub(crate) struct Pieces {
 
 impl Sending {
     pub(crate) const fn new(began: Baseline) -> Self {
-        let state = State::Offer { sent: false };
-        let window = Window::Open;
+        let state = Phase::Offer { sent: false };
+        let window = PieceWindow::Open;
         Self { state, window, waited: 0, patience: 0, silent: 0, quiet: 0, slowest: 0, began }
     }
 
     /// The next piece, if one may be sent: of which snapshot, and from which offset.
     pub(crate) fn next_piece(&mut self, pieces: Pieces) -> Option<(Option<SnapshotId>, u64)> {
         match &mut self.state {
-            State::Offer { sent: true } => None,
-            State::Offer { sent } => {
+            Phase::Offer { sent: true } => None,
+            Phase::Offer { sent } => {
                 *sent = true;
                 Some((None, 0))
             }
-            State::Transfer { snapshot, stored, next } => {
+            Phase::Transfer { snapshot, stored, next } => {
                 let offset = *next;
                 let end = snapshot.length.min(offset.saturating_add(pieces.bytes_max));
                 let alone = offset <= *stored;
-                let one = self.window == Window::One;
+                let one = self.window == PieceWindow::One;
                 let inflight_max = if one { 0 } else { pieces.inflight_max };
                 if offset == snapshot.length || (!alone && end - *stored > inflight_max) {
                     return None;
@@ -100,7 +100,7 @@ impl Sending {
             return false;
         }
         match &mut self.state {
-            State::Transfer { snapshot: under_way, stored, next } if *under_way == snapshot => {
+            Phase::Transfer { snapshot: under_way, stored, next } if *under_way == snapshot => {
                 if has == *stored {
                     return false;
                 }
@@ -110,15 +110,15 @@ impl Sending {
             }
             // Of the same entry it may have other bytes: those of another leader at first, and then
             // ours.
-            State::Transfer { snapshot: under_way, .. } if snapshot.last < under_way.last => {
+            Phase::Transfer { snapshot: under_way, .. } if snapshot.last < under_way.last => {
                 return false;
             }
-            State::Offer { .. } | State::Transfer { .. } => {
-                self.state = State::Transfer { snapshot, stored: has, next: has };
+            Phase::Offer { .. } | Phase::Transfer { .. } => {
+                self.state = Phase::Transfer { snapshot, stored: has, next: has };
             }
         }
         self.slowest = self.quiet.max(self.slowest - self.slowest / 4);
-        (self.window, self.waited, self.quiet) = (Window::Open, 0, 0);
+        (self.window, self.waited, self.quiet) = (PieceWindow::Open, 0, 0);
         true
     }
 
@@ -142,11 +142,11 @@ impl Sending {
         if self.waited < self.patience.max(patience).max(slow) {
             return;
         }
-        (self.window, self.waited) = (Window::One, 0);
+        (self.window, self.waited) = (PieceWindow::One, 0);
         self.patience = self.patience.max(patience).saturating_mul(2).min(longest);
         match &mut self.state {
-            State::Offer { sent } => *sent = false,
-            State::Transfer { snapshot, stored, next } => {
+            Phase::Offer { sent } => *sent = false,
+            Phase::Transfer { snapshot, stored, next } => {
                 // Even a follower that has everything gets the last piece again: the answer says
                 // what became of the snapshot.
                 let last = snapshot.length.saturating_sub(pieces.bytes_max);
@@ -157,7 +157,7 @@ impl Sending {
 
     /// Whether a follower that matches up to `matched` has installed the snapshot.
     pub(crate) fn is_done(&self, matched: Index) -> bool {
-        matches!(self.state, State::Transfer { snapshot, .. } if snapshot.last.index <= matched)
+        matches!(self.state, Phase::Transfer { snapshot, .. } if snapshot.last.index <= matched)
     }
 
     /// The entry after which the follower will need the log once it has installed the snapshot.
@@ -172,8 +172,8 @@ impl Sending {
         let silent_max = patience.saturating_mul(PATIENCE_GROWS_TO);
         let kept = appended_bytes - self.began.appended_bytes <= kept_max;
         (kept && self.silent <= silent_max).then_some(match self.state {
-            State::Transfer { snapshot, .. } => snapshot.last.index,
-            State::Offer { .. } => self.began.log_start,
+            Phase::Transfer { snapshot, .. } => snapshot.last.index,
+            Phase::Offer { .. } => self.began.log_start,
         })
     }
 }

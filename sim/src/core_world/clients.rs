@@ -22,7 +22,7 @@ const BACKOFF: u64 = 30_000;
 /// All clients.
 #[derive(Default)]
 pub(super) struct Clients {
-    clients: BTreeMap<u64, Client>,
+    clients: BTreeMap<u64, CoreClient>,
     operations: u64,
     /// The number of the latest attempt, of any client.
     attempts: u64,
@@ -35,7 +35,7 @@ pub(super) struct Clients {
 }
 
 #[derive(Default)]
-struct Client {
+struct CoreClient {
     waiting: VecDeque<Happening>,
     current: Option<Current>,
     /// The member that answered when others did not.
@@ -85,7 +85,7 @@ impl Clients {
 
     /// The waiting clients, in words.
     pub(super) fn waiting(&self) -> String {
-        let waits = |(client, state): (&u64, &Client)| {
+        let waits = |(client, state): (&u64, &CoreClient)| {
             let current = state.current?;
             Some(format!("client {client} for operation {}", current.operation))
         };

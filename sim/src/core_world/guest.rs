@@ -1,7 +1,7 @@
 //! An embedder's state machine (the *guest*) in the core world: `GuestFactory` creates guests, and
-//! `GuestClients` their clients; `State` is a member's own state machine with an optional guest. A
-//! guest's command is appended to one of the world's own, so that it is retried, forwarded and
-//! deduplicated with it.
+//! `GuestClients` their clients; `GuestState` is a member's own state machine with an optional
+//! guest. A guest's command is appended to one of the world's own, so that it is retried, forwarded
+//! and deduplicated with it.
 
 use super::machine::{Command, Machine};
 use crate::checkers::{Check, Violation, ensure};
@@ -53,7 +53,7 @@ pub(crate) struct GuestApplied {
 }
 
 /// The state that a member has applied.
-pub(super) struct State {
+pub(super) struct GuestState {
     pub(super) machine: Machine,
     guest: Option<Box<dyn Guest>>,
 }
@@ -66,7 +66,7 @@ pub(super) struct Applied {
     pub(super) guest: Option<(Bytes, Bytes)>,
 }
 
-impl State {
+impl GuestState {
     /// The initial state.
     pub(super) fn first(guests: Option<&dyn GuestFactory>) -> Result<Self, Violation> {
         let guest = guests.map(|guests| guests.thaw(None)).transpose()?;

@@ -4,7 +4,7 @@
 //! sums in `machine.rs`); and a command retried there under its key gets the same answer and has no
 //! effect.
 
-use super::clients::{Client, Observed};
+use super::clients::{NodeClient, Observed};
 use super::clock::Skewed;
 use super::findings::{any_broken, broken, happened};
 use super::machine::{Command, Register};
@@ -39,7 +39,7 @@ std::thread_local! {
     static RESTORED_STATES: RefCell<Vec<(u64, Register)>> = RefCell::default();
 }
 
-impl Client {
+impl NodeClient {
     /// Backs up a member, and restores the backup.
     pub(super) async fn back_up(&self, at: u64) {
         let member = self.member(at);

@@ -4,7 +4,7 @@
 //! key at the same time; a fenced command of a former owner is refused (replicas compare tokens in
 //! `machine.rs`); and every claim ends.
 
-use super::clients::{Client, check_error};
+use super::clients::{NodeClient, check_error};
 use super::configurations;
 use super::findings::{any_broken, broken, happened, now, times_took_effect};
 use super::machine::{Change, Command, Register};
@@ -58,7 +58,7 @@ fn name(key: u64) -> Vec<u8> {
     format!("key {key}").into_bytes()
 }
 
-impl Client {
+impl NodeClient {
     /// Lets a member claim a key for `millis`, and hold it for `lasting` microseconds.
     pub(super) async fn claim(
         &self,

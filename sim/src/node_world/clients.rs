@@ -1,4 +1,4 @@
-//! Clients of the simulated cluster: a `Client` sends one request at a time, and retries an
+//! Clients of the simulated cluster: a `NodeClient` sends one request at a time, and retries an
 //! unanswered write under its key until it is answered. `Observed` has the answers to all clients,
 //! for the checkers.
 
@@ -41,7 +41,7 @@ pub(super) struct Observed {
 type ClientSession = (u64, holm::Client<Register>);
 
 /// A client, which sends one request at a time.
-pub(super) struct Client {
+pub(super) struct NodeClient {
     id: u64,
     plan: Rc<Plan>,
     started: Instant,
@@ -101,7 +101,7 @@ impl Observed {
     }
 }
 
-impl Client {
+impl NodeClient {
     /// All clients of a plan.
     pub(super) fn all(
         plan: &Plan,

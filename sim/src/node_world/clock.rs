@@ -5,10 +5,10 @@ use holm::Clock;
 use std::sync::Mutex;
 
 /// A clock with its own rate and offset. It never goes back.
-pub(super) struct Skewed(Mutex<State>);
+pub(super) struct Skewed(Mutex<ClockState>);
 
 #[derive(Clone, Copy)]
-struct State {
+struct ClockState {
     /// What it showed at a moment of simulated time, in microseconds.
     shown: u64,
     at: u64,
@@ -21,7 +21,7 @@ struct State {
 impl Skewed {
     pub(super) fn new(place: &Place) -> Self {
         let (shown, rate) = (place.ahead * 1_000, place.rate);
-        Self(Mutex::new(State { shown, at: 0, rate, plain: rate }))
+        Self(Mutex::new(ClockState { shown, at: 0, rate, plain: rate }))
     }
 
     /// Changes its rate to this many thousandths of the normal one.
@@ -34,15 +34,15 @@ impl Skewed {
         self.change(|state| state.shown += micros);
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn change(&self, change: impl FnOnce(&mut ClockState)) {
         let now = super::findings::now();
         let mut state = self.0.lock().expect("nobody panicked");
-        *state = State { shown: state.shows(now), at: now, ..*state };
+        *state = ClockState { shown: state.shows(now), at: now, ..*state };
         change(&mut state);
     }
 }
 
-impl State {
+impl ClockState {
     fn shows(&self, now: u64) -> u64 {
         let passed = u128::from(now - self.at) * u128::from(self.rate) / 1_000_000;
         self.shown + u64::try_from(passed).unwrap_or(u64::MAX)

@@ -32,7 +32,7 @@ struct Mirror {
 }
 
 /// A member's reply to a reader.
-struct Told {
+struct Update {
     /// The changes since the reader's revision; `None` if they are unknown.
     changes: Option<Vec<(u64, Option<Latest>)>>,
     revision: u64,
@@ -40,7 +40,7 @@ struct Told {
     commands: BTreeMap<u64, Latest>,
 }
 
-impl Told {
+impl Update {
     /// `None` if there is nothing new since this revision.
     fn since(register: &Register, revision: u64) -> Option<Self> {
         let table = register.latest();
@@ -74,10 +74,10 @@ impl Mirror {
     /// `answered` is the number of commands acknowledged before this call.
     async fn ask(&mut self, node: &Node<Register>, number: u64, answered: u64) {
         let revision = self.revision;
-        let news = node.watch(move |register: &Register| Told::since(register, revision));
+        let news = node.watch(move |register: &Register| Update::since(register, revision));
         let Ok(mut news) = news else { return };
         match timeout(WAITS, news.next()).await {
-            Ok(Some(told)) => self.take(told, number),
+            Ok(Some(update)) => self.take(update, number),
             // The member has stopped.
             Ok(None) => {}
             Err(_) => {
@@ -95,11 +95,12 @@ impl Mirror {
     /// An isolated member also reports no changes, so a leader must confirm that there are none.
     async fn confirm(&mut self, node: &Node<Register>, number: u64, answered: u64) {
         let revision = self.revision;
-        let look = move |register: &Register| (register.applied(), Told::since(register, revision));
+        let look =
+            move |register: &Register| (register.applied(), Update::since(register, revision));
         #[allow(unused_mut, reason = "known bugs change it")]
         let mut options = ReadOptions::default();
         bug!(holm::NoConfirmation => options.consistency = holm::Consistency::Local);
-        let Ok(Seen { value: (applied, told), .. }) = node.read_with(options, look).await else {
+        let Ok(Seen { value: (applied, update), .. }) = node.read_with(options, look).await else {
             return;
         };
         happened("silences confirmed");
@@ -107,13 +108,13 @@ impl Mirror {
             let says = format!("member {number} has {applied} of {answered} answered commands");
             broken(SILENCES, says);
         }
-        if let Some(told) = told {
-            self.take(told, number);
+        if let Some(update) = update {
+            self.take(update, number);
         }
     }
 
-    fn take(&mut self, told: Told, number: u64) {
-        let Told { changes, revision, commands } = told;
+    fn take(&mut self, update: Update, number: u64) {
+        let Update { changes, revision, commands } = update;
         if let Some(changes) = changes {
             happened("changes followed");
             for (client, latest) in changes {

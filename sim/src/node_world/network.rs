@@ -43,12 +43,12 @@ pub(super) struct Net(Arc<Inner>);
 
 struct Inner {
     topology: Topology,
-    state: Mutex<State>,
+    state: Mutex<NetworkState>,
     relays: Relays,
 }
 
 /// The mutable state.
-struct State {
+struct NetworkState {
     random: Random,
     hosts: BTreeMap<u64, Host>,
     links: BTreeMap<(u64, u64), Link>,
@@ -81,7 +81,7 @@ impl Net {
         let ids = || topology.members.iter().map(|member| member.id);
         let pairs = ids().flat_map(|from| ids().map(move |to| (from, to)));
         let qualities = pairs.map(|(from, to)| ((from, to), Link::new(quality(from, to))));
-        let state = State {
+        let state = NetworkState {
             random: Random::new(seed, 1),
             hosts: topology.members.iter().map(|member| (member.id, Host::new())).collect(),
             links: qualities.collect(),
@@ -102,7 +102,7 @@ impl Net {
         &self.0.relays
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, NetworkState> {
         self.0.state.lock().expect("nobody panicked")
     }
 

@@ -2,7 +2,7 @@
 //! planned; then everything must recover in bounded time, with all invariants intact.
 
 use super::claims;
-use super::clients::{Client, Observed};
+use super::clients::{NodeClient, Observed};
 use super::configurations;
 use super::findings::{self, any_broken, broken, happened, judge, record, with};
 use super::member::Member;
@@ -146,7 +146,7 @@ async fn scenario(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     record(|| What::Phase { phase: "safety" });
     let observed = Observed::new();
     let started = Instant::now();
-    let clients = Client::all(&plan, &members, &observed, started);
+    let clients = NodeClient::all(&plan, &members, &observed, started);
     let clients: Vec<_> =
         clients.into_iter().map(|client| madsim::task::spawn_local(client.run())).collect();
     for reader in 0..MIRRORS {

@@ -3,14 +3,14 @@
 
 use super::backups;
 use super::claims;
-use super::clients::{Client, Observed};
+use super::clients::{NodeClient, Observed};
 use super::happening::Happening;
 use super::member::Member;
 use super::tickets;
 use super::tokens;
 
 /// Sends a request to a service; returns false if the happening is something else.
-pub(super) async fn request(client: &Client, number: u64, happening: &Happening) -> bool {
+pub(super) async fn request(client: &NodeClient, number: u64, happening: &Happening) -> bool {
     match *happening {
         Happening::Issue { ticket, millis, at, .. } => client.issue(ticket, millis, at).await,
         Happening::Present { ticket, at, .. } => client.present(ticket, at).await,

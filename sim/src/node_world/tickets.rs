@@ -4,7 +4,7 @@
 //! one consumer, who always gets the same answer; an unused ticket is not refused before it
 //! expires; and after the first refusal, or its expiry, it is always refused.
 
-use super::clients::Client;
+use super::clients::NodeClient;
 use super::configurations;
 use super::findings::{any_broken, broken, happened, now, times_took_effect};
 use super::machine::Register;
@@ -49,7 +49,7 @@ enum TicketAnswer {
     Refused,
 }
 
-impl Client {
+impl NodeClient {
     /// Gets a ticket from the first member that answers.
     pub(super) async fn issue(&self, ticket: u64, millis: u64, mut at: u64) {
         let op = self.begin("issue", ticket, millis, at);

@@ -4,7 +4,7 @@
 //! member that has refused a revoked token never opens it again; and after a linearizable read, no
 //! member opens a token that was revoked before.
 
-use super::clients::Client;
+use super::clients::NodeClient;
 use super::configurations;
 use super::findings::{any_broken, broken, happened};
 use super::machine::Register;
@@ -62,7 +62,7 @@ fn options() -> SessionOptions {
     }
 }
 
-impl Client {
+impl NodeClient {
     /// Presents its session at a member, which changes it, or begins one.
     pub(super) async fn browse(&self, at: u64) {
         let op = self.begin("browse", 0, 0, at);

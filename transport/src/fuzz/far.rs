@@ -4,7 +4,7 @@
 
 use super::attacked::{FAR, ME, credentials, limits};
 use crate::epoch::Epoch;
-use crate::frame::{Flags, Frame, Head, Kind};
+use crate::frame::{Flags, Frame, FrameKind, Head};
 use crate::incoming::Incoming;
 use crate::outgoing::{Outgoing, Sink};
 use crate::peer::Process;
@@ -57,11 +57,11 @@ impl Far {
 
     /// An encrypted note, if there is a session.
     pub(super) fn encrypt(&self, note: &[u8]) -> Option<Frame> {
-        self.sealed(Kind::Note, note)
+        self.sealed(FrameKind::Note, note)
     }
 
-    fn sealed(&self, kind: Kind, body: &[u8]) -> Option<Frame> {
-        let head = Head { hops: HOPS, ..Head::new(Kind::Relayed, FAR.node, ME.node) };
+    fn sealed(&self, kind: FrameKind, body: &[u8]) -> Option<Frame> {
+        let head = Head { hops: HOPS, ..Head::new(FrameKind::Relayed, FAR.node, ME.node) };
         let (mut out, mut incoming) = (Outgoing::default(), Incoming::new(1 << 12));
         out.seal(Seal::new(&LINK));
         incoming.open(Open::new(&LINK));
@@ -89,21 +89,22 @@ impl Far {
             return (None, None);
         }
         match head.kind {
-            Kind::Greeting => {
+            FrameKind::Greeting => {
                 let (relayed, own) = self.own(now);
                 let reply = relayed.sessions(|sessions| sessions.receive(own, &body, verify));
                 let answer = match reply {
                     Ok(Reply::Greeting(body)) => Some(greeting(&body)),
-                    Ok(Reply::Welcome) => self.sealed(Kind::Welcome, &[0; 8]),
+                    Ok(Reply::Welcome) => self.sealed(FrameKind::Welcome, &[0; 8]),
                     Ok(Reply::Nothing) | Err(_) => None,
                 };
                 (answer, None)
             }
-            Kind::Relayed => match self.relayed.open(head, body) {
+            FrameKind::Relayed => match self.relayed.open(head, body) {
                 Ok((inner, process)) => {
                     assert_eq!(process, (ME, 1), "the session's other end");
-                    let note = (inner.kind == Kind::Note).then(|| inner.body.freeze());
-                    let pong = (inner.kind == Kind::Ping).then(|| self.sealed(Kind::Pong, &[0; 8]));
+                    let note = (inner.kind == FrameKind::Note).then(|| inner.body.freeze());
+                    let pong = (inner.kind == FrameKind::Ping)
+                        .then(|| self.sealed(FrameKind::Pong, &[0; 8]));
                     (pong.flatten(), note)
                 }
                 Err(_) => (None, None),
@@ -121,7 +122,7 @@ fn verify(found: &Established) -> Result<Process, crate::status::Refused> {
 }
 
 fn greeting(body: &[u8]) -> Frame {
-    let head = Head::new(Kind::Greeting, FAR.node, ME.node).with(Flags::URGENT);
+    let head = Head::new(FrameKind::Greeting, FAR.node, ME.node).with(Flags::URGENT);
     Frame { head: Head { hops: HOPS, ..head }, body: body.into() }
 }
 
@@ -135,7 +136,7 @@ pub(super) fn changed(genuine: &Frame, place: u8, by: u8) -> Frame {
         2 => head.destination = NodeId(u64::from(by % 6)),
         3 => head.flags = Flags::from_code(by % 4).expect("two are known"),
         4 => head.group ^= u64::from(by),
-        5 => head.kind = Kind::ALL[usize::from(by) % Kind::ALL.len()],
+        5 => head.kind = FrameKind::ALL[usize::from(by) % FrameKind::ALL.len()],
         6 => body.truncate(body.len().saturating_sub(usize::from(by))),
         7 => body.extend_from_slice(&[by; 3]),
         _ => {

@@ -6,13 +6,13 @@ use super::attacked::{FAR, HONEST, HOSTILE, Link, ME, limits, member};
 use super::far::{Far, changed};
 use super::input::Input;
 use crate::config::{Limits, Relaying};
-use crate::frame::{Flags, Frame, Head, Kind};
+use crate::frame::{Flags, Frame, FrameKind, Head};
 use crate::message;
 use crate::peer::{PeerHandle, Process};
 use crate::pieces::{Assembly, PieceHead};
 use crate::queue::Payload;
 use crate::receive::receive;
-use crate::relayed::Sessions;
+use crate::relayed::PeerSessions;
 use crate::routes::update_route;
 use crate::routing::record::{Age, Record};
 use crate::shared::Shared;
@@ -190,11 +190,11 @@ impl<'a> Harness<'a> {
         let own = |kind| Head::new(kind, HOSTILE.node, ME.node);
         match step {
             0 => {
-                let head = own(input.one_of(&Kind::ALL)).with(input.flags());
+                let head = own(input.one_of(&FrameKind::ALL)).with(input.flags());
                 self.send(head, input.bytes()).await;
             }
             1 => {
-                let (kind, flags) = (input.one_of(&Kind::ALL), input.flags());
+                let (kind, flags) = (input.one_of(&FrameKind::ALL), input.flags());
                 let (source, destination) = (input.node(), input.node());
                 let (hops, group) = (input.byte(), u64::from(input.byte() % 8 == 7));
                 let head = Head { kind, flags, hops, group, source, destination };
@@ -254,14 +254,14 @@ impl<'a> Harness<'a> {
             17 => {
                 let note = self.note(HONEST);
                 self.sent_notes.insert((HONEST, note.clone()));
-                let head = Head::new(Kind::Note, HONEST.node, ME.node);
+                let head = Head::new(FrameKind::Note, HONEST.node, ME.node);
                 let frame = Frame { head, body: BytesMut::from(&note[..]) };
                 let mut assembly = Assembly::new(limits().message_bytes_max);
                 let received = receive(self.shared, self.honest, HONEST, &mut assembly, frame);
                 assert!(received.is_continue());
             }
             18 => self.far = Far::new(self.far.start + 1),
-            20 => self.beyond.relayed.sessions(Sessions::wear_out),
+            20 => self.beyond.relayed.sessions(PeerSessions::wear_out),
             _ => self.relay_handshake().await,
         }
     }
@@ -281,7 +281,7 @@ impl Harness<'_> {
             // After an incomplete frame there are no further frames.
             self.reconnect().await;
         }
-        let head = Head::new(Kind::Note, HOSTILE.node, ME.node);
+        let head = Head::new(FrameKind::Note, HOSTILE.node, ME.node);
         let delivered = self.depth.direct;
         let mut bytes = self.link.sealed(head, b"out of turn");
         match how % 3 {
@@ -311,7 +311,7 @@ impl Harness<'_> {
         let mut out = BytesMut::new();
         message::put(&Message { from, to, term: Term(1), body }, &mut out);
         let source = input.one_of(&[HOSTILE.node, HOSTILE.node, from.node]);
-        self.send(Head::new(Kind::Message, source, to.node), &out).await;
+        self.send(Head::new(FrameKind::Message, source, to.node), &out).await;
     }
 
     async fn relay_altered(&mut self, input: &mut Input<'_>) {
@@ -384,7 +384,7 @@ impl Harness<'_> {
         let neighbours = neighbours.filter(|other| *other != node).collect();
         let mut record = BytesMut::new();
         Record { node, incarnation, start, number, relaying, neighbours, age }.put(&mut record);
-        self.send(Head::new(Kind::Route, HOSTILE.node, ME.node), &record).await;
+        self.send(Head::new(FrameKind::Route, HOSTILE.node, ME.node), &record).await;
     }
 
     /// Sends the true records, so that there is a route.
@@ -397,7 +397,7 @@ impl Harness<'_> {
             let neighbours = neighbours.into_iter().collect();
             let mut record = BytesMut::new();
             Record { node, incarnation, start, number, relaying, neighbours, age }.put(&mut record);
-            self.send(Head::new(Kind::Route, HOSTILE.node, ME.node), &record).await;
+            self.send(Head::new(FrameKind::Route, HOSTILE.node, ME.node), &record).await;
         }
     }
 
@@ -408,7 +408,7 @@ impl Harness<'_> {
         let mut body = BytesMut::new();
         PieceHead { number: input.byte().into(), offset, whole }.put(&mut body);
         body.put_slice(bytes);
-        let kind = input.one_of(&[Kind::Note, Kind::Message, Kind::Ping]);
+        let kind = input.one_of(&[FrameKind::Note, FrameKind::Message, FrameKind::Ping]);
         self.send(Head::new(kind, HOSTILE.node, ME.node).with(Flags::PIECE), &body).await;
     }
 
@@ -475,7 +475,7 @@ impl Harness<'_> {
         assert!(buffer.capacity() <= READ_BYTES_MAX, "{} bytes", buffer.capacity());
         assert!(self.shared.matrix().len() <= 4, "a record of nobody");
         let session =
-            |sessions: &mut Sessions| sessions.process().map(|_| sessions.needs_new_key());
+            |sessions: &mut PeerSessions| sessions.process().map(|_| sessions.needs_new_key());
         let needs_new_key = self.beyond.relayed.sessions(session);
         self.depth.renewed += usize::from(self.needs_new_key && needs_new_key == Some(false));
         self.needs_new_key = needs_new_key == Some(true);

@@ -1,7 +1,7 @@
 //! Frames must survive any split of their stream, and nothing else may decode as one.
 
 use super::*;
-use crate::frame::{Flags, Kind, VERSION};
+use crate::frame::{Flags, FrameKind, VERSION};
 use crate::outgoing::Outgoing;
 use crate::secure::seal::Seal;
 use bytes::{BufMut, Bytes};
@@ -39,11 +39,11 @@ fn frame() -> impl Strategy<Value = Frame> {
         8 => proptest::collection::vec(any::<u8>(), 0..200),
         1 => proptest::collection::vec(any::<u8>(), 1000..3000),
     ];
-    (0..Kind::ALL.len(), 0..4_u8, numbers, body).prop_map(|(kind, flags, numbers, body)| {
+    (0..FrameKind::ALL.len(), 0..4_u8, numbers, body).prop_map(|(kind, flags, numbers, body)| {
         let (hops, group, source, destination) = numbers;
         let (source, destination) = (NodeId(source), NodeId(destination));
         let flags = Flags::from_code(flags).expect("known");
-        let head = Head { kind: Kind::ALL[kind], flags, hops, group, source, destination };
+        let head = Head { kind: FrameKind::ALL[kind], flags, hops, group, source, destination };
         Frame { head, body: BytesMut::from(&body[..]) }
     })
 }
@@ -128,7 +128,7 @@ proptest! {
 #[test]
 fn a_sealed_frame_is_taken_once_and_in_its_place() {
     let frame = |body: &[u8]| {
-        let head = Head::new(Kind::Note, NodeId(1), NodeId(2));
+        let head = Head::new(FrameKind::Note, NodeId(1), NodeId(2));
         Frame { head, body: BytesMut::from(body) }
     };
     let (first, second) = (frame(b"first"), frame(b"second"));
@@ -169,7 +169,7 @@ fn room_grows_with_what_arrived_not_with_what_is_promised() {
 
 #[test]
 fn small_frames_that_are_kept_share_their_read_buffers() {
-    let head = Head::new(Kind::Note, NodeId(1), NodeId(2));
+    let head = Head::new(FrameKind::Note, NodeId(1), NodeId(2));
     let (mut incoming, mut kept, mut buffers) = (Incoming::new(4096), Vec::new(), 0);
     let frame = Frame { head, body: BytesMut::from(&[7; 64][..]) };
     let (mut out, _) = How::Checked.ends();
@@ -191,7 +191,7 @@ fn small_frames_that_are_kept_share_their_read_buffers() {
 fn long_notes(numbers: impl Iterator<Item = u8>) -> Vec<u8> {
     let (mut out, _) = How::Checked.ends();
     for number in numbers {
-        let head = Head::new(Kind::Note, NodeId(1), NodeId(2));
+        let head = Head::new(FrameKind::Note, NodeId(1), NodeId(2));
         put(&mut out, &Frame { head, body: BytesMut::from(&[number; 60_000][..]) });
     }
     written(&out)
@@ -244,7 +244,7 @@ fn no_more_than_so_many_buffers_are_kept_and_none_among_small_frames() {
     assert_eq!(incoming.spare.0.len(), SPARE_BUFFERS_MAX);
     drop(held);
     let (mut out, _) = How::Checked.ends();
-    let head = Head::new(Kind::Note, NodeId(1), NodeId(2));
+    let head = Head::new(FrameKind::Note, NodeId(1), NodeId(2));
     for _ in 0..(2 * LONG_READ_BYTES / 100) {
         put(&mut out, &Frame { head, body: BytesMut::from(&[7; 64][..]) });
     }
@@ -276,7 +276,7 @@ proptest! {
 #[test]
 fn a_body_is_a_part_of_the_read_buffer() {
     for how in [How::Checked, How::Sealed] {
-        let head = Head::new(Kind::Note, NodeId(1), NodeId(2));
+        let head = Head::new(FrameKind::Note, NodeId(1), NodeId(2));
         let (mut out, mut incoming) = how.ends();
         put(&mut out, &Frame { head, body: BytesMut::from(&[7; 100][..]) });
         incoming.buffer().put_slice(&written(&out));
@@ -289,7 +289,7 @@ fn a_body_is_a_part_of_the_read_buffer() {
 #[test]
 fn short_frames_and_other_versions_kinds_and_flags_are_named() {
     let refused = |spoil: fn(&mut BytesMut)| {
-        let head = Head::new(Kind::Ping, NodeId(1), NodeId(2));
+        let head = Head::new(FrameKind::Ping, NodeId(1), NodeId(2));
         let (mut out, mut incoming) = How::Checked.ends();
         put(&mut out, &Frame { head, body: BytesMut::new() });
         incoming.buffer().put_slice(&written(&out));

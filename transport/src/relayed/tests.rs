@@ -68,7 +68,7 @@ fn every_changed_bit_is_found_but_for_those_of_the_hops() {
         assert_eq!(found, Err(expected), "bit {at}");
     }
     let heads: [&dyn Fn(&mut Frame); 5] = [
-        &|frame| frame.head.kind = Kind::Note,
+        &|frame| frame.head.kind = FrameKind::Note,
         &|frame| frame.head.flags = Flags::URGENT,
         &|frame| frame.head.group = 1,
         &|frame| frame.head.source = NodeId(4),
@@ -141,8 +141,8 @@ fn a_spent_session_seals_nothing() {
 #[test]
 fn what_insecure_links_carry_is_taken_as_it_is_or_refused() {
     let take = |bytes: &[u8]| Relayed::take(BytesMut::from(bytes));
-    let note = take(&[Kind::Note.code(), Flags::PIECE.code(), 5]).expect("a note");
-    assert_eq!((note.kind, note.flags, &note.body[..]), (Kind::Note, Flags::PIECE, &[5][..]));
+    let note = take(&[FrameKind::Note.code(), Flags::PIECE.code(), 5]).expect("a note");
+    assert_eq!((note.kind, note.flags, &note.body[..]), (FrameKind::Note, Flags::PIECE, &[5][..]));
     for wrong in [&[][..], &[3], &[99, 0], &[3, 4]] {
         assert_eq!(take(wrong).map(drop), Err(Lost::Malformed), "{wrong:?}");
     }

@@ -4,7 +4,7 @@
 use super::*;
 use crate::config::Limits;
 use crate::epoch::Epoch;
-use crate::frame::{Flags, Frame, Head, Kind};
+use crate::frame::{Flags, Frame, FrameKind, Head};
 use crate::incoming::Incoming;
 use crate::keys::{KeyPair, KeyRing, Secret};
 use crate::outgoing::Outgoing;
@@ -73,11 +73,16 @@ impl End {
 
     /// Encrypts a note for the other member.
     pub(crate) fn seals(&self, to: &End, note: &[u8]) -> Result<Frame, Lost> {
-        let head = Head::new(Kind::Relayed, self.node(), to.node());
+        let head = Head::new(FrameKind::Relayed, self.node(), to.node());
         let mut link = Outgoing::default();
         link.seal(Seal::new(&LINK));
         let put = |sink: &mut dyn crate::outgoing::Sink| sink.fields().put_slice(note);
-        self.relayed.put(&mut link, Head { hops: 3, ..head }, (Kind::Note, Flags::NONE), put)?;
+        self.relayed.put(
+            &mut link,
+            Head { hops: 3, ..head },
+            (FrameKind::Note, Flags::NONE),
+            put,
+        )?;
         let mut incoming = Incoming::new(1 << 20);
         incoming.open(Open::new(&LINK));
         incoming.buffer().put(link.unwritten());
@@ -88,7 +93,7 @@ impl End {
     pub(crate) fn opens(&self, frame: &Frame) -> Result<(Vec<u8>, Process), Lost> {
         let Frame { head, body } = frame.clone();
         let (Inner { kind, flags, body }, process) = self.relayed.open(head, body)?;
-        assert_eq!((kind, flags), (Kind::Note, Flags::NONE));
+        assert_eq!((kind, flags), (FrameKind::Note, Flags::NONE));
         Ok((body.to_vec(), process))
     }
 

@@ -6,7 +6,7 @@ use super::record::Record;
 use super::table::{AGE_MAX, REFRESH, SPACING, Table};
 use super::*;
 use crate::config::{Limits, Relaying};
-use crate::frame::{Head, Kind};
+use crate::frame::{FrameKind, Head};
 use crate::status::Lost;
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::{Incarnation, MemberId, NodeId};
@@ -373,7 +373,7 @@ fn between() -> (Table, Relay) {
 #[test]
 fn a_frame_is_carried_on_or_lost_by_its_reason() {
     let (mut table, mut relay) = between();
-    let right = Head { hops: 2, ..Head::new(Kind::Relayed, node(0), node(2)) };
+    let right = Head { hops: 2, ..Head::new(FrameKind::Relayed, node(0), node(2)) };
     let start = Duration::ZERO;
     let mut carry = |from, head, now| relay.carry(&mut table, node(from), head, 400, now);
     assert_eq!(carry(0, right, start), Ok((node(2), Head { hops: 1, ..right })));

@@ -32,7 +32,7 @@ use crate::stranger::ANYBODY;
 use bytes::Bytes;
 use holm_raft_core::NodeId;
 use std::fmt;
-use wire::Head;
+use wire::HandshakeHead;
 
 /// The longest message of a handshake, in bytes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256;
@@ -90,7 +90,7 @@ impl Initiator {
         random: &mut Random,
     ) -> (Self, Bytes) {
         let secret = credentials.ring.first();
-        let head = Head {
+        let head = HandshakeHead {
             channel: channel.into(),
             features: credentials.features,
             cluster: wire::cluster_tag(&credentials.cluster),
@@ -143,7 +143,7 @@ impl Responder {
         first: &[u8],
         random: &mut Random,
     ) -> Result<(Self, Bytes), Refused> {
-        let (head, clear, sealed) = Head::take(first)?;
+        let (head, clear, sealed) = HandshakeHead::take(first)?;
         let secret = head.check(credentials, channel, own.node)?;
         let prologue = wire::prologue(clear, channel, &credentials.cluster);
         let mut noise = begin(credentials, secret, &prologue, random);

@@ -3,7 +3,7 @@
 
 use super::Raw;
 use crate::connection::CLOSE_DUPLICATE;
-use crate::frame::{Flags, Frame, FrameError, Head, Kind};
+use crate::frame::{Flags, Frame, FrameError, FrameKind, Head};
 use crate::hello::{Hello, Links, Opening};
 use crate::incoming::Incoming;
 use crate::message;
@@ -86,25 +86,25 @@ fn frames() -> Vec<(&'static str, Frame)> {
     let mut piece = BytesMut::new();
     PieceHead { number: 3, offset: 65_536, whole: 65_540 }.put(&mut piece);
     piece.put_slice(b"tail");
-    let whole = frame(Kind::Note, &piece);
+    let whole = frame(FrameKind::Note, &piece);
     let piece = Frame { head: whole.head.with(Flags::PIECE), ..whole };
-    let relayed = frame(Kind::Relayed, &[&[Kind::Note.code(), 0][..], b"note"].concat());
+    let relayed = frame(FrameKind::Relayed, &[&[FrameKind::Note.code(), 0][..], b"note"].concat());
     let relayed = Frame { head: Head { hops: 2, ..relayed.head.with(Flags::URGENT) }, ..relayed };
     let mut frames = vec![
-        ("opening", frame(Kind::Hello, &opening)),
-        ("hello", frame(Kind::Hello, &hello)),
-        ("welcome", frame(Kind::Welcome, &hello)),
+        ("opening", frame(FrameKind::Hello, &opening)),
+        ("hello", frame(FrameKind::Hello, &hello)),
+        ("welcome", frame(FrameKind::Welcome, &hello)),
         ("note-piece", piece),
         ("note-relayed", relayed),
-        ("note", frame(Kind::Note, b"note")),
-        ("ping", frame(Kind::Ping, &stamp)),
-        ("pong", frame(Kind::Pong, &stamp)),
-        ("close-duplicate", frame(Kind::Close, &[CLOSE_DUPLICATE])),
+        ("note", frame(FrameKind::Note, b"note")),
+        ("ping", frame(FrameKind::Ping, &stamp)),
+        ("pong", frame(FrameKind::Pong, &stamp)),
+        ("close-duplicate", frame(FrameKind::Close, &[CLOSE_DUPLICATE])),
     ];
     for (name, body) in bodies() {
         let mut out = BytesMut::new();
         message::put(&Message { from: FROM, to: TO, term: Term(5), body }, &mut out);
-        frames.push((name, frame(Kind::Message, &out)));
+        frames.push((name, frame(FrameKind::Message, &out)));
     }
     frames
 }
@@ -142,7 +142,7 @@ fn the_bytes_of_version_2_decode_to_the_same_frames_and_messages() {
         incoming.buffer().put_slice(&unhex(bytes));
         let decoded = incoming.next().expect("valid").expect("whole");
         assert_eq!(decoded, frame, "{name}");
-        if decoded.head.kind == Kind::Message {
+        if decoded.head.kind == FrameKind::Message {
             let message = message::take(FROM.node, TO.node, decoded.body.freeze()).expect("valid");
             let (_, body) = messages.next().expect("as many as in the file");
             assert_eq!(message, Message { from: FROM, to: TO, term: Term(5), body }, "{name}");

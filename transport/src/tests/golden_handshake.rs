@@ -4,7 +4,7 @@
 use super::golden::{hex, unhex};
 use super::{CLUSTER, Raw, pair, secret};
 use crate::epoch::Epoch;
-use crate::frame::{Flags, Frame, Head, Kind};
+use crate::frame::{Flags, Frame, FrameKind, Head};
 use crate::hello::{Links, Opening};
 use crate::incoming::Incoming;
 use crate::keys::KeyRing;
@@ -74,9 +74,9 @@ fn first_relayed(of: Established, from: NodeId, to: NodeId, body: &[u8]) -> Fram
     let (mut out, mut incoming) = (Outgoing::default(), Incoming::new(1024));
     out.seal(Seal::new(&[7; 32]));
     incoming.open(Open::new(&[7; 32]));
-    let head = Head { hops: 2, ..Head::new(Kind::Relayed, from, to) };
+    let head = Head { hops: 2, ..Head::new(FrameKind::Relayed, from, to) };
     let put = |sink: &mut dyn crate::outgoing::Sink| sink.fields().put_slice(body);
-    relayed.put(&mut out, head, (Kind::Note, Flags::NONE), put).expect("a session");
+    relayed.put(&mut out, head, (FrameKind::Note, Flags::NONE), put).expect("a session");
     incoming.buffer().put(out.unwritten());
     incoming.next().expect("sealed").expect("whole")
 }
@@ -85,7 +85,8 @@ fn written() -> String {
     let challenge = Challenge::draw(&mut random(0x33));
     let mut opening = BytesMut::new();
     Opening { links: Links::Sealed, challenge }.put(&mut opening);
-    let hello = |from, to, body: &[u8]| Raw::bytes(Head::new(Kind::Hello, from, to), body).to_vec();
+    let hello =
+        |from, to, body: &[u8]| Raw::bytes(Head::new(FrameKind::Hello, from, to), body).to_vec();
     let ([first, second, third], [at_one, at_two]) = handshake(Channel::Direct(challenge));
     let ping = 1_000_000_u64.to_le_bytes();
     let mut lines = vec![
@@ -93,12 +94,12 @@ fn written() -> String {
         ("first", hello(ONE, TWO, &first)),
         ("second", hello(TWO, ONE, &second)),
         ("third", hello(ONE, TWO, &third)),
-        ("welcome", first_frame(at_two, Head::new(Kind::Welcome, TWO, ONE), b"")),
-        ("ping", first_frame(at_one, Head::new(Kind::Ping, ONE, TWO), &ping)),
+        ("welcome", first_frame(at_two, Head::new(FrameKind::Welcome, TWO, ONE), b"")),
+        ("ping", first_frame(at_one, Head::new(FrameKind::Ping, ONE, TWO), &ping)),
     ];
     let ([first, second, third], [at_one, at_two]) = handshake(Channel::Relayed);
     let greeting = |from, to, stage: u8, message: &[u8]| {
-        let head = Head { hops: 2, ..Head::new(Kind::Greeting, from, to).with(Flags::URGENT) };
+        let head = Head { hops: 2, ..Head::new(FrameKind::Greeting, from, to).with(Flags::URGENT) };
         Raw::bytes(head, &[&EXCHANGE.to_le_bytes()[..], &[stage], message].concat()).to_vec()
     };
     lines.push(("greeting-first", greeting(ONE, TWO, 1, &first)));
@@ -155,14 +156,17 @@ fn a_responder_of_today_ends_the_kept_handshake_and_opens_the_kept_frames() {
             relayed.sessions(|sessions| sessions.begin(Session::new(EXCHANGE, process, found)));
             let Frame { head, body } = kept("relayed-there");
             let (inner, from) = relayed.open(head, body).expect("sealed for it");
-            assert_eq!((inner.kind, &inner.body[..], from), (Kind::Note, &b"note"[..], process));
+            assert_eq!(
+                (inner.kind, &inner.body[..], from),
+                (FrameKind::Note, &b"note"[..], process)
+            );
         } else {
             let line = GOLDEN.lines().find_map(|line| line.strip_prefix("ping "));
             let mut incoming = Incoming::new(1024);
             incoming.open(found.open);
             incoming.buffer().put_slice(&unhex(line.expect("kept")));
             let ping = incoming.next().expect("sealed").expect("whole");
-            assert_eq!(ping.head, Head::new(Kind::Ping, ONE, TWO));
+            assert_eq!(ping.head, Head::new(FrameKind::Ping, ONE, TWO));
             assert_eq!(ping.body[..], 1_000_000_u64.to_le_bytes());
         }
     }

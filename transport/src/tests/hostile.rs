@@ -36,14 +36,14 @@ async fn a_wrong_first_frame_is_refused_by_its_reason_and_the_others_go_on() {
         (Refusal::Garbage, BytesMut::from(&b"GET / HTTP/1.1\r\nHost: holm\r\n\r\n"[..])),
         (Refusal::Garbage, BytesMut::from(&[0xff; 64][..])),
         (Refusal::Garbage, BytesMut::from(&[0; 64][..])),
-        (Refusal::Garbage, frame(3, to, Kind::Note, b"no hello")),
-        (Refusal::Garbage, frame(3, to, Kind::Hello, b"holmpeer")),
-        (Refusal::Cluster, frame(3, to, Kind::Hello, &other_cluster)),
-        (Refusal::Destination, frame(3, NodeId(5), Kind::Hello, &right)),
-        (Refusal::Stranger, frame(4, to, Kind::Hello, &right)),
-        (Refusal::Stranger, frame(2, to, Kind::Hello, &right)),
-        (Refusal::Version, with_crc(frame(3, to, Kind::Hello, &right), 8, 9)),
-        (Refusal::Version, with_crc(frame(3, to, Kind::Hello, &right), 36 + 8, 9)),
+        (Refusal::Garbage, frame(3, to, FrameKind::Note, b"no hello")),
+        (Refusal::Garbage, frame(3, to, FrameKind::Hello, b"holmpeer")),
+        (Refusal::Cluster, frame(3, to, FrameKind::Hello, &other_cluster)),
+        (Refusal::Destination, frame(3, NodeId(5), FrameKind::Hello, &right)),
+        (Refusal::Stranger, frame(4, to, FrameKind::Hello, &right)),
+        (Refusal::Stranger, frame(2, to, FrameKind::Hello, &right)),
+        (Refusal::Version, with_crc(frame(3, to, FrameKind::Hello, &right), 8, 9)),
+        (Refusal::Version, with_crc(frame(3, to, FrameKind::Hello, &right), 36 + 8, 9)),
     ];
     for (why, bytes) in cases {
         let before = two.transport.refused().get(&why).copied().unwrap_or_default();
@@ -103,16 +103,16 @@ async fn a_member_cannot_speak_as_another_nor_to_another_nor_as_another_incarnat
     };
     let earlier = MemberId::new(three.node, Incarnation(1));
     let earlier_to = MemberId::new(to.node, Incarnation(1));
-    raw.say(one.me.node, to.node, Kind::Message, &body(one.me, to)).await;
-    raw.say(one.me.node, to.node, Kind::Note, b"as another").await;
-    raw.say(three.node, one.me.node, Kind::Note, b"to another").await;
-    raw.say(three.node, one.me.node, Kind::Message, &body(three, one.me)).await;
-    raw.say(three.node, to.node, Kind::Message, &body(earlier, to)).await;
-    raw.say(three.node, to.node, Kind::Message, &body(three, earlier_to)).await;
-    raw.say(three.node, to.node, Kind::Message, b"no message").await;
-    raw.say(three.node, to.node, Kind::Ping, b"short").await;
-    raw.say(three.node, to.node, Kind::Note, &[0; 1025]).await;
-    raw.say(three.node, to.node, Kind::Message, &body(three, to)).await;
+    raw.say(one.me.node, to.node, FrameKind::Message, &body(one.me, to)).await;
+    raw.say(one.me.node, to.node, FrameKind::Note, b"as another").await;
+    raw.say(three.node, one.me.node, FrameKind::Note, b"to another").await;
+    raw.say(three.node, one.me.node, FrameKind::Message, &body(three, one.me)).await;
+    raw.say(three.node, to.node, FrameKind::Message, &body(earlier, to)).await;
+    raw.say(three.node, to.node, FrameKind::Message, &body(three, earlier_to)).await;
+    raw.say(three.node, to.node, FrameKind::Message, b"no message").await;
+    raw.say(three.node, to.node, FrameKind::Ping, b"short").await;
+    raw.say(three.node, to.node, FrameKind::Note, &[0; 1025]).await;
+    raw.say(three.node, to.node, FrameKind::Message, &body(three, to)).await;
     let Inbound::Message(message) = two.next().await else { panic!("a message") };
     assert_eq!((message.from, message.to), (three, to), "only the last was right");
     let lost = &two.transport.peers()[1].lost;
@@ -128,7 +128,7 @@ async fn a_second_hello_ends_the_connection() {
     let mut raw = Raw::greeted(&address, three, 7, two.me).await;
     two.sees_up(three).await;
     let again = hello(CLUSTER, three.incarnation, 8);
-    raw.say(three.node, two.me.node, Kind::Hello, &again).await;
+    raw.say(three.node, two.me.node, FrameKind::Hello, &again).await;
     two.sees_down(three).await;
 }
 

@@ -19,7 +19,7 @@ async fn honest_pair() -> (End, End, String) {
 }
 
 fn note(from: MemberId) -> Head {
-    Head::new(Kind::Note, from.node, NodeId(2))
+    Head::new(FrameKind::Note, from.node, NodeId(2))
 }
 
 /// What the member sends after its handshake.
@@ -83,12 +83,12 @@ async fn what_a_member_says_out_of_turn_costs_that_frame_and_is_logged_when_it_h
     let mut raw = Raw::sealed(&address, three, 1, two.me).await;
     two.sees_up(three).await;
     for _ in 0..20 {
-        raw.say(NodeId(1), NodeId(2), Kind::Note, b"as another").await;
-        raw.say(three.node, NodeId(2), Kind::Ping, b"no number").await;
-        raw.say(three.node, NodeId(2), Kind::Message, b"nothing that is a message").await;
-        raw.say(three.node, NodeId(2), Kind::Route, b"no record").await;
+        raw.say(NodeId(1), NodeId(2), FrameKind::Note, b"as another").await;
+        raw.say(three.node, NodeId(2), FrameKind::Ping, b"no number").await;
+        raw.say(three.node, NodeId(2), FrameKind::Message, b"nothing that is a message").await;
+        raw.say(three.node, NodeId(2), FrameKind::Route, b"no record").await;
     }
-    raw.say(three.node, NodeId(2), Kind::Note, b"the last").await;
+    raw.say(three.node, NodeId(2), FrameKind::Note, b"the last").await;
     let note = Bytes::from_static(b"the last");
     assert_eq!(two.next().await, Inbound::Note { from: three, note });
     let lost = two.peer(3).lost;
@@ -108,16 +108,16 @@ async fn a_member_cannot_speak_as_another_through_itself() {
     let mut raw = Raw::sealed(&address, three, 1, two.me).await;
     two.sees_up(three).await;
     // It pretends to relay frames of member 1, but has no session of that member.
-    let body = [&[7; 16][..], &[Kind::Note.code(), 0], b"as another", &[0; 16]].concat();
+    let body = [&[7; 16][..], &[FrameKind::Note.code(), 0], b"as another", &[0; 16]].concat();
     for source in [1, 2, 3, 9] {
-        raw.say(NodeId(source), NodeId(2), Kind::Relayed, &body).await;
-        raw.say(NodeId(source), NodeId(2), Kind::Greeting, &body).await;
+        raw.say(NodeId(source), NodeId(2), FrameKind::Relayed, &body).await;
+        raw.say(NodeId(source), NodeId(2), FrameKind::Greeting, &body).await;
     }
     // Also frames for others, from members that it is not, or that don't exist.
     for (source, destination) in [(9, 1), (3, 9), (2, 1)] {
-        raw.say(NodeId(source), NodeId(destination), Kind::Relayed, &body).await;
+        raw.say(NodeId(source), NodeId(destination), FrameKind::Relayed, &body).await;
     }
-    raw.say(three.node, NodeId(2), Kind::Note, b"the last").await;
+    raw.say(three.node, NodeId(2), FrameKind::Note, b"the last").await;
     let note = Bytes::from_static(b"the last");
     assert_eq!(two.next().await, Inbound::Note { from: three, note }, "nothing else came");
     assert_eq!(two.peer(1).lost, [(Lost::NoSession, 1)].into());
@@ -204,7 +204,7 @@ async fn a_flood_of_records_leaves_one_a_member_and_the_others_undisturbed() {
                 .put(&mut out);
             out
         };
-        let route = Head::new(Kind::Route, three.node, NodeId(2));
+        let route = Head::new(FrameKind::Route, three.node, NodeId(2));
         // About itself, about member 1, and about members that don't exist.
         for node in [3, 1, 1000 + number] {
             bytes.extend(raw.shielded(route, &record(node, number % 3)));
@@ -215,7 +215,7 @@ async fn a_flood_of_records_leaves_one_a_member_and_the_others_undisturbed() {
         raw.say_bytes(&bytes).await;
         // Read the answers, so that nobody waits for this end.
         while let Some(frame) = raw.next().await {
-            assert_ne!(frame.head.kind, Kind::Close);
+            assert_ne!(frame.head.kind, FrameKind::Close);
         }
     };
     tokio::select! {

@@ -78,14 +78,14 @@ impl Work {
             let Some(frame) = frame else { return };
             let (here, beyond) = (SIDES[at], SIDES[1 - at]);
             match frame.head.kind {
-                Kind::Ping => {
-                    self.ends[at].say(RELAY.node, here, Kind::Pong, &frame.body).await;
+                FrameKind::Ping => {
+                    self.ends[at].say(RELAY.node, here, FrameKind::Pong, &frame.body).await;
                     self.tell().await;
                 }
-                Kind::Route => {
-                    self.ends[1 - at].say(RELAY.node, beyond, Kind::Route, &frame.body).await;
+                FrameKind::Route => {
+                    self.ends[1 - at].say(RELAY.node, beyond, FrameKind::Route, &frame.body).await;
                 }
-                Kind::Greeting | Kind::Relayed if frame.head.destination == beyond => {
+                FrameKind::Greeting | FrameKind::Relayed if frame.head.destination == beyond => {
                     for Frame { head, body } in self.meddled(frame) {
                         self.ends[1 - at].say_frame(head, &body).await;
                     }
@@ -104,13 +104,13 @@ impl Work {
         let mut record = BytesMut::new();
         Record { node, incarnation, start: 1, number, relaying, neighbours, age }.put(&mut record);
         for (end, side) in self.ends.iter_mut().zip(SIDES) {
-            end.say(node, side, Kind::Route, &record).await;
+            end.say(node, side, FrameKind::Route, &record).await;
         }
     }
 
     fn meddled(&mut self, mut frame: Frame) -> Vec<Frame> {
         frame.head.hops -= 1;
-        if frame.head.kind == Kind::Greeting {
+        if frame.head.kind == FrameKind::Greeting {
             if self.spoils > 0 {
                 self.spoils -= 1;
                 *frame.body.last_mut().expect("bytes") ^= 1;
@@ -184,7 +184,7 @@ async fn whatever_a_relay_alters_is_counted_by_its_reason_and_does_not_arrive() 
         ("its source, to nobody", 2, Lost::Misaddressed, |frame| frame.head.source = NodeId(9)),
         ("whom it is for", 2, Lost::Misaddressed, |frame| frame.head.destination = NodeId(9)),
         ("its group", 2, Lost::Misaddressed, |frame| frame.head.group = 1),
-        ("its kind", 2, Lost::Misaddressed, |frame| frame.head.kind = Kind::Note),
+        ("its kind", 2, Lost::Misaddressed, |frame| frame.head.kind = FrameKind::Note),
     ];
     for (number, (what, who, reason, change)) in (0..).zip(cases) {
         let before = lost(&three);

@@ -265,12 +265,14 @@ async fn slow(doors: &Doors, how: Slow, number: u64) -> Duration {
     let (initiator, first) =
         Initiator::begin(&credentials(three), channel, own, NodeId(2), &mut random);
     let bytes = match how {
-        Slow::FromTheStart => raw.shielded(Head::new(Kind::Hello, three.node, NodeId(2)), &first),
+        Slow::FromTheStart => {
+            raw.shielded(Head::new(FrameKind::Hello, three.node, NodeId(2)), &first)
+        }
         Slow::AtTheThird => {
-            raw.say(three.node, NodeId(2), Kind::Hello, &first).await;
+            raw.say(three.node, NodeId(2), FrameKind::Hello, &first).await;
             let second = raw.next().await.expect("a second message");
             let (third, _) = initiator.finish(&second.body).expect("genuine");
-            raw.shielded(Head::new(Kind::Hello, three.node, NodeId(2)), &third)
+            raw.shielded(Head::new(FrameKind::Hello, three.node, NodeId(2)), &third)
         }
     };
     let Raw { stream: Stream { mut reader, writer, .. }, .. } = raw;
@@ -330,7 +332,7 @@ impl Network for Dripping {
         let mut opening = BytesMut::new();
         let challenge = crate::secure::handshake::Challenge([1; 16]);
         Opening { links: Links::Sealed, challenge }.put(&mut opening);
-        let bytes = Raw::bytes(Head::new(Kind::Hello, NodeId(2), NodeId(0)), &opening);
+        let bytes = Raw::bytes(Head::new(FrameKind::Hello, NodeId(2), NodeId(0)), &opening);
         tokio::task::spawn(drip(there, bytes.to_vec()));
         let here = stream(here, address);
         Box::pin(async move { Ok(here) })
@@ -391,7 +393,7 @@ async fn each_refusal_is_counted_by_its_reason_and_logged_when_its_count_has_dou
     for (why, say) in says {
         for times in 1..=20 {
             let (mut raw, opening) = Raw::opened(&address).await;
-            raw.say(NodeId(1), NodeId(2), Kind::Hello, &say(opening)).await;
+            raw.say(NodeId(1), NodeId(2), FrameKind::Hello, &say(opening)).await;
             assert_eq!(raw.next().await, None, "nothing is said to it");
             assert_eq!(two.transport.refused()[&why], times, "{why:?}");
         }

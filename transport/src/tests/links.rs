@@ -99,13 +99,13 @@ async fn a_second_connection_of_the_same_dialler_replaces_the_first_without_a_fl
     waits.sees_up(me).await;
     let mut second = Raw::greeted(&address, me, 7, to).await;
     let last = first.next_of_interest().await.expect("a close");
-    assert_eq!((last.head.kind, &last.body[..]), (Kind::Close, &[CLOSE_DUPLICATE][..]));
+    assert_eq!((last.head.kind, &last.body[..]), (FrameKind::Close, &[CLOSE_DUPLICATE][..]));
     // Frames in transit on the first are received, and the second is in use.
-    first.say(me.node, to.node, Kind::Note, b"late").await;
+    first.say(me.node, to.node, FrameKind::Note, b"late").await;
     let note = Bytes::from_static(b"late");
     assert_eq!(waits.next().await, Inbound::Note { from: me, note: note.clone() });
     waits.transport.tell(me.node, note).expect("up");
-    assert_eq!(second.next_of_interest().await.expect("a note").head.kind, Kind::Note);
+    assert_eq!(second.next_of_interest().await.expect("a note").head.kind, FrameKind::Note);
     assert_eq!(waits.transport.peers()[0].duplicates, 1);
 }
 
@@ -190,12 +190,12 @@ async fn a_ping_is_answered_with_its_number_and_a_pong_gives_the_round_trip() {
     let (me, to) = (member(1).node, waits.me.node);
     let mut raw = Raw::greeted(&address, member(1), 7, waits.me).await;
     waits.sees_up(member(1)).await;
-    raw.say(me, to, Kind::Ping, &42_u64.to_le_bytes()).await;
+    raw.say(me, to, FrameKind::Ping, &42_u64.to_le_bytes()).await;
     let pong = raw.next_of_interest().await.expect("a pong");
-    assert_eq!((pong.head.kind, &pong.body[..]), (Kind::Pong, &42_u64.to_le_bytes()[..]));
+    assert_eq!((pong.head.kind, &pong.body[..]), (FrameKind::Pong, &42_u64.to_le_bytes()[..]));
     assert_eq!(waits.transport.peers()[0].round_trip, None);
-    raw.say(me, to, Kind::Pong, &0_u64.to_le_bytes()).await;
-    raw.say(me, to, Kind::Note, b"after").await;
+    raw.say(me, to, FrameKind::Pong, &0_u64.to_le_bytes()).await;
+    raw.say(me, to, FrameKind::Note, b"after").await;
     assert!(matches!(waits.next().await, Inbound::Note { .. }));
     assert!(waits.transport.peers()[0].round_trip.is_some());
 }
@@ -245,11 +245,11 @@ async fn what_nobody_takes_from_the_transport_is_lost_and_counted() {
     let mut raw = Raw::greeted(&address, me, 7, to).await;
     waits.sees_up(me).await;
     for _ in 0..5 {
-        raw.say(me.node, to.node, Kind::Note, b"note").await;
+        raw.say(me.node, to.node, FrameKind::Note, b"note").await;
     }
     // The pong proves that the notes before it have been handled.
-    raw.say(me.node, to.node, Kind::Ping, &[0; 8]).await;
-    assert_eq!(raw.next_of_interest().await.expect("a pong").head.kind, Kind::Pong);
+    raw.say(me.node, to.node, FrameKind::Ping, &[0; 8]).await;
+    assert_eq!(raw.next_of_interest().await.expect("a pong").head.kind, FrameKind::Pong);
     assert_eq!(waits.transport.peers()[0].lost[&Lost::InboundFull], 3);
     for _ in 0..2 {
         assert!(matches!(waits.next().await, Inbound::Note { .. }));

@@ -18,7 +18,7 @@ mod sealed;
 mod strangers;
 
 use crate::epoch::Epoch;
-use crate::frame::{Frame, Head, Kind};
+use crate::frame::{Frame, FrameKind, Head};
 use crate::hello::{Hello, Links, Opening};
 use crate::incoming::Incoming;
 use crate::keys::{KeyPair, KeyRing, Secret};
@@ -253,7 +253,7 @@ impl Raw {
     async fn opened(address: &str) -> (Self, Opening) {
         let mut raw = Self::connect(address).await;
         let frame = raw.next().await.expect("an opening");
-        assert_eq!(frame.head.kind, Kind::Hello);
+        assert_eq!(frame.head.kind, FrameKind::Hello);
         let opening = Opening::take(&frame.body).expect("Holm's");
         (raw, opening)
     }
@@ -262,9 +262,10 @@ impl Raw {
     async fn greeted(address: &str, from: MemberId, start: u64, to: MemberId) -> Self {
         let (mut raw, opening) = Self::opened(address).await;
         assert_eq!(opening.links, Links::Insecure);
-        raw.say(from.node, to.node, Kind::Hello, &hello(CLUSTER, from.incarnation, start)).await;
+        raw.say(from.node, to.node, FrameKind::Hello, &hello(CLUSTER, from.incarnation, start))
+            .await;
         let frame = raw.next().await.expect("a welcome");
-        assert_eq!(frame.head, Head::new(Kind::Welcome, to.node, from.node));
+        assert_eq!(frame.head, Head::new(FrameKind::Welcome, to.node, from.node));
         raw
     }
 
@@ -283,18 +284,18 @@ impl Raw {
         seed[..8].copy_from_slice(&start.to_le_bytes());
         let (channel, mut random) = (Channel::Direct(opening.challenge), Random::new(seed.into()));
         let (initiator, first) = Initiator::begin(&credentials, channel, own, to.node, &mut random);
-        raw.say(from.node, to.node, Kind::Hello, &first).await;
+        raw.say(from.node, to.node, FrameKind::Hello, &first).await;
         let second = raw.next().await.expect("a second message");
         let (third, established) = initiator.finish(&second.body).expect("genuine");
-        raw.say(from.node, to.node, Kind::Hello, &third).await;
+        raw.say(from.node, to.node, FrameKind::Hello, &third).await;
         raw.incoming.open(established.open);
         raw.outgoing.seal(established.seal);
         let frame = raw.next().await.expect("a welcome");
-        assert_eq!(frame.head, Head::new(Kind::Welcome, to.node, from.node));
+        assert_eq!(frame.head, Head::new(FrameKind::Welcome, to.node, from.node));
         raw
     }
 
-    async fn say(&mut self, from: NodeId, to: NodeId, kind: Kind, body: &[u8]) {
+    async fn say(&mut self, from: NodeId, to: NodeId, kind: FrameKind, body: &[u8]) {
         self.say_frame(Head::new(kind, from, to), body).await;
     }
 
@@ -334,7 +335,8 @@ impl Raw {
     async fn next_of_interest(&mut self) -> Option<Frame> {
         loop {
             let frame = self.next().await;
-            let dull = |frame: &Frame| matches!(frame.head.kind, Kind::Ping | Kind::Route);
+            let dull =
+                |frame: &Frame| matches!(frame.head.kind, FrameKind::Ping | FrameKind::Route);
             if !frame.as_ref().is_some_and(dull) {
                 return frame;
             }

@@ -86,7 +86,7 @@ async fn of_two_processes_that_run_as_one_member_one_is_refused_by_name() {
     assert!(waits.transport.twins().is_empty());
     for times in 1..=3 {
         let (mut first, _) = Raw::opened(&address).await;
-        first.say(me.node, to.node, Kind::Hello, &hello(CLUSTER, me.incarnation, 8)).await;
+        first.say(me.node, to.node, FrameKind::Hello, &hello(CLUSTER, me.incarnation, 8)).await;
         assert_eq!(first.next().await, None, "it is not welcomed");
         assert_eq!(waits.transport.twins(), [(me.node, times)].into());
     }
@@ -105,7 +105,7 @@ async fn of_two_processes_that_run_as_one_member_one_is_refused_by_name() {
         other.sees_up(me).await;
     }
     let (mut second, _) = Raw::opened(&address).await;
-    second.say(me.node, other.me.node, Kind::Hello, &hello(CLUSTER, me.incarnation, 8)).await;
+    second.say(me.node, other.me.node, FrameKind::Hello, &hello(CLUSTER, me.incarnation, 8)).await;
     assert_eq!(second.next().await, None, "it is not welcomed");
 }
 

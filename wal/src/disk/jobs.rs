@@ -17,13 +17,13 @@ pub(super) struct Jobs {
 
 struct Waiting {
     jobs: VecDeque<(Job, Done)>,
-    state: State,
+    state: Pool,
     /// The parked threads, the latest last.
     idle: Vec<Thread>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum Pool {
     Open,
     /// Waiting jobs are still done, but no new ones are accepted.
     Closed,
@@ -31,14 +31,14 @@ enum State {
 
 impl Jobs {
     pub(super) fn new(jobs_max: usize) -> Self {
-        let waiting = Waiting { jobs: VecDeque::new(), state: State::Open, idle: Vec::new() };
+        let waiting = Waiting { jobs: VecDeque::new(), state: Pool::Open, idle: Vec::new() };
         Self { waiting: Mutex::new(waiting), jobs_max }
     }
 
     /// Adds a job, or returns it if too many wait or the queue is closed.
     pub(super) fn add(&self, job: Job, done: Done) -> Result<(), (Job, Done)> {
         let mut waiting = self.lock();
-        if waiting.state == State::Closed || waiting.jobs.len() >= self.jobs_max {
+        if waiting.state == Pool::Closed || waiting.jobs.len() >= self.jobs_max {
             return Err((job, done));
         }
         waiting.jobs.push_back((job, done));
@@ -52,7 +52,7 @@ impl Jobs {
     /// The threads do the waiting jobs and end.
     pub(super) fn close(&self) {
         let mut waiting = self.lock();
-        waiting.state = State::Closed;
+        waiting.state = Pool::Closed;
         waiting.idle.iter().for_each(Thread::unpark);
     }
 
@@ -73,7 +73,7 @@ impl Jobs {
             if let Some(job) = waiting.jobs.pop_front() {
                 return Some(job);
             }
-            if waiting.state == State::Closed {
+            if waiting.state == Pool::Closed {
                 return None;
             }
             waiting.idle.push(me.clone());
@@ -98,10 +98,10 @@ mod tests {
     #[test]
     fn jobs_beyond_the_bound_are_given_back_and_what_waits_is_done_after_the_close() {
         let jobs = Arc::new(Jobs::new(2));
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let job = |number: u64| -> (Job, Done) {
-            let tell = tell.clone();
-            (Box::new(|| Ok(())), Box::new(move |_| tell.send(number).unwrap()))
+            let sender = sender.clone();
+            (Box::new(|| Ok(())), Box::new(move |_| sender.send(number).unwrap()))
         };
         let add = |number| {
             let (job, done) = job(number);
@@ -115,7 +115,7 @@ mod tests {
             thread::spawn(move || jobs.work())
         });
         threads.into_iter().for_each(|thread| thread.join().unwrap());
-        let mut done: Vec<u64> = told.try_iter().collect();
+        let mut done: Vec<u64> = receiver.try_iter().collect();
         done.sort_unstable();
         assert_eq!(done, [1, 2]);
     }
@@ -133,15 +133,15 @@ mod tests {
         let adders = [1, 2, 3].map(|at_once| {
             let jobs = Arc::clone(&jobs);
             thread::spawn(move || {
-                let (tell, told) = mpsc::channel();
+                let (sender, receiver) = mpsc::channel();
                 for _ in 0..10_000 {
                     for _ in 0..at_once {
-                        let tell = tell.clone();
-                        let done: Done = Box::new(move |_| tell.send(()).unwrap());
+                        let sender = sender.clone();
+                        let done: Done = Box::new(move |_| sender.send(()).unwrap());
                         assert!(jobs.add(Box::new(|| Ok(())), done).is_ok());
                     }
                     for _ in 0..at_once {
-                        told.recv_timeout(STUCK).expect("it is done");
+                        receiver.recv_timeout(STUCK).expect("it is done");
                     }
                 }
             })
@@ -154,14 +154,14 @@ mod tests {
     #[test]
     fn a_job_that_panics_is_an_error_and_the_thread_goes_on() {
         let jobs = Jobs::new(2);
-        let (tell, told) = mpsc::channel();
-        let panicked = tell.clone();
+        let (sender, receiver) = mpsc::channel();
+        let panicked = sender.clone();
         let first: Done = Box::new(move |result| panicked.send(result.is_err()).unwrap());
         assert!(jobs.add(Box::new(|| panic!("a test's")), first).is_ok());
-        let second: Done = Box::new(move |result| tell.send(result.is_err()).unwrap());
+        let second: Done = Box::new(move |result| sender.send(result.is_err()).unwrap());
         assert!(jobs.add(Box::new(|| Ok(())), second).is_ok());
         jobs.close();
         jobs.work();
-        assert_eq!(told.try_iter().collect::<Vec<_>>(), [true, false]);
+        assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [true, false]);
     }
 }

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A job of the disk together with its `Done`.
-type Job = Box<dyn FnOnce() + Send>;
+type PendingJob = Box<dyn FnOnce() + Send>;
 /// Runs a job whenever the simulator chooses, or never if the node is killed first.
 pub type Runner = Arc<dyn Fn(Box<dyn FnOnce() + Send>) + Send + Sync>;
 
@@ -64,12 +64,12 @@ struct SimFile {
 }
 
 /// Bytes that were read. They may not be written again while this exists.
-struct Lent {
+struct LentBytes {
     bytes: Vec<u8>,
     _held: Arc<()>,
 }
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for LentBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -307,7 +307,7 @@ impl File for SimFile {
         let inode = device.inodes.get_mut(&self.inode).ok_or_else(unexpected_end)?;
         let end = usize::try_from(offset).map_err(|_| unexpected_end())? + len;
         inode.lent = inode.lent.max(end);
-        Ok(Bytes::from_owner(Lent { bytes, _held: Arc::clone(&inode.held) }))
+        Ok(Bytes::from_owner(LentBytes { bytes, _held: Arc::clone(&inode.held) }))
     }
 
     fn copy_to(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {

@@ -21,7 +21,7 @@ fn every_record_survives_its_bytes() {
     let hard_state = HardState { term: Term(4), vote };
     let start = LogStart { id: EntryId::new(Term(2), Index(6)), time: LogTime(1) };
     for record in [
-        Record::State(State { hard_state, start, last: Index(8) }),
+        Record::State(Checkpoint { hard_state, start, last: Index(8) }),
         Record::HardState(HardState { term: Term(4), vote: None }),
         Record::HardState(hard_state),
         Record::Compact { start, keeps: Keeps::Suffix },

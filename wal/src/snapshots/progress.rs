@@ -1,6 +1,6 @@
-//! How much of an arriving snapshot is stored: `Progress`, a small file with two slots. They are in
-//! separate sectors and written in turn, so that a crash damages one at most. `docs/wal-format.md`
-//! has the diagram.
+//! How much of an arriving snapshot is stored: `ProgressFile`, a small file with two slots. They
+//! are in separate sectors and written in turn, so that a crash damages one at most.
+//! `docs/wal-format.md` has the diagram.
 
 use crate::disk::{Disk, File};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -20,7 +20,7 @@ const FILE_BYTES: u64 = 2 * SLOT_BYTES;
 const USED_BYTES: usize = 64;
 
 /// The file with its two slots.
-pub(super) struct Progress {
+pub(super) struct ProgressFile {
     file: Arc<dyn File>,
     /// The offset for the next write: that of the older slot.
     next: u64,
@@ -36,7 +36,7 @@ pub(super) struct Slot {
     pub(super) sum: u32,
 }
 
-impl Progress {
+impl ProgressFile {
     /// Makes the file, with two empty slots. Its name is durable when the directory is synced.
     pub(super) fn create(disk: &dyn Disk) -> io::Result<Self> {
         Ok(Self { file: disk.create(NAME, FILE_BYTES)?, next: 0 })

@@ -7,7 +7,7 @@ use crate::disk::{Disk, File};
 use crate::error::Error;
 use crate::segment::is_full;
 use crate::snapshots::file::{self, Snapshot, SnapshotHeader, name_of};
-use crate::snapshots::progress::{self, Progress, Slot};
+use crate::snapshots::progress::{self, ProgressFile, Slot};
 use crc32fast::Hasher;
 use holm_raft_core::{Chunk, EntryId, Index, Partial, SnapshotId};
 use std::io;
@@ -35,7 +35,7 @@ pub(super) struct Receiving {
     file: Arc<dyn File>,
     /// The offset of the data in the file.
     data_start: u64,
-    progress: Progress,
+    progress: ProgressFile,
     /// How many bytes the progress file durably states. `None` until the files' names are durable.
     durable: Option<u64>,
 }
@@ -153,7 +153,7 @@ impl Receiving {
     ) -> Result<Option<Self>, Error> {
         let has_progress = names.iter().any(|name| name == progress::NAME);
         // If the progress can't be read, the transfer starts again: that only costs time.
-        let found = match has_progress.then(|| Progress::open(disk)) {
+        let found = match has_progress.then(|| ProgressFile::open(disk)) {
             Some(Ok((progress, slots))) => Self::from_slots(disk, newest, progress, slots)?,
             Some(Err(_)) | None => None,
         };
@@ -170,7 +170,7 @@ impl Receiving {
     fn from_slots(
         disk: &dyn Disk,
         newest: Index,
-        mut progress: Progress,
+        mut progress: ProgressFile,
         mut slots: Vec<(u64, Slot)>,
     ) -> Result<Option<Self>, Error> {
         slots.sort_by_key(|(_, slot)| std::cmp::Reverse(slot.stored));
@@ -200,7 +200,7 @@ impl Receiving {
         let too_large = || refused(io::ErrorKind::FileTooLarge.into());
         let bytes = data_start.checked_add(chunk.length).ok_or_else(too_large)?;
         let file = disk.create_to_fill(&name_while_receiving(last), bytes).map_err(refused)?;
-        let progress = Progress::create(disk).map_err(refused)?;
+        let progress = ProgressFile::create(disk).map_err(refused)?;
         file.write(0, &[&header])?;
         let (meta, length, checksum) = (chunk.meta.clone(), chunk.length, chunk.checksum);
         let partial = Partial { meta, length, checksum, stored: 0 };

@@ -72,7 +72,7 @@ pub(crate) fn question() -> Vec<u8> {
 }
 
 /// Decodes an answer; `None` unless it names an occupant.
-pub(crate) fn told(answer: &[u8]) -> Option<Occupant> {
+pub(crate) fn decode_answer(answer: &[u8]) -> Option<Occupant> {
     match decode(answer)? {
         Said::Occupant(occupant) => Some(occupant),
         _ => None,

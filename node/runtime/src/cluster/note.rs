@@ -46,7 +46,7 @@ pub(crate) enum Note {
     Members(Index, Configuration),
     /// "Answer this."
     Call(CallNumber, Call),
-    Answer(CallNumber, Answer),
+    Answer(CallNumber, RpcAnswer),
     /// "I no longer wait for this answer." Members of the first release ignore it.
     CallEnded(CallNumber),
 }
@@ -92,7 +92,7 @@ pub(crate) enum Call {
 
 /// The answer to a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum RpcAnswer {
     Leader(LeaderAnswer),
     /// To the other two.
     Service(Result<Bytes, CallFailed>),
@@ -152,12 +152,12 @@ impl Note {
                 note.put_slice(&configuration.encode());
             }
             Self::Call(number, Call::Leader(request)) => return postcard(8, *number, request),
-            Self::Answer(number, Answer::Leader(answer)) => return postcard(9, *number, answer),
+            Self::Answer(number, RpcAnswer::Leader(answer)) => return postcard(9, *number, answer),
             Self::Call(number, Call::Service(question)) => {
                 number.put(16, &mut note);
                 note.put_slice(question);
             }
-            Self::Answer(number, Answer::Service(answer)) => {
+            Self::Answer(number, RpcAnswer::Service(answer)) => {
                 number.put(17, &mut note);
                 match answer {
                     Ok(answer) => {
@@ -188,7 +188,9 @@ impl Note {
             6 => RepairOffer::take(note).map(Self::RepairOffer),
             7 => members(note).map(|(index, members)| Self::Members(index, members)),
             8 => from_postcard(&note).map(|(id, request)| Self::Call(id, Call::Leader(request))),
-            9 => from_postcard(&note).map(|(id, answer)| Self::Answer(id, Answer::Leader(answer))),
+            9 => {
+                from_postcard(&note).map(|(id, answer)| Self::Answer(id, RpcAnswer::Leader(answer)))
+            }
             16 => CallNumber::take(&mut note).map(|call| Self::Call(call, Call::Service(note))),
             17 => CallNumber::take(&mut note).and_then(|call| {
                 let answer = match note.try_get_u8().ok()? {
@@ -197,7 +199,7 @@ impl Note {
                     2 => Err(CallFailed::Busy),
                     _ => Err(CallFailed::Broken),
                 };
-                Some(Self::Answer(call, Answer::Service(answer)))
+                Some(Self::Answer(call, RpcAnswer::Service(answer)))
             }),
             18 => CallNumber::take(&mut note).map(|call| Self::Call(call, Call::Status)),
             19 => CallNumber::take(&mut note).map(Self::CallEnded),
@@ -342,11 +344,11 @@ mod tests {
         let offered = bytes(1, &[2, 2, 2, 3, 7], b"\x01\x05\0\0\0three");
         let number = CallNumber { boot: Boot(300), number: 1 };
         let call = |call| Note::Call(number, call);
-        let answer = |answer| Note::Answer(number, Answer::Service(answer));
+        let answer = |answer| Note::Answer(number, RpcAnswer::Service(answer));
         let (change, allow) = (Change::Promote { node: 4 }, vec![Risk::NoQuorum]);
         let change = LeaderRequest::Change { change, expect: 5, allow, attempt: Attempt::Again };
         let transfer = LeaderRequest::Transfer { to: Some(2) };
-        let changed = Answer::Leader(LeaderAnswer::Changed { index: 6 });
+        let changed = RpcAnswer::Leader(LeaderAnswer::Changed { index: 6 });
         vec![
             (Note::Ready(disk), vec![1]),
             (Note::Ready(memory), vec![1, 1]),

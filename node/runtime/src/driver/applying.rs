@@ -7,7 +7,7 @@ use crate::config::edges::Clock;
 use crate::config::measures::Measures;
 use crate::config::stop::Stop;
 use crate::state::answer::{Serve, Watcher};
-use crate::state::applier::{AnyReplica, Batch, Channels, Command, Common, Copied, Report, Work};
+use crate::state::applier::{AnyReplica, Batch, Channels, Committed, Common, Copied, Report, Work};
 use crate::state::envelope::Envelope;
 use holm_raft_core::{Entry, EntryKind, Index, LogTime, SnapshotMeta, Term};
 use holm_wal::Snapshot;
@@ -186,7 +186,7 @@ impl Driver {
         Ok(())
     }
 
-    fn command(&mut self, entry: Entry) -> Result<Command, Stop> {
+    fn command(&mut self, entry: Entry) -> Result<Committed, Stop> {
         let index = entry.id.index;
         let unreadable = || {
             let why = "it can't be decoded; run the build that wrote it";
@@ -198,7 +198,7 @@ impl Driver {
         if reply.is_some() {
             self.applying.common.callers.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(Command { index, time: entry.time, envelope, reply })
+        Ok(Committed { index, time: entry.time, envelope, reply })
     }
 
     pub(super) fn on_report(&mut self, report: Report) -> Result<(), Stop> {

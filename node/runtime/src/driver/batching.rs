@@ -166,16 +166,16 @@ mod tests {
     #[test]
     fn only_the_highest_commit_index_is_sent_and_entries_replace_it() {
         let member = |node| MemberId::new(NodeId(node), Incarnation(1));
-        let told = |to, commit| {
+        let notice = |to, commit| {
             let body = Body::Committed { commit: Index(commit) };
             Message { from: member(1), to: member(to), term: Term(1), body }
         };
         let mut batching = Batching::default();
         for (to, commit) in [(2, 5), (3, 5), (2, 6)] {
-            batching.commit(told(to, commit));
+            batching.commit(notice(to, commit));
         }
         batching.sends_entries(NodeId(3));
         let left: Vec<Message> = batching.commits.into_values().collect();
-        assert_eq!(left, [told(2, 6)]);
+        assert_eq!(left, [notice(2, 6)]);
     }
 }

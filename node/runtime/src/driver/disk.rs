@@ -16,7 +16,7 @@ pub(crate) enum DiskEvent {
 }
 
 /// Messages that wait until a write is durable.
-pub(crate) struct Held {
+pub(crate) struct AfterSync {
     write: WriteNumber,
     messages: Vec<Message>,
 }
@@ -71,7 +71,7 @@ impl Driver {
         assert_eq!(number, persist.number, "the core and the log count the same writes");
         bug!(SentBeforeDurable => for early in persist.then.drain(..) { self.send_message(early) });
         self.tail.wrote(persist.truncate, persist.entries);
-        self.held.push_back(Held { write: number, messages: persist.then });
+        self.held.push_back(AfterSync { write: number, messages: persist.then });
         Ok(())
     }
 

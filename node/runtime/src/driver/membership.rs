@@ -2,13 +2,13 @@
 //! the core append the new configuration, and answers once that is committed. Leadership is
 //! transferred the same way.
 
-use super::rpc::ReplyTo;
+use super::rpc::RpcCaller;
 use super::{CallId, Driver};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{
     Attempt, Change, LeaderAnswer, LeaderRequest, Refusal, Risk, StorageKind, Votes,
 };
-use crate::cluster::note::{Answer, Call, CallNumber};
+use crate::cluster::note::{Call, CallNumber, RpcAnswer};
 use crate::storage::links::members_of;
 use holm_raft_core as raft;
 use holm_raft_core::{
@@ -60,7 +60,7 @@ impl Driver {
         match glance.leader {
             _ if glance.role == "leader" => self.serve_as_leader(request, Asker::Here(reply)),
             Some(leader) => {
-                self.call(leader.node, Call::Leader(request), until, ReplyTo::Leader(reply));
+                self.call(leader.node, Call::Leader(request), until, RpcCaller::Leader(reply));
             }
             None => {
                 // A caller that no longer listens has given up waiting.
@@ -144,7 +144,7 @@ impl Driver {
             Asker::Here(reply) => {
                 let _ = reply.send(answer);
             }
-            Asker::Member(id) => self.answer_call(id, Answer::Leader(answer)),
+            Asker::Member(id) => self.answer_call(id, RpcAnswer::Leader(answer)),
         }
     }
 

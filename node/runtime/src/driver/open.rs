@@ -1,8 +1,9 @@
 //! How a node starts: `start` recovers the storage, begins to listen, and runs the driver.
 
 use super::{
-    Applying, Batching, ClockMarks, CommitNotes, Driver, Formation, Health, PeerAccess,
-    PendingChanges, RemovalCheck, Request, Rollbacks, Rpc, SnapshotTraffic, Tail, Traced, Waiting,
+    Applying, Batching, ClockMarks, CommitNotes, Driver, DriverRequest, Formation, Health,
+    PeerAccess, PendingChanges, RemovalCheck, Rollbacks, Rpc, SnapshotTraffic, Tail, Traced,
+    Waiting,
 };
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
@@ -19,7 +20,7 @@ use crate::storage::links::{
     Links, addresses_of_file, members_of, peers, peers_of_file, transport_config,
 };
 use crate::storage::open::{
-    Found, OpenError, core, is_formed, recovered, restore, restored, system_state,
+    OpenError, OpenedStorage, core, is_formed, recovered, restore, restored, system_state,
 };
 use crate::storage::tracked::Tracked;
 use holm_raft_core::{Boot, Configuration, MemberId, Raft, WriteNumber};
@@ -36,7 +37,7 @@ pub(crate) struct Started {
     /// Why the driver has stopped, once it has.
     pub(crate) stopped: watch::Receiver<Option<Stop>>,
     pub(crate) measures: Arc<Measures>,
-    pub(crate) requests: mpsc::Sender<Request>,
+    pub(crate) requests: mpsc::Sender<DriverRequest>,
     pub(crate) status: watch::Receiver<Status>,
     pub(crate) placement: watch::Receiver<Placement>,
     pub(crate) led: Arc<Notify>,
@@ -163,7 +164,7 @@ async fn find(
     config: &mut Config,
     edges: &Edges,
     forming: Forming,
-) -> Result<(Found, Option<Links>), OpenError> {
+) -> Result<(OpenedStorage, Option<Links>), OpenError> {
     if forming == Forming::AsConfigured {
         return recovered(config, edges).await;
     }
@@ -177,7 +178,7 @@ async fn find(
 }
 
 /// Tells the core which entries are known to be committed.
-fn recall(edges: &Edges, found: &Found, raft: &mut Raft) -> CommitNotes {
+fn recall(edges: &Edges, found: &OpenedStorage, raft: &mut Raft) -> CommitNotes {
     let note = CommitNote::open(Arc::clone(&edges.disk), found.wal.identity());
     note.found().iter().for_each(|last| raft.recall_commit(*last));
     CommitNotes::new(note, raft.glance().committed)
@@ -187,7 +188,7 @@ fn recall(edges: &Edges, found: &Found, raft: &mut Raft) -> CommitNotes {
 fn replicated(
     replica: Make,
     (config, edges): (&Config, &Edges),
-    found: &Found,
+    found: &OpenedStorage,
     raft: &Raft,
     measures: &Arc<Measures>,
 ) -> Result<(Arc<system::Shared>, Applying), OpenError> {

@@ -9,7 +9,7 @@
 
 use super::Driver;
 use super::peer_access::removed;
-use crate::cluster::join_protocol::{Occupant, question, told};
+use crate::cluster::join_protocol::{Occupant, decode_answer, question};
 use crate::cluster::member_info::epoch_of;
 use crate::config::Config;
 use crate::config::edges::Edges;
@@ -108,7 +108,7 @@ impl Driver {
             }
         };
         let believed = self.access.knows(by.node, key);
-        let Some(occupant) = told(&answer).filter(|_| believed) else {
+        let Some(occupant) = decode_answer(&answer).filter(|_| believed) else {
             tracing::debug!(node, %by, "that member can't tell whether this is still a member");
             return Ok(());
         };

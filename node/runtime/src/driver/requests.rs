@@ -1,14 +1,14 @@
 //! Requests of this member's callers. `Waiting` keeps them by number until the command is applied,
 //! the read is confirmed, or neither can happen any more.
 
-use super::rpc::ReplyTo;
+use super::rpc::RpcCaller;
 use super::{CallId, Driver, IncomingCall};
 use crate::cluster::error::Error;
 use crate::cluster::members::{LeaderAnswer, LeaderRequest, Members};
 use crate::cluster::note::{Call, CallFailed};
 use crate::config::stop::Stop;
 use crate::driver::room::Reservation;
-use crate::state::answer::{Failed, Reply, Serve, Watcher};
+use crate::state::answer::{AnyProposer, Failed, Serve, Watcher};
 use crate::state::applier::Copied;
 use crate::state::envelope::{Body, Envelope, Once};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// What a handle to the node asks of the driver.
-pub(crate) enum Request {
+pub(crate) enum DriverRequest {
     Propose(Proposal),
     /// A linearizable read.
     Read {
@@ -80,7 +80,7 @@ pub(crate) struct Proposal {
     pub(crate) once: Once,
     /// When the caller gives up, by the node's clock.
     pub(crate) until: u64,
-    pub(crate) reply: Reply,
+    pub(crate) reply: AnyProposer,
     /// The memory that the command takes up; free again once the last copy of this is dropped.
     pub(crate) place: Arc<Reservation>,
 }
@@ -115,7 +115,7 @@ struct PendingProposal {
     /// Its index in that leader's log, once known.
     index: Option<Index>,
     repeats: Repeats,
-    reply: Reply,
+    reply: AnyProposer,
 }
 
 /// Whether the caller may repeat a proposal whose outcome is unknown.
@@ -141,7 +141,7 @@ impl Waiting {
     }
 
     /// The caller of a proposal that is about to be applied.
-    pub(super) fn take(&mut self, number: RequestNumber) -> Option<Reply> {
+    pub(super) fn take(&mut self, number: RequestNumber) -> Option<AnyProposer> {
         self.proposals.remove(&number).map(|pending| pending.reply)
     }
 
@@ -197,23 +197,23 @@ impl Waiting {
 }
 
 impl Driver {
-    pub(super) fn on_request(&mut self, request: Request) -> Result<(), Stop> {
+    pub(super) fn on_request(&mut self, request: DriverRequest) -> Result<(), Stop> {
         let full = self.is_full_of_callers();
         match request {
-            Request::Propose(proposal) if full => {
+            DriverRequest::Propose(proposal) if full => {
                 proposal.reply.fail(Failed::Busy);
             }
             // An entry that can't be written here can't be applied here either.
-            Request::Propose(proposal) if self.health.is_full() => {
+            DriverRequest::Propose(proposal) if self.health.is_full() => {
                 proposal.reply.fail(Failed::DiskFull);
             }
             // This member would be gone before it could answer.
-            Request::Propose(proposal) if self.shutdown.is_some() => {
+            DriverRequest::Propose(proposal) if self.shutdown.is_some() => {
                 proposal.reply.fail(Failed::Refused);
             }
-            Request::Propose(proposal) => self.batching.proposals.push(proposal),
-            Request::Read { serve, .. } if full => serve.serve(Err(Failed::Busy)),
-            Request::Read { confirm, until, serve } => {
+            DriverRequest::Propose(proposal) => self.batching.proposals.push(proposal),
+            DriverRequest::Read { serve, .. } if full => serve.serve(Err(Failed::Busy)),
+            DriverRequest::Read { confirm, until, serve } => {
                 bug!(ReadAtTheOwnCommit => self.applying.read(serve); return Ok(()));
                 let number = self.waiting.number();
                 self.waiting.reads.insert(number, PendingRead { until, serve });
@@ -222,8 +222,8 @@ impl Driver {
                     Confirm::ByLease => Event::ReadByLease { number, now: self.edges.clock.now() },
                 });
             }
-            Request::ReadLocal { serve, .. } if full => serve.serve(Err(Failed::Busy)),
-            Request::ReadLocal { from, until, serve } => {
+            DriverRequest::ReadLocal { serve, .. } if full => serve.serve(Err(Failed::Busy)),
+            DriverRequest::ReadLocal { from, until, serve } => {
                 let from = from.max(self.applying.recalled);
                 if from > self.applying.sent {
                     let number = self.waiting.number();
@@ -232,28 +232,28 @@ impl Driver {
                     self.applying.read(serve);
                 }
             }
-            Request::Watch(watcher) => self.applying.watch(watcher),
-            Request::ChangeSecrets { ring, reply } => {
+            DriverRequest::Watch(watcher) => self.applying.watch(watcher),
+            DriverRequest::ChangeSecrets { ring, reply } => {
                 // A caller that no longer listens can see it in the status.
                 let _ = reply.send(self.change_secrets(ring));
             }
-            Request::Call { to, call, until, reply } => {
-                self.call(to, call, until, ReplyTo::Member(reply));
+            DriverRequest::Call { to, call, until, reply } => {
+                self.call(to, call, until, RpcCaller::Member(reply));
             }
-            Request::ServeCalls(service) => self.serve_calls(service),
-            Request::AnswerCall(id, answer) => self.answer_served(id, answer),
-            Request::Members { reply } => {
+            DriverRequest::ServeCalls(service) => self.serve_calls(service),
+            DriverRequest::AnswerCall(id, answer) => self.answer_served(id, answer),
+            DriverRequest::Members { reply } => {
                 let _ = reply.send(self.members());
             }
-            Request::Committed { reply } => {
+            DriverRequest::Committed { reply } => {
                 let (index, members) = self.raft.configuration_at(self.raft.glance().committed);
                 let _ = reply.send((self.me, index, members.clone()));
             }
-            Request::Membership { request, until, reply } => {
+            DriverRequest::Membership { request, until, reply } => {
                 self.ask_leader(request, until, reply);
             }
-            Request::Copy { reply } => self.copy(reply)?,
-            Request::Shutdown => self.begin_shutdown(Stop::Shutdown),
+            DriverRequest::Copy { reply } => self.copy(reply)?,
+            DriverRequest::Shutdown => self.begin_shutdown(Stop::Shutdown),
         }
         Ok(())
     }

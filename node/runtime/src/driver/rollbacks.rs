@@ -9,7 +9,7 @@
 //! a member in memory is another incarnation, so none of them counts as a rollback.
 
 use super::Driver;
-use super::rpc::ReplyTo;
+use super::rpc::RpcCaller;
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::note::{Call, CallFailed, Overview};
 use crate::config::stop::Stop;
@@ -30,7 +30,7 @@ const OVERVIEWS: u32 = 10;
 /// What each member must have, and which of them lack some of it.
 #[derive(Default)]
 pub(crate) struct Rollbacks {
-    acknowledged: BTreeMap<MemberId, Position>,
+    acknowledged: BTreeMap<MemberId, LowerBound>,
     /// Members that have reconnected, until they have shown that they lack nothing.
     checks: BTreeMap<MemberId, Check>,
     /// Members that were rolled back, and how it shows.
@@ -45,14 +45,14 @@ pub(crate) struct Rollbacks {
 
 /// How far a member is at least: its term, and the last index of its log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Position {
+struct LowerBound {
     term: u64,
     index: u64,
 }
 
 struct Check {
     /// What the member had acknowledged before it was asked.
-    acknowledged: Position,
+    acknowledged: LowerBound,
     /// The tick at which to ask, or ask again.
     at: u64,
     answer: Option<oneshot::Receiver<Result<Bytes, CallFailed>>>,
@@ -83,14 +83,14 @@ struct StatusHead {
     last: u64,
 }
 
-impl Position {
+impl LowerBound {
     fn is_behind(self, other: Self) -> bool {
         self.term < other.term || self.index < other.index
     }
 }
 
 impl Rollbacks {
-    fn acknowledge(&mut self, member: MemberId, position: Position) {
+    fn acknowledge(&mut self, member: MemberId, position: LowerBound) {
         let known = self.acknowledged.entry(member).or_default();
         known.term = known.term.max(position.term);
         known.index = known.index.max(position.index);
@@ -102,7 +102,7 @@ impl Rollbacks {
             let matched = overview.matched.get(&member.id.node).copied().unwrap_or(0);
             if matched > 0 {
                 let index = matched.min(committed);
-                self.acknowledge(member.id, Position { term: overview.term, index });
+                self.acknowledge(member.id, LowerBound { term: overview.term, index });
             }
         }
         self.acknowledged.retain(|member, _| members.contains(*member));
@@ -119,7 +119,7 @@ impl Rollbacks {
 
     /// Compares what a member has with what it had acknowledged. Returns a description of a
     /// rollback when one is found.
-    fn compare(&mut self, member: MemberId, position: Position, now: u64) -> Option<String> {
+    fn compare(&mut self, member: MemberId, position: LowerBound, now: u64) -> Option<String> {
         let check = self.checks.get_mut(&member)?;
         // It may also have lost its vote in the latest of its terms, and must not vote there again.
         let may_vote_twice =
@@ -159,7 +159,7 @@ impl Rollbacks {
 }
 
 /// What has happened to a member, and what to do.
-fn describe(member: MemberId, acknowledged: Position, position: Position) -> String {
+fn describe(member: MemberId, acknowledged: LowerBound, position: LowerBound) -> String {
     let node = member.node;
     format!(
         "has forgotten what it acknowledged: it had entry {} and term {}, and has entry {} and \
@@ -178,7 +178,7 @@ impl Driver {
             return;
         }
         if let Body::Voted(Ballot::Granted) = message.body {
-            self.rollbacks.acknowledge(from, Position { term: message.term.0, index: 0 });
+            self.rollbacks.acknowledge(from, LowerBound { term: message.term.0, index: 0 });
         }
         super::trace::message("arrives", &message);
         let before = self.raft.dropped().impossible;
@@ -233,8 +233,8 @@ impl Driver {
         if self.rollbacks.overviews < OVERVIEWS {
             return Ok(());
         }
-        let acknowledged = Position { term: overview.term, index: matched };
-        let position = Position { term: glance.term.0, index: glance.last.index.0 };
+        let acknowledged = LowerBound { term: overview.term, index: matched };
+        let position = LowerBound { term: glance.term.0, index: glance.last.index.0 };
         Err(Stop::Disk(format!("this member {}", describe(self.me, acknowledged, position))))
     }
 
@@ -267,13 +267,13 @@ impl Driver {
         let (reply, answer) = oneshot::channel();
         check.answer = Some(answer);
         let until = self.edges.clock.now() + ANSWER_MS;
-        self.call(member.node, Call::Status, until, ReplyTo::Member(reply));
+        self.call(member.node, Call::Status, until, RpcCaller::Member(reply));
     }
 
     fn on_status(&mut self, member: MemberId, status: &[u8]) {
         match postcard::take_from_bytes::<StatusHead>(status) {
             Ok((status, _)) if status.incarnation.0 == member.incarnation.0 => {
-                let position = Position { term: status.term, index: status.last };
+                let position = LowerBound { term: status.term, index: status.last };
                 if let Some(why) = self.rollbacks.compare(member, position, self.ticks) {
                     tracing::error!(node = self.config.node, %member, "{why}");
                 }
@@ -317,9 +317,9 @@ mod tests {
     /// What is found if member 3 has this each time it is asked.
     fn check(rollbacks: &mut Rollbacks, (term, index): (u64, u64)) -> Option<String> {
         rollbacks.begin_check(THREE, 0);
-        let first = rollbacks.compare(THREE, Position { term, index }, 0);
+        let first = rollbacks.compare(THREE, LowerBound { term, index }, 0);
         assert_eq!(first, None, "its status may be a tick old");
-        rollbacks.compare(THREE, Position { term, index }, ASK_TICKS)
+        rollbacks.compare(THREE, LowerBound { term, index }, ASK_TICKS)
     }
 
     #[test]
@@ -330,10 +330,10 @@ mod tests {
             assert!(why.contains("`holm members replace 3`"), "{why}");
             assert_eq!(rollbacks.of(THREE), Some(&why));
             // It is reported once, and asked until it has everything.
-            assert_eq!(rollbacks.compare(THREE, Position { term: 5, index: 1 }, 10), None);
-            assert_eq!(rollbacks.compare(THREE, Position { term: 4, index: 20 }, 10), None);
+            assert_eq!(rollbacks.compare(THREE, LowerBound { term: 5, index: 1 }, 10), None);
+            assert_eq!(rollbacks.compare(THREE, LowerBound { term: 4, index: 20 }, 10), None);
             assert_eq!(rollbacks.of(THREE), Some(&why), "it may have voted in term 4");
-            assert_eq!(rollbacks.compare(THREE, Position { term: 5, index: 20 }, 15), None);
+            assert_eq!(rollbacks.compare(THREE, LowerBound { term: 5, index: 20 }, 15), None);
             assert_eq!(rollbacks.of(THREE), None, "a leader has brought it up to date");
             // Somebody has put the right disk back.
             assert!(check(&mut rollbacks, has).is_some());
@@ -357,8 +357,8 @@ mod tests {
     fn one_old_status_is_no_proof() {
         let mut rollbacks = rollbacks(15);
         rollbacks.begin_check(THREE, 0);
-        assert_eq!(rollbacks.compare(THREE, Position { term: 4, index: 14 }, 0), None);
-        assert_eq!(rollbacks.compare(THREE, Position { term: 4, index: 15 }, ASK_TICKS), None);
+        assert_eq!(rollbacks.compare(THREE, LowerBound { term: 4, index: 14 }, 0), None);
+        assert_eq!(rollbacks.compare(THREE, LowerBound { term: 4, index: 15 }, ASK_TICKS), None);
         assert_eq!(rollbacks.of(THREE), None);
     }
 

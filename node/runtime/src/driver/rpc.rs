@@ -4,7 +4,7 @@
 
 use super::Driver;
 use crate::cluster::members::LeaderAnswer;
-use crate::cluster::note::{Answer, Call, CallFailed, CallNumber, Note};
+use crate::cluster::note::{Call, CallFailed, CallNumber, Note, RpcAnswer};
 use crate::cluster::status::Extension;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, NodeId};
@@ -64,16 +64,16 @@ struct OutgoingCall {
     to: NodeId,
     /// When the caller gives up, by the node's clock.
     until: u64,
-    caller: ReplyTo,
+    caller: RpcCaller,
 }
 
 /// The caller who waits for an answer. One that no longer listens has given up.
-pub(super) enum ReplyTo {
+pub(super) enum RpcCaller {
     Leader(oneshot::Sender<LeaderAnswer>),
     Member(oneshot::Sender<Result<Bytes, CallFailed>>),
 }
 
-impl ReplyTo {
+impl RpcCaller {
     fn is_gone(&self) -> bool {
         match self {
             Self::Leader(reply) => reply.is_closed(),
@@ -81,10 +81,10 @@ impl ReplyTo {
         }
     }
 
-    fn answer(self, answer: Answer) {
+    fn answer(self, answer: RpcAnswer) {
         match (self, answer) {
-            (Self::Leader(reply), Answer::Leader(answer)) => drop(reply.send(answer)),
-            (Self::Member(reply), Answer::Service(answer)) => drop(reply.send(answer)),
+            (Self::Leader(reply), RpcAnswer::Leader(answer)) => drop(reply.send(answer)),
+            (Self::Member(reply), RpcAnswer::Service(answer)) => drop(reply.send(answer)),
             // No correct member mixes them up.
             (caller, _) => caller.fail(CallFailed::Broken),
         }
@@ -101,7 +101,7 @@ impl ReplyTo {
 
 impl Driver {
     /// Calls another member. The caller gets the answer, or hears why there is none.
-    pub(super) fn call(&mut self, to: NodeId, call: Call, until: u64, caller: ReplyTo) {
+    pub(super) fn call(&mut self, to: NodeId, call: Call, until: u64, caller: RpcCaller) {
         match self.send_call(to, call) {
             Ok(number) => {
                 self.rpc.calls.insert(number, OutgoingCall { to, until, caller });
@@ -139,7 +139,7 @@ impl Driver {
                 let mut status = status.expect("plain values");
                 status.push(Extension::Couriers as u8);
                 status.extend(self.clock_marks.system.page().as_bytes());
-                self.answer_call(id, Answer::Service(Ok(status.into())));
+                self.answer_call(id, RpcAnswer::Service(Ok(status.into())));
             }
         }
     }
@@ -155,7 +155,7 @@ impl Driver {
             Some(Err(mpsc::error::TrySendError::Full(_))) => CallFailed::Busy,
             Some(Err(mpsc::error::TrySendError::Closed(_))) | None => CallFailed::Unserved,
         };
-        self.answer_call(id, Answer::Service(Err(failed)));
+        self.answer_call(id, RpcAnswer::Service(Err(failed)));
     }
 
     /// Serves the calls of other members there from now on.
@@ -166,10 +166,10 @@ impl Driver {
     /// The program has answered a call.
     pub(super) fn answer_served(&mut self, id: CallId, answer: Bytes) {
         self.rpc.serving.remove(&id);
-        self.answer_call(id, Answer::Service(Ok(answer)));
+        self.answer_call(id, RpcAnswer::Service(Ok(answer)));
     }
 
-    pub(super) fn answer_call(&self, id: CallId, answer: Answer) {
+    pub(super) fn answer_call(&self, id: CallId, answer: RpcAnswer) {
         // If the answer is lost, the call times out there.
         self.tell(id.member.node, &Note::Answer(id.number, answer));
     }
@@ -179,7 +179,7 @@ impl Driver {
     }
 
     /// The caller may have given up, or have called before this member restarted.
-    pub(super) fn on_answer(&mut self, CallId { member, number }: CallId, answer: Answer) {
+    pub(super) fn on_answer(&mut self, CallId { member, number }: CallId, answer: RpcAnswer) {
         let is_expected = |call: &OutgoingCall| number.boot == self.boot && call.to == member.node;
         if self.rpc.calls.get(&number.number).is_some_and(is_expected)
             && let Some(call) = self.rpc.calls.remove(&number.number)
@@ -201,7 +201,7 @@ impl Driver {
         let over = self.rpc.calls.extract_if(.., |_, call| is_over(call));
         for (number, OutgoingCall { to, caller, .. }) in over.collect::<Vec<_>>() {
             // A leader can't stop what it has begun.
-            if let ReplyTo::Member(_) = caller {
+            if let RpcCaller::Member(_) = caller {
                 self.tell(to, &Note::CallEnded(CallNumber { boot: self.boot, number }));
             }
             // This clock may be a little ahead of the caller's.

@@ -2,7 +2,7 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::driver::Request;
+use crate::driver::DriverRequest;
 use crate::driver::room::Room;
 use crate::node::reading::ReadOptions;
 use crate::node::{Node, Wait};
@@ -39,7 +39,7 @@ impl<S: StateMachine> Node<S> {
         // After this read, a copy of this member's state is new enough.
         self.read_with(options, |_| ()).await?;
         let (reply, answer) = oneshot::channel();
-        self.ask(Request::Copy { reply })?;
+        self.ask(DriverRequest::Copy { reply })?;
         let copied = match wait.within(answer).await {
             Some(Ok(Some(copied))) => copied,
             Some(Ok(None)) | None => return Err(wait.unavailable()),

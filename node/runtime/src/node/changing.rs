@@ -7,7 +7,7 @@ use crate::cluster::error::Error;
 use crate::cluster::members::{
     Attempt, Change, ChangeOptions, LeaderAnswer, LeaderRequest, Members, NotChanged, Refusal,
 };
-use crate::driver::Request;
+use crate::driver::DriverRequest;
 use crate::node::reading::{Consistency, ReadOptions};
 use crate::node::{Node, Wait};
 use holm_raft_core::Index;
@@ -41,7 +41,7 @@ impl<S: StateMachine> Node<S> {
     /// [`Error::Busy`] or [`Error::Stopped`].
     pub async fn members_local(&self) -> Result<Members, Error> {
         let (reply, answer) = oneshot::channel();
-        self.ask(Request::Members { reply })?;
+        self.ask(DriverRequest::Members { reply })?;
         answer.await.map_err(|_| self.stopped_error())
     }
 
@@ -207,7 +207,7 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<LeaderAnswer, Error> {
         let (reply, answer) = oneshot::channel();
         let attempt = wait.attempt();
-        self.ask(Request::Membership { request, until: self.until(&attempt), reply })?;
+        self.ask(DriverRequest::Membership { request, until: self.until(&attempt), reply })?;
         match attempt.within(answer).await {
             Some(Ok(answer)) => Ok(answer),
             Some(Err(_)) => Err(self.stopped_error()),

@@ -5,7 +5,7 @@ use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::node::{Node, Wait};
 use crate::state::answer::{Answered, Applied};
-use crate::state::envelope::{Body, Once, Place};
+use crate::state::envelope::{Body, Once, SessionPlace};
 use crate::state::retries::SESSION_REPLIES_MAX;
 use bytes::Bytes;
 use holm_raft_core::Index;
@@ -46,13 +46,13 @@ impl Numbers {
     }
 
     /// The next number in this session; `None` if too many commands wait, or the session is over.
-    fn next(&mut self, session: Index) -> Option<Place> {
+    fn next(&mut self, session: Index) -> Option<SessionPlace> {
         let window = SESSION_REPLIES_MAX as u64;
         let has_room = self.last - self.answered() < window;
         (self.session == Some(session) && has_room).then(|| {
             self.last += 1;
             self.open.insert(self.last);
-            Place { session, number: self.last, answered: self.answered() }
+            SessionPlace { session, number: self.last, answered: self.answered() }
         })
     }
 }
@@ -60,7 +60,7 @@ impl Numbers {
 /// A command without an answer.
 struct OpenCommand<'a, S: StateMachine> {
     client: &'a Client<S>,
-    place: Place,
+    place: SessionPlace,
 }
 
 impl<S: StateMachine> Drop for OpenCommand<'_, S> {

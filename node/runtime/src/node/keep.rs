@@ -31,7 +31,7 @@ impl<S: StateMachine> Node<S> {
                 tickets::Command::Issue { name, purpose, payload, ttl, remembered: 0, void_after };
             match self.propose_system(&Command::Ticket(note)).await?.reply {
                 Reply::Ticket(tickets::Reply::Issued) => return Ok(value.to_vec()),
-                Reply::Ticket(tickets::Reply::Void { now: told }) => now = told,
+                Reply::Ticket(tickets::Reply::Void { now: later }) => now = later,
                 Reply::Ticket(tickets::Reply::Refused(_)) => {
                     // It may just have expired.
                     if let Some(kept) = self.found(name) {

@@ -2,7 +2,7 @@
 //! `Reading`, which holds the caller's closure until one of several attempts runs it.
 
 use crate::StateMachine;
-use crate::state::answer::{Attempt, Failed, Serve};
+use crate::state::answer::{AnyRead, Failed, Serve};
 use holm_raft_core::Index;
 use std::any::Any;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -42,15 +42,15 @@ pub struct ReadOptions {
 }
 
 /// Receives the result, whichever attempt was served.
-pub(crate) type Answer<R> = oneshot::Receiver<Seen<R>>;
+pub(crate) type ReadResult<R> = oneshot::Receiver<Seen<R>>;
 
-type Look<S, R> = Box<dyn FnOnce(&S) -> R + Send>;
+type ReadClosure<S, R> = Box<dyn FnOnce(&S) -> R + Send>;
 
 /// A caller's closure. It runs once, in the first attempt that is served, even if the caller has
 /// made another attempt since.
-pub(crate) struct Reading<S, R>(Arc<Mutex<Option<Once<S, R>>>>);
+pub(crate) struct Reading<S, R>(Arc<Mutex<Option<ReadOnce<S, R>>>>);
 
-type Once<S, R> = (Look<S, R>, oneshot::Sender<Seen<R>>);
+type ReadOnce<S, R> = (ReadClosure<S, R>, oneshot::Sender<Seen<R>>);
 
 struct ReadAttempt<S, R> {
     reading: Reading<S, R>,
@@ -58,9 +58,9 @@ struct ReadAttempt<S, R> {
 }
 
 impl<S: StateMachine, R: Send + 'static> Reading<S, R> {
-    pub(crate) fn new(read: impl FnOnce(&S) -> R + Send + 'static) -> (Answer<R>, Self) {
+    pub(crate) fn new(read: impl FnOnce(&S) -> R + Send + 'static) -> (ReadResult<R>, Self) {
         let (tell, answer) = oneshot::channel();
-        let read: Look<S, R> = Box::new(read);
+        let read: ReadClosure<S, R> = Box::new(read);
         (answer, Self(Arc::new(Mutex::new(Some((read, tell))))))
     }
 
@@ -80,7 +80,7 @@ impl<S: StateMachine, R: Send + 'static> Reading<S, R> {
     /// The result, or why this attempt failed; `None` if the node has stopped.
     pub(crate) async fn answered(
         &self,
-        answer: &mut Answer<R>,
+        answer: &mut ReadResult<R>,
         refused: oneshot::Receiver<Failed>,
     ) -> Result<Seen<R>, Option<Failed>> {
         let refused = tokio::select! {
@@ -98,7 +98,7 @@ impl<S: StateMachine, R: Send + 'static> Reading<S, R> {
     }
 }
 
-impl<S: StateMachine, R: Send + 'static> Attempt for ReadAttempt<S, R> {
+impl<S: StateMachine, R: Send + 'static> AnyRead for ReadAttempt<S, R> {
     fn serve(self: Box<Self>, state: Result<(&dyn Any, Index), Failed>) {
         match state {
             Ok((state, index)) => {

@@ -4,7 +4,7 @@
 use crate::StateMachine;
 use crate::cluster::note::Call;
 use crate::cluster::status::Status;
-use crate::driver::{CALLS_ASKED_MAX, CallFailed, CallId, IncomingCall, Request};
+use crate::driver::{CALLS_ASKED_MAX, CallFailed, CallId, DriverRequest, IncomingCall};
 use crate::node::Node;
 use crate::node::wait::Wait;
 use bytes::Bytes;
@@ -63,7 +63,7 @@ impl<S: StateMachine> Node<S> {
         let wait = Wait::new(within);
         let (reply, answer) = oneshot::channel();
         let until = self.until(&wait);
-        let request = Request::Call { to: NodeId(to), call, until, reply };
+        let request = DriverRequest::Call { to: NodeId(to), call, until, reply };
         self.ask(request).map_err(|_| NoAnswer::Refused(CallFailed::Busy))?;
         match wait.within(answer).await {
             Some(Ok(Ok(answer))) => Ok(answer),
@@ -77,17 +77,17 @@ impl<S: StateMachine> Node<S> {
     #[doc(hidden)]
     pub async fn serve_calls(&self) -> mpsc::Receiver<IncomingCall> {
         let (service, calls) = mpsc::channel(CALLS_ASKED_MAX);
-        self.tell_driver(Request::ServeCalls(service)).await;
+        self.tell_driver(DriverRequest::ServeCalls(service)).await;
         calls
     }
 
     /// Answers a call of another member.
     #[doc(hidden)]
     pub async fn answer_call(&self, id: CallId, answer: Bytes) {
-        self.tell_driver(Request::AnswerCall(id, answer)).await;
+        self.tell_driver(DriverRequest::AnswerCall(id, answer)).await;
     }
 
-    async fn tell_driver(&self, request: Request) {
+    async fn tell_driver(&self, request: DriverRequest) {
         // If the driver has ended, there is nobody to answer.
         let _ = self.requests.send(request).await;
     }

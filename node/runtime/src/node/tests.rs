@@ -3,7 +3,7 @@
 use crate::cluster::error::Error;
 use crate::cluster::members::{LeaderAnswer, NotChanged, Refusal};
 use crate::cluster::status::Status;
-use crate::driver::Request;
+use crate::driver::DriverRequest;
 use crate::state::store::Store;
 use crate::{Config, Node};
 use tokio::sync::{mpsc, watch};
@@ -43,7 +43,9 @@ async fn a_transfer_whose_answer_is_lost_is_waited_for_and_not_asked_for_again()
         let handle = Node { requests, status, ..node.clone() };
         let transfer = async move { handle.transfer(to).await };
         let driver = async {
-            let Some(Request::Membership { reply, .. }) = asked.recv().await else { panic!() };
+            let Some(DriverRequest::Membership { reply, .. }) = asked.recv().await else {
+                panic!()
+            };
             leads.send_modify(|status| status.leader = Some(next));
             reply.send(LeaderAnswer::Unclear).unwrap();
             assert!(asked.recv().await.is_none(), "it is asked once");

@@ -137,7 +137,7 @@ impl<S: StateMachine> Tickets<S> {
                 Reply::Issued => return Ok(Made::New),
                 Reply::Refused(_) => return Ok(Made::Taken),
                 Reply::Full => return Err(TicketError::Full { limit: TICKETS_MAX }),
-                Reply::Void { now: told } => now = told,
+                Reply::Void { now: later } => now = later,
                 other => unreachable!("issuing is not answered by {other:?}"),
             }
         }

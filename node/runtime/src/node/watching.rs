@@ -5,7 +5,7 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::driver::Request;
+use crate::driver::DriverRequest;
 use crate::driver::room::Reservation;
 use crate::node::Node;
 use crate::state::answer::Watcher;
@@ -19,25 +19,25 @@ pub(crate) const WATCHES_MAX: usize = 256;
 /// A stream of a closure's results on a member's state; made by [`Node::watch`].
 pub struct Watch<S: StateMachine, R> {
     /// Does not keep the member running.
-    requests: mpsc::WeakSender<Request>,
+    requests: mpsc::WeakSender<DriverRequest>,
     /// Here unless it is on its way.
     closure: Option<Closure<S, R>>,
-    on_its_way: Option<oneshot::Receiver<Found<S, R>>>,
+    on_its_way: Option<oneshot::Receiver<Finding<S, R>>>,
     _place: Reservation,
 }
 
-type Look<S, R> = Box<dyn FnMut(&S) -> Option<R> + Send>;
+type WatchClosure<S, R> = Box<dyn FnMut(&S) -> Option<R> + Send>;
 
 /// The caller's closure.
 struct Closure<S, R> {
-    look: Look<S, R>,
+    look: WatchClosure<S, R>,
     /// The index of the state that it has seen last.
     seen: Option<Index>,
 }
 
 /// The result and the closure itself.
-type Found<S, R> = (R, Closure<S, R>);
-type Tell<S, R> = oneshot::Sender<Found<S, R>>;
+type Finding<S, R> = (R, Closure<S, R>);
+type Tell<S, R> = oneshot::Sender<Finding<S, R>>;
 
 /// The closure while the state's task holds it.
 struct Looking<S, R>(Option<(Closure<S, R>, Tell<S, R>)>);
@@ -113,7 +113,7 @@ impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
             // From here on nothing waits, so the closure can't be lost.
             let (tell, on_its_way) = oneshot::channel();
             let looking = Looking(Some((self.closure.take()?, tell)));
-            permit.send(Request::Watch(Box::new(looking)));
+            permit.send(DriverRequest::Watch(Box::new(looking)));
             self.on_its_way = Some(on_its_way);
         }
         let found = self.on_its_way.as_mut()?.await;

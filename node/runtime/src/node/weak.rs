@@ -2,12 +2,12 @@
 
 use super::Node;
 use crate::StateMachine;
-use crate::driver::Request;
+use crate::driver::DriverRequest;
 use tokio::sync::mpsc;
 
 /// A handle that does not keep its member running.
 pub(crate) struct WeakNode<S: StateMachine> {
-    requests: mpsc::WeakSender<Request>,
+    requests: mpsc::WeakSender<DriverRequest>,
     /// The rest of the handle. Its own channel is closed.
     rest: Node<S>,
 }

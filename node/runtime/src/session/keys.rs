@@ -120,7 +120,7 @@ impl<S: StateMachine> Keys<S> {
     }
 }
 
-fn info((key, known): (u32, &keys::Key)) -> KeyInfo {
+fn info((key, known): (u32, &keys::RingKey)) -> KeyInfo {
     let state = match (&known.wrapped, known.expires) {
         (None, _) => KeyState::Revoked,
         (Some(_), None) => KeyState::Active,

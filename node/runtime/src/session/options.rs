@@ -105,11 +105,11 @@ mod tests {
                 "a key's grace is 34646400s; give it 1s to 34560000s",
             ),
         ];
-        for (spoil, told) in cases {
+        for (spoil, message) in cases {
             let mut options = SessionOptions::new("session");
             assert_eq!(options.check(), Ok(()));
             spoil(&mut options);
-            assert_eq!(options.check().unwrap_err().to_string(), told);
+            assert_eq!(options.check().unwrap_err().to_string(), message);
         }
     }
 }

@@ -74,11 +74,11 @@ impl Inside {
 }
 
 /// A key with its number.
-pub(crate) type Numbered<'a> = (u32, &'a SecretKey);
+pub(crate) type NumberedKey<'a> = (u32, &'a SecretKey);
 
 /// Seals a session and returns its text. Fails if the state can't be encoded.
 pub(crate) fn seal<T: Serialize>(
-    (number, key): Numbered<'_>,
+    (number, key): NumberedKey<'_>,
     context: &Context,
     inside: Inside,
     state: &T,

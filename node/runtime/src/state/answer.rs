@@ -3,7 +3,7 @@
 //!
 //! The driver takes requests and passes their callers on to the task that owns the state. It does
 //! not know the state machine's type, so it is compiled once and not for each embedding program:
-//! `Reply` and `Serve` hide the type from it.
+//! `AnyProposer` and `Serve` hide the type from it.
 
 use crate::state::system;
 use holm_raft_core::Index;
@@ -46,7 +46,7 @@ pub(crate) enum Failed {
 }
 
 /// The result of a proposal.
-pub(crate) type Outcome<R> = Result<Answered<R>, Failed>;
+pub(crate) type ProposalResult<R> = Result<Answered<R>, Failed>;
 
 /// The result of a proposal that succeeded.
 #[derive(Debug)]
@@ -96,10 +96,10 @@ impl<R> Answered<R> {
 }
 
 /// A caller that waits for the result of a proposal.
-pub(crate) type Reply = Box<dyn Proposer>;
+pub(crate) type AnyProposer = Box<dyn Proposer>;
 
 /// Where the result goes, for a state machine with these replies.
-pub(crate) type ReplyTo<R> = oneshot::Sender<Outcome<R>>;
+pub(crate) type ReplyTo<R> = oneshot::Sender<ProposalResult<R>>;
 
 /// A [`ReplyTo`] with its type hidden.
 pub(crate) trait Proposer: Send {
@@ -128,7 +128,7 @@ impl<R: Send + 'static> Proposer for ReplyTo<R> {
 }
 
 /// Answers a caller. `R` must be the reply type of the node's state machine.
-pub(crate) fn answer<R: Send + 'static>(reply: Reply, outcome: Outcome<R>) {
+pub(crate) fn answer<R: Send + 'static>(reply: AnyProposer, outcome: ProposalResult<R>) {
     let reply = reply.into_any().downcast::<ReplyTo<R>>();
     // This fails if the caller no longer waits.
     let _ = reply.expect("a node has one state machine").send(outcome);
@@ -141,10 +141,10 @@ pub(crate) trait Watcher: Send {
 }
 
 /// A read that waits for the state.
-pub(crate) type Serve = Box<dyn Attempt>;
+pub(crate) type Serve = Box<dyn AnyRead>;
 
 /// One attempt to answer a read.
-pub(crate) trait Attempt: Send {
+pub(crate) trait AnyRead: Send {
     /// Shows the reader the state machine as it is at an index, or says why it can't.
     fn serve(self: Box<Self>, state: Result<(&dyn Any, Index), Failed>);
 

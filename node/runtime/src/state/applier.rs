@@ -10,7 +10,7 @@
 use crate::StateMachine;
 use crate::config::edges::Clock;
 use crate::config::measures::Measures;
-use crate::state::answer::{Reply, Serve, Watcher, answer};
+use crate::state::answer::{AnyProposer, Serve, Watcher, answer};
 use crate::state::envelope::Envelope;
 use crate::state::machine::Position;
 use crate::state::replica::{Encode, Replica, Unreadable};
@@ -43,7 +43,7 @@ pub(crate) enum Work {
 
 /// Committed commands: all those up to the index `to`.
 pub(crate) struct Batch {
-    pub(crate) commands: Vec<Command>,
+    pub(crate) commands: Vec<Committed>,
     pub(crate) to: Index,
     /// When the entry at `to` was appended; it need not be a command.
     pub(crate) time: LogTime,
@@ -52,12 +52,12 @@ pub(crate) struct Batch {
 }
 
 /// A committed command.
-pub(crate) struct Command {
+pub(crate) struct Committed {
     pub(crate) index: Index,
     pub(crate) time: LogTime,
     pub(crate) envelope: Envelope,
     /// The caller, if one waits on this member.
-    pub(crate) reply: Option<Reply>,
+    pub(crate) reply: Option<AnyProposer>,
 }
 
 /// A copy of the state as of the entry that `meta` names. The larger the state, the longer
@@ -234,7 +234,7 @@ impl<S: StateMachine> Applier<S> {
             if self.channels.common.stopping.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            let Command { index, time, envelope, reply } = command;
+            let Committed { index, time, envelope, reply } = command;
             self.channels.common.at.store(index.0, Ordering::Relaxed);
             let outcome = self.replica.apply(&envelope, index, time)?;
             self.applied = index;

@@ -12,7 +12,7 @@ pub(crate) mod terms;
 
 use crate::state::table::{Table, size};
 use crate::state::tree::Tree;
-use held::Held;
+use held::Imported;
 use holm_raft_core::bug;
 use holm_transport::PublicKey;
 use limits::Limit;
@@ -67,7 +67,7 @@ pub struct Courier<V, Q, A> {
     answers: Queue<Option<A>>,
     /// Answers to the other side's requests, until it confirms them.
     unconfirmed: Queue<Option<A>>,
-    held: Held<V>,
+    held: Imported<V>,
     /// Origins of the other side that a reset has replaced.
     retired: Tree<Origin, ()>,
     /// The bundle that is being taken, or was taken last.
@@ -286,7 +286,7 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Courier<V, Q, A> {
             open: Queue::default(),
             answers: Queue::default(),
             unconfirmed: Queue::default(),
-            held: Held::new(generation),
+            held: Imported::new(generation),
             retired: Tree::default(),
             taking: None,
         }

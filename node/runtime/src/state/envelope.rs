@@ -91,7 +91,7 @@ pub(crate) enum Once {
     /// By a key that the caller chose.
     Keyed(Key),
     /// By its number in the client's session.
-    InSession(Place),
+    InSession(SessionPlace),
     /// It opens a session, which is kept for `retention` milliseconds of log time after each of its
     /// commands. A retry opens a second one, which expires unused.
     OpensSession { retention: u64 },
@@ -123,7 +123,7 @@ impl Key {
 
 /// Where a command stands in its client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct SessionPlace {
     /// The index of the entry that opened the session.
     pub(crate) session: Index,
     /// Counts the session's commands, from 1.
@@ -194,7 +194,7 @@ impl Envelope {
         let once = match once {
             0 => Once::Anyway,
             1 => Once::Keyed(Self::decode_key(&mut bytes)?),
-            2 => Once::InSession(Place {
+            2 => Once::InSession(SessionPlace {
                 session: Index(bytes.try_get_u64_le().ok()?),
                 number: bytes.try_get_u64_le().ok()?,
                 answered: bytes.try_get_u64_le().ok()?,
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn an_envelope_survives_its_bytes() {
-        let place = Place { session: Index(3), number: 5, answered: 4 };
+        let place = SessionPlace { session: Index(3), number: 5, answered: 4 };
         for once in [Once::Anyway, Once::Keyed(key()), Once::InSession(place), Once::Idempotent] {
             let fence = Fence { key: Bytes::from_static(b"host-1"), token: 7 };
             let bytes = Bytes::from_static(b"command");

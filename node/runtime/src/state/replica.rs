@@ -3,7 +3,7 @@
 //! the first would apply a retry twice.
 
 use crate::cluster::digest::digest;
-use crate::state::answer::{Answered, Applied, Failed, Outcome};
+use crate::state::answer::{Answered, Applied, Failed, ProposalResult};
 use crate::state::codec;
 use crate::state::compression::{self, Compressor};
 use crate::state::encoded::{Counted, Encoded};
@@ -200,7 +200,7 @@ impl<S: StateMachine> Replica<S> {
         envelope: &Envelope,
         index: Index,
         now: LogTime,
-    ) -> Result<Outcome<S::Reply>, Unreadable> {
+    ) -> Result<ProposalResult<S::Reply>, Unreadable> {
         if self.forgets_many(&envelope.once, now) {
             self.forget_many(&envelope.once, now);
         }
@@ -331,7 +331,7 @@ impl<S: StateMachine> Replica<S> {
 }
 
 /// Answers a retry with the first reply.
-fn again<S: StateMachine>(body: &Body, first: &FirstReply) -> Outcome<S::Reply> {
+fn again<S: StateMachine>(body: &Body, first: &FirstReply) -> ProposalResult<S::Reply> {
     let index = Index(first.index);
     let answered = match body {
         Body::Command(command) | Body::Fenced(_, command) if S::is_extension(command) => {

@@ -10,7 +10,7 @@
 //!   answered: those replies are forgotten. A session that is not used for its retention expires.
 
 use crate::state::answer::Failed;
-use crate::state::envelope::{Key, Place};
+use crate::state::envelope::{Key, SessionPlace};
 use crate::state::expiring::{Entry, Expiring};
 use crate::state::tree::Tree;
 use holm_raft_core::{Index, LogTime};
@@ -150,7 +150,7 @@ impl Retries {
     }
 
     /// Looks up a command of a session, and forgets the replies that its client has had.
-    pub(crate) fn find_in_session(&mut self, place: &Place, now: LogTime) -> Known {
+    pub(crate) fn find_in_session(&mut self, place: &SessionPlace, now: LogTime) -> Known {
         self.sessions.expire(now);
         let known = self.sessions.change(&place.session.0, |session, bytes| {
             session.expires = now.0.saturating_add(session.retention);
@@ -175,7 +175,12 @@ impl Retries {
     }
 
     /// Keeps the reply to a command of a session.
-    pub(crate) fn remember_in_session(&mut self, place: &Place, reply: Vec<u8>, index: Index) {
+    pub(crate) fn remember_in_session(
+        &mut self,
+        place: &SessionPlace,
+        reply: Vec<u8>,
+        index: Index,
+    ) {
         let remembered = self.sessions.change(&place.session.0, |session, bytes| {
             let first = FirstReply { reply, index: index.0 };
             *bytes += weight(&first);

@@ -20,13 +20,13 @@ const BRANCH: usize = 64;
 
 /// A sorted map that is cheap to clone.
 pub(crate) struct Tree<K, V> {
-    root: Arc<Node<K, V>>,
+    root: Arc<Subtree<K, V>>,
     len: usize,
 }
 
 /// Only the root can be empty.
 #[derive(Clone)]
-enum Node<K, V> {
+enum Subtree<K, V> {
     Leaf(Vec<(K, V)>),
     /// Each child has a key that comes behind all keys of the child before it, and before none of
     /// its own. The key of the first child means nothing.
@@ -34,7 +34,7 @@ enum Node<K, V> {
 }
 
 /// A node with its key.
-type Child<K, V> = (K, Arc<Node<K, V>>);
+type Child<K, V> = (K, Arc<Subtree<K, V>>);
 
 impl<K, V> Tree<K, V> {
     pub(crate) const fn len(&self) -> usize {
@@ -63,8 +63,8 @@ impl<K, V> Tree<K, V> {
         let mut node = &self.root;
         loop {
             match &**node {
-                Node::Leaf(rows) => return rows.first().map(|(key, value)| (key, value)),
-                Node::Branch(children) => node = &children[0].1,
+                Subtree::Leaf(rows) => return rows.first().map(|(key, value)| (key, value)),
+                Subtree::Branch(children) => node = &children[0].1,
             }
         }
     }
@@ -76,11 +76,11 @@ impl<K, V> Tree<K, V> {
         let mut node = &self.root;
         loop {
             match &**node {
-                Node::Leaf(rows) => {
+                Subtree::Leaf(rows) => {
                     let (key, value) = &rows[find(rows, key).ok()?];
                     return Some((key, value));
                 }
-                Node::Branch(children) => node = &children[child(children, key)].1,
+                Subtree::Branch(children) => node = &children[child(children, key)].1,
             }
         }
     }
@@ -112,11 +112,11 @@ impl<K, V> Tree<K, V> {
         let (mut above, mut node) = (Vec::new(), &self.root);
         loop {
             match &**node {
-                Node::Leaf(rows) => {
+                Subtree::Leaf(rows) => {
                     let at = rows.partition_point(|(key, _)| is_before(key));
                     return Iter { above, leaf: rows[at..].iter() };
                 }
-                Node::Branch(children) => {
+                Subtree::Branch(children) => {
                     let at = children[1..].partition_point(|(key, _)| is_before(key));
                     above.push(children[at + 1..].iter());
                     node = &children[at].1;
@@ -129,10 +129,10 @@ impl<K, V> Tree<K, V> {
 impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     /// Returns the value that was there.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let (before, split) = Node::insert(&mut self.root, key, value);
+        let (before, split) = Subtree::insert(&mut self.root, key, value);
         if let Some((key, right)) = split {
             let left = std::mem::take(&mut self.root);
-            self.root = Arc::new(Node::Branch(vec![(key.clone(), left), (key, right)]));
+            self.root = Arc::new(Subtree::Branch(vec![(key.clone(), left), (key, right)]));
         }
         self.len += usize::from(before.is_none());
         before
@@ -145,11 +145,11 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         let mut node = &mut self.root;
         loop {
             match Arc::make_mut(node) {
-                Node::Leaf(rows) => {
+                Subtree::Leaf(rows) => {
                     let at = find(rows, key).ok()?;
                     return Some(&mut rows[at].1);
                 }
-                Node::Branch(children) => {
+                Subtree::Branch(children) => {
                     let at = child(children, key);
                     node = &mut children[at].1;
                 }
@@ -171,7 +171,7 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     where
         K: Borrow<Q>,
     {
-        let removed = Node::remove(&mut self.root, key)?;
+        let removed = Subtree::remove(&mut self.root, key)?;
         self.len -= 1;
         if self.len == 0 {
             *self = Self::default();
@@ -188,7 +188,7 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> Node<K, V> {
+impl<K: Ord + Clone, V: Clone> Subtree<K, V> {
     /// Also returns a new right neighbour, if the node had no room.
     fn insert(node: &mut Arc<Self>, key: K, value: V) -> (Option<V>, Option<Child<K, V>>) {
         match Arc::make_mut(node) {
@@ -243,7 +243,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     }
 }
 
-impl<K, V> Node<K, V> {
+impl<K, V> Subtree<K, V> {
     const fn len(&self) -> usize {
         match self {
             Self::Leaf(rows) => rows.len(),
@@ -330,14 +330,14 @@ pub(crate) struct Iter<'a, K, V> {
 }
 
 impl<'a, K, V> Iter<'a, K, V> {
-    fn descend(&mut self, mut node: &'a Arc<Node<K, V>>) {
+    fn descend(&mut self, mut node: &'a Arc<Subtree<K, V>>) {
         loop {
             match &**node {
-                Node::Leaf(rows) => {
+                Subtree::Leaf(rows) => {
                     self.leaf = rows.iter();
                     return;
                 }
-                Node::Branch(children) => {
+                Subtree::Branch(children) => {
                     self.above.push(children[1..].iter());
                     node = &children[0].1;
                 }
@@ -362,7 +362,7 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
     }
 }
 
-impl<K, V> Default for Node<K, V> {
+impl<K, V> Default for Subtree<K, V> {
     fn default() -> Self {
         Self::Leaf(Vec::new())
     }
@@ -412,15 +412,16 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Tree<K, V> {
         }
         let Some((first, _)) = leaf.first() else { return Self::default() };
         let mut nodes: Vec<Child<K, V>> = Vec::with_capacity(leaves.len() + 1);
-        let last = (first.clone(), Arc::new(Node::Leaf(leaf)));
-        let leaves = leaves.into_iter().map(|leaf| (leaf[0].0.clone(), Arc::new(Node::Leaf(leaf))));
+        let last = (first.clone(), Arc::new(Subtree::Leaf(leaf)));
+        let leaves =
+            leaves.into_iter().map(|leaf| (leaf[0].0.clone(), Arc::new(Subtree::Leaf(leaf))));
         nodes.extend(leaves.chain([last]));
         while nodes.len() > 1 {
             let mut left = nodes.into_iter();
             let branches = std::iter::from_fn(|| {
                 let children: Vec<_> = left.by_ref().take(BRANCH).collect();
                 let first = children.first()?.0.clone();
-                Some((first, Arc::new(Node::Branch(children))))
+                Some((first, Arc::new(Subtree::Branch(children))))
             });
             nodes = branches.collect();
         }

@@ -54,7 +54,7 @@ pub enum OpenError {
 pub const JOIN_INSTEAD: &str = "open it with `Start::Join`";
 
 /// An opened storage.
-pub(crate) struct Found {
+pub(crate) struct OpenedStorage {
     pub(crate) wal: Wal,
     pub(crate) snapshots: Snapshots,
     pub(super) recovered: Option<Recovered>,
@@ -79,7 +79,7 @@ pub fn edges(storage: &Storage) -> Result<Edges, OpenError> {
 pub(crate) async fn recovered(
     config: &mut Config,
     edges: &Edges,
-) -> Result<(Found, Option<Links>), OpenError> {
+) -> Result<(OpenedStorage, Option<Links>), OpenError> {
     match find(config, edges) {
         // Nothing was changed yet. Only the repair reads the whole log.
         Err(OpenError::Log(holm_wal::Error::Damaged { .. })) => {
@@ -120,7 +120,7 @@ pub(crate) fn restore(
 }
 
 /// Opens the storage. If it is empty, creates a log with a new incarnation.
-pub(crate) fn find(config: &Config, edges: &Edges) -> Result<Found, OpenError> {
+pub(crate) fn find(config: &Config, edges: &Edges) -> Result<OpenedStorage, OpenError> {
     let options = Options { segment_bytes: config.segment_bytes };
     // The log files hold the hash of the name.
     let cluster = digest(config.cluster.as_bytes());
@@ -139,7 +139,7 @@ pub(crate) fn find(config: &Config, edges: &Edges) -> Result<Found, OpenError> {
             let what = "this storage holds a snapshot but no log; restore the log, or empty it";
             return Err(OpenError::Storage(what.into()));
         }
-        return Ok(Found { wal, snapshots, recovered: None, snapshot, receiving });
+        return Ok(OpenedStorage { wal, snapshots, recovered: None, snapshot, receiving });
     }
     let disk = Arc::clone(&edges.disk);
     let (wal, recovered) = match config.verify_log {
@@ -173,7 +173,7 @@ pub(crate) fn find(config: &Config, edges: &Edges) -> Result<Found, OpenError> {
             "cut off what a crash left behind the last whole record; it was never acknowledged"
         );
     }
-    let found = Found { wal, snapshots, recovered: Some(recovered), snapshot, receiving };
+    let found = OpenedStorage { wal, snapshots, recovered: Some(recovered), snapshot, receiving };
     if config.start == Start::Bootstrap && is_formed(&found)? {
         let what = format!(
             "this storage holds member {node} of cluster {} already; {JOIN_INSTEAD}",
@@ -185,7 +185,7 @@ pub(crate) fn find(config: &Config, edges: &Edges) -> Result<Found, OpenError> {
 }
 
 /// Whether the storage belongs to a cluster.
-pub(crate) fn is_formed(found: &Found) -> Result<bool, OpenError> {
+pub(crate) fn is_formed(found: &OpenedStorage) -> Result<bool, OpenError> {
     Ok(!restored(found)?.configurations.is_empty() || found.snapshot.is_some())
 }
 
@@ -195,7 +195,7 @@ pub(crate) fn core(
     member: MemberId,
     boot: Boot,
     seed: u64,
-    found: &Found,
+    found: &OpenedStorage,
 ) -> Result<Raft, OpenError> {
     let settings = raft::Config {
         election_ticks: config.election_ticks,
@@ -210,7 +210,7 @@ pub(crate) fn core(
     Raft::new(settings, restored(found)?).map_err(|error| OpenError::Config(error.to_string()))
 }
 
-pub(crate) fn restored(found: &Found) -> Result<Restored, OpenError> {
+pub(crate) fn restored(found: &OpenedStorage) -> Result<Restored, OpenError> {
     let Some(recovered) = &found.recovered else { return Ok(Restored::default()) };
     Ok(Restored {
         snapshot: found.snapshot.as_ref().map(|snapshot| snapshot.meta.clone()),

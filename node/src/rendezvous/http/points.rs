@@ -73,9 +73,9 @@ impl<S: StateMachine> Clone for Point<S> {
 ///
 /// The bodies of forwarded requests and their responses are held in memory. Upgrades, such as web
 /// sockets, are not forwarded (`501`).
-pub struct Points<S: StateMachine>(Arc<Shared<S>>);
+pub struct Points<S: StateMachine>(Arc<PointsInner<S>>);
 
-struct Shared<S: StateMachine> {
+struct PointsInner<S: StateMachine> {
     node: Node<S>,
     options: Options,
     claims: Arc<ClaimCache<S>>,
@@ -125,7 +125,7 @@ impl<S: StateMachine> Points<S> {
     /// Puts this in front of a router. Make one for each node: forwarded requests go to the one
     /// that was made last, until it is dropped.
     pub async fn new(node: Node<S>, options: Options, router: Router) -> Self {
-        let shared = Arc::new(Shared { node, options, claims: Arc::default(), router });
+        let shared = Arc::new(PointsInner { node, options, claims: Arc::default(), router });
         let calls = shared.node.serve_calls().await;
         tokio::task::spawn(serve_forwarded(calls, Arc::downgrade(&shared)));
         Self(shared)
@@ -140,7 +140,7 @@ impl<S: StateMachine> Points<S> {
 /// Serves the requests that other members forward.
 async fn serve_forwarded<S: StateMachine>(
     mut calls: tokio::sync::mpsc::Receiver<IncomingCall>,
-    shared: Weak<Shared<S>>,
+    shared: Weak<PointsInner<S>>,
 ) {
     let slots = Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
@@ -156,7 +156,7 @@ async fn serve_forwarded<S: StateMachine>(
     }
 }
 
-impl<S: StateMachine> Shared<S> {
+impl<S: StateMachine> PointsInner<S> {
     async fn route(self: &Arc<Self>, mut request: Request<Body>) -> Response {
         request.headers_mut().remove(FORWARDED_BY);
         match self.target(&request) {

@@ -4,7 +4,7 @@ use super::client::query;
 use super::{ClientArgs, Consistency, Failure, print};
 use crate::server::client::Ask;
 use crate::server::file::{Overrides, ServeConfig};
-use crate::server::progress::Progress;
+use crate::server::progress::Spinner;
 use crate::server::setup::{parent_of, persist};
 use clap::Args;
 use holm_runtime::config::{Start, Storage};
@@ -97,7 +97,7 @@ pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
 struct Download {
     file: NamedTempFile,
     check: BackupCheck,
-    progress: Progress,
+    progress: Spinner,
     bytes: u64,
 }
 
@@ -109,7 +109,7 @@ impl Download {
         let file =
             tempfile::Builder::new().prefix(&name).suffix(".new").tempfile_in(parent_of(path));
         let file = file.map_err(|error| unwritten(path, &error))?;
-        let progress = Progress::of_bytes(format!("receiving {}", path.display()));
+        let progress = Spinner::of_bytes(format!("receiving {}", path.display()));
         Ok(Self { file, check: BackupCheck::new(), progress, bytes: 0 })
     }
 

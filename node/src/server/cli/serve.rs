@@ -128,8 +128,8 @@ fn filter(log: &Log) -> Targets {
                 let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric());
                 is_plain && word.parse::<LevelFilter>().is_err() && *word != "holm"
             });
-            let told = |word| format!("`{word}` is taken for a target, not a level");
-            (filter, unknown.map(told))
+            let warning = |word| format!("`{word}` is taken for a target, not a level");
+            (filter, unknown.map(warning))
         }
         Err(error) => (info, Some(format!("{error}; using info"))),
     };

@@ -48,8 +48,9 @@ impl Cluster {
             line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok())
         } else {
             // Elsewhere a member maps no files.
-            let told = Command::new("ps").args(["-o", "rss=", "-p", &process.to_string()]).output();
-            String::from_utf8_lossy(&told?.stdout).trim().parse().ok()
+            let result =
+                Command::new("ps").args(["-o", "rss=", "-p", &process.to_string()]).output();
+            String::from_utf8_lossy(&result?.stdout).trim().parse().ok()
         };
         kib.map(|kib| kib * 1024).ok_or_else(|| io::Error::other("the system does not tell"))
     }
@@ -133,7 +134,7 @@ impl Cluster {
     }
 
     fn signal(&self, id: u64, signal: Signal) -> Result<(), ClusterError> {
-        let told = kill_process(Pid::from_child(self.child(id)), signal);
-        told.map_err(|error| system(&format!("member {id} can't be sent a signal"))(error.into()))
+        let result = kill_process(Pid::from_child(self.child(id)), signal);
+        result.map_err(|error| system(&format!("member {id} can't be sent a signal"))(error.into()))
     }
 }

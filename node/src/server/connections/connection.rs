@@ -30,7 +30,7 @@ impl HttpServer {
         I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let limits = self.gate.limits().clone();
-        let state = Arc::new(State::default());
+        let state = Arc::new(Activity::default());
         let timeouts = Timeouts {
             head: limits.header_timeout,
             idle: self.gate.idle_timeout(),
@@ -81,7 +81,7 @@ impl HttpServer {
 
 /// What the stream and the service of a connection tell each other.
 #[derive(Debug, Default)]
-struct State {
+struct Activity {
     /// How many requests have begun.
     requests: AtomicU64,
     /// A request is being handled, or its answer is still being produced.
@@ -99,7 +99,7 @@ struct State {
     stalled: AtomicBool,
 }
 
-impl State {
+impl Activity {
     fn request_began(&self) {
         self.answering.store(true, Relaxed);
         self.unsent.store(true, Relaxed);
@@ -194,7 +194,7 @@ fn malformed(error: Option<&hyper::Error>) -> Problem {
 /// The body of an answer, which notes when it ends.
 struct AnswerBody {
     inner: Body,
-    state: Arc<State>,
+    state: Arc<Activity>,
 }
 
 impl Drop for AnswerBody {
@@ -226,7 +226,7 @@ impl HttpBody for AnswerBody {
 /// A stream that fails if the client is too slow.
 struct TimedStream<I> {
     io: I,
-    state: Arc<State>,
+    state: Arc<Activity>,
     timeouts: Timeouts,
     /// What the client has to send, and until when.
     read_until: Option<(Awaited, Pin<Box<Sleep>>)>,
@@ -235,7 +235,7 @@ struct TimedStream<I> {
 }
 
 impl<I> TimedStream<I> {
-    fn new(io: I, state: Arc<State>, timeouts: Timeouts) -> Self {
+    fn new(io: I, state: Arc<Activity>, timeouts: Timeouts) -> Self {
         Self { io, state, timeouts, read_until: None, write_until: None }
     }
 

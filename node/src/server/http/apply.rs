@@ -30,7 +30,7 @@ const FORM: &str = "send {\"expect\":{KEY:REVISION},\"put\":{KEY:{\"text\":TEXT}
 /// The body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Asked {
+struct ChangeJson {
     #[serde(default)]
     expect: Named<u64>,
     #[serde(default)]
@@ -79,7 +79,7 @@ pub(super) async fn apply(
 
 fn read(body: &Bytes) -> Result<Change, Problem> {
     let asked = serde_json::from_slice(body);
-    let Object(Asked { expect, put, delete }) =
+    let Object(ChangeJson { expect, put, delete }) =
         asked.map_err(|error| Problem::bad_request(format!("the body: {error}"), FORM))?;
     let count = expect.0.len() + put.0.len() + delete.len();
     if count > KEYS_MAX {

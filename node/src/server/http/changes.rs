@@ -24,17 +24,17 @@ const CONFIRM_MAX: Duration = Duration::from_secs(1);
 
 /// The answer. The order of the fields is that of the JSON.
 #[derive(Serialize)]
-struct Answer {
+struct ChangesJson {
     revision: u64,
     since: String,
     reset: bool,
     more: bool,
-    keys: Vec<Key>,
+    keys: Vec<KeyJson>,
 }
 
 /// A key with its value, or without one if it was removed.
 #[derive(Serialize)]
-struct Key {
+struct KeyJson {
     key: String,
     revision: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -44,7 +44,7 @@ struct Key {
 }
 
 /// What a request asks.
-struct Asked {
+struct ChangesQuery {
     wanted: Wanted,
     consistency: Consistency,
     until: Instant,
@@ -83,7 +83,8 @@ pub(super) async fn changes(
     let (within, now) = (timeout.unwrap_or_else(|| app.node.request_timeout()), Instant::now());
     let confirm_at = now + within.saturating_sub(CONFIRM_MAX.min(within / 4));
     let (epoch, of, until) = (app.node.system.epoch(), query.of(), now + within);
-    let mut asked = Asked { wanted, of, consistency, until, confirm_at, epoch, generation: 0 };
+    let mut asked =
+        ChangesQuery { wanted, of, consistency, until, confirm_at, epoch, generation: 0 };
     loop {
         asked.generation = asked.generation(&app).await?;
         match asked.attempt(&app, since.clone()).await {
@@ -114,7 +115,7 @@ fn behind() -> Problem {
     Problem::unavailable(detail, "ask another member, or leave consistency out")
 }
 
-impl Asked {
+impl ChangesQuery {
     async fn generation(&self, app: &App) -> Result<u64, Problem> {
         let Some(of) = self.of.clone() else { return Ok(0) };
         let look = move |store: &Store| generation_of(store, Some(&of));
@@ -229,15 +230,15 @@ impl Asked {
         let Page { reset, keys, more, next, revision } = value.expect("a page");
         let since =
             Since { epoch: self.epoch, generation: self.generation, place: next }.to_string();
-        let keys = keys.into_iter().map(Key::from).collect();
-        let answer = Answer { revision, since, reset, more, keys };
+        let keys = keys.into_iter().map(KeyJson::from).collect();
+        let answer = ChangesJson { revision, since, reset, more, keys };
         let mut response = json_answer(StatusCode::OK, &answer);
         response.headers_mut().extend([index_header(index)]);
         response
     }
 }
 
-impl From<Found> for Key {
+impl From<Found> for KeyJson {
     fn from(Found { key, revision, value }: Found) -> Self {
         let value = value.map(|value| Base64::encode_string(&value));
         Self { key, revision, removed: value.is_none(), value }

@@ -90,7 +90,7 @@ pub(super) async fn assume_client(mut request: Request, next: Next) -> Response 
 
 impl Direct {
     pub(in crate::server) fn new(gate: Arc<Gate>, node: Node<Store>) -> Self {
-        let app = super::Shared::new(gate, node);
+        let app = super::Context::new(gate, node);
         let router = routes(app.clone());
         Self { app, router, slow_runtime: None, points: None }
     }

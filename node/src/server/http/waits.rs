@@ -28,7 +28,7 @@ struct Waiting {
     /// Whether the task runs.
     watched: bool,
     /// All requests have been woken for changes up to this revision.
-    told: u64,
+    notified: u64,
     /// Whether the member stops, so that nothing may wait.
     over: bool,
 }
@@ -97,7 +97,7 @@ impl Waits {
             match &changed {
                 Some(Names::UpTo(revision, names)) => {
                     names.iter().for_each(|name| waiting.wake(name));
-                    waiting.told = *revision;
+                    waiting.notified = *revision;
                 }
                 Some(Names::TooMany) | None => waiting.wake_all(),
             }
@@ -180,7 +180,7 @@ impl Wait {
     /// have. So these changes need not be read to find nothing.
     pub(super) fn quiet_until(&self) -> Option<u64> {
         let waiting = self.waits.lock();
-        (!self.waiter.changed.load(Ordering::Relaxed)).then_some(waiting.told)
+        (!self.waiter.changed.load(Ordering::Relaxed)).then_some(waiting.notified)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::checkers::committed::Committed;
 use crate::checkers::machine::StateMachineSafety;
 use crate::checkers::shadow::{Chain, Shadow};
 use crate::checkers::{Checkers, answers, configuration, durable, ensure};
-use crate::core_world::guest::{GuestApplied, GuestFactory, State};
+use crate::core_world::guest::{GuestApplied, GuestFactory, GuestState};
 use crate::core_world::machine::Command;
 use crate::core_world::plan::Settings;
 use holm::Position;
@@ -45,7 +45,7 @@ pub(in crate::core_world) struct Running {
     syncing: WriteNumber,
     pub(in crate::core_world) applied: Index,
     chain: Chain,
-    pub(in crate::core_world) state: State,
+    pub(in crate::core_world) state: GuestState,
     guests: Option<Arc<dyn GuestFactory>>,
     /// Reads that wait until an index is applied.
     reads: Vec<(Index, RequestNumber)>,
@@ -101,8 +101,8 @@ impl Running {
         let RunningParts { me, raft, wal, attached, snapshots, newest, guests, note } = parts;
         let applied = newest.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
         let state = match &newest {
-            Some(snapshot) => State::thaw(guests.as_deref(), &snapshot.data)?,
-            None => State::first(guests.as_deref())?,
+            Some(snapshot) => GuestState::thaw(guests.as_deref(), &snapshot.data)?,
+            None => GuestState::first(guests.as_deref())?,
         };
         Ok(Self {
             me,
@@ -259,7 +259,7 @@ impl Running {
             assert_eq!(snapshot.meta, meta, "the one that the core has installed");
             self.applied = snapshot.meta.last.index;
             self.chain = checkers.committed.chain(self.applied).unwrap_or_default();
-            self.state = State::thaw(self.guests.as_deref(), &snapshot.data)?;
+            self.state = GuestState::thaw(self.guests.as_deref(), &snapshot.data)?;
             checkers.machine.installed += 1;
             checkers.machine.state(self.me, self.applied, &self.state.machine)?;
             if let Some(frozen) = self.state.guest()? {

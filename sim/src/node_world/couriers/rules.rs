@@ -33,7 +33,7 @@ pub(super) const FORBIDDEN: &str = "forbidden/";
 
 /// Keys with their revisions and values, at a revision of their store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Keys {
+pub(super) struct KeysAtRevision {
     pub(super) revision: u64,
     rows: BTreeMap<String, (u64, Bytes)>,
 }
@@ -62,7 +62,7 @@ pub(super) fn is_given(key: &str, value: Option<&Versioned>) -> bool {
     key.starts_with("out/") && value.is_none_or(|it| it.value != BRIEF)
 }
 
-impl Keys {
+impl KeysAtRevision {
     fn of(store: &Store, of: Option<&str>, is: impl Fn(&str, Option<&Versioned>) -> bool) -> Self {
         let table = store.keys_of(of).expect("checked after each entry");
         let rows = table.iter().filter(|row| is(row.key, row.value));
@@ -79,12 +79,12 @@ impl Keys {
 }
 
 impl Known {
-    pub(super) fn given(&self) -> Keys {
-        Keys::of(&self.store, None, is_given)
+    pub(super) fn given(&self) -> KeysAtRevision {
+        KeysAtRevision::of(&self.store, None, is_given)
     }
 
-    pub(super) fn held(&self) -> Keys {
-        Keys::of(&self.store, Some(OTHER), |_, _| true)
+    pub(super) fn held(&self) -> KeysAtRevision {
+        KeysAtRevision::of(&self.store, Some(OTHER), |_, _| true)
     }
 
     pub(super) fn courier(&self) -> &Courier<Versioned, Request, Answer> {
@@ -111,11 +111,14 @@ impl Known {
     /// Checks the next state.
     pub(super) fn advance(&mut self, store: Store) -> Check {
         ensure(store.couriers().get(OTHER).is_ok(), REPLICATED, || "the courier is gone".into())?;
-        let wrong =
-            Keys::of(&store, None, |key, _| key.starts_with(STALE) || key.starts_with(FORBIDDEN));
+        let wrong = KeysAtRevision::of(&store, None, |key, _| {
+            key.starts_with(STALE) || key.starts_with(FORBIDDEN)
+        });
         ensure(wrong.rows.is_empty(), AS_A_CLIENT, || format!("these were written: {wrong:?}"))?;
         let mut latest_of_life = BTreeMap::new();
-        for (key, (revision, _)) in &Keys::of(&store, None, |key, _| key.starts_with(SOUND)).rows {
+        for (key, (revision, _)) in
+            &KeysAtRevision::of(&store, None, |key, _| key.starts_with(SOUND)).rows
+        {
             let is_once = self.store.key(key).is_none_or(|before| before.revision == *revision);
             ensure(is_once, ONCE_IN_ORDER, || format!("{key} was written again"))?;
             let earlier = latest_of_life.insert(key.split('/').nth(2).map(String::from), *revision);

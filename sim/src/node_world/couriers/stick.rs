@@ -1,6 +1,6 @@
 //! A bundle in transit, its metadata for the checks, and ways to damage it.
 
-use super::rules::{self, Keys, OTHER, ensure};
+use super::rules::{self, KeysAtRevision, OTHER, ensure};
 use super::side::Side;
 use crate::checkers::Violation;
 use crate::core_world::random::Random;
@@ -22,7 +22,7 @@ pub(super) struct Stick {
     pieces: Vec<Piece>,
     /// The sender's life, and all keys that it gave then.
     pub(super) life: u8,
-    pub(super) given: Keys,
+    pub(super) given: KeysAtRevision,
     pub(super) was_taken: bool,
 }
 

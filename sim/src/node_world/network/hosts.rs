@@ -1,7 +1,7 @@
 //! The machines at the ends of the network: a `Host` is on or off, and may listen. Each of its
 //! lives ends with a kill or power cut, which ends its connections.
 
-use super::{Net, State};
+use super::{Net, NetworkState};
 use holm::Stream;
 use std::collections::VecDeque;
 use std::io;
@@ -83,7 +83,7 @@ impl Host {
     }
 }
 
-impl State {
+impl NetworkState {
     /// Whether a connection attempt is answered at all.
     pub(super) fn answers(&self, from: u64, to: u64) -> bool {
         let cut = |from, to| self.links[&(from, to)].is_cut();

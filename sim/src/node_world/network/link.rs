@@ -2,7 +2,7 @@
 //! bits), and may be cut.
 
 use super::pipe::Ending;
-use super::{Net, State};
+use super::{Net, NetworkState};
 use crate::core_world::random::Random;
 use crate::node_world::plan::Quality;
 use std::time::Duration;
@@ -107,7 +107,7 @@ impl Net {
     }
 }
 
-impl State {
+impl NetworkState {
     /// Delays everything in transit in this direction until at least this time.
     fn delay(&mut self, from: u64, to: u64, at: Instant) {
         for connection in self.connections.values_mut() {

@@ -1,7 +1,7 @@
 //! Connections: a `Connection` is a pair of pipes, one for each direction. Bytes arrive in order,
 //! but in different pieces than written, or never. `half` creates the reader and writer of one end.
 
-use super::{Net, State};
+use super::{Net, NetworkState};
 use crate::core_world::random::Random;
 use std::collections::VecDeque;
 use std::future::Future;
@@ -132,7 +132,7 @@ impl Connection {
     }
 }
 
-impl State {
+impl NetworkState {
     pub(super) fn fail(&mut self, one: u64, other: u64, ending: Ending) -> u64 {
         let mut failed = 0;
         for connection in self.connections.values_mut() {
@@ -306,7 +306,7 @@ struct End {
 impl Drop for End {
     fn drop(&mut self) {
         let mut state = self.net.state();
-        let State { connections, links, random, .. } = &mut *state;
+        let NetworkState { connections, links, random, .. } = &mut *state;
         if let Some(connection) = connections.get_mut(&self.name) {
             let (from, to) = (connection.ends[self.side], connection.ends[1 - self.side]);
             connection.close(self.side, Instant::now() + links[&(from, to)].latency(random));

@@ -22,9 +22,9 @@ pub(in super::super) struct RelayFaults {
 }
 
 /// All members in their role as relays.
-pub(in super::super) struct Relays(Mutex<State>);
+pub(in super::super) struct Relays(Mutex<RelayState>);
 
-struct State {
+struct RelayState {
     links: Links,
     faults: RelayFaults,
     random: Random,
@@ -73,7 +73,7 @@ const NAME: &str = "the ways of frames";
 impl Relays {
     pub(super) fn new(links: Links, faults: RelayFaults, random: Random) -> Self {
         let (held, paths) = (BTreeMap::new(), BTreeMap::new());
-        Self(Mutex::new(State { links, faults, random, held, paths }))
+        Self(Mutex::new(RelayState { links, faults, random, held, paths }))
     }
 
     /// Ends the faults. Frames that were held back stay lost.
@@ -86,7 +86,7 @@ impl Relays {
         self.state().held.remove(&host);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, RelayState> {
         self.0.lock().expect("nobody panicked")
     }
 
@@ -119,7 +119,7 @@ impl Relays {
     }
 }
 
-impl State {
+impl RelayState {
     fn fate(&mut self, host: u64, frame: &Transit) -> Fate {
         let RelayFaults { lose, repeat, hold, alter } = self.faults;
         let Self { links, random, held, paths, .. } = self;

@@ -1,6 +1,6 @@
 //! The parts of the handshake messages that Noise does not define: the clear part of the first
-//! message (`Head`), the prologue that binds it to the connection, and the `Introduction` in the
-//! second and third.
+//! message (`HandshakeHead`), the prologue that binds it to the connection, and the `Introduction`
+//! in the second and third.
 
 use super::{Credentials, MESSAGE_BYTES_MAX};
 use crate::epoch::Epoch;
@@ -49,7 +49,7 @@ impl Challenge {
 /// └────────────┴─────────────┴────────┴─────┴────────────┴─────────────┴────────┴───────┴──────┘
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct HandshakeHead {
     pub(super) channel: ChannelKind,
     pub(super) features: u64,
     pub(super) cluster: [u8; 8],
@@ -80,7 +80,7 @@ impl From<Channel> for ChannelKind {
     }
 }
 
-impl Head {
+impl HandshakeHead {
     pub(super) fn bytes(&self) -> [u8; HEAD_BYTES] {
         let mut bytes = [0; HEAD_BYTES];
         let mut out = &mut bytes[..];

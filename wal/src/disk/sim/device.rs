@@ -1,6 +1,6 @@
 //! The simulated device's contents, and how they are lost: `Device`, and the files' `Inode`s.
 
-use super::{Faults, Job, Lie};
+use super::{Faults, Lie, PendingJob};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -29,7 +29,7 @@ pub(super) struct Device {
     pub(super) failing_reads: u32,
     pub(super) misdirected: u32,
     /// Jobs that wait while the disk stalls.
-    pub(super) stalled: Option<Vec<Job>>,
+    pub(super) stalled: Option<Vec<PendingJob>>,
     pub(super) capacity: u64,
     pub(super) operations: u64,
     pub(super) operations_max: u64,

@@ -5,7 +5,7 @@ use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::join_protocol::{Occupant, Said};
 use crate::cluster::member_info::epoch_of;
-use crate::driver::Request;
+use crate::driver::DriverRequest;
 use crate::node::Node;
 use crate::node::reading::ReadOptions;
 use holm_raft_core::NodeId;
@@ -30,7 +30,7 @@ async fn look<S: StateMachine>(node: &Node<S>, asked: NodeId) -> Result<Option<O
     let options = ReadOptions { timeout: Some(CONFIRMED_WITHIN), ..ReadOptions::default() };
     node.read_with(options, |_| ()).await?;
     let (reply, answer) = oneshot::channel();
-    node.ask(Request::Committed { reply })?;
+    node.ask(DriverRequest::Committed { reply })?;
     let (me, index, members) = answer.await.map_err(|_| node.stopped_error())?;
     Ok(members.contains(me).then(|| {
         let holder = members.member(asked).map(|member| member.id.incarnation.0);

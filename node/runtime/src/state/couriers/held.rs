@@ -1,5 +1,5 @@
-//! `Held`: the keys that another cluster has given. A bundle's keys go into a `Staged` copy first,
-//! which shares all others with it.
+//! `Imported`: the keys that another cluster has given. A bundle's keys go into a `Staged` copy
+//! first, which shares all others with it.
 
 use super::Cargo;
 use super::limits::Limit;
@@ -12,7 +12,7 @@ use std::ops::Bound::{self, Excluded, Unbounded};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "V: Cargo")]
-pub(super) struct Held<V> {
+pub(super) struct Imported<V> {
     /// `None` before the first bundle.
     pub(super) origin: Option<Origin>,
     pub(super) generation: u64,
@@ -25,7 +25,7 @@ pub(super) struct Held<V> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "V: Cargo")]
 pub(super) struct Staged<V> {
-    pub(super) held: Held<V>,
+    pub(super) held: Imported<V>,
     /// The latest key of a whole bundle.
     last: Option<String>,
     /// How many keys were written or removed.
@@ -37,14 +37,14 @@ pub(super) fn given_bytes(key: &str, value: Option<&impl Serialize>) -> u64 {
     value.map_or(0, |value| (key.len() + size(value)) as u64)
 }
 
-impl<V> Held<V> {
+impl<V> Imported<V> {
     pub(super) fn new(generation: u64) -> Self {
         Self { origin: None, generation, packed_at_ms: 0, keys: Table::default(), bytes: 0 }
     }
 }
 
 impl<V: Cargo> Staged<V> {
-    pub(super) const fn new(held: Held<V>) -> Self {
+    pub(super) const fn new(held: Imported<V>) -> Self {
         Self { held, last: None, changed: 0 }
     }
 
@@ -87,7 +87,7 @@ impl<V: Cargo> Staged<V> {
     }
 
     fn set(&mut self, key: SmolStr, revision: u64, value: Option<V>) {
-        let Held { keys, bytes, .. } = &mut self.held;
+        let Imported { keys, bytes, .. } = &mut self.held;
         *bytes += given_bytes(&key, value.as_ref());
         *bytes = bytes.saturating_sub(given_bytes(&key, keys.get(&key)));
         self.changed += u64::from(keys.copy(key, revision, value));

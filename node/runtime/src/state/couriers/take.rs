@@ -4,7 +4,7 @@
 //! How far a bundle has come is part of the state, so any piece may be proposed twice, and a take
 //! that was interrupted can go on through any member.
 
-use super::held::{Held, Staged};
+use super::held::{Imported, Staged};
 use super::limits::{ANSWERS_KEPT, Limit};
 use super::piece::{Delivery, Manifest, NewOrigin, Origin, Piece, Receipt};
 use super::queue::Queue;
@@ -135,7 +135,7 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Courier<V, Q, A> {
             bug!(CourierGoesBack => is_newer = true);
             is_newer.then(|| Staged::new(self.held.clone()))
         } else {
-            Some(Staged::new(Held::new(0)))
+            Some(Staged::new(Imported::new(0)))
         };
         let has_requests = manifest.answered + manifest.requests > self.unconfirmed.last();
         let receipt = self.receipt(epoch, &manifest);

@@ -1,7 +1,7 @@
 //! Tests of the state with its tables: applied once, frozen and restored together.
 
 use super::*;
-use crate::state::envelope::Place;
+use crate::state::envelope::SessionPlace;
 use holm_raft_core::{Boot, RequestNumber};
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ fn restore(replica: &mut Replica<Sum>, bytes: &[u8]) -> Result<(), Unreadable> {
     replica.restore(bytes, Index(8), LogTime(1))
 }
 
-fn reply(outcome: Outcome<i64>) -> (i64, u64) {
+fn reply(outcome: ProposalResult<i64>) -> (i64, u64) {
     let Applied { reply, index } = outcome.unwrap().applied();
     (reply, index.0)
 }
@@ -153,7 +153,7 @@ fn the_bytes_of_snapshots_stay_as_they_are() {
         let body = Body::Command(Bytes::from_static(body));
         Envelope { boot: Boot(1), number: RequestNumber(1), once, body }
     };
-    let place = Place { session: Index(4), number: 1, answered: 0 };
+    let place = SessionPlace { session: Index(4), number: 1, answered: 0 };
     let opens = in_session(Once::OpensSession { retention: 100 }, b"");
     let numbered = in_session(Once::InSession(place), &[4]);
     for (envelope, index, time) in [(keyed, 3, 1), (opens, 4, 1), (numbered, 5, 2)] {

@@ -73,8 +73,8 @@ fn replies_are_bounded_in_bytes_and_room_comes_back_as_they_expire() {
     assert_eq!(restored.find(&numbered(64), LogTime(101)), Ok(None));
 }
 
-fn place(number: u64, answered: u64) -> Place {
-    Place { session: Index(7), number, answered }
+fn place(number: u64, answered: u64) -> SessionPlace {
+    SessionPlace { session: Index(7), number, answered }
 }
 
 fn opened() -> Retries {
@@ -145,7 +145,7 @@ fn the_bytes_of_all_sessions_replies_are_bounded() {
     let large = usize::try_from(SESSION_BYTES_MAX).unwrap();
     assert_eq!(retries.find_in_session(&place(1, 0), LogTime(1)), Ok(None));
     retries.remember_in_session(&place(1, 0), vec![0; large], Index(9));
-    let other = Place { session: Index(8), number: 1, answered: 0 };
+    let other = SessionPlace { session: Index(8), number: 1, answered: 0 };
     let full = session_full("session_bytes_max");
     assert_eq!(retries.find_in_session(&other, LogTime(1)), full);
     let next = retries.find_in_session(&place(2, 1), LogTime(1));

@@ -85,7 +85,7 @@ pub enum Names {
 
 /// What a page holds so far.
 #[derive(Default)]
-struct Keys {
+struct Filling {
     found: Vec<Found>,
     bytes: usize,
 }
@@ -146,12 +146,12 @@ impl Table<Key, Versioned> {
             Some(Place::Listed { revision, key }) => self.list(wanted, *revision, Some(key)),
             Some(Place::Seen { revision, key: None }) => {
                 let begin = Place::Seen { revision: *revision, key: None };
-                self.follow(wanted, &(revision + 1, None), Keys::default(), begin)
+                self.follow(wanted, &(revision + 1, None), Filling::default(), begin)
             }
             Some(Place::Seen { revision, key: Some(key) }) => {
                 let begin = Place::Seen { revision: *revision, key: Some(key.clone()) };
                 let after = (*revision, Some(key.as_str().into()));
-                self.follow(wanted, &after, Keys::default(), begin)
+                self.follow(wanted, &after, Filling::default(), begin)
             }
         })
     }
@@ -160,7 +160,7 @@ impl Table<Key, Versioned> {
     fn list(&self, wanted: &Wanted, since: u64, after: Option<&str>) -> Page {
         let first = after.map_or(Included(wanted.first()), Excluded);
         let rows = self.range::<str>((first, Unbounded));
-        let mut keys = Keys::default();
+        let mut keys = Filling::default();
         let full = rows.take_while(|row| wanted.has(row.key)).any(|row| !keys.add(row));
         let last = keys.found.last().map(|found| found.key.as_str()).or(after);
         let key = last.unwrap_or(wanted.first()).to_owned();
@@ -177,7 +177,7 @@ impl Table<Key, Versioned> {
         &self,
         wanted: &Wanted,
         after: &(u64, Option<Key>),
-        mut keys: Keys,
+        mut keys: Filling,
         begin: Place,
     ) -> Page {
         let mut last = None;
@@ -228,7 +228,7 @@ impl Store {
     }
 }
 
-impl Keys {
+impl Filling {
     /// Adds a key, unless the page is full.
     fn add(&mut self, change: Latest<'_, Key, Versioned>) -> bool {
         let value = change.value.map(|versioned| versioned.value.clone());

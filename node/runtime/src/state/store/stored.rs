@@ -34,7 +34,7 @@ struct More {
 
 /// As [`Store`] was released.
 #[derive(Deserialize)]
-struct Read {
+struct StoredStore {
     counters: Tree<Key, i64>,
     #[serde(deserialize_with = "rows")]
     keys: Tree<Key, Row<Versioned>>,
@@ -44,9 +44,9 @@ struct Read {
 }
 
 /// The keys of a table as the map that they were.
-struct Keys<'a>(&'a Table<Key, Versioned>);
+struct AsMap<'a>(&'a Table<Key, Versioned>);
 
-impl Serialize for Keys<'_> {
+impl Serialize for AsMap<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let keys = self.0.iter().filter_map(|row| Some((row.key, row.value?)));
         // Postcard has to know the length beforehand.
@@ -65,7 +65,7 @@ impl Serialize for Store {
         let more = More { now_ms, has_changes: self.has_changes, keys, couriers };
         let mut store = serializer.serialize_struct("Store", 4)?;
         store.serialize_field("counters", &self.counters)?;
-        store.serialize_field("keys", &Keys(&self.keys))?;
+        store.serialize_field("keys", &AsMap(&self.keys))?;
         store.serialize_field("revision", &self.keys.revision())?;
         if self.extension() < Extension::Couriers {
             store.serialize_field("more", &(VERSION_WITHOUT_COURIERS, more))?;
@@ -78,7 +78,8 @@ impl Serialize for Store {
 
 impl<'de> Deserialize<'de> for Store {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Read { counters, keys, revision, more } = Read::deserialize(deserializer)?;
+        let StoredStore { counters, keys, revision, more } =
+            StoredStore::deserialize(deserializer)?;
         // The first release remembered no removals.
         let none = || Rest { forgotten: revision, removed: Tree::default(), due: Tree::default() };
         let (now, has_changes, rest, couriers) = match more {

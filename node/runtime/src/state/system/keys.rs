@@ -63,11 +63,11 @@ pub(crate) struct KeyTable {
     rotate: bool,
     /// The longest grace that any policy has had.
     longest_grace: u64,
-    keys: BTreeMap<u32, Key>,
+    keys: BTreeMap<u32, RingKey>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Key {
+pub(crate) struct RingKey {
     /// `None` if it is revoked.
     pub(crate) wrapped: Option<Wrapped>,
     /// The index and the log time of the entry that added it.
@@ -117,7 +117,7 @@ impl KeyTable {
         }
         (self.last, self.rotate) = (key, false);
         let wrapped = Some(wrapped);
-        self.keys.insert(key, Key { wrapped, index: index.0, time: now.0, expires: None });
+        self.keys.insert(key, RingKey { wrapped, index: index.0, time: now.0, expires: None });
     }
 
     pub(super) fn expire(&mut self, now: LogTime) {
@@ -131,7 +131,7 @@ impl KeyTable {
     /// The number of the key that the leader should add now, if any.
     pub(crate) fn wanted(&self, now: LogTime) -> Option<u32> {
         let policy = self.policy?;
-        let seals = |(_, key): (u32, &Key)| {
+        let seals = |(_, key): (u32, &RingKey)| {
             !self.rotate && now.0 < key.time.saturating_add(policy.rotation)
         };
         if self.active().is_some_and(seals) { None } else { self.next() }
@@ -147,15 +147,15 @@ impl KeyTable {
     }
 
     /// The key that seals, with its number.
-    pub(crate) fn active(&self) -> Option<(u32, &Key)> {
+    pub(crate) fn active(&self) -> Option<(u32, &RingKey)> {
         self.key(self.last).filter(|key| key.wrapped.is_some()).map(|key| (self.last, key))
     }
 
-    pub(crate) fn key(&self, key: u32) -> Option<&Key> {
+    pub(crate) fn key(&self, key: u32) -> Option<&RingKey> {
         self.keys.get(&key)
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = (u32, &Key)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (u32, &RingKey)> {
         self.keys.iter().map(|(number, key)| (*number, key))
     }
 

@@ -88,11 +88,11 @@ pub(crate) enum Why {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TicketTable {
-    known: Expiring<Name, Ticket>,
+    known: Expiring<Name, Issued>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Ticket {
+struct Issued {
     purpose: Vec<u8>,
     payload: Vec<u8>,
     /// The log time from which it can't be consumed.
@@ -104,7 +104,7 @@ struct Ticket {
     spent: bool,
 }
 
-impl Entry<Name> for Ticket {
+impl Entry<Name> for Issued {
     fn forgotten(&self) -> u64 {
         self.forgotten
     }
@@ -132,7 +132,7 @@ impl TicketTable {
                 // As long as the command can have an effect, the ticket must be known.
                 let forgotten = expires.saturating_add(remembered).max(void_after);
                 let (consumer, spent) = (None, false);
-                let ticket = Ticket { purpose, payload, expires, forgotten, consumer, spent };
+                let ticket = Issued { purpose, payload, expires, forgotten, consumer, spent };
                 let full = self.known.len() >= TICKETS_MAX
                     || self.known.bytes().saturating_add(ticket.weight(&name)) > TICKETS_BYTES_MAX;
                 if full {
@@ -146,7 +146,7 @@ impl TicketTable {
             }
             Command::Spend { name, purpose, consumer } => match self.known.get(&name) {
                 Some(ticket) if ticket.purpose == purpose && ticket.consumer == Some(consumer) => {
-                    self.known.insert(name, Ticket { spent: true, ..ticket.clone() });
+                    self.known.insert(name, Issued { spent: true, ..ticket.clone() });
                     Reply::Spent
                 }
                 _ => Reply::Refused(Why::Unknown),
@@ -154,7 +154,7 @@ impl TicketTable {
             Command::Withdraw { name, purpose } => match self.known.get(&name) {
                 Some(ticket) if ticket.purpose == purpose && ticket.consumer.is_none() => {
                     // It stays in the table, so that a late duplicate does not issue it again.
-                    self.known.insert(name, Ticket { expires: 0, ..ticket.clone() });
+                    self.known.insert(name, Issued { expires: 0, ..ticket.clone() });
                     Reply::Withdrawn
                 }
                 Some(ticket) if ticket.purpose == purpose => Reply::Refused(Why::Used),
@@ -187,7 +187,7 @@ impl TicketTable {
         let payload = ticket.payload.clone();
         let forgotten = ticket.forgotten.max(now.0.saturating_add(RETRY_MS));
         let consumer = Some(consumer);
-        self.known.insert(name, Ticket { consumer, forgotten, ..ticket.clone() });
+        self.known.insert(name, Issued { consumer, forgotten, ..ticket.clone() });
         Reply::Consumed { payload }
     }
 
@@ -206,7 +206,7 @@ impl TicketTable {
 
     /// How many tickets for this purpose can be consumed at this log time.
     pub(crate) fn open(&self, purpose: &[u8], now: LogTime) -> usize {
-        let open = |ticket: &&Ticket| {
+        let open = |ticket: &&Issued| {
             ticket.purpose == purpose && ticket.consumer.is_none() && now.0 < ticket.expires
         };
         self.known.values().filter(open).count()
@@ -214,7 +214,7 @@ impl TicketTable {
 
     /// The payloads of all tickets for this purpose that are not spent.
     pub(crate) fn payloads(&self, purpose: &[u8]) -> impl Iterator<Item = &[u8]> {
-        let pending = move |ticket: &&Ticket| ticket.purpose == purpose && !ticket.spent;
+        let pending = move |ticket: &&Issued| ticket.purpose == purpose && !ticket.spent;
         self.known.values().filter(pending).map(|ticket| &ticket.payload[..])
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct Rest<K> {
 }
 
 #[derive(Serialize)]
-struct Written<'a, K, V> {
+struct StoredTableRef<'a, K, V> {
     version: u8,
     revision: u64,
     rows: &'a Tree<K, Row<V>>,
@@ -31,7 +31,7 @@ struct Written<'a, K, V> {
 
 #[derive(Deserialize)]
 #[serde(bound = "K: Ord + Clone + Deserialize<'de>, V: Clone + Deserialize<'de>")]
-struct Read<K, V> {
+struct StoredTable<K, V> {
     version: u8,
     revision: u64,
     rows: Tree<K, Row<V>>,
@@ -63,7 +63,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
 impl<K: Ord + Clone + Serialize, V: Serialize> Serialize for Table<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (revision, rows, rest) = (self.revision, &self.rows, self.rest());
-        Written { version: VERSION, revision, rows, rest }.serialize(serializer)
+        StoredTableRef { version: VERSION, revision, rows, rest }.serialize(serializer)
     }
 }
 
@@ -73,7 +73,7 @@ where
     V: Clone + Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Read { version, revision, rows, rest } = Read::deserialize(deserializer)?;
+        let StoredTable { version, revision, rows, rest } = StoredTable::deserialize(deserializer)?;
         if version != VERSION {
             let wrong = format!("a table of version {version}, and this build reads {VERSION}");
             return Err(D::Error::custom(wrong));

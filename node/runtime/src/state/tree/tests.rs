@@ -58,17 +58,17 @@ fn apply(step: &Step, (tree, map): &mut Pair) {
     }
 }
 
-/// Checks what `Node` says of itself, and returns its depth.
-fn check(node: &Node<u16, u8>, above: Option<u16>, behind: Option<u16>) -> usize {
+/// Checks what `Subtree` says of itself, and returns its depth.
+fn check(node: &Subtree<u16, u8>, above: Option<u16>, behind: Option<u16>) -> usize {
     assert!(node.len() <= node.len_max());
     let is_right =
         |key: &u16| above.is_none_or(|it| it <= *key) && behind.is_none_or(|it| *key < it);
     match node {
-        Node::Leaf(rows) => {
+        Subtree::Leaf(rows) => {
             assert!(rows.iter().all(|(key, _)| is_right(key)), "{rows:?} {above:?} {behind:?}");
             1
         }
-        Node::Branch(children) => {
+        Subtree::Branch(children) => {
             let depths = (0..children.len()).map(|at| {
                 assert_ne!(children[at].1.len(), 0);
                 let first = if at == 0 { above } else { Some(children[at].0) };
@@ -141,7 +141,7 @@ fn a_write_after_a_clone_copies_one_node_of_each_level() {
     let clone = tree.clone();
     tree.insert(100_000, 0);
     let mut level = vec![(&tree.root, &clone.root)];
-    while let Some((Node::Branch(one), Node::Branch(other))) =
+    while let Some((Subtree::Branch(one), Subtree::Branch(other))) =
         level.first().map(|(one, other)| (&***one, &***other))
     {
         let pairs = one.iter().zip(other).map(|((_, one), (_, other))| (one, other));

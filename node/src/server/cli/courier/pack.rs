@@ -6,7 +6,7 @@ use crate::server::cli::client::{checked, request};
 use crate::server::cli::{ClientArgs, Failure, print, scaled};
 use crate::server::client::Ask;
 use crate::server::http::couriers::bundles::unframed;
-use crate::server::progress::Progress;
+use crate::server::progress::Spinner;
 use crate::server::signals::until_interrupted;
 use bytes::BytesMut;
 use holm_runtime::courier::{Folder, PART_BYTES_MIN, Writer, Written};
@@ -55,7 +55,7 @@ pub(super) async fn run(at: &ClientArgs, args: &PackArgs) -> Result<(), Failure>
 async fn write(at: &ClientArgs, args: &PackArgs) -> Result<Written, Failure> {
     let (own, client, mut folder) = (args.key.read()?, at.client()?, Folder(args.folder.clone()));
     let ask = Ask::get(format!("{}/bundle?whole={}", path_of(&args.name), args.whole));
-    let progress = Progress::of_bytes(format!("packing for {}", args.name));
+    let progress = Spinner::of_bytes(format!("packing for {}", args.name));
     let mut why = String::new();
     for endpoint in &at.endpoint {
         let writer = Writer::new(&mut folder, &args.name, &own);

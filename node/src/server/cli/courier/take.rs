@@ -7,7 +7,7 @@ use crate::server::cli::client::{NOT_HOLM, checked};
 use crate::server::cli::{ClientArgs, Failure, print};
 use crate::server::client::Client;
 use crate::server::http::couriers::{OLD_BUNDLE, OTHER_ORIGIN};
-use crate::server::progress::Progress;
+use crate::server::progress::Spinner;
 use crate::server::setup::parent_of;
 use holm_runtime::courier::{
     Bundle, BundleError, Flaw, Folder, Manifest, Medium, NewOrigin, Taken, find,
@@ -112,7 +112,7 @@ pub(super) fn fail_with(mut errors: Vec<String>) -> Result<(), Failure> {
 
 impl Run<'_> {
     async fn take(&self, bundle: &Bundle<'_>, new: NewOrigin) -> Result<Taken, NotTaken> {
-        let _progress = Progress::of_work(format!("taking {}", bundle.name().escape_debug()));
+        let _progress = Spinner::of_work(format!("taking {}", bundle.name().escape_debug()));
         bundle.take(&self.own, new, |delivery| self.deliver(delivery)).await
     }
 

@@ -7,7 +7,7 @@ use crate::server::member_thread::MemberThread;
 #[tokio::test]
 async fn what_goes_past_the_router_is_answered_and_counted_as_the_router_does() {
     let direct = alone().await;
-    let app = Shared::new(Arc::default(), open().await);
+    let app = Context::new(Arc::default(), open().await);
     let router = routes(app.clone());
     let long = format!("/v1/kv/{}", "k".repeat(KEY_BYTES_MAX + 1));
     let large = "v".repeat(VALUE_BYTES_MAX + 1);

@@ -7,7 +7,7 @@ use holm_runtime::state::retries::IDEMPOTENCY_KEYS_MAX;
 #[tokio::test]
 async fn who_has_used_many_keys_leaves_the_last_ones_to_others_and_may_repeat_itself() {
     let node = open().await;
-    let app = Shared::new(Arc::default(), node.clone());
+    let app = Context::new(Arc::default(), node.clone());
     let router = routes(app);
     let ask = async |host: u8, key: &str| {
         let caller = Caller { address: [10, 0, 0, host].into(), connection: host.into() };
