@@ -10,6 +10,7 @@ pub(crate) mod encoded;
 pub(crate) mod envelope;
 mod expiring;
 pub mod machine;
+mod packed;
 pub(crate) mod replica;
 pub mod retries;
 pub mod store;

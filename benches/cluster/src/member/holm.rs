@@ -83,7 +83,7 @@ impl Client for Task {
             }
             Work::Read => {
                 let read =
-                    self.node.read(move |store| store.key(&key).map(|found| found.value.clone()));
+                    self.node.read(move |store| store.get(&key).map(|found| found.value));
                 read.await.is_ok()
             }
         }

@@ -10,6 +10,7 @@ use crate::state::store::page::Wanted;
 use crate::state::store::remote::{Delivery, Piece, Request, Write};
 use holm_raft_core::Index;
 use holm_transport::KeyPair;
+use std::ops::Bound::Unbounded;
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
@@ -60,7 +61,10 @@ fn as_pieces(mut input: &[u8]) -> bool {
         has_ended |= store.courier(Step::Take { epoch: 0, delivery }, Index(2)).is_ok() && is_last;
     }
     let own = store.keys_of(None).expect("its own");
-    assert!(own.iter().all(|row| row.key.starts_with("in/")), "only accepted keys are written");
+    assert!(
+        own.rows(Unbounded).all(|(key, ..)| key.starts_with("in/")),
+        "only accepted keys are written"
+    );
     let held = store.keys_of(Some(&name())).expect("it was added");
     held.page(&Wanted::Prefix(String::new()), None).expect("a first page");
     let contents = store.contents(&name(), 0).expect("it was added");

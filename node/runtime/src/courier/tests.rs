@@ -84,7 +84,7 @@ impl Side {
 
     /// The held keys, as `KEY@REVISION`.
     fn held(&self) -> Vec<String> {
-        let keys = self.store.keys_of(Some(OTHER)).unwrap().iter();
+        let keys = self.store.couriers().get(OTHER).unwrap().held().iter();
         keys.map(|row| format!("{}@{}", row.key, row.revision)).collect()
     }
 

@@ -2,23 +2,26 @@
 //! [`Command`]s and their [`Reply`]s.
 
 mod change;
+mod keyspace;
 #[doc(hidden)]
 pub mod page;
 pub mod remote;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod unpacked;
 
 use crate::cluster::status::Extension;
 use crate::state::codec::{decode, encode};
 use crate::state::couriers::Couriers;
 use crate::state::couriers::refusal::Refusal;
 use crate::state::machine::{Position, StateMachine};
-use crate::state::table::Table;
+use crate::state::table::TableView;
 use crate::state::tree::Tree;
 use bytes::Bytes;
 pub use change::{Change, Changed, Put};
 use holm_raft_core::{Index, bug};
+use keyspace::Keyspace;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use std::time::Duration;
@@ -35,7 +38,7 @@ pub type Key = SmolStr;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Store {
     counters: Tree<Key, i64>,
-    keys: Table<Key, Versioned>,
+    keys: Keyspace,
     /// The log time of the latest command.
     now: Duration,
     /// Whether a [`Change`] was applied: then every member knows them.
@@ -122,8 +125,15 @@ impl Store {
 
     /// A key's value and revision.
     #[must_use]
-    pub fn key(&self, key: &str) -> Option<&Versioned> {
+    pub fn get(&self, key: &str) -> Option<Versioned> {
         self.keys.get(key)
+    }
+
+    /// The same by reference. Keys are packed, so this makes a copy and keeps it until any key
+    /// changes. To read many keys, use [`get`](Self::get).
+    #[must_use]
+    pub fn key(&self, key: &str) -> Option<&Versioned> {
+        self.keys.get_ref(key)
     }
 
     /// The revision of the latest change of any key; 0 before the first.
@@ -137,7 +147,10 @@ impl Store {
     /// # Errors
     /// [`Refusal::NoSuchCourier`].
     #[doc(hidden)]
-    pub fn keys_of(&self, courier: Option<&str>) -> Result<&Table<Key, Versioned>, Refusal> {
+    pub fn keys_of(
+        &self,
+        courier: Option<&str>,
+    ) -> Result<&(dyn TableView<Versioned> + 'static), Refusal> {
         courier.map_or(Ok(&self.keys), |name| Ok(self.couriers.get(name)?.held()))
     }
 
@@ -161,15 +174,15 @@ impl Store {
         }
     }
 
-    fn put(&mut self, key: String, value: Bytes, expect: Option<u64>) -> Reply {
+    fn put(&mut self, key: &str, value: &[u8], expect: Option<u64>) -> Reply {
         // Without an expected revision, one lookup is enough.
         if expect.is_some()
-            && let Some(refusal) = self.conflict(&key, expect)
+            && let Some(refusal) = self.conflict(key, expect)
         {
             return refusal;
         }
         let revision = self.next_revision();
-        self.keys.insert(key.into(), Versioned { value, revision });
+        self.keys.put(key, value, revision, None);
         Reply::Put { revision }
     }
 
@@ -177,7 +190,8 @@ impl Store {
         if let Some(refusal) = self.conflict(key, expect) {
             return refusal;
         }
-        self.keys.remove(key).map_or(Reply::Missing, |revision| Reply::Deleted { revision })
+        let revision = self.next_revision();
+        if self.keys.remove(key, revision) { Reply::Deleted { revision } } else { Reply::Missing }
     }
 
     fn conflict(&self, key: &str, expect: Option<u64>) -> Option<Reply> {
@@ -199,7 +213,7 @@ impl StateMachine for Store {
     fn apply(&mut self, command: Command) -> Reply {
         match command {
             Command::Add { name, by } => self.add(name, by),
-            Command::Put { key, value, expect } => self.put(key, value, expect),
+            Command::Put { key, value, expect } => self.put(&key, &value, expect),
             Command::Delete { key, expect } => self.delete(&key, expect),
         }
     }
@@ -220,6 +234,10 @@ impl StateMachine for Store {
 
     fn due(&self) -> Option<Duration> {
         self.keys.due()
+    }
+
+    fn may_block(&self, to: Position) -> bool {
+        self.due().is_some_and(|due| due <= to.time) || self.keys.has_many_copies()
     }
 
     fn is_always_readable() -> bool {

@@ -1,19 +1,23 @@
 //! [`Table`], a map for a replicated state that can say what has changed since a revision.
 
 mod numbered;
+pub(crate) mod removals;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod view;
 
 use crate::state::tree::Tree;
 use holm_raft_core::bug;
 use numbered::Numbered;
+use removals::Removals;
 use serde::{Deserialize, Serialize};
 use std::borrow::Borrow;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::RangeBounds;
 use std::time::Duration;
-pub(crate) use stored::Rest;
+#[doc(hidden)]
+pub use view::{Listing, TableView};
 
 /// A map that can say what has changed since a revision. Use it as a field of your state machine:
 /// readers that keep a copy of it, on this machine or elsewhere, then need only the changes.
@@ -40,20 +44,14 @@ pub(crate) use stored::Rest;
 /// ```
 ///
 /// Invariants: `changes` holds the latest change of each key in `rows` and `removed`, and no other;
-/// no key is in both; each key in `due` is in `rows`; no revision is above `revision`, and all
-/// removals after `forgotten` are in `removed`.
+/// no key is in both; each key in `due` is in `rows`; no revision is above `revision`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table<K, V> {
     rows: Tree<K, Row<V>>,
     /// Keys by the revisions of their latest changes. The key is always there; `None` serves to
     /// look for the first key of a revision.
     changes: Tree<(u64, Option<K>), ()>,
-    /// Removed keys, with the revisions of their removals.
-    removed: Numbered<K>,
-    /// What the names of the removed keys take.
-    removed_bytes: usize,
-    /// The latest removal that is no longer remembered.
-    forgotten: u64,
+    removed: Removals<K>,
     /// When keys expire, in milliseconds of log time.
     due: Numbered<K>,
     /// The revision of the latest change; 0 before the first.
@@ -62,9 +60,9 @@ pub struct Table<K, V> {
 
 /// A value, and the revision of the change that wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Row<V> {
-    pub(crate) revision: u64,
-    pub(crate) value: V,
+struct Row<V> {
+    revision: u64,
+    value: V,
 }
 
 /// The latest change of a key.
@@ -77,11 +75,6 @@ pub struct Latest<'a, K, V> {
     /// The key's value; `None` if the key was removed.
     pub value: Option<&'a V>,
 }
-
-/// The most removals that a table remembers.
-pub(crate) const REMOVALS_MAX: usize = 100_000;
-/// The most bytes that their keys take, as postcard encodes them.
-pub(crate) const REMOVED_BYTES_MAX: usize = 16 << 20;
 
 impl<K: Ord, V> Table<K, V> {
     /// A key's value.
@@ -141,30 +134,15 @@ impl<K: Ord, V> Table<K, V> {
     /// because the table has not come that far: then read [`iter`](Self::iter), and go on from
     /// [`revision`](Self::revision).
     pub fn changes(&self, since: u64) -> Option<impl Iterator<Item = Latest<'_, K, V>>> {
-        let is_known = (self.forgotten..=self.revision).contains(&since);
-        is_known.then(|| self.changes_after(&(since + 1, None)))
+        let is_known = (self.removed.forgotten()..=self.revision).contains(&since);
+        let changes = is_known.then(|| self.changes_from(since + 1))?;
+        Some(changes.map(|(revision, key)| Latest { key, revision, value: self.get(key) }))
     }
 
-    /// Changes behind this one, whether it exists or not. `None` comes before all keys of a
-    /// revision.
-    pub(crate) fn changes_after(
-        &self,
-        place: &(u64, Option<K>),
-    ) -> impl Iterator<Item = Latest<'_, K, V>> + use<'_, K, V> {
-        self.changes.range(Excluded(place)).filter_map(|((revision, key), ())| {
-            let key = key.as_ref()?;
-            Some(Latest { key, revision: *revision, value: self.get(key) })
-        })
-    }
-
-    /// The latest removal that is no longer remembered.
-    pub(crate) const fn forgotten(&self) -> u64 {
-        self.forgotten
-    }
-
-    /// Whether this key expires at some time.
-    pub(crate) fn expires(&self, key: &K) -> bool {
-        self.due.numbers().contains_key(key)
+    /// The keys that were last changed in this revision or a later one.
+    fn changes_from(&self, revision: u64) -> impl Iterator<Item = (u64, &K)> {
+        let changes = self.changes.range(Excluded(&(revision, None)));
+        changes.filter_map(|((revision, key), ())| Some((*revision, key.as_ref()?)))
     }
 
     /// When the next key expires.
@@ -204,9 +182,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     /// of the key ends that.
     pub fn expire_at(&mut self, key: &K, time: Duration) {
         if self.rows.contains_key(key) {
-            // Log time has whole milliseconds, and no key may expire early.
-            let time = time.as_nanos().div_ceil(1_000_000);
-            self.due.insert(key.clone(), u64::try_from(time).unwrap_or(u64::MAX));
+            self.due.insert(key.clone(), due_ms(time));
         }
     }
 
@@ -238,7 +214,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         self.due.remove(&key);
         let before = match self.rows.insert(key.clone(), row) {
             Some(before) => Some(before.revision),
-            None => self.removed.remove(&key).inspect(|_| self.removed_bytes -= size(&key)),
+            None => self.removed.take(&key),
         };
         if let Some(before) = before {
             self.changes.remove_present(&(before, Some(key.clone())));
@@ -252,20 +228,20 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         self.changes.remove_present(&(before.revision, Some(key.clone())));
         bug!(RemovalForgotten => return true);
         self.changes.insert((revision, Some(key.clone())), ());
-        self.removed_bytes += size(&key);
-        self.removed.insert(key, revision);
-        while self.removed.len() > REMOVALS_MAX || self.removed_bytes > REMOVED_BYTES_MAX {
-            let (revision, key) = self.removed.pop_first().expect("there is one at least");
-            self.removed_bytes -= size(&key);
+        self.removed.add(key, revision, |revision, key| {
             self.changes.remove_present(&(revision, Some(key)));
-            self.forgotten = revision;
-        }
+        });
         true
     }
 }
 
 fn latest<'a, K, V>((key, row): (&'a K, &'a Row<V>)) -> Latest<'a, K, V> {
     Latest { key, revision: row.revision, value: Some(&row.value) }
+}
+
+/// Log time has whole milliseconds, and no key may expire early.
+pub(crate) fn due_ms(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 /// The length in postcard of a part of the state.
@@ -287,9 +263,7 @@ impl<K, V> Default for Table<K, V> {
         Self {
             rows: Tree::default(),
             changes: Tree::default(),
-            removed: Numbered::default(),
-            removed_bytes: 0,
-            forgotten: 0,
+            removed: Removals::default(),
             due: Numbered::default(),
             revision: 0,
         }

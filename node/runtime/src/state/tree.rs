@@ -12,6 +12,7 @@ use std::fmt;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::slice;
 use std::sync::Arc;
+pub(crate) use stored::{deserialize_rows, serialize_rows};
 
 /// The most rows of a leaf. With more, a write after a freeze copies more.
 const LEAF: usize = 16;
@@ -28,8 +29,7 @@ pub(crate) struct Tree<K, V> {
 #[derive(Clone)]
 enum Subtree<K, V> {
     Leaf(Vec<(K, V)>),
-    /// Each child has a key that comes behind all keys of the child before it, and before none of
-    /// its own. The key of the first child means nothing.
+    /// Each child has its lowest key beside it. Only the key of the first child means nothing.
     Branch(Vec<Child<K, V>>),
 }
 
@@ -60,11 +60,19 @@ impl<K, V> Tree<K, V> {
     }
 
     pub(crate) fn first(&self) -> Option<(&K, &V)> {
+        self.root.first().map(|(key, value)| (key, value))
+    }
+
+    /// The leaf that has this key, or else the key before it.
+    fn leaf<Q: Ord + ?Sized>(&self, key: &Q) -> &[(K, V)]
+    where
+        K: Borrow<Q>,
+    {
         let mut node = &self.root;
         loop {
             match &**node {
-                Subtree::Leaf(rows) => return rows.first().map(|(key, value)| (key, value)),
-                Subtree::Branch(children) => node = &children[0].1,
+                Subtree::Leaf(rows) => return rows,
+                Subtree::Branch(children) => node = &children[child(children, key)].1,
             }
         }
     }
@@ -73,16 +81,18 @@ impl<K, V> Tree<K, V> {
     where
         K: Borrow<Q>,
     {
-        let mut node = &self.root;
-        loop {
-            match &**node {
-                Subtree::Leaf(rows) => {
-                    let (key, value) = &rows[find(rows, key).ok()?];
-                    return Some((key, value));
-                }
-                Subtree::Branch(children) => node = &children[child(children, key)].1,
-            }
-        }
+        let rows = self.leaf(key);
+        let (key, value) = &rows[find(rows, key).ok()?];
+        Some((key, value))
+    }
+
+    /// The last row up to this key.
+    pub(crate) fn floor(&self, key: &K) -> Option<&(K, V)>
+    where
+        K: Ord,
+    {
+        let rows = self.leaf(key);
+        Some(&rows[floor(rows, key)?])
     }
 
     pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
@@ -104,11 +114,15 @@ impl<K, V> Tree<K, V> {
     where
         K: Borrow<Q>,
     {
-        let is_before = |key: &K| match from {
+        self.skip(|key| match from {
             Included(from) => key.borrow() < from,
             Excluded(from) => key.borrow() <= from,
             Unbounded => false,
-        };
+        })
+    }
+
+    /// The rows after those for which `is_before` holds.
+    pub(crate) fn skip(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
         let (mut above, mut node) = (Vec::new(), &self.root);
         loop {
             match &**node {
@@ -142,12 +156,22 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     where
         K: Borrow<Q>,
     {
+        let (found, value) = self.floor_mut(key)?;
+        (found.borrow() == key).then_some(value)
+    }
+
+    /// The last row up to this key.
+    pub(crate) fn floor_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(&K, &mut V)>
+    where
+        K: Borrow<Q>,
+    {
         let mut node = &mut self.root;
         loop {
             match Arc::make_mut(node) {
                 Subtree::Leaf(rows) => {
-                    let at = find(rows, key).ok()?;
-                    return Some(&mut rows[at].1);
+                    let at = floor(rows, key)?;
+                    let (key, value) = &mut rows[at];
+                    return Some((key, value));
                 }
                 Subtree::Branch(children) => {
                     let at = child(children, key);
@@ -220,6 +244,10 @@ impl<K: Ord + Clone, V: Clone> Subtree<K, V> {
                 if children[at].1.len() == 0 {
                     children.remove(at);
                 } else {
+                    let (lowest, below) = &mut children[at];
+                    if (*lowest).borrow() == key {
+                        *lowest = below.first().expect("it is not empty").0.clone();
+                    }
                     join(children, at);
                 }
                 removed
@@ -258,6 +286,13 @@ impl<K, V> Subtree<K, V> {
         }
     }
 
+    fn first(&self) -> Option<&(K, V)> {
+        match self {
+            Self::Leaf(rows) => rows.first(),
+            Self::Branch(children) => children[0].1.first(),
+        }
+    }
+
     fn only_child(&self) -> Option<Arc<Self>> {
         match self {
             Self::Branch(children) if children.len() == 1 => Some(Arc::clone(&children[0].1)),
@@ -282,6 +317,10 @@ fn find<K: Borrow<Q>, V, Q: Ord + ?Sized>(rows: &[(K, V)], key: &Q) -> Result<us
         }
     }
     Err(0)
+}
+
+fn floor<K: Borrow<Q>, V, Q: Ord + ?Sized>(rows: &[(K, V)], key: &Q) -> Option<usize> {
+    find(rows, key).map_or_else(|at| at.checked_sub(1), Some)
 }
 
 /// The child that has this key, if any has.

@@ -20,6 +20,7 @@ use holm_runtime::state::answer::Applied;
 use holm_runtime::state::store::remote::{Request, Write};
 use holm_runtime::state::store::{Command, Reply, Store};
 use serde::Serialize;
+use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
 pub(super) async fn read(
@@ -34,7 +35,7 @@ pub(super) async fn read(
     let conditions = Conditions::of(&headers)?;
     let wanted = key.clone();
     let seen = app.node.read_with(options, move |store| {
-        store.keys_of(of.as_deref()).map(|keys| keys.get(wanted.as_str()).cloned())
+        store.keys_of(of.as_deref()).map(|keys| keys.value(&wanted).map(Cow::into_owned))
     });
     let seen = seen.await.map_err(|error| Problem::of_read(&error))?;
     let found = seen.value?.ok_or_else(|| Problem::no_such_key(&key))?;

@@ -7,6 +7,7 @@ use holm::courier::{Courier, Outcome, Piece};
 use holm::store::remote::{Answer, Request};
 use holm::store::{Reply, Store, Versioned};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Unbounded;
 use std::time::SystemTime;
 
 const REPLICATED: &str = "couriers are replicated";
@@ -65,10 +66,8 @@ pub(super) fn is_given(key: &str, value: Option<&Versioned>) -> bool {
 impl KeysAtRevision {
     fn of(store: &Store, of: Option<&str>, is: impl Fn(&str, Option<&Versioned>) -> bool) -> Self {
         let table = store.keys_of(of).expect("checked after each entry");
-        let rows = table.iter().filter(|row| is(row.key, row.value));
-        let rows = rows.filter_map(|row| {
-            Some((row.key.to_string(), (row.revision, row.value?.value.clone())))
-        });
+        let rows = table.rows(Unbounded).filter(|(key, _, value)| is(key, Some(value)));
+        let rows = rows.map(|(key, at, it)| (key.to_owned(), (at, it.value.clone())));
         Self { revision: table.revision(), rows: rows.collect() }
     }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Table;
-use crate::state::table::REMOVALS_MAX;
+use crate::state::table::removals::REMOVALS_MAX;
 use holm_transport::PublicKey;
 
 /// How often a step succeeds, and the limit that stops it.

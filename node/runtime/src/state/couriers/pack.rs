@@ -5,21 +5,29 @@ use super::limits::{Limit, PIECE_BYTES};
 use super::piece::{Given, Manifest, Piece, Receipt};
 use super::refusal::Refusal;
 use super::{Cargo, Courier, Couriers};
-use crate::state::table::{Latest, Table, size};
+use crate::state::table::{Listing, Table, TableView, size};
 use holm_raft_core::bug;
 use serde::Serialize;
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 use std::iter;
-use std::ops::Bound::{Included, Unbounded};
+use std::ops::Bound::Included;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::SystemTime;
 
 /// What the next bundle for a courier holds. It shares its memory with the state.
 pub struct Contents<K, V, Q, A> {
     courier: Courier<V, Q, A>,
-    table: Table<K, V>,
+    source: Source<K, V>,
     epoch: u64,
-    since: u64,
+    /// The revision that the other side has.
+    base: u64,
     piece_bytes: usize,
+}
+
+/// The frozen keys.
+pub(crate) enum Source<K, V> {
+    Table(Table<K, V>),
+    Store(Box<dyn TableView<V> + Send + Sync + UnwindSafe + RefUnwindSafe>),
 }
 
 impl<V: Cargo, Q: Cargo, A: Cargo> Couriers<V, Q, A> {
@@ -34,10 +42,17 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Couriers<V, Q, A> {
         table: &Table<K, V>,
         epoch: u64,
     ) -> Result<Contents<K, V, Q, A>, Refusal> {
+        self.contents_of(name, Source::Table(table.clone()), epoch)
+    }
+
+    pub(crate) fn contents_of<K>(
+        &self,
+        name: &str,
+        source: Source<K, V>,
+        epoch: u64,
+    ) -> Result<Contents<K, V, Q, A>, Refusal> {
         let courier = self.get(name)?.clone();
-        let base = courier.base(epoch);
-        let since = if table.changes(base).is_some() { base } else { 0 };
-        Ok(Contents { courier, table: table.clone(), epoch, since, piece_bytes: PIECE_BYTES })
+        Ok(Contents { base: courier.base(epoch), courier, source, epoch, piece_bytes: PIECE_BYTES })
     }
 }
 
@@ -45,7 +60,7 @@ impl<K: Ord + Borrow<str>, V: Cargo, Q: Cargo, A: Cargo> Contents<K, V, Q, A> {
     /// With all given keys, whatever the other side has.
     #[must_use]
     pub fn whole(self) -> Self {
-        Self { since: 0, ..self }
+        Self { base: 0, ..self }
     }
 
     /// With pieces below [`PIECE_BYTES`], for a receiver with a low `command_bytes_max`.
@@ -61,16 +76,16 @@ impl<K: Ord + Borrow<str>, V: Cargo, Q: Cargo, A: Cargo> Contents<K, V, Q, A> {
     /// [`Refusal::Limit`].
     pub fn pieces(&self, now: SystemTime) -> Result<impl Iterator<Item = Piece<V, Q, A>>, Refusal> {
         let mut total = 0;
-        for row in self.all_keys() {
-            let bytes = given_bytes(row.key.borrow(), row.value);
+        for (key, _, value) in self.all_keys() {
+            let bytes = given_bytes(key, Some(&value));
             Limit::ItemBytes.check(bytes)?;
             total += bytes;
         }
         Limit::GivenMebibytes.check(total >> 20)?;
-        let keys = self.keys().map(|Latest { key, revision, value }| Given {
-            key: key.borrow().to_owned(),
+        let keys = self.keys().map(|(key, revision, value)| Given {
+            key: key.to_owned(),
             revision,
-            value: value.cloned(),
+            value: value.map(Cow::into_owned),
         });
         Ok(iter::once(Piece::Begin(Box::new(self.manifest(now))))
             .chain(batches(keys, self.piece_bytes).map(Piece::Keys))
@@ -91,8 +106,8 @@ impl<K: Ord + Borrow<str>, V: Cargo, Q: Cargo, A: Cargo> Contents<K, V, Q, A> {
             one_way: terms.one_way,
             packed_at_ms: crate::config::time::millis(now),
             gives: terms.gives.clone(),
-            since: self.since,
-            revision: self.table.revision(),
+            since: self.since(),
+            revision: self.table().revision(),
             keys: self.keys().count() as u64,
             answered: open.dropped(),
             requests: open.len(),
@@ -101,32 +116,44 @@ impl<K: Ord + Borrow<str>, V: Cargo, Q: Cargo, A: Cargo> Contents<K, V, Q, A> {
         }
     }
 
-    /// The keys of the bundle.
-    fn keys(&self) -> Box<dyn Iterator<Item = Latest<'_, K, V>> + '_> {
-        if self.since == 0 {
-            return Box::new(self.all_keys());
+    fn table(&self) -> &dyn TableView<V> {
+        match &self.source {
+            Source::Table(table) => table,
+            Source::Store(keys) => &**keys,
         }
-        let changes = self.table.changes(self.since).expect("checked when it was frozen");
-        bug!(CourierGivesEverything => return Box::new(changes));
-        let given = changes.filter(|change| self.courier.terms.gives(change.key.borrow()));
+    }
+
+    /// The bundle has the changes after this revision; 0 if it has all keys.
+    fn since(&self) -> u64 {
+        let known = self.table().forgotten()..=self.table().revision();
+        if known.contains(&self.base) { self.base } else { 0 }
+    }
+
+    /// The keys of the bundle, with their revisions and values.
+    fn keys(&self) -> Listing<'_, (&str, u64, Option<Cow<'_, V>>)> {
+        if self.since() == 0 {
+            return Box::new(self.all_keys().map(|(key, at, value)| (key, at, Some(value))));
+        }
+        let table = self.table();
+        let changes = table.changes_after(self.since() + 1, None);
+        let with_value = |(at, key)| (key, at, table.value(key));
+        bug!(CourierGivesEverything => return Box::new(changes.map(with_value)));
+        let given = changes.filter(|(_, key)| self.courier.terms.gives(key)).map(with_value);
         bug!(CourierGivesExpiring => return Box::new(given));
         // A key that expires may have been given before, so it counts as removed.
-        Box::new(given.map(|change| Latest {
-            value: change.value.filter(|_| !self.table.expires(change.key)),
-            ..change
-        }))
+        Box::new(given.map(|(key, at, value)| (key, at, value.filter(|_| !table.expires(key)))))
     }
 
     /// All given keys, by name.
-    fn all_keys(&self) -> impl Iterator<Item = Latest<'_, K, V>> {
+    fn all_keys(&self) -> impl Iterator<Item = (&str, u64, Cow<'_, V>)> {
         let mut prefixes: Vec<&str> = self.courier.terms.gives.iter().map(String::as_str).collect();
         prefixes.sort_unstable();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
         let rows = prefixes.into_iter().flat_map(|prefix| {
-            let rows = self.table.range::<str>((Included(prefix), Unbounded));
-            rows.take_while(move |row| row.key.borrow().starts_with(prefix))
+            let rows = self.table().rows(Included(prefix));
+            rows.take_while(move |(key, ..)| key.starts_with(prefix))
         });
-        rows.filter(|row| !self.table.expires(row.key))
+        rows.filter(|(key, ..)| !self.table().expires(key))
     }
 }
 

@@ -7,7 +7,7 @@
 
 #[cfg(doc)]
 use super::Command;
-use super::{Key, Reply, Store, Versioned};
+use super::{Reply, Store};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,22 +87,13 @@ impl Store {
             return Changed::Conflict { revisions };
         }
         let revision = self.next_revision();
-        let due: Vec<_> = put
-            .iter()
-            .filter_map(|(key, put)| {
-                let ttl = Duration::from_millis(put.ttl_ms?);
-                Some((Key::from(key.as_str()), self.now.saturating_add(ttl)))
-            })
-            .collect();
-        let removed = delete.into_iter().filter(|key| !put.contains_key(key));
-        let removed: Vec<_> = removed.map(|key| (Key::from(key), None)).collect();
-        let written = put
-            .into_iter()
-            .map(|(key, put)| (Key::from(key), Some(Versioned { value: put.value, revision })));
-        let revision = self.keys.change(written.chain(removed));
-        for (key, due) in due {
-            self.keys.expire_at(&key, due);
+        for (key, Put { value, ttl_ms }) in &put {
+            let due = ttl_ms.map(|ttl| self.now.saturating_add(Duration::from_millis(ttl)));
+            self.keys.put(key, value, revision, due);
         }
-        Changed::Applied { revision }
+        for key in delete.iter().filter(|key| !put.contains_key(*key)) {
+            self.keys.remove(key, revision);
+        }
+        Changed::Applied { revision: self.revision() }
     }
 }

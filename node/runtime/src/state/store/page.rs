@@ -8,9 +8,10 @@
 mod tests;
 
 use super::{Key, Store, Versioned};
-use crate::state::table::{Latest, Table};
+use crate::state::table::TableView;
 use bytes::Bytes;
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::borrow::Cow;
+use std::ops::Bound::{Excluded, Included};
 
 /// The most keys of one page.
 pub const PAGE_KEYS_MAX: usize = 1_000;
@@ -129,7 +130,7 @@ impl Place {
 }
 
 #[doc(hidden)]
-impl Table<Key, Versioned> {
+impl dyn TableView<Versioned> {
     /// The keys that have changed since `place`; those that exist if there is none, or if nobody
     /// knows any more what has changed since then. `None`: this member has not come that far yet.
     #[must_use]
@@ -144,14 +145,10 @@ impl Table<Key, Versioned> {
         Some(match place {
             None => Page { reset: true, ..self.list(wanted, revision, None) },
             Some(Place::Listed { revision, key }) => self.list(wanted, *revision, Some(key)),
-            Some(Place::Seen { revision, key: None }) => {
-                let begin = Place::Seen { revision: *revision, key: None };
-                self.follow(wanted, &(revision + 1, None), Filling::default(), begin)
-            }
-            Some(Place::Seen { revision, key: Some(key) }) => {
-                let begin = Place::Seen { revision: *revision, key: Some(key.clone()) };
-                let after = (*revision, Some(key.as_str().into()));
-                self.follow(wanted, &after, Filling::default(), begin)
+            Some(begin @ Place::Seen { revision, key }) => {
+                let after =
+                    key.as_deref().map_or((revision + 1, None), |key| (*revision, Some(key)));
+                self.follow(wanted, after, Filling::default(), begin.clone())
             }
         })
     }
@@ -159,9 +156,9 @@ impl Table<Key, Versioned> {
     /// Lists keys by name, and then what has changed since the list was begun, at revision `since`.
     fn list(&self, wanted: &Wanted, since: u64, after: Option<&str>) -> Page {
         let first = after.map_or(Included(wanted.first()), Excluded);
-        let rows = self.range::<str>((first, Unbounded));
+        let mut rows = self.rows(first).take_while(|(key, ..)| wanted.has(key));
         let mut keys = Filling::default();
-        let full = rows.take_while(|row| wanted.has(row.key)).any(|row| !keys.add(row));
+        let full = rows.any(|(key, at, value)| !keys.add(key, at, Some(value)));
         let last = keys.found.last().map(|found| found.key.as_str()).or(after);
         let key = last.unwrap_or(wanted.first()).to_owned();
         let here = Place::Listed { revision: since, key };
@@ -169,29 +166,27 @@ impl Table<Key, Versioned> {
             let revision = self.revision();
             return Page { reset: false, keys: keys.found, more: true, next: here, revision };
         }
-        self.follow(wanted, &(since + 1, None), keys, here)
+        self.follow(wanted, (since + 1, None), keys, here)
     }
 
     /// Finds what has changed after a place, which is `begin` to the reader.
     fn follow(
         &self,
         wanted: &Wanted,
-        after: &(u64, Option<Key>),
+        after: (u64, Option<&str>),
         mut keys: Filling,
         begin: Place,
     ) -> Page {
         let mut last = None;
         let revision = self.revision();
-        for (count, change) in self.changes_after(after).enumerate() {
-            if count == CHANGES_MAX || wanted.has(change.key) && !keys.add(change) {
-                let place = |last: Latest<'_, Key, Versioned>| Place::Seen {
-                    revision: last.revision,
-                    key: Some(last.key.to_string()),
-                };
+        for (count, (at, key)) in self.changes_after(after.0, after.1).enumerate() {
+            if count == CHANGES_MAX || wanted.has(key) && !keys.add(key, at, self.value(key)) {
+                let place =
+                    |(revision, key): (u64, &str)| Place::Seen { revision, key: Some(key.into()) };
                 let next = last.map_or(begin, place);
                 return Page { reset: false, keys: keys.found, more: true, next, revision };
             }
-            last = Some(change);
+            last = Some((at, key));
         }
         let next = Place::Seen { revision, key: None };
         Page { reset: false, keys: keys.found, more: false, next, revision }
@@ -202,15 +197,18 @@ impl Store {
     /// A page of its own keys.
     #[must_use]
     pub fn page(&self, wanted: &Wanted, place: Option<&Place>) -> Option<Page> {
-        self.keys.page(wanted, place)
+        <dyn TableView<Versioned>>::page(&self.keys, wanted, place)
     }
 
     /// Which keys have changed since revision `seen`, which then is the present one.
     #[must_use]
     pub fn changed(&self, seen: &mut u64) -> Names {
         let since = std::mem::replace(seen, self.revision());
-        let Some(changes) = self.keys.changes(since) else { return Names::TooMany };
-        let names: Vec<_> = changes.take(CHANGES_MAX + 1).map(|it| it.key.clone()).collect();
+        if !(self.keys.forgotten()..=*seen).contains(&since) {
+            return Names::TooMany;
+        }
+        let changes = self.keys.changes_after(since + 1, None);
+        let names: Vec<_> = changes.take(CHANGES_MAX + 1).map(|(_, key)| key.into()).collect();
         if names.len() > CHANGES_MAX { Names::TooMany } else { Names::UpTo(*seen, names) }
     }
 
@@ -230,14 +228,13 @@ impl Store {
 
 impl Filling {
     /// Adds a key, unless the page is full.
-    fn add(&mut self, change: Latest<'_, Key, Versioned>) -> bool {
-        let value = change.value.map(|versioned| versioned.value.clone());
-        let bytes = self.bytes + change.key.len() + value.as_ref().map_or(0, Bytes::len);
+    fn add(&mut self, key: &str, revision: u64, value: Option<Cow<'_, Versioned>>) -> bool {
+        let value = value.map(|versioned| versioned.into_owned().value);
+        let bytes = self.bytes + key.len() + value.as_ref().map_or(0, Bytes::len);
         let fits = self.found.len() < PAGE_KEYS_MAX && bytes <= PAGE_BYTES_MAX;
         if fits || self.found.is_empty() {
             self.bytes = bytes;
-            let (key, revision) = (change.key.to_string(), change.revision);
-            self.found.push(Found { key, revision, value });
+            self.found.push(Found { key: key.to_owned(), revision, value });
             return true;
         }
         false

@@ -3,7 +3,7 @@
 //! In the log a [`Step`] stands behind the number 4, as an extension like a [`Change`].
 
 use super::{Change, Changed, Key, Put, Reply, Store, Versioned};
-use crate::state::couriers::pack::Contents;
+use crate::state::couriers::pack::{Contents, Source};
 use crate::state::couriers::refusal::Refusal;
 use crate::state::couriers::terms::Terms;
 use crate::state::couriers::{self, Couriers, Done, piece};
@@ -123,7 +123,7 @@ impl Store {
         name: &str,
         epoch: u64,
     ) -> Result<Contents<Key, Versioned, Request, Answer>, Refusal> {
-        self.couriers.contents(name, &self.keys, epoch)
+        self.couriers.contents_of(name, Source::Store(Box::new(self.keys.clone())), epoch)
     }
 
     pub(crate) fn courier(&mut self, step: Step, index: Index) -> Result<Done, Refusal> {
@@ -146,7 +146,7 @@ impl Store {
                 bug!(CourierIgnoresExpect => write.expect = None);
                 let reply = match (write.expiring(), write.value) {
                     (Some(change), _) => self.change(change).of_one_put(),
-                    (None, Some(value)) => self.put(write.key.clone(), value, write.expect),
+                    (None, Some(value)) => self.put(&write.key, &value, write.expect),
                     (None, None) => self.delete(&write.key, write.expect),
                 };
                 Answer::Written { key: write.key, reply, index }

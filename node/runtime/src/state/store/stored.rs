@@ -7,14 +7,15 @@
 //!
 //! Version 2 is written only once a courier was added, which every member has agreed to.
 
+use super::keyspace::Keyspace;
+use super::keyspace::stored::{Lifetimes, Values};
 use super::remote::{Answer, Request};
 use super::{Key, Store, Versioned};
 use crate::cluster::status::Extension;
 use crate::state::couriers::Couriers;
-use crate::state::table::{Rest, Row, Table};
 use crate::state::tree::Tree;
 use serde::de::{Error, SeqAccess, Visitor};
-use serde::ser::{SerializeMap, SerializeStruct};
+use serde::ser::SerializeStruct;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::time::Duration;
@@ -24,10 +25,10 @@ const VERSION_WITHOUT_COURIERS: u8 = 1;
 
 /// What the first release did not have.
 #[derive(Serialize, Deserialize)]
-struct More {
+struct More<L = Lifetimes> {
     now_ms: u64,
     has_changes: bool,
-    keys: Rest<Key>,
+    keys: L,
     #[serde(skip)]
     couriers: Couriers<Versioned, Request, Answer>,
 }
@@ -36,36 +37,20 @@ struct More {
 #[derive(Deserialize)]
 struct StoredStore {
     counters: Tree<Key, i64>,
-    #[serde(deserialize_with = "rows")]
-    keys: Tree<Key, Row<Versioned>>,
+    keys: Values,
     revision: u64,
     #[serde(default, deserialize_with = "more")]
     more: Option<More>,
 }
 
-/// The keys of a table as the map that they were.
-struct AsMap<'a>(&'a Table<Key, Versioned>);
-
-impl Serialize for AsMap<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let keys = self.0.iter().filter_map(|row| Some((row.key, row.value?)));
-        // Postcard has to know the length beforehand.
-        let mut map = serializer.serialize_map(Some(self.0.len()))?;
-        for (key, value) in keys {
-            map.serialize_entry(key, value)?;
-        }
-        map.end()
-    }
-}
-
 impl Serialize for Store {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let now_ms = u64::try_from(self.now.as_millis()).unwrap_or(u64::MAX);
-        let (keys, couriers) = (self.keys.rest(), self.couriers.clone());
+        let (keys, couriers) = (self.keys.lifetimes(), self.couriers.clone());
         let more = More { now_ms, has_changes: self.has_changes, keys, couriers };
         let mut store = serializer.serialize_struct("Store", 4)?;
         store.serialize_field("counters", &self.counters)?;
-        store.serialize_field("keys", &AsMap(&self.keys))?;
+        store.serialize_field("keys", &self.keys)?;
         store.serialize_field("revision", &self.keys.revision())?;
         if self.extension() < Extension::Couriers {
             store.serialize_field("more", &(VERSION_WITHOUT_COURIERS, more))?;
@@ -81,20 +66,16 @@ impl<'de> Deserialize<'de> for Store {
         let StoredStore { counters, keys, revision, more } =
             StoredStore::deserialize(deserializer)?;
         // The first release remembered no removals.
-        let none = || Rest { forgotten: revision, removed: Tree::default(), due: Tree::default() };
+        let none = || Lifetimes { forgotten: revision, ..Lifetimes::default() };
         let (now, has_changes, rest, couriers) = match more {
             Some(More { now_ms, has_changes, keys, couriers }) => {
                 (now_ms, has_changes, keys, couriers)
             }
             None => (0, false, none(), Couriers::default()),
         };
-        let keys = Table::restored(revision, keys, rest);
+        let keys = Keyspace::restored(revision, keys, rest);
         Ok(Self { counters, keys, now: Duration::from_millis(now), has_changes, couriers })
     }
-}
-
-fn rows<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tree<Key, Row<Versioned>>, D::Error> {
-    Tree::read_with(deserializer, |value: Versioned| Row { revision: value.revision, value })
 }
 
 /// Reads the version and `More`, if there is anything behind the released part.

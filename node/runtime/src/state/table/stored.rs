@@ -1,7 +1,7 @@
 //! A table in a snapshot. It holds the keys with their values and revisions, and [`Rest`]. The
 //! index by revision is built anew from these.
 
-use super::{Numbered, Row, Table, size};
+use super::{Numbered, Removals, Row, Table};
 use crate::state::tree::Tree;
 use holm_raft_core::bug;
 use serde::de::Error;
@@ -12,13 +12,13 @@ const VERSION: u8 = 1;
 /// What a table knows besides its keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "K: Ord + Clone + Deserialize<'de>"))]
-pub(crate) struct Rest<K> {
+struct Rest<K> {
     /// The latest removal that is no longer remembered.
-    pub(crate) forgotten: u64,
+    forgotten: u64,
     /// The others, by their keys.
-    pub(crate) removed: Tree<K, u64>,
+    removed: Tree<K, u64>,
     /// When keys expire, in milliseconds of log time.
-    pub(crate) due: Tree<K, u64>,
+    due: Tree<K, u64>,
 }
 
 #[derive(Serialize)]
@@ -40,23 +40,21 @@ struct StoredTable<K, V> {
 
 impl<K: Ord + Clone, V> Table<K, V> {
     /// What a snapshot needs besides the keys.
-    pub(crate) fn rest(&self) -> Rest<K> {
-        let (removed, due) = (self.removed.numbers().clone(), self.due.numbers().clone());
-        Rest { forgotten: self.forgotten, removed, due }
+    fn rest(&self) -> Rest<K> {
+        let (removed, due) = (self.removed.keys().clone(), self.due.numbers().clone());
+        Rest { forgotten: self.removed.forgotten(), removed, due }
     }
 }
 
 impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     /// The table with these keys.
-    pub(crate) fn restored(revision: u64, rows: Tree<K, Row<V>>, rest: Rest<K>) -> Self {
+    fn restored(revision: u64, rows: Tree<K, Row<V>>, rest: Rest<K>) -> Self {
         let written = rows.iter().map(|(key, row)| (row.revision, Some(key.clone())));
         let removed = rest.removed.iter().map(|(key, revision)| (*revision, Some(key.clone())));
         let mut changes = Tree::of_keys(written.chain(removed));
         bug!(IndexNotRebuilt => changes = Tree::default());
-        let removed_bytes = rest.removed.keys().map(size).sum();
-        let (removed, due) = (Numbered::from(rest.removed), Numbered::from(rest.due));
-        let forgotten = rest.forgotten;
-        Self { rows, changes, removed, removed_bytes, forgotten, due, revision }
+        let removed = Removals::restored(rest.removed, rest.forgotten);
+        Self { rows, changes, removed, due: Numbered::from(rest.due), revision }
     }
 }
 

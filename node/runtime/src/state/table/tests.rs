@@ -1,5 +1,6 @@
 //! What a [`Table`] promises: its limits first, then readers that follow random changes.
 
+use super::removals::REMOVALS_MAX;
 use super::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,13 +42,16 @@ fn content(table: &Numbers) -> BTreeMap<u8, (u64, u32)> {
 /// The invariants of the type.
 fn check<K: Ord + Clone + Serialize + std::fmt::Debug, V>(table: &Table<K, V>) {
     let rows = table.rows.iter().map(|(key, row)| (row.revision, Some(key.clone())));
-    let removed = table.removed.numbers().iter().map(|(key, at)| (*at, Some(key.clone())));
+    let removed = table.removed.keys().iter().map(|(key, at)| (*at, Some(key.clone())));
     let changes: BTreeSet<_> = rows.chain(removed).collect();
     assert!(changes.iter().eq(table.changes.keys()));
-    assert_eq!(changes.len(), table.rows.len() + table.removed.len(), "a key is in both");
+    assert_eq!(changes.len(), table.rows.len() + table.removed.keys().len(), "a key is in both");
     assert!(table.due.numbers().keys().all(|key| table.rows.contains_key(key)));
     assert!(changes.last().is_none_or(|(revision, _)| *revision <= table.revision));
-    assert_eq!(table.removed_bytes, table.removed.numbers().keys().map(size).sum::<usize>());
+    assert_eq!(
+        table.removed,
+        Removals::restored(table.removed.keys().clone(), table.removed.forgotten())
+    );
 }
 
 #[test]
@@ -73,7 +77,7 @@ fn long_names_of_removed_keys_are_forgotten_earlier() {
         table.insert(key.clone(), ());
         table.remove(&key);
     }
-    assert_eq!(table.changes(table.forgotten()).map(Iterator::count), Some(15));
+    assert_eq!(table.changes(table.removed.forgotten()).map(Iterator::count), Some(15));
     check(&table);
 }
 

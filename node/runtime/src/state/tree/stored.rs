@@ -2,19 +2,14 @@
 
 use super::Tree;
 use serde::de::{MapAccess, Visitor};
+use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::marker::PhantomData;
 
 impl<K: Serialize, V: Serialize> Serialize for Tree<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Postcard has to know the length beforehand, and `collect_map` would not tell it.
-        let rows = self.iter();
-        let mut map = serializer.serialize_map(Some(self.len))?;
-        for (key, value) in rows {
-            serde::ser::SerializeMap::serialize_entry(&mut map, key, value)?;
-        }
-        serde::ser::SerializeMap::end(map)
+        serialize_rows(serializer, self.len, self.iter())
     }
 }
 
@@ -24,35 +19,50 @@ where
     V: Clone + Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::read_with(deserializer, |value| value)
+        deserialize_rows::<_, K, V, _>(deserializer)
     }
 }
 
-impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone> Tree<K, V> {
-    /// Deserializes a map, and converts each value as it comes.
-    pub(crate) fn read_with<D: Deserializer<'de>, W: Deserialize<'de>>(
-        deserializer: D,
-        convert: fn(W) -> V,
-    ) -> Result<Self, D::Error> {
-        struct Rows<K, W, V>(fn(W) -> V, PhantomData<K>);
+/// Serializes `len` rows as a map. Postcard needs the length first, and `collect_map` may not know
+/// it.
+pub(crate) fn serialize_rows<S: Serializer>(
+    serializer: S,
+    len: usize,
+    rows: impl Iterator<Item = (impl Serialize, impl Serialize)>,
+) -> Result<S::Ok, S::Error> {
+    let mut map = serializer.serialize_map(Some(len))?;
+    for (key, value) in rows.take(len) {
+        map.serialize_entry(&key, &value)?;
+    }
+    map.end()
+}
 
-        impl<'de, K, W, V: Clone> Visitor<'de> for Rows<K, W, V>
-        where
-            K: Ord + Clone + Deserialize<'de>,
-            W: Deserialize<'de>,
-        {
-            type Value = Tree<K, V>;
+/// Collects the rows of a map as they come.
+pub(crate) fn deserialize_rows<'de, D, K, V, C>(deserializer: D) -> Result<C, D::Error>
+where
+    D: Deserializer<'de>,
+    K: Deserialize<'de>,
+    V: Deserialize<'de>,
+    C: FromIterator<(K, V)>,
+{
+    struct Collect<K, V, C>(PhantomData<(K, V, C)>);
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "a map")
-            }
+    impl<'de, K, V, C> Visitor<'de> for Collect<K, V, C>
+    where
+        K: Deserialize<'de>,
+        V: Deserialize<'de>,
+        C: FromIterator<(K, V)>,
+    {
+        type Value = C;
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-                let rows = std::iter::from_fn(|| map.next_entry().transpose());
-                rows.map(|row| row.map(|(key, value)| (key, self.0(value)))).collect()
-            }
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(f, "a map")
         }
 
-        deserializer.deserialize_map(Rows(convert, PhantomData))
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<C, A::Error> {
+            std::iter::from_fn(|| map.next_entry().transpose()).collect()
+        }
     }
+
+    deserializer.deserialize_map(Collect(PhantomData))
 }

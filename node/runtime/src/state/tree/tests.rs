@@ -88,6 +88,7 @@ fn same((tree, map): &Pair) {
     assert!(tree.iter().eq(map.iter()));
     for from in (0..3_000).step_by(77) {
         assert_eq!(tree.get(&from), map.get(&from));
+        assert_eq!(tree.floor(&from).map(|(key, it)| (key, it)), map.range(..=from).next_back());
         for from in [Included(&from), Excluded(&from), Unbounded] {
             assert!(tree.range(from).eq(map.range((from.cloned(), Unbounded))));
         }

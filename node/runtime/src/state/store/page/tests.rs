@@ -1,11 +1,12 @@
 //! Readers that follow a store page by page, while others write.
 
 use super::*;
+use crate::state::codec::{decode, encode};
 use crate::state::machine::StateMachine;
 use crate::state::store::{Change, Command, Put};
-use crate::state::tree::Tree;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use std::ops::Bound::Unbounded;
 
 /// Two such values fit a page.
 static VALUE: [u8; PAGE_BYTES_MAX / 2 - 100] = [7; PAGE_BYTES_MAX / 2 - 100];
@@ -42,14 +43,10 @@ impl Mirror {
     }
 
     fn is_right(&self, store: &Store) -> bool {
-        let there = store.keys.iter().filter(|row| self.wanted.has(row.key));
-        let there = there.map(|row| (row.key.to_string(), (row.revision, length(row.value))));
+        let there = store.keys.rows(Unbounded).filter(|(key, ..)| self.wanted.has(key));
+        let there = there.map(|(key, at, it)| (key.to_owned(), (at, it.value.len())));
         self.keys == there.collect()
     }
-}
-
-fn length(value: Option<&Versioned>) -> usize {
-    value.map_or(0, |versioned| versioned.value.len())
 }
 
 fn put(store: &mut Store, key: &str, length: usize) {
@@ -106,14 +103,8 @@ fn a_reader_that_has_missed_forgotten_removals_begins_anew() {
     assert!(reader.ask(&store));
     delete(&mut store, "a");
     // As after a snapshot of the first release, which knew no removals.
-    let (revision, forgotten) = (store.revision(), store.revision());
-    let rows = store.keys.iter().map(|row| {
-        let value = row.value.cloned().expect("there");
-        (row.key.clone(), crate::state::table::Row { revision: row.revision, value })
-    });
-    let (removed, due) = (Tree::default(), Tree::default());
-    let rest = crate::state::table::Rest { forgotten, removed, due };
-    store.keys = crate::state::table::Table::restored(revision, rows.collect(), rest);
+    let released = encode(&(&store.counters, &store.keys, store.revision()), Vec::new());
+    store = decode(&released.unwrap()).unwrap();
     let page = store.page(&reader.wanted, reader.place.as_ref()).expect("there");
     assert!(page.reset);
     assert!(reader.ask(&store) && reader.is_right(&store));

@@ -1,0 +1,76 @@
+//! A packed map against a `BTreeMap`, with rows of all sizes.
+
+use super::*;
+use holm_raft_core::split_mix;
+use std::collections::BTreeMap;
+
+type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn check(map: &PackedMap, model: &Model) {
+    assert!(map.iter().eq(model.iter().map(|(key, value)| (&key[..], &value[..]))));
+    assert_eq!((map.len(), map.first()), (model.len(), map.iter().next()));
+    for (boundary, block) in map.blocks.iter() {
+        assert!(block.rows() == 1 || FULL.holds(block));
+        assert!(block.rows() > 0 || *boundary == Boundary::default());
+        assert_eq!(block.used(), block.iter().map(row_bytes).sum::<usize>());
+        assert!(block.iter().all(|(key, value)| map.get(key).unwrap().bytes == value));
+    }
+}
+
+#[test]
+fn it_does_what_a_btree_map_does_and_clones_stay_as_they_were() {
+    for mut seed in 0..4 {
+        let mut below = |end: u64| usize::try_from(split_mix(&mut seed) % end).unwrap();
+        let (mut map, mut model) = (PackedMap::default(), Model::new());
+        let mut frozen = (map.clone(), model.clone());
+        for step in 0..16_000_usize {
+            // Keys that differ only in their number of zeroes, or only behind a boundary's head.
+            let mut key = vec![0; [0, 7, 21, 126][below(4)]];
+            key.extend((0..below(7)).map(|_| [0, 1, 255][below(3)]));
+            if below(16_000) >= step {
+                let len = [0, 126 + below(4), below(40), below(600), below(20_000)][below(41) / 10];
+                let value = vec![step.to_le_bytes()[0]; len];
+                assert_eq!(
+                    map.replace(&key, &value, <[u8]>::to_vec),
+                    model.insert(key.clone(), value)
+                );
+            } else {
+                assert_eq!(map.remove(&key, <[u8]>::to_vec), model.remove(&key));
+            }
+            let from = [Included(&key[..]), Excluded(&key[..]), Unbounded][below(3)];
+            let next = map.range(from).next().map(|(key, it)| (key, it.share(it.bytes).to_vec()));
+            let expected = model.range::<[u8], _>((from, Unbounded)).next();
+            assert_eq!(next, expected.map(|(key, value)| (&key[..], value.clone())));
+            if step % 1_000 == 0 {
+                check(&frozen.0, &frozen.1);
+                frozen = (map.clone(), model.clone());
+            }
+        }
+        check(&model.iter().collect(), &model);
+        check(&model.iter().skip(99).chain(&model).collect(), &model);
+        model.keys().for_each(|key| map.remove(key, |_| ()).unwrap());
+        assert_eq!((map.len(), map.blocks.len()), (0, 1));
+    }
+}
+
+#[test]
+fn sparse_blocks_are_joined() {
+    let mut map: PackedMap = (0..40_000_u32).map(|key| (key.to_be_bytes(), [])).collect();
+    for key in (0..40_000_u32).filter(|key| key % 20 != 0) {
+        map.remove(&key.to_be_bytes(), |_| ()).unwrap();
+    }
+    assert!(map.blocks.len() < map.len() / SPARSE.rows as usize, "{}", map.blocks.len());
+}
+
+#[test]
+fn a_large_value_is_not_copied_for_its_neighbours_or_its_readers() {
+    let mut map: PackedMap = [("b", vec![7; 100_000])].into_iter().collect();
+    let read = |map: &PackedMap| map.get(b"b").map(|it| it.share(it.bytes)).unwrap();
+    let before = read(&map);
+    for key in [b"a", b"c"] {
+        map.insert(key, b"small");
+    }
+    assert_eq!(read(&map).as_ptr(), before.as_ptr());
+    map.insert(b"b", &vec![8; 100_000]);
+    assert_eq!((before[0], read(&map)[0]), (7, 8));
+}
