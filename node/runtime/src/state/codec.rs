@@ -2,10 +2,11 @@
 //! self-describing: it can write some types that it can't read. No member could apply such bytes
 //! once they are committed, so they are checked first.
 
+use memmap2::MmapMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
-use std::io::Write;
+use std::io::{Read, Write};
 
 /// The attributes that lead to an error, and what to do instead.
 fn cure(error: &postcard::Error) -> String {
@@ -47,10 +48,27 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 
 /// Checks that a value can be decoded from the bytes that it was encoded to.
 pub fn check<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), String> {
-    postcard::from_bytes::<T>(bytes).map(drop).map_err(|error| {
-        let (name, length) = (type_name::<T>(), bytes.len());
-        format!("{name} can't be decoded from its own {length} bytes ({error}); {}", cure(&error))
-    })
+    postcard::from_bytes::<T>(bytes)
+        .map(drop)
+        .map_err(|error| not_read_back::<T>(bytes.len() as u64, &error))
+}
+
+pub(super) fn not_read_back<T>(length: u64, error: &postcard::Error) -> String {
+    let name = type_name::<T>();
+    format!("{name} can't be decoded from its own {length} bytes ({error}); {}", cure(error))
+}
+
+/// Decodes a value from a stream of `length` bytes. The outer error is for lack of memory.
+pub(super) fn read<T: DeserializeOwned>(
+    from: impl Read,
+    length: u64,
+) -> Result<postcard::Result<T>, String> {
+    // Postcard keeps here what a type borrows, at worst everything. Strings and bytes that a type
+    // owns only pass through, and the pages of a map take no memory until they are written.
+    let length = usize::try_from(length).unwrap_or(usize::MAX);
+    let mut scratch = MmapMut::map_anon(length)
+        .map_err(|_| format!("its {length} bytes don't fit into memory"))?;
+    Ok(postcard::from_io((from, &mut scratch)).map(|(value, _)| value))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use by_c as selected;
 #[cfg(not(feature = "zstd"))]
 use by_rust as selected;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufReader, BufWriter, Read, Write};
 
 /// How much is compressed at a time.
 const BLOCK_BYTES: usize = 128 << 10;
@@ -55,13 +55,47 @@ pub(crate) fn compress(plain: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Decompresses what must have `length` bytes.
 pub(crate) fn decompress(packed: &[u8], length: u64) -> Result<Vec<u8>, String> {
+    read(packed, length, |reader| {
+        let mut plain = Vec::new();
+        reader.read_to_end(&mut plain).map(|_| plain).map_err(|error| error.to_string())
+    })
+}
+
+/// The same as a stream. `consume` need not read it to its end; the rest is still checked.
+pub(super) fn read<T>(
+    packed: &[u8],
+    length: u64,
+    consume: impl FnOnce(&mut BufReader<&mut dyn Read>) -> Result<T, String>,
+) -> Result<T, String> {
+    let from = selected::decoder(packed).map_err(|error| error.to_string())?;
     // One byte more than expected shows whether there are too many.
-    let plain = selected::decompress(packed, length.saturating_add(1));
-    let plain = plain.map_err(|error| error.to_string())?;
-    if plain.len() as u64 != length {
-        return Err(format!("it has {} bytes of {length}", plain.len()));
+    let limit = length.saturating_add(1);
+    let mut plain = UntilError { from, failed: None }.take(limit);
+    let consumed = consume(&mut BufReader::with_capacity(BLOCK_BYTES, &mut plain));
+    io::copy(&mut plain, &mut io::sink()).map_err(|error| error.to_string())?;
+    match (limit - plain.limit(), plain.into_inner().failed) {
+        (_, Some(error)) => Err(error.to_string()),
+        (found, None) if found != length => Err(format!("it has {found} bytes of {length}")),
+        _ => consumed,
     }
-    Ok(plain)
+}
+
+/// Ends at the first error and keeps it, because postcard would hide it.
+struct UntilError<R> {
+    from: R,
+    failed: Option<io::Error>,
+}
+
+impl<R: Read> Read for UntilError<R> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        if self.failed.is_none() {
+            match self.from.read(to) {
+                Ok(count) => return Ok(count),
+                Err(error) => self.failed = Some(error),
+            }
+        }
+        Ok(0)
+    }
 }
 
 #[cfg(any(test, feature = "zstd"))]
@@ -77,16 +111,14 @@ mod by_c {
         Encoder::new(out, LEVEL)
     }
 
-    pub(super) fn decompress(packed: &[u8], bytes_max: u64) -> io::Result<Vec<u8>> {
-        let mut plain = Vec::new();
-        zstd::stream::read::Decoder::new(packed)?.take(bytes_max).read_to_end(&mut plain)?;
-        Ok(plain)
+    pub(super) fn decoder(packed: &[u8]) -> io::Result<impl Read> {
+        zstd::stream::read::Decoder::with_buffer(packed)
     }
 }
 
 #[cfg(any(test, not(feature = "zstd")))]
 mod by_rust {
-    use ruzstd::decoding::StreamingDecoder;
+    use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
     use std::io::{self, Read, Write};
 
@@ -121,23 +153,32 @@ mod by_rust {
     /// The frame, or one that has `plain` as it is if the encoder has made a mistake: a snapshot
     /// replaces the log, so it must be readable.
     pub(super) fn checked(frame: Vec<u8>, plain: &[u8]) -> Vec<u8> {
-        if decompress(&frame, u64::MAX).is_ok_and(|read| read == plain) {
+        let mut read = Vec::with_capacity(plain.len());
+        if decoder(&frame).and_then(|mut it| it.read_to_end(&mut read)).is_ok() && read == plain {
             frame
         } else {
             compress_to_vec(plain, CompressionLevel::Uncompressed)
         }
     }
 
-    pub(super) fn decompress(mut packed: &[u8], bytes_max: u64) -> io::Result<Vec<u8>> {
-        let mut plain = Vec::new();
-        while let left = bytes_max - plain.len() as u64
-            && left > 0
-            && !packed.is_empty()
-        {
-            let frame = StreamingDecoder::new(&mut packed).map_err(io::Error::other)?;
-            frame.take(left).read_to_end(&mut plain)?;
+    pub(super) fn decoder(packed: &[u8]) -> io::Result<Frames<'_>> {
+        StreamingDecoder::new(packed).map(Frames).map_err(io::Error::other)
+    }
+
+    /// Reads one frame after the other.
+    pub(super) struct Frames<'a>(StreamingDecoder<&'a [u8], FrameDecoder>);
+
+    impl Read for Frames<'_> {
+        fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+            loop {
+                let count = self.0.read(to)?;
+                let rest = *self.0.get_ref();
+                if count > 0 || to.is_empty() || rest.is_empty() {
+                    return Ok(count);
+                }
+                *self = decoder(rest)?;
+            }
         }
-        Ok(plain)
     }
 }
 
@@ -149,8 +190,15 @@ mod tests {
     type Compress = fn(&[u8]) -> io::Result<Vec<u8>>;
     type Decompress = fn(&[u8], u64) -> io::Result<Vec<u8>>;
     const ENCODERS: [(&str, Compress); 2] = [("C", compress_by_c), ("Rust", compress_by_rust)];
-    const DECODERS: [(&str, Decompress); 2] =
-        [("C", by_c::decompress), ("Rust", by_rust::decompress)];
+    const DECODERS: [(&str, Decompress); 2] = [
+        ("C", |packed, max| first(by_c::decoder(packed)?, max)),
+        ("Rust", |packed, max| first(by_rust::decoder(packed)?, max)),
+    ];
+
+    fn first(from: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+        let mut plain = Vec::new();
+        from.take(bytes_max).read_to_end(&mut plain).map(|_| plain)
+    }
 
     fn compress_by_c(plain: &[u8]) -> io::Result<Vec<u8>> {
         let mut encoder = by_c::encoder(Vec::new())?;
@@ -196,7 +244,7 @@ mod tests {
         let wrong = compress_by_rust(b"something else").unwrap();
         for wrong in [wrong, b"no frame".to_vec()] {
             let frame = by_rust::checked(wrong, b"plain");
-            assert_eq!(by_c::decompress(&frame, u64::MAX).unwrap(), b"plain");
+            assert_eq!(DECODERS[0].1(&frame, u64::MAX).unwrap(), b"plain");
         }
     }
 
@@ -219,6 +267,7 @@ mod tests {
         let packed = compressor.finish().unwrap();
         for cut in [1, 2, 3, 100, packed.len() / 2, packed.len()] {
             assert!(decompress(&packed[..packed.len() - cut], length).is_err(), "without {cut}");
+            assert!(read(&packed[..packed.len() - cut], length, |_| Ok(())).is_err(), "unread");
         }
         assert!(decompress(&[&packed[..], &[0]].concat(), length).is_err());
         assert!(decompress(&packed, length - 1).is_err());

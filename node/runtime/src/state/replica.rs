@@ -17,7 +17,7 @@ use holm_raft_core::{Index, LogTime, bug};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::any::type_name;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 /// A state machine, and what Holm replicates beside it.
@@ -100,10 +100,12 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
         // The check decodes another one: no more than two are in memory at a time.
         drop(self);
         if needs_check {
-            let plain = compression::decompress(&bytes[HEAD_BYTES..], length);
-            let plain = plain.map_err(unreadable)?;
-            let begin = usize::try_from(begin).expect("it is in memory");
-            codec::check::<T>(&plain[begin..]).map_err(unreadable)?;
+            let checked = compression::read(&bytes[HEAD_BYTES..], length, |plain| {
+                io::copy(&mut plain.take(begin), &mut io::sink()).map_err(|it| it.to_string())?;
+                codec::read::<T>(plain, length)?
+                    .map_err(|error| codec::not_read_back::<T>(length - begin, &error))
+            });
+            checked.map_err(unreadable)?;
         }
         Ok(Encoded::Kept(bytes.into()))
     }
@@ -139,18 +141,19 @@ impl<T: DeserializeOwned> Frozen<T> {
         let header = bytes[1..].split_first_chunk();
         let (length, packed) = header.ok_or_else(|| unreadable("it is cut short".to_owned()))?;
         let length = u64::from_le_bytes(*length);
-        let plain = compression::decompress(packed, length).map_err(unreadable)?;
-        let frozen = if version == VERSION_WITHOUT_SYSTEM {
-            postcard::from_bytes(&plain).map(|(retries, state)| Self {
-                retries,
-                system: Box::default(),
-                state,
-                is_always_readable: false,
-            })
-        } else {
-            postcard::from_bytes(&plain)
-        };
-        frozen.map_err(|error| unreadable(error.to_string()))
+        let frozen = compression::read(packed, length, |plain| {
+            if version == VERSION_WITHOUT_SYSTEM {
+                Ok(codec::read(plain, length)?.map(|(retries, state)| Self {
+                    retries,
+                    system: Box::default(),
+                    state,
+                    is_always_readable: false,
+                }))
+            } else {
+                codec::read(plain, length)
+            }
+        });
+        frozen.map_err(unreadable)?.map_err(|error| unreadable(error.to_string()))
     }
 }
 
