@@ -15,7 +15,7 @@ use std::ops::RangeBounds;
 /// A size of blocks.
 #[derive(Clone, Copy)]
 struct Size {
-    rows: u32,
+    rows: u16,
     bytes: usize,
 }
 

@@ -22,8 +22,11 @@ pub(crate) type Pair<'a> = (&'a [u8], &'a [u8]);
 pub(super) struct Block {
     bytes: Arc<[u8]>,
     keys_end: usize,
-    gap: u32,
-    rows: u32,
+    gap: u16,
+    rows: u16,
+    /// The bytes of keys and of values before the latest change. A search for a later key begins
+    /// there, so appending takes no search.
+    hint: (u16, u16),
 }
 
 /// Where a row is. For a missing row, both ranges are empty and lie where it belongs.
@@ -45,10 +48,10 @@ impl Block {
             to[values..][..value.len()].copy_from_slice(value);
             count += 1;
         }
-        Self { bytes, keys_end, gap: gap(keys_end..values), rows: count }
+        Self { bytes, keys_end, gap: gap(keys_end..values), rows: count, hint: (0, 0) }
     }
 
-    pub(super) const fn rows(&self) -> u32 {
+    pub(super) const fn rows(&self) -> u16 {
         self.rows
     }
 
@@ -58,32 +61,32 @@ impl Block {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Pair<'_>> + Clone {
-        self.spans().map(|(key, span)| (key, &self.bytes[span.value]))
-    }
-
-    fn spans(&self) -> impl Iterator<Item = (&[u8], Span)> + Clone {
         let (keys, mut at, mut values) = (&self.bytes[..self.keys_end], 0, self.bytes.len());
-        std::iter::from_fn(move || {
-            (at < keys.len()).then(|| {
-                let (start, end) = (at, values);
-                let key_len = read_length(keys, &mut at);
-                values -= read_length(keys, &mut at);
-                at += key_len;
-                (&keys[at - key_len..at], Span { head: start..at, value: values..end })
-            })
+        (0..self.rows).map(move |_| {
+            let (key, value_len) = read_head(keys, &mut at);
+            values -= value_len;
+            (key, &self.bytes[values..][..value_len])
         })
     }
 
     pub(super) fn find(&self, key: &[u8]) -> Span {
-        let before = |head, value| Span { head: head..head, value: value..value };
-        for (known, span) in self.spans() {
+        let (keys, mut at, mut values) = (&self.bytes[..self.keys_end], 0, self.bytes.len());
+        let (head, before) = (usize::from(self.hint.0), usize::from(self.hint.1));
+        if head < keys.len() && compare(read_head(keys, &mut { head }).0, key).is_le() {
+            (at, values) = (head, values - before);
+        }
+        while at < keys.len() {
+            let mut next = at;
+            let (known, value_len) = read_head(keys, &mut next);
             match compare(known, key) {
-                Ordering::Less => {}
-                Ordering::Equal => return span,
-                Ordering::Greater => return before(span.head.start, span.value.end),
+                Ordering::Less => (at, values) = (next, values - value_len),
+                Ordering::Equal => {
+                    return Span { head: at..next, value: values - value_len..values };
+                }
+                Ordering::Greater => break,
             }
         }
-        before(self.keys_end, self.keys_end + self.gap as usize)
+        Span { head: at..at, value: values..values }
     }
 
     pub(super) fn value(&self, span: &Span) -> Option<&[u8]> {
@@ -131,8 +134,11 @@ impl Block {
             write_head(to, span.head.start, row);
             to[value_start..value_end].copy_from_slice(value);
         }
+        let hint =
+            u16::try_from(span.head.start).ok().zip(u16::try_from(to.len() - value_end).ok());
+        self.hint = hint.unwrap_or_default();
         self.gap = gap(self.keys_end..values);
-        self.rows = self.rows + u32::from(row.is_some()) - u32::from(!span.head.is_empty());
+        self.rows = self.rows + u16::from(row.is_some()) - u16::from(!span.head.is_empty());
     }
 }
 
@@ -142,19 +148,20 @@ fn allocate(used: usize) -> Arc<[u8]> {
     std::iter::repeat_n(0, (used + COUNTERS).next_multiple_of(STEP_BYTES) - COUNTERS).collect()
 }
 
-fn gap(between: Range<usize>) -> u32 {
-    u32::try_from(between.len()).expect("less than two steps")
+fn gap(between: Range<usize>) -> u16 {
+    u16::try_from(between.len()).expect("less than two steps")
 }
 
-/// The first eight bytes decide most comparisons in an index, without a call of `memcmp`.
+/// Most keys are short, and a call of `memcmp` would cost more than this.
 #[inline]
-fn compare(left: &[u8], right: &[u8]) -> Ordering {
-    match (left.first_chunk(), right.first_chunk()) {
-        (Some(left), Some(right)) if left != right => {
-            u64::from_be_bytes(*left).cmp(&u64::from_be_bytes(*right))
+fn compare(mut left: &[u8], mut right: &[u8]) -> Ordering {
+    while let (Some(one), Some(other)) = (left.split_first_chunk(), right.split_first_chunk()) {
+        if one.0 != other.0 {
+            return u64::from_be_bytes(*one.0).cmp(&u64::from_be_bytes(*other.0));
         }
-        _ => left.cmp(right),
+        (left, right) = (one.1, other.1);
     }
+    left.iter().cmp(right)
 }
 
 pub(super) const fn row_bytes((key, value): Pair<'_>) -> usize {
@@ -165,23 +172,34 @@ pub(super) const fn row_bytes((key, value): Pair<'_>) -> usize {
 }
 
 /// Writes the lengths and the key, and returns their end.
-fn write_head(to: &mut [u8], at: usize, (key, value): Pair<'_>) -> usize {
-    let lengths = postcard::to_slice(&(key.len(), value.len()), &mut to[at..]);
-    let at = at + lengths.expect("they were counted").len();
+fn write_head(to: &mut [u8], mut at: usize, (key, value): Pair<'_>) -> usize {
+    for mut length in [key.len(), value.len()] {
+        while length >= 0x80 {
+            to[at] = length.to_le_bytes()[0] | 0x80;
+            (at, length) = (at + 1, length >> 7);
+        }
+        to[at] = length.to_le_bytes()[0];
+        at += 1;
+    }
     to[at..][..key.len()].copy_from_slice(key);
     at + key.len()
 }
 
-#[inline]
+/// Reads a key and the length of its value.
+#[inline(always)]
+fn read_head<'a>(keys: &'a [u8], at: &mut usize) -> (&'a [u8], usize) {
+    let (key_len, value_len) = (read_length(keys, at), read_length(keys, at));
+    *at += key_len;
+    (&keys[*at - key_len..*at], value_len)
+}
+
+#[inline(always)]
 const fn read_length(bytes: &[u8], at: &mut usize) -> usize {
-    let (mut length, mut shift) = (0, 0);
-    loop {
-        let byte = bytes[*at] as usize;
-        *at += 1;
-        if byte < 0x80 {
-            return length | byte << shift;
-        }
-        length |= (byte & 0x7f) << shift;
-        shift += 7;
+    let (mut length, mut shift) = (bytes[*at] as usize & 0x7f, 0);
+    while bytes[*at] >= 0x80 {
+        (*at, shift) = (*at + 1, shift + 7);
+        length |= (bytes[*at] as usize & 0x7f) << shift;
     }
+    *at += 1;
+    length
 }
