@@ -71,7 +71,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn dir(&self, id: u64) -> std::path::PathBuf {
+    pub(crate) fn dir(&self, id: u64) -> std::path::PathBuf {
         self.folder.path().join(format!("member{id}"))
     }
 

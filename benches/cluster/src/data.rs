@@ -271,7 +271,7 @@ async fn wait_idly(ports: &[u16], clients: usize) -> io::Result<Vec<HttpConnecti
 
 /// Writes this many keys, and lists them.
 async fn list(port: u16, etcd: bool, keys: usize) -> io::Result<Duration> {
-    fill(port, etcd, keys, "v", None).await?;
+    fill(port, etcd, keys, |_| "v".into(), None).await?;
     let begun = Instant::now();
     let mut found = 0;
     if etcd {
@@ -300,7 +300,7 @@ pub(crate) async fn fill(
     port: u16,
     etcd: bool,
     keys: usize,
-    value: &'static str,
+    value: fn(u64) -> String,
     ttl_ms: Option<u64>,
 ) -> io::Result<()> {
     let mut clients = JoinSet::new();
@@ -316,7 +316,8 @@ pub(crate) async fn fill(
                     Writer::Holm(connection) => {
                         let put: Vec<_> = names
                             .iter()
-                            .map(|key| format!("\"{key}\":{{\"text\":\"{value}\"{ttl}}}"))
+                            .zip((first as u64..).map(value))
+                            .map(|(key, it)| format!("\"{key}\":{{\"text\":\"{it}\"{ttl}}}"))
                             .collect();
                         let body = format!("{{\"put\":{{{}}}}}", put.join(","));
                         connection.say(&request("POST", "/v1/kv", &body)).await?;

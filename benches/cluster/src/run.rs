@@ -67,6 +67,9 @@ pub(crate) struct RunArgs {
     /// These keys expire in a day, and 237,000 writes have an idempotency key
     #[arg(long)]
     expiring: bool,
+    /// Their values are random letters, which hardly compress
+    #[arg(long)]
+    random: bool,
     /// The threads of embedded members; 0 for a single-threaded runtime
     #[arg(long, default_value_t = 0)]
     workers: usize,
@@ -126,7 +129,9 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
     }
     if args.parts.contains(&Part::Scale) && !chosen(&[Subject::HolmHttp]).is_empty() {
         let seconds = Duration::from_secs(args.seconds);
-        scale::run(&programs, &args.directory, &args.scales, seconds, args.expiring)?;
+        let value = if args.random { scale::random_value } else { scale::same_value };
+        let keys = scale::Keys { expiring: args.expiring, value };
+        scale::run(&programs, &args.directory, &args.scales, seconds, keys)?;
     }
     if args.parts.contains(&Part::Couriers) {
         couriers::run(&programs, &args.directory).map_err(|error| error.to_string())?;

@@ -17,9 +17,26 @@ const CLIENTS: u64 = 64;
 const TTL_MS: u64 = 86_400_000;
 /// About the most idempotency keys that one address may use.
 const KEYED: u64 = 237_000;
-/// The value of each key: 100 bytes.
-const VALUE: &str = "0123456789012345678901234567890123456789012345678901234567890123456789\
-                     012345678901234567890123456789";
+
+/// The keys that are written.
+#[derive(Clone, Copy)]
+pub(crate) struct Keys {
+    pub(crate) expiring: bool,
+    /// Makes 100 bytes from a seed.
+    pub(crate) value: fn(u64) -> String,
+}
+
+pub(crate) fn same_value(_: u64) -> String {
+    "0123456789".repeat(10)
+}
+
+pub(crate) fn random_value(mut seed: u64) -> String {
+    let letter = |_| {
+        seed = seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+        char::from(b'A' + seed.to_be_bytes()[0] % 26 + (seed.to_be_bytes()[1] & 32))
+    };
+    (0..100).map(letter).collect()
+}
 
 /// When the latest write was acknowledged, the longest time between two, and their number.
 struct Acknowledged {
@@ -33,16 +50,17 @@ pub(crate) fn run(
     folder: &Path,
     scales: &[u64],
     time: Duration,
-    expiring: bool,
+    kind: Keys,
 ) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
     println!("\n{CLIENTS} clients write keys of 100 bytes for {} s, over HTTP", time.as_secs());
     println!(
-        "      keys   filled s   each s   longest silence ms   new terms   MB   back s   wiped s"
+        "      keys   filled s   each s   longest silence ms   new terms   MB   back s   wiped s   \
+         snapshot MB   copied s"
     );
     for keys in scales {
-        measure(&runtime, programs, folder, *keys, time, expiring)?;
+        measure(&runtime, programs, folder, *keys, time, kind)?;
     }
     Ok(())
 }
@@ -53,7 +71,7 @@ fn measure(
     folder: &Path,
     keys: u64,
     time: Duration,
-    expiring: bool,
+    kind: Keys,
 ) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
     let mut cluster = Cluster::start(Subject::HolmHttp, programs, folder, false)?;
@@ -62,14 +80,14 @@ fn measure(
     let leader = cluster.leader()?;
     let begun = Instant::now();
     let count_of_keys = usize::try_from(keys).map_err(|error| error.to_string())?;
-    let ttl_ms = expiring.then_some(TTL_MS);
-    runtime.block_on(fill(port(leader), false, count_of_keys, VALUE, ttl_ms)).map_err(text)?;
+    let ttl_ms = kind.expiring.then_some(TTL_MS);
+    runtime.block_on(fill(port(leader), false, count_of_keys, kind.value, ttl_ms)).map_err(text)?;
     let filled = begun.elapsed();
 
     let term = |port: u16| http_status(port, "term").unwrap_or(0);
     let leader = cluster.leader()?;
     let before = term(port(leader));
-    let written = runtime.block_on(write(port(leader), keys, time, expiring));
+    let written = runtime.block_on(write(port(leader), keys, time, kind));
     let leader = cluster.leader()?;
     let terms = term(port(leader)) - before;
     let memory = cluster.anonymous();
@@ -102,8 +120,10 @@ fn measure(
         std::thread::sleep(Duration::from_millis(100));
     }
     let wiped = caught_up(begun);
+    let (megabytes, copied) = copy_snapshot(&cluster.dir(leader)).map_err(text)?;
     println!(
-        "{keys:>10} {:>10.1} {:>8.0} {:>20.0} {terms:>11} {:>4.0} {back:>8.1} {wiped:>9.1}",
+        "{keys:>10} {:>10.1} {:>8.0} {:>20.0} {terms:>11} {:>4.0} {back:>8.1} {wiped:>9.1} \
+         {megabytes:>13.0} {copied:>10.1}",
         filled.as_secs_f64(),
         count(written.count) / time.as_secs_f64(),
         written.longest.as_secs_f64() * 1e3,
@@ -112,8 +132,22 @@ fn measure(
     Ok(())
 }
 
+/// What the disk allows: the megabytes of a member's newest snapshot, and the seconds that a durable
+/// copy of it takes.
+fn copy_snapshot(member: &Path) -> std::io::Result<(f64, f64)> {
+    let files = std::fs::read_dir(member.join("data"))?;
+    let names = files.flatten().filter_map(|file| file.file_name().into_string().ok());
+    let newest =
+        names.filter(|name| name.starts_with("snapshot-") && name.ends_with(".holm")).max();
+    let Some(newest) = newest else { return Ok((0.0, 0.0)) };
+    let begun = Instant::now();
+    let bytes = std::fs::copy(member.join("data").join(newest), member.join("copy"))?;
+    std::fs::File::open(member.join("copy"))?.sync_data()?;
+    Ok((count(bytes) / 1e6, begun.elapsed().as_secs_f64()))
+}
+
 /// All clients write random keys, one after the other. After an error they connect again.
-async fn write(port: u16, keys: u64, time: Duration, expiring: bool) -> Acknowledged {
+async fn write(port: u16, keys: u64, time: Duration, kind: Keys) -> Acknowledged {
     let begun = Instant::now();
     let none = Acknowledged { latest: begun, longest: Duration::ZERO, count: 0 };
     let acknowledged = Arc::new(Mutex::new(none));
@@ -122,8 +156,8 @@ async fn write(port: u16, keys: u64, time: Duration, expiring: bool) -> Acknowle
         let acknowledged = Arc::clone(&acknowledged);
         clients.spawn(async move {
             let mut random = client;
-            let query = if expiring { format!("?ttl_ms={TTL_MS}") } else { String::new() };
-            let mut keyed = 0..if expiring { KEYED / CLIENTS } else { 0 };
+            let query = if kind.expiring { format!("?ttl_ms={TTL_MS}") } else { String::new() };
+            let mut keyed = 0..if kind.expiring { KEYED / CLIENTS } else { 0 };
             while begun.elapsed() < time {
                 let Ok(mut connection) = HttpConnection::open(port).await else { continue };
                 while begun.elapsed() < time {
@@ -131,7 +165,8 @@ async fn write(port: u16, keys: u64, time: Duration, expiring: bool) -> Acknowle
                     let path = format!("/v1/kv/list%2F{:08}{query}", (random >> 33) % keys);
                     let key =
                         keyed.next().map(|nth| format!("Idempotency-Key: {client}-{nth}\r\n"));
-                    let request = request_with("PUT", &path, &key.unwrap_or_default(), VALUE);
+                    let request =
+                        request_with("PUT", &path, &key.unwrap_or_default(), &(kind.value)(random));
                     if connection.say(&request).await.is_err() {
                         break;
                     }

@@ -82,8 +82,7 @@ impl Client for Task {
                 self.node.propose(Command::Put { key, value, expect: None }).await.is_ok()
             }
             Work::Read => {
-                let read =
-                    self.node.read(move |store| store.get(&key).map(|found| found.value));
+                let read = self.node.read(move |store| store.get(&key).map(|found| found.value));
                 read.await.is_ok()
             }
         }
