@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::time::Duration;
 
-/// A sum with a slow `apply`.
+/// A sum with a slow `apply`, which claims to be quick.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Sum(u64);
 
@@ -47,6 +47,10 @@ impl StateMachine for Sum {
             Command::Panic => panic!("a command that can't be applied"),
         }
         self.0
+    }
+
+    fn may_block(&self, _: Position) -> bool {
+        false
     }
 
     fn snapshot(&self) -> Self {
@@ -121,6 +125,7 @@ impl StateMachine for Alarm {
     type Snapshot = Self;
 
     fn apply(&mut self, after: Duration) {
+        assert!(!RUNS_MEMBERS.get(), "heartbeats wait for this");
         self.due = Some(self.now + after);
     }
 
@@ -145,7 +150,7 @@ impl StateMachine for Alarm {
 }
 
 #[tokio::test]
-async fn things_expire_on_another_thread_than_the_members_even_the_first_time() {
+async fn commands_and_expiry_run_on_another_thread_than_the_members_even_the_first_time() {
     let nodes = open::<Alarm>(|_| ()).await;
     RUNS_MEMBERS.set(true);
     nodes[0].propose(Duration::from_millis(100)).await.unwrap();

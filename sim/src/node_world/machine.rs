@@ -137,6 +137,11 @@ impl StateMachine for Register {
         reply
     }
 
+    /// Like the binary's store, so that both ways to apply are simulated.
+    fn may_block(&self, to: Position) -> bool {
+        self.due().is_some_and(|due| due <= to.time)
+    }
+
     fn snapshot(&self) -> Self {
         self.clone()
     }

@@ -2,10 +2,9 @@
 //! readers, and freezes and restores the state. It works in the order in which the driver sends the
 //! work, and a slow command does not hold up the driver.
 //!
-//! Commands are applied on the async runtime until a batch takes `SLOW_MS` or more. From then on
-//! they are applied on a blocking thread, until a batch is quick again. Work on the whole state
-//! (freezing, copying, restoring) and batches that are known to be slow always run on a blocking
-//! thread: the runtime may have only one thread, and it must also send heartbeats.
+//! The runtime may have only one thread, and it must also send heartbeats. So work on the whole
+//! state (freezing, copying, restoring) runs on a blocking thread. So do commands, unless the state
+//! machine says that they are quick, and the work before them took less than `SLOW_MS`.
 
 use crate::StateMachine;
 use crate::config::edges::Clock;

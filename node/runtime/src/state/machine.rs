@@ -52,15 +52,16 @@ pub trait StateMachine: Send + 'static {
     /// that may block, which costs two wake-ups. If not, it happens on the async runtime, and moves
     /// to such a thread only after a batch has taken 2 ms.
     ///
-    /// By default this is true when something is [`due`](Self::due), since much may expire at once.
-    /// Always return `true` if a single command can take tens of milliseconds.
+    /// By default this is true, so no command can delay a heartbeat. If all commands are quick,
+    /// return `true` only when something is [`due`](Self::due), since much may expire at once.
+    #[allow(unused_variables, reason = "the name is for those who implement it")]
     fn may_block(&self, to: Position) -> bool {
-        self.due().is_some_and(|due| due <= to.time)
+        true
     }
 
-    /// Whether every snapshot can be decoded again, so that none needs a check, which takes as much
-    /// memory as the state.
-    #[doc(hidden)]
+    /// Whether every snapshot can be decoded again. By default Holm checks that for each one,
+    /// which takes as much memory as the state. Return `true` only if a test shows it for all
+    /// values that the state can hold: a member can't start from an unreadable snapshot.
     #[must_use]
     fn is_always_readable() -> bool {
         false

@@ -243,3 +243,12 @@ proptest! {
         prop_assert_eq!(store.counter("n"), steps.iter().sum::<i64>());
     }
 }
+
+#[test]
+fn the_store_may_block_once_a_key_is_due() {
+    let mut store = Store::default();
+    let put = [("a".to_owned(), Put { value: Bytes::new(), ttl_ms: Some(10) })].into();
+    store.change(Change { put, ..Change::default() });
+    let at = |ms| Position { index: Index(2), time: Duration::from_millis(ms) };
+    assert_eq!([9, 10].map(|ms| store.may_block(at(ms))), [false, true]);
+}
