@@ -38,19 +38,19 @@ pub enum Event {
     /// This write and all before it are durable.
     Persisted(WriteNumber),
     /// The disk has no room for the last write, and nothing of it was written. Comes before any
-    /// other event. The write counts as never handed out, and its number is used again. The next
+    /// other event. The write counts as never issued, and its number is used again. The next
     /// [`Ready`] contains what needs little room; after some ticks everything is tried again. Until
     /// it fits, this member accepts no proposals, and hands over if it leads. If the write was to
     /// install a snapshot that is already installed, remove the snapshot from it.
     Full(Persist),
     /// This much of a snapshot is stored and survives a crash. Report on all pieces that were
-    /// handed out, in order; one report may cover several. Until then no other snapshot begins.
+    /// issued, in order; one report may cover several. Until then no other snapshot begins.
     Stored {
         /// Which snapshot.
         snapshot: SnapshotId,
         /// The number of bytes stored, from the beginning. All of them only if they match the
         /// checksum. `None` if they do not, or could not be kept: then nothing is stored any more,
-        /// and pieces that were handed out are void.
+        /// and pieces that were issued are void.
         stored: Option<u64>,
     },
     /// A caller proposes a command. Answered in [`Ready::proposals`].
@@ -109,7 +109,7 @@ pub enum Event {
     Form(Configuration),
     /// A snapshot of everything up to here is durable, so the log may begin after it: see
     /// [`SnapshotMeta::log_start`]. The core waits while a follower needs the entries. Ignored
-    /// beyond what was handed out to be applied.
+    /// beyond what was issued to be applied.
     Compact(LogStart),
 }
 
@@ -239,7 +239,7 @@ pub struct Status {
     pub durable: Index,
     /// How far the log is known to be committed.
     pub committed: Index,
-    /// The last entry handed out to be applied.
+    /// The last entry issued to be applied.
     pub handed: Index,
     /// What a leader knows of the other members, learners included. Empty on other members.
     pub followers: BTreeMap<NodeId, FollowerStatus>,
@@ -322,7 +322,7 @@ impl fmt::Display for Glance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { role, term, start, last, durable, committed, handed, .. } = self;
         write!(f, "{role} in term {term}, log ({start}, {last}], durable up to {durable}, ")?;
-        write!(f, "committed up to {committed}, handed out up to {handed}")
+        write!(f, "committed up to {committed}, issued up to {handed}")
     }
 }
 
@@ -387,7 +387,7 @@ impl Raft {
         self.core.writes.is_full()
     }
 
-    /// The entry at this index, if it was not handed out to be written yet, or a full disk refused
+    /// The entry at this index, if it was not issued to be written yet, or a full disk refused
     /// it.
     #[must_use]
     pub fn unwritten(&self, index: Index) -> Option<&Entry> {

@@ -1,6 +1,6 @@
 //! The Raft protocol as a state machine: events in, effects out.
 //!
-//! A [`Raft`] is one member's view. It knows no file, socket, clock or thread: a driver hands in
+//! A [`Raft`] is one member's view. It knows no file, socket, clock or thread: a driver passes in
 //! [`Event`]s, asks for a [`Ready`], does what it says, and starts over:
 //!
 //! ```

@@ -28,7 +28,7 @@ pub(crate) struct Writes {
     next: Persist,
     /// Whether `next` has anything in it. A message is enough: it waits for the writes before.
     dirty: bool,
-    /// The end of the log in the writes handed out so far.
+    /// The end of the log in the writes issued so far.
     written: Index,
     inflight: VecDeque<PendingWrite>,
     last_number: WriteNumber,
@@ -44,7 +44,7 @@ struct PendingWrite {
     number: WriteNumber,
     /// The end of the log that this write makes durable.
     end: Index,
-    /// The tick when it was handed out.
+    /// The tick when it was issued.
     since: u64,
     /// The end of the log in the writes before it.
     before: Index,
@@ -102,7 +102,7 @@ impl Writes {
         self.dirty = true;
     }
 
-    /// Drops the entries from `from` on. Those already handed out need a record that says so, and
+    /// Drops the entries from `from` on. Those already issued need a record that says so, and
     /// no write in flight may claim them any more.
     pub(crate) fn truncate(&mut self, from: Index) {
         self.next.entries.retain(|entry| entry.id.index < from);
@@ -154,7 +154,7 @@ impl Writes {
                 bug!(TermAndVoteApart => self.next.hard_state = (persist.hard_state.as_mut())
                     .filter(|_| !persist.then.is_empty())
                     .map(|state| HardState { vote: state.vote.take(), ..*state }));
-                Some(self.hand_out(persist, log_end))
+                Some(self.issue(persist, log_end))
             }
         }
     }
@@ -188,11 +188,11 @@ impl Writes {
         {
             self.promised_by.0 += 1;
         }
-        Some(self.hand_out(persist, written))
+        Some(self.issue(persist, written))
     }
 
     #[inline]
-    fn hand_out(&mut self, mut persist: Persist, end: Index) -> Persist {
+    fn issue(&mut self, mut persist: Persist, end: Index) -> Persist {
         self.last_number.0 += 1;
         persist.number = self.last_number;
         let (number, since) = (persist.number, self.ticks);
@@ -201,12 +201,12 @@ impl Writes {
         persist
     }
 
-    /// The disk was too full for the last write, which now counts as never handed out.
+    /// The disk was too full for the last write, which now counts as never issued.
     ///
     /// # Panics
     /// When it was not the last write, or something was added to the next one since.
     pub(crate) fn refused(&mut self, persist: Persist) {
-        let write = self.inflight.pop_back().expect("a write that was handed out");
+        let write = self.inflight.pop_back().expect("a write that was issued");
         assert!(
             write.number == persist.number && persist.number == self.last_number,
             "only the last write can be refused"
@@ -216,7 +216,7 @@ impl Writes {
             && next.compact.is_none()
             && next.truncate.is_none()
             && (next.entries.is_empty() || persist.entries.is_empty());
-        assert!(nothing_since, "a refusal is told before anything else");
+        assert!(nothing_since, "a refusal is reported before anything else");
         let fits = if persist.entries.is_empty() { Fits::Nothing } else { Fits::AllButEntries };
         self.space.refused(self.ticks, fits);
         self.last_number.0 -= 1;
@@ -248,12 +248,12 @@ impl Writes {
         }
     }
 
-    /// The end of the log in the writes handed out so far.
+    /// The end of the log in the writes issued so far.
     pub(crate) const fn written(&self) -> Index {
         self.written
     }
 
-    /// An entry that waits to be handed out.
+    /// An entry that waits to be issued.
     pub(crate) fn waiting(&self, index: Index) -> Option<&Entry> {
         let first = self.next.entries.first()?.id.index;
         self.next.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
@@ -279,7 +279,7 @@ impl Writes {
     /// repeated acknowledgement.
     ///
     /// # Panics
-    /// When `number` was never handed out: a driver that acknowledges writes it was not asked for
+    /// When `number` was never issued: a driver that acknowledges writes it was not asked for
     /// would lose data.
     pub(crate) fn persisted(&mut self, number: WriteNumber) -> Option<Index> {
         assert!(number <= self.last_number, "write {number} was never asked for");
@@ -307,11 +307,11 @@ enum DiskSpace {
         since: u64,
         fits: Fits,
     },
-    /// Everything was handed out again, and may be refused again.
+    /// Everything was issued again, and may be refused again.
     Tried { since: u64 },
 }
 
-/// What can be handed out.
+/// What can be issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Fits {
     Nothing,
@@ -328,7 +328,7 @@ impl DiskSpace {
         }
     }
 
-    /// Everything that waited is handed out.
+    /// Everything that waited is issued.
     const fn tried(&mut self) {
         *self = match *self {
             Self::Full { since, .. } => Self::Tried { since },
