@@ -3,7 +3,8 @@
 
 use std::process::ExitCode;
 
-/// Faster than the system's allocator, and it puts a large state on huge pages.
+/// The state is built on one thread and changed on another. Unlike glibc's arenas, this allocator
+/// lets the second use the memory that it frees.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -166,15 +166,21 @@ fn name(key: &[u8]) -> &str {
 }
 
 impl Stamp {
+    /// Added to both numbers, so that their varints have five bytes from the start. If rows grew with
+    /// their revisions, all blocks would move, and leave holes in the heap.
+    const BIAS: u64 = 1 << 28;
+
     fn join(self, value: &[u8]) -> Vec<u8> {
         let mut room = [0; 21];
-        let stamp = postcard::to_slice(&(self.revision, self.due_ms), &mut room);
+        let add = |number: u64| number.wrapping_add(Self::BIAS);
+        let stamp = postcard::to_slice(&(add(self.revision), self.due_ms.map(add)), &mut room);
         [stamp.expect("two varints and a tag fit"), value].concat()
     }
 
     fn split(row: &[u8]) -> (Self, &[u8]) {
         let ((revision, due_ms), value) = postcard::take_from_bytes(row).expect("it was joined");
-        (Self { revision, due_ms }, value)
+        let plain = |number: u64| number.wrapping_sub(Self::BIAS);
+        (Self { revision: plain(revision), due_ms: Option::map(due_ms, plain) }, value)
     }
 }
 
