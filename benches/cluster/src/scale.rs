@@ -132,8 +132,8 @@ fn measure(
     Ok(())
 }
 
-/// What the disk allows: the megabytes of a member's newest snapshot, and the seconds that a durable
-/// copy of it takes.
+/// What the disk allows: the megabytes of a member's newest snapshot, and the seconds that a
+/// durable copy of it takes.
 fn copy_snapshot(member: &Path) -> std::io::Result<(f64, f64)> {
     let files = std::fs::read_dir(member.join("data"))?;
     let names = files.flatten().filter_map(|file| file.file_name().into_string().ok());

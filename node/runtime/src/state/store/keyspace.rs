@@ -166,8 +166,8 @@ fn name(key: &[u8]) -> &str {
 }
 
 impl Stamp {
-    /// Added to both numbers, so that their varints have five bytes from the start. If rows grew with
-    /// their revisions, all blocks would move, and leave holes in the heap.
+    /// Added to both numbers, so that their varints have five bytes from the start. If rows grew
+    /// with their revisions, all blocks would move, and leave holes in the heap.
     const BIAS: u64 = 1 << 28;
 
     fn join(self, value: &[u8]) -> Vec<u8> {
