@@ -1,5 +1,5 @@
 //! `Keyspace`: the keys of a store. It behaves like a `Table`, but packs names and values, and so
-//! needs about half the memory.
+//! needs less memory.
 
 pub(super) mod stored;
 #[cfg(test)]
