@@ -41,6 +41,13 @@ impl<W: Write> Write for Compressor<W> {
         Ok(taken)
     }
 
+    /// Postcard calls this for every field.
+    #[inline]
+    fn write_all(&mut self, plain: &[u8]) -> io::Result<()> {
+        self.written += plain.len() as u64;
+        self.to.write_all(plain)
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         self.to.flush()
     }

@@ -1,14 +1,18 @@
 //! `PackedMap`: a sorted map from bytes to bytes that needs little more memory than those. Rows are
 //! packed into blocks, and a [`Tree`] finds the block. Clones share what they have in common.
+//! Rows may have a time at which they expire.
 
 mod block;
+mod deadlines;
 #[cfg(test)]
 mod tests;
+pub(crate) mod varint;
 
 use crate::state::tree::Tree;
 use block::{Block, Pair, row_bytes};
 use bytes::Bytes;
-use std::fmt;
+pub(crate) use deadlines::NEVER;
+use deadlines::{Deadlines, DueOf};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::RangeBounds;
 
@@ -31,6 +35,7 @@ const SPARSE: Size = Size { rows: 6, bytes: 256 };
 #[derive(Clone)]
 pub(crate) struct PackedMap {
     blocks: Tree<Boundary, Block>,
+    deadlines: Deadlines,
     len: usize,
 }
 
@@ -59,13 +64,19 @@ impl PackedMap {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Pair<'_>> {
-        self.blocks.values().flat_map(Block::iter)
+        self.blocks.values().flat_map(|block| block.prefetch().iter())
     }
 
-    pub(crate) fn first(&self) -> Option<Pair<'_>> {
-        // Only `iter` allocates.
-        (self.len > 0)
-            .then(|| self.blocks.first()?.1.iter().next().or_else(|| self.iter().next()))?
+    /// When the next row expires.
+    pub(crate) fn due(&self) -> Option<u64> {
+        self.deadlines.first().map(|(due, _)| *due)
+    }
+
+    /// The lowest key of those that expire then.
+    pub(crate) fn first_due(&self) -> Option<&[u8]> {
+        let (due, boundary) = self.deadlines.first()?;
+        let mut rows = self.blocks.get(boundary)?.iter();
+        rows.find(|(_, value)| (self.deadlines.due_of)(value) == *due).map(|(key, _)| key)
     }
 
     /// The rows from this key on.
@@ -97,27 +108,31 @@ impl PackedMap {
         look: impl FnOnce(&[u8]) -> T,
     ) -> Option<T> {
         let wanted = Boundary::of(key);
-        let (_, block) = self.blocks.floor_mut(&wanted).expect("the first at least");
-        let span = block.find(key);
+        let (boundary, block) = self.blocks.floor_mut(&wanted).expect("the first at least");
+        let (span, due_of) = (block.find(key), self.deadlines.due_of);
+        let was_due = block.value(&span).map_or(NEVER, due_of);
         let before = block.value(&span).map(look);
         self.len += usize::from(before.is_none());
-        if before.is_none() && !FULL.holds(block) {
+        let parts = if before.is_none() && block.rows() == 1 && !FULL.holds(block) {
             // It has one large row, which is not to be copied.
-            let mut second = Block::of([(key, value)].into_iter());
-            if wanted < Boundary::of_block(block) {
-                std::mem::swap(block, &mut second);
+            self.deadlines.unlist(boundary, block);
+            let mut parts = vec![std::mem::take(block), Block::of([(key, value)].into_iter())];
+            parts.sort_by_key(Boundary::of_block);
+            parts
+        } else {
+            block.replace(&span, Some((key, value)));
+            if block.rows() == 1 || FULL.holds(block) {
+                self.deadlines.moved(boundary, block, was_due, due_of(value));
+                return before;
             }
-            self.blocks.insert(Boundary::of_block(&second), second);
-            return None;
-        }
-        block.replace(&span, Some((key, value)));
-        if block.rows() > 1 && !FULL.holds(block) {
-            let full = std::mem::take(block);
-            let mut parts = pack(full.iter());
-            *block = parts.next().expect("it has rows");
-            for part in parts {
-                self.blocks.insert(Boundary::of_block(&part), part);
-            }
+            self.deadlines.unlist(boundary, block);
+            pack(block.iter()).collect()
+        };
+        let mut first = Some(boundary.clone());
+        for mut part in parts {
+            let boundary = first.take().unwrap_or_else(|| Boundary::of_block(&part));
+            self.deadlines.list(&boundary, &mut part);
+            self.blocks.insert(boundary, part);
         }
         before
     }
@@ -126,16 +141,42 @@ impl PackedMap {
     pub(crate) fn remove<T>(&mut self, key: &[u8], look: impl FnOnce(&[u8]) -> T) -> Option<T> {
         let (boundary, block) = self.blocks.floor_mut(&Boundary::of(key))?;
         let span = block.find(key);
-        let before = look(block.value(&span)?);
+        let value = block.value(&span)?;
+        let (was_due, before) = ((self.deadlines.due_of)(value), look(value));
         block.replace(&span, None);
+        self.deadlines.moved(boundary, block, was_due, NEVER);
         self.len -= 1;
         if SPARSE.holds(block) && *boundary != Boundary::default() {
+            self.deadlines.unlist(boundary, block);
             let boundary = boundary.clone();
             let (_, sparse) = self.blocks.remove_present(&boundary).expect("it was just found");
             self.len -= sparse.rows() as usize;
             sparse.iter().for_each(|(key, value)| self.insert(key, value));
         }
         Some(before)
+    }
+
+    /// Gives each row, in order, the value that `rewrite` appends to a buffer. No block is
+    /// split, so values should not grow much. From now on, rows expire as `due_of` says.
+    pub(crate) fn rewritten(
+        mut self,
+        due_of: DueOf,
+        mut rewrite: impl FnMut(Pair<'_>, &mut Vec<u8>),
+    ) -> Self {
+        let (mut values, mut ranges) = (Vec::new(), Vec::new());
+        self.blocks.for_each_mut(|block| {
+            values.clear();
+            ranges.clear();
+            for row in block.prefetch().iter() {
+                let start = values.len();
+                rewrite(row, &mut values);
+                ranges.push(start..values.len());
+            }
+            let rows = block.iter().zip(&ranges);
+            *block = Block::of(rows.map(|((key, _), range)| (key, &values[range.clone()])));
+            block.due = block.earliest(due_of);
+        });
+        Self { deadlines: Deadlines::of(&self.blocks, due_of), ..self }
     }
 }
 
@@ -187,7 +228,7 @@ impl Boundary {
 }
 
 impl<K: AsRef<[u8]>, V: AsRef<[u8]>> FromIterator<(K, V)> for PackedMap {
-    /// Sorted rows, as in a snapshot, are packed without a search.
+    /// Sorted rows, as in a snapshot, are packed without a search. None of them expires.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(rows: I) -> Self {
         let (mut rows, mut last, mut len) = (rows.into_iter().fuse().peekable(), Vec::new(), 0);
         let sorted = std::iter::from_fn(|| {
@@ -199,7 +240,8 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> FromIterator<(K, V)> for PackedMap {
         let mut blocks = pack(sorted);
         let first = (Boundary::default(), blocks.next().unwrap_or_default());
         let others = blocks.map(|block| (Boundary::of_block(&block), block));
-        let mut map = Self { blocks: std::iter::once(first).chain(others).collect(), len };
+        let blocks = std::iter::once(first).chain(others).collect();
+        let mut map = Self { deadlines: Deadlines::of(&blocks, |_| NEVER), blocks, len };
         rows.for_each(|(key, value)| map.insert(key.as_ref(), value.as_ref()));
         map
     }
@@ -208,20 +250,5 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> FromIterator<(K, V)> for PackedMap {
 impl Default for PackedMap {
     fn default() -> Self {
         std::iter::empty::<Pair<'_>>().collect()
-    }
-}
-
-impl PartialEq for PackedMap {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for PackedMap {}
-
-impl fmt::Debug for PackedMap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = |(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        f.debug_map().entries(self.iter().map(shown)).finish()
     }
 }

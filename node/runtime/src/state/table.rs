@@ -135,14 +135,9 @@ impl<K: Ord, V> Table<K, V> {
     /// [`revision`](Self::revision).
     pub fn changes(&self, since: u64) -> Option<impl Iterator<Item = Latest<'_, K, V>>> {
         let is_known = (self.removed.forgotten()..=self.revision).contains(&since);
-        let changes = is_known.then(|| self.changes_from(since + 1))?;
+        let changes = is_known.then(|| self.changes.range(Excluded(&(since + 1, None))))?;
+        let changes = changes.filter_map(|((revision, key), ())| Some((*revision, key.as_ref()?)));
         Some(changes.map(|(revision, key)| Latest { key, revision, value: self.get(key) }))
-    }
-
-    /// The keys that were last changed in this revision or a later one.
-    fn changes_from(&self, revision: u64) -> impl Iterator<Item = (u64, &K)> {
-        let changes = self.changes.range(Excluded(&(revision, None)));
-        changes.filter_map(|((revision, key), ())| Some((*revision, key.as_ref()?)))
     }
 
     /// When the next key expires.

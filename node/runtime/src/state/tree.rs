@@ -206,6 +206,19 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         Some(removed)
     }
 
+    /// Lets `change` change each value, in order.
+    pub(crate) fn for_each_mut(&mut self, mut change: impl FnMut(&mut V)) {
+        let mut nodes = vec![&mut self.root];
+        while let Some(node) = nodes.pop() {
+            match Arc::make_mut(node) {
+                Subtree::Leaf(rows) => rows.iter_mut().for_each(|(_, value)| change(value)),
+                Subtree::Branch(children) => {
+                    nodes.extend(children.iter_mut().rev().map(|it| &mut it.1))
+                }
+            }
+        }
+    }
+
     pub(crate) fn pop_first(&mut self) -> Option<(K, V)> {
         let key = self.first()?.0.clone();
         self.remove_present(&key)

@@ -6,6 +6,8 @@
 //!
 //! The keys are together so that a search touches little memory. Lengths are varints.
 
+use super::deadlines::{DueOf, NEVER};
+use super::varint;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -18,15 +20,14 @@ const STEP_BYTES: usize = 128;
 pub(crate) type Pair<'a> = (&'a [u8], &'a [u8]);
 
 /// Clones share their bytes until one of them changes.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Block {
     bytes: Arc<[u8]>,
-    keys_end: usize,
+    keys_end: u32,
     gap: u16,
     rows: u16,
-    /// The bytes of keys and of values before the latest change. A search for a later key begins
-    /// there, so appending takes no search.
-    hint: (u16, u16),
+    /// When its first row expires. `Deadlines` keeps this up to date.
+    pub(super) due: u64,
 }
 
 /// Where a row is. For a missing row, both ranges are empty and lie where it belongs.
@@ -48,7 +49,13 @@ impl Block {
             to[values..][..value.len()].copy_from_slice(value);
             count += 1;
         }
-        Self { bytes, keys_end, gap: gap(keys_end..values), rows: count, hint: (0, 0) }
+        Self {
+            bytes,
+            keys_end: narrow(keys_end),
+            gap: gap(keys_end..values),
+            rows: count,
+            due: NEVER,
+        }
     }
 
     pub(super) const fn rows(&self) -> u16 {
@@ -60,8 +67,28 @@ impl Block {
         self.bytes.len() - self.gap as usize
     }
 
+    #[inline]
+    fn keys(&self) -> &[u8] {
+        &self.bytes[..self.keys_end as usize]
+    }
+
+    /// Fetches all its memory at once. Row by row, the processor would wait for each.
+    #[inline]
+    pub(super) fn prefetch(&self) -> &Self {
+        const CACHE_LINE: usize = 64;
+        if self.rows > 1 {
+            std::hint::black_box(self.bytes.iter().step_by(CACHE_LINE).fold(0, |all, it| all | it));
+        }
+        self
+    }
+
+    pub(super) fn earliest(&self, due_of: DueOf) -> u64 {
+        self.iter().map(|(_, value)| due_of(value)).min().unwrap_or(NEVER)
+    }
+
+    #[inline]
     pub(super) fn iter(&self) -> impl Iterator<Item = Pair<'_>> + Clone {
-        let (keys, mut at, mut values) = (&self.bytes[..self.keys_end], 0, self.bytes.len());
+        let (keys, mut at, mut values) = (self.keys(), 0, self.bytes.len());
         (0..self.rows).map(move |_| {
             let (key, value_len) = read_head(keys, &mut at);
             values -= value_len;
@@ -70,11 +97,7 @@ impl Block {
     }
 
     pub(super) fn find(&self, key: &[u8]) -> Span {
-        let (keys, mut at, mut values) = (&self.bytes[..self.keys_end], 0, self.bytes.len());
-        let (head, before) = (usize::from(self.hint.0), usize::from(self.hint.1));
-        if head < keys.len() && compare(read_head(keys, &mut { head }).0, key).is_le() {
-            (at, values) = (head, values - before);
-        }
+        let (keys, mut at, mut values) = (self.keys(), 0, self.bytes.len());
         while at < keys.len() {
             let mut next = at;
             let (known, value_len) = read_head(keys, &mut next);
@@ -108,21 +131,21 @@ impl Block {
         let value = row.map_or(&[][..], |(_, value)| value);
         let added = row.map_or(0, row_bytes);
         let used = self.used() + added - span.head.len() - span.value.len();
-        let later_keys = span.head.end..self.keys_end;
-        let later_values = self.keys_end + self.gap as usize..span.value.start;
+        let later_keys = span.head.end..self.keys_end as usize;
+        let later_values = later_keys.end + self.gap as usize..span.value.start;
         let head_end = span.head.start + added - value.len();
-        self.keys_end = head_end + later_keys.len();
+        let keys_end = head_end + later_keys.len();
 
         let fits = (used..used + 2 * STEP_BYTES).contains(&self.bytes.len());
         let old = (!fits || Arc::strong_count(&self.bytes) > 1)
             .then(|| std::mem::replace(&mut self.bytes, allocate(used)));
         let to = Arc::make_mut(&mut self.bytes);
-        let values = self.keys_end + to.len() - used;
+        let values = keys_end + to.len() - used;
         let value_start = values + later_values.len();
         let value_end = value_start + value.len();
         if let Some(old) = old {
             to[..span.head.start].copy_from_slice(&old[..span.head.start]);
-            to[head_end..self.keys_end].copy_from_slice(&old[later_keys]);
+            to[head_end..keys_end].copy_from_slice(&old[later_keys]);
             to[values..value_start].copy_from_slice(&old[later_values]);
             to[value_end..].copy_from_slice(&old[span.value.end..]);
         } else if added != span.head.len() + span.value.len() {
@@ -134,11 +157,15 @@ impl Block {
             write_head(to, span.head.start, row);
             to[value_start..value_end].copy_from_slice(value);
         }
-        let hint =
-            u16::try_from(span.head.start).ok().zip(u16::try_from(to.len() - value_end).ok());
-        self.hint = hint.unwrap_or_default();
-        self.gap = gap(self.keys_end..values);
+        self.keys_end = narrow(keys_end);
+        self.gap = gap(keys_end..values);
         self.rows = self.rows + u16::from(row.is_some()) - u16::from(!span.head.is_empty());
+    }
+}
+
+impl Default for Block {
+    fn default() -> Self {
+        Self { bytes: Arc::default(), keys_end: 0, gap: 0, rows: 0, due: NEVER }
     }
 }
 
@@ -146,6 +173,10 @@ fn allocate(used: usize) -> Arc<[u8]> {
     // With the two counters of the `Arc`.
     const COUNTERS: usize = 2 * size_of::<usize>();
     std::iter::repeat_n(0, (used + COUNTERS).next_multiple_of(STEP_BYTES) - COUNTERS).collect()
+}
+
+fn narrow(keys_end: usize) -> u32 {
+    u32::try_from(keys_end).expect("a key fits into an entry of the log")
 }
 
 fn gap(between: Range<usize>) -> u16 {
@@ -164,22 +195,21 @@ fn compare(mut left: &[u8], mut right: &[u8]) -> Ordering {
     left.iter().cmp(right)
 }
 
+#[inline]
 pub(super) const fn row_bytes((key, value): Pair<'_>) -> usize {
     const fn with_length(bytes: &[u8]) -> usize {
-        (bytes.len() | 1).ilog2() as usize / 7 + 1 + bytes.len()
+        varint::len(bytes.len() as u64) + bytes.len()
     }
     with_length(key) + with_length(value)
 }
 
 /// Writes the lengths and the key, and returns their end.
 fn write_head(to: &mut [u8], mut at: usize, (key, value): Pair<'_>) -> usize {
-    for mut length in [key.len(), value.len()] {
-        while length >= 0x80 {
-            to[at] = length.to_le_bytes()[0] | 0x80;
-            (at, length) = (at + 1, length >> 7);
-        }
-        to[at] = length.to_le_bytes()[0];
-        at += 1;
+    for length in [key.len(), value.len()] {
+        varint::write(length as u64, |byte| {
+            to[at] = byte;
+            at += 1;
+        });
     }
     to[at..][..key.len()].copy_from_slice(key);
     at + key.len()
@@ -188,18 +218,7 @@ fn write_head(to: &mut [u8], mut at: usize, (key, value): Pair<'_>) -> usize {
 /// Reads a key and the length of its value.
 #[inline(always)]
 fn read_head<'a>(keys: &'a [u8], at: &mut usize) -> (&'a [u8], usize) {
-    let (key_len, value_len) = (read_length(keys, at), read_length(keys, at));
+    let (key_len, value_len) = (varint::read_len(keys, at), varint::read_len(keys, at));
     *at += key_len;
     (&keys[*at - key_len..*at], value_len)
-}
-
-#[inline(always)]
-const fn read_length(bytes: &[u8], at: &mut usize) -> usize {
-    let (mut length, mut shift) = (bytes[*at] as usize & 0x7f, 0);
-    while bytes[*at] >= 0x80 {
-        (*at, shift) = (*at + 1, shift + 7);
-        length |= (bytes[*at] as usize & 0x7f) << shift;
-    }
-    *at += 1;
-    length
 }

@@ -6,11 +6,20 @@ use std::collections::BTreeMap;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
+/// A row expires at the time in its first byte.
+fn expiring(map: PackedMap) -> PackedMap {
+    let due_of: DueOf = |value| value.first().map_or(NEVER, |byte| u64::from(*byte));
+    map.rewritten(due_of, |(_, value), to| to.extend(value))
+}
+
 fn check(map: &PackedMap, model: &Model) {
     assert!(map.iter().eq(model.iter().map(|(key, value)| (&key[..], &value[..]))));
-    assert_eq!((map.len(), map.first()), (model.len(), map.iter().next()));
+    assert_eq!(map.len(), model.len());
+    let times = model.iter().map(|(key, value)| ((map.deadlines.due_of)(value), &key[..]));
+    assert_eq!(map.due().zip(map.first_due()), times.filter(|(due, _)| *due != NEVER).min());
     for (boundary, block) in map.blocks.iter() {
         assert!(block.rows() == 1 || FULL.holds(block));
+        assert_eq!(block.due, block.earliest(map.deadlines.due_of));
         assert!(block.rows() > 0 || *boundary == Boundary::default());
         assert_eq!(block.used(), block.iter().map(row_bytes).sum::<usize>());
         assert!(block.iter().all(|(key, value)| map.get(key).unwrap().bytes == value));
@@ -21,7 +30,7 @@ fn check(map: &PackedMap, model: &Model) {
 fn it_does_what_a_btree_map_does_and_clones_stay_as_they_were() {
     for mut seed in 0..4 {
         let mut below = |end: u64| usize::try_from(split_mix(&mut seed) % end).unwrap();
-        let (mut map, mut model) = (PackedMap::default(), Model::new());
+        let (mut map, mut model) = (expiring(PackedMap::default()), Model::new());
         let mut frozen = (map.clone(), model.clone());
         for step in 0..16_000_usize {
             // Keys that differ only in their number of zeroes, or only behind a boundary's head.
@@ -46,10 +55,10 @@ fn it_does_what_a_btree_map_does_and_clones_stay_as_they_were() {
                 frozen = (map.clone(), model.clone());
             }
         }
-        check(&model.iter().collect(), &model);
+        check(&expiring(model.iter().collect()), &model);
         check(&model.iter().skip(99).chain(&model).collect(), &model);
         model.keys().for_each(|key| map.remove(key, |_| ()).unwrap());
-        assert_eq!((map.len(), map.blocks.len()), (0, 1));
+        assert_eq!((map.len(), map.blocks.len(), map.due()), (0, 1, None));
     }
 }
 

@@ -1,6 +1,8 @@
 //! `Keyspace`: the keys of a store. It behaves like a `Table`, but packs names and values, and so
 //! needs less memory.
 
+mod journal;
+mod stamp;
 pub(super) mod stored;
 #[cfg(test)]
 mod tests;
@@ -10,33 +12,26 @@ use super::{Key, Versioned};
 use crate::state::packed::{PackedMap, PackedValue};
 use crate::state::table::removals::Removals;
 use crate::state::table::{Listing, TableView, due_ms};
+use journal::Journal;
+use stamp::Stamp;
 use std::borrow::Cow;
-use std::ops::Bound::{self, Excluded, Included};
+use std::fmt;
+use std::ops::Bound;
 use std::time::Duration;
 
-/// Invariants: `changes` has the latest change of each key in `rows` and `removed`, and no key is
-/// in both; `due` has each key of `rows` that expires; `unpacked` has nothing outdated.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Invariants: `written` has each key of `rows`, in the slot that its stamp names; no key is in
+/// both `rows` and `removed`; `unpacked` has nothing outdated.
+#[derive(Clone)]
 pub(super) struct Keyspace {
     /// Each value has a [`Stamp`] before it.
     rows: PackedMap,
-    changes: ByNumber,
+    written: Journal,
     removed: Removals<Key>,
-    due: ByNumber,
+    /// How many rows expire.
+    expiring: usize,
     revision: u64,
     unpacked: Unpacked,
 }
-
-/// When a value was written, and when it expires.
-#[derive(Clone, Copy)]
-struct Stamp {
-    revision: u64,
-    due_ms: Option<u64>,
-}
-
-/// Names in the order of a number. Each key is the number, big-endian, and then the name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct ByNumber(PackedMap);
 
 impl Keyspace {
     /// The revision of the latest change; 0 before the first.
@@ -60,7 +55,7 @@ impl Keyspace {
 
     /// The revision of the change that wrote this key; 0 if there is no such key.
     pub(super) fn revision_of(&self, key: &str) -> u64 {
-        self.stamp(key).map_or(0, |stamp| stamp.revision)
+        self.stamp(key).map_or(0, |stamp| stamp.slot.revision)
     }
 
     fn stamp(&self, key: &str) -> Option<Stamp> {
@@ -69,24 +64,20 @@ impl Keyspace {
 
     /// When the next key expires.
     pub(super) fn due(&self) -> Option<Duration> {
-        self.due.first().map(|(due, _)| Duration::from_millis(due))
+        self.rows.due().map(Duration::from_millis)
     }
 
-    /// Writes a key in this revision, which is the latest or the next one.
+    /// Writes a key in this revision, which is the latest or the next one. The keys of one revision
+    /// must be written in the order of their names.
     pub(super) fn put(&mut self, key: &str, value: &[u8], revision: u64, due: Option<Duration>) {
-        let stamp = Stamp { revision, due_ms: due.map(due_ms) };
-        match self.rows.replace(key.as_bytes(), &stamp.join(value), |row| Stamp::split(row).0) {
+        let slot = self.written.push(revision, key.as_bytes());
+        let row = Stamp { slot, due_ms: due.map(due_ms) }.join(value);
+        match self.rows.replace(key.as_bytes(), &row, |row| Stamp::split(row).0) {
             Some(before) => self.unlist(key, before),
-            None => {
-                if let Some(removal) = self.removed.take(&key.into()) {
-                    self.changes.remove(removal, key);
-                }
-            }
+            None => drop(self.removed.take(&key.into())),
         }
-        self.changed(key, revision);
-        if let Some(due) = stamp.due_ms {
-            self.due.insert(due, key);
-        }
+        self.expiring += usize::from(due.is_some());
+        self.changed(revision);
     }
 
     /// Removes a key in such a revision, and returns whether it was there.
@@ -95,33 +86,36 @@ impl Keyspace {
             return false;
         };
         self.unlist(key, before);
-        self.changed(key, revision);
-        self.removed.add(key.into(), revision, |revision, key| self.changes.remove(revision, &key));
+        self.removed.add(key.into(), revision, |_, _| ());
+        self.changed(revision);
         true
     }
 
     /// Removes the keys that have expired at this log time, each in a revision of its own.
     pub(super) fn expire(&mut self, now: Duration) {
-        while let Some((due, key)) = self.due.first()
-            && Duration::from_millis(due) <= now
-        {
-            let was_there = self.remove(&Key::from(key), self.revision + 1);
-            assert!(was_there, "only keys that exist are due");
+        while self.due().is_some_and(|due| due <= now) {
+            let key = Key::from(name(self.rows.first_due().expect("one is due")));
+            self.remove(&key, self.revision + 1);
         }
     }
 
-    fn changed(&mut self, key: &str, revision: u64) {
-        self.changes.insert(revision, key);
+    fn changed(&mut self, revision: u64) {
         self.revision = revision;
         self.unpacked = Unpacked::default();
     }
 
-    /// Removes a value that is gone from the indexes.
+    /// A value is gone.
     fn unlist(&mut self, key: &str, stamp: Stamp) {
-        self.changes.remove(stamp.revision, key);
-        if let Some(due) = stamp.due_ms {
-            self.due.remove(due, key);
-        }
+        self.written.remove(stamp.slot, key.as_bytes());
+        self.expiring -= usize::from(stamp.due_ms.is_some());
+    }
+
+    /// The rows as all members have them: name, value, revision, and when it expires.
+    fn contents(&self) -> impl Iterator<Item = (&str, &[u8], u64, Option<u64>)> {
+        self.rows.iter().map(|(key, row)| {
+            let (stamp, value) = Stamp::split(row);
+            (name(key), value, stamp.slot.revision, stamp.due_ms)
+        })
     }
 }
 
@@ -139,7 +133,7 @@ impl TableView<Versioned> for Keyspace {
     }
 
     fn expires(&self, key: &str) -> bool {
-        self.due.0.len() > 0 && self.stamp(key).is_some_and(|stamp| stamp.due_ms.is_some())
+        self.expiring > 0 && self.stamp(key).is_some_and(|stamp| stamp.due_ms.is_some())
     }
 
     fn rows(&self, from: Bound<&str>) -> Listing<'_, (&str, u64, Cow<'_, Versioned>)> {
@@ -150,65 +144,44 @@ impl TableView<Versioned> for Keyspace {
     }
 
     fn changes_after(&self, revision: u64, key: Option<&str>) -> Listing<'_, (u64, &str)> {
-        let place = ByNumber::join(revision, key.unwrap_or_default().as_bytes());
-        let from = if key.is_some() { Excluded(&place[..]) } else { Included(&place[..]) };
-        Box::new(self.changes.0.range(from).map(|(key, _)| ByNumber::split(key)))
+        let written = self.written.after(revision, key.map(str::as_bytes));
+        let mut written = written.map(|(at, key)| (at, name(key))).peekable();
+        let removed = self.removed.order();
+        let removed = removed.skip(|(at, name)| (*at, Some(name.as_str())) <= (revision, key));
+        let mut removed = removed.map(|((at, name), ())| (*at, name.as_str())).peekable();
+        Box::new(std::iter::from_fn(move || {
+            let is_first = |removal: &_| written.peek().is_none_or(|write| removal < write);
+            removed.next_if(is_first).or_else(|| written.next())
+        }))
+    }
+}
+
+impl Default for Keyspace {
+    fn default() -> Self {
+        Self::restored(0, <_>::default(), <_>::default())
+    }
+}
+
+impl PartialEq for Keyspace {
+    fn eq(&self, other: &Self) -> bool {
+        (self.revision, &self.removed) == (other.revision, &other.removed)
+            && self.contents().eq(other.contents())
+    }
+}
+
+impl Eq for Keyspace {}
+
+impl fmt::Debug for Keyspace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entry(&self.revision).entries(self.contents()).entry(&self.removed).finish()
     }
 }
 
 fn unpack(row: &PackedValue<'_>) -> Versioned {
     let (stamp, value) = Stamp::split(row.bytes);
-    Versioned { value: row.share(value), revision: stamp.revision }
+    Versioned { value: row.share(value), revision: stamp.slot.revision }
 }
 
 fn name(key: &[u8]) -> &str {
     str::from_utf8(key).expect("it was a string")
-}
-
-impl Stamp {
-    /// Added to both numbers, so that their varints have five bytes from the start. If rows grew
-    /// with their revisions, all blocks would move, and leave holes in the heap.
-    const BIAS: u64 = 1 << 28;
-
-    fn join(self, value: &[u8]) -> Vec<u8> {
-        let mut room = [0; 21];
-        let add = |number: u64| number.wrapping_add(Self::BIAS);
-        let stamp = postcard::to_slice(&(add(self.revision), self.due_ms.map(add)), &mut room);
-        [stamp.expect("two varints and a tag fit"), value].concat()
-    }
-
-    fn split(row: &[u8]) -> (Self, &[u8]) {
-        let ((revision, due_ms), value) = postcard::take_from_bytes(row).expect("it was joined");
-        let plain = |number: u64| number.wrapping_sub(Self::BIAS);
-        (Self { revision: plain(revision), due_ms: Option::map(due_ms, plain) }, value)
-    }
-}
-
-impl ByNumber {
-    fn of<'a>(names: impl Iterator<Item = (u64, &'a [u8])>) -> Self {
-        let mut names: Vec<_> = names.collect();
-        names.sort_unstable();
-        Self(names.into_iter().map(|(number, name)| (Self::join(number, name), [])).collect())
-    }
-
-    fn first(&self) -> Option<(u64, &str)> {
-        self.0.first().map(|(key, _)| Self::split(key))
-    }
-
-    fn insert(&mut self, number: u64, name: &str) {
-        self.0.insert(&Self::join(number, name.as_bytes()), &[]);
-    }
-
-    fn remove(&mut self, number: u64, name: &str) {
-        self.0.remove(&Self::join(number, name.as_bytes()), |_| ());
-    }
-
-    fn join(number: u64, name: &[u8]) -> Vec<u8> {
-        [&number.to_be_bytes(), name].concat()
-    }
-
-    fn split(key: &[u8]) -> (u64, &str) {
-        let (number, key) = key.split_first_chunk().expect("it was joined");
-        (u64::from_be_bytes(*number), name(key))
-    }
 }

@@ -2,11 +2,10 @@
 //! hash trie that grows through a shared reference, and never moves a value.
 
 use super::{Key, Versioned};
-use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::OnceLock;
 
-/// It is not part of the state: a clone is empty, and all are equal.
+/// It is not part of the state: a clone is empty.
 #[derive(Default)]
 pub(super) struct Unpacked(OnceLock<Box<Fork>>);
 
@@ -49,19 +48,5 @@ impl Unpacked {
 impl Clone for Unpacked {
     fn clone(&self) -> Self {
         Self::default()
-    }
-}
-
-impl PartialEq for Unpacked {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Unpacked {}
-
-impl fmt::Debug for Unpacked {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Unpacked").finish_non_exhaustive()
     }
 }

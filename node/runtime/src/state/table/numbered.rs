@@ -19,6 +19,10 @@ impl<K: Ord> Numbered<K> {
         self.order.first().map(|((number, _), ())| *number)
     }
 
+    pub(super) const fn order(&self) -> &Tree<(u64, K), ()> {
+        &self.order
+    }
+
     pub(super) const fn numbers(&self) -> &Tree<K, u64> {
         &self.numbers
     }

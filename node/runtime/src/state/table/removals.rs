@@ -29,6 +29,11 @@ impl<K: Ord> Removals<K> {
     pub(crate) const fn keys(&self) -> &Tree<K, u64> {
         self.keys.numbers()
     }
+
+    /// The same by revision.
+    pub(crate) const fn order(&self) -> &Tree<(u64, K), ()> {
+        self.keys.order()
+    }
 }
 
 impl<K: Ord + Clone + Serialize> Removals<K> {

@@ -54,7 +54,7 @@ fn a_forgotten_removal_is_no_change_any_more() {
         keys.put(&key, b"", keys.revision() + 1, None);
         keys.remove(&key, keys.revision() + 1);
     }
-    assert_eq!((keys.forgotten(), keys.changes.first()), (2, Some((4, "1"))));
+    assert_eq!((keys.forgotten(), keys.changes_after(0, None).next()), (2, Some((4, "1"))));
 }
 
 #[test]
