@@ -1,9 +1,8 @@
 //! What a driver sees of the core: it passes in [`Event`]s, does what each [`Ready`] says, and
 //! looks at the [`Status`].
 
-pub(crate) mod config;
-
-use crate::membership::{ChangeError, Configuration, Leave, Step};
+use crate::configuration::{Configuration, Leave};
+use crate::membership::{ChangeError, Step};
 use crate::message::Message;
 use crate::mutation::bug;
 use crate::raft::{Raft, Role};

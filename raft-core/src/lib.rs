@@ -45,20 +45,23 @@ extern crate self as holm_raft_core;
 #[cfg(any(test, feature = "fuzzing", feature = "mutations"))]
 extern crate std;
 
-// The modules follow the Raft paper (§: Ongaro and Ousterhout, extended version) and Ongaro's
-// thesis:
+// Twelve files hold the protocol. They follow the Raft paper (§: Ongaro and Ousterhout, extended
+// version) and Ongaro's thesis:
 //
-// raft         §5.1, figure 2        state, terms, roles, who handles which message
-// election     §5.2, §5.4.1          votes, pre-votes, time-outs, transfer (thesis §3.10)
-// replication  §5.3, §5.4.2          appending, commitment, what a leader knows of each follower
-// log          §5.3                  terms, and what is durable, committed and applied
-// membership   §6, thesis §4         configurations and how they change
-// snapshot     §7                    compaction, sending and receiving snapshots
-// requests     §8, thesis §6.4       commands, and linearizable reads by rounds and by leases
-// quorum       §6                    majorities, also of joint configurations
-// writes       thesis §10.2          what waits for the disk
+// raft              §5.1, figure 2   state, terms, roles, who handles which message
+// election          §5.2, §5.4.1     votes, pre-votes, time-outs, transfer (thesis §3.10)
+// replication       §5.3, §5.4.2     AppendEntries, commitment
+// progress          §5.3             nextIndex and matchIndex
+// log               §5.3             terms, and what is durable, committed and applied
+// configuration     §6               who votes
+// membership        §6, thesis §4    from one configuration to the next
+// quorum            §6               majorities, also of joint configurations
+// snapshot          §7               log compaction
+// install_snapshot  §7, figure 13    InstallSnapshot
+// requests          §8, thesis §6.4  commands, and linearizable reads by rounds and by leases
+// writes            thesis §10.2     what waits for the disk
 //
-// message, interface and types hold what others see.
+// config, interface, message and types declare what a driver sees.
 
 /// Gives each variant its name, and lists the names: nobody has to keep a second list.
 macro_rules! names {
@@ -78,15 +81,19 @@ macro_rules! names {
     };
 }
 
+mod config;
+mod configuration;
 mod election;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod install_snapshot;
 mod interface;
 mod log;
 mod membership;
 mod message;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
 mod mutation;
+mod progress;
 pub mod quorum;
 mod raft;
 mod replication;
@@ -95,17 +102,16 @@ mod snapshot;
 mod types;
 mod writes;
 
+pub use config::{Config, ConfigError, Restored, Switch};
+pub use configuration::{Configuration, ConfigurationError, Leave, Member, Standing};
 #[doc(hidden)]
 pub use election::split_mix;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{Forged, Outcome, fuzz_events, fuzz_forged};
-pub use interface::config::{Config, ConfigError, Restored, Switch};
 pub use interface::{
     Dropped, Event, Fate, FollowerStatus, Glance, LogStart, Outbound, Persist, Ready, Status,
 };
-pub use membership::{
-    ChangeError, Configuration, ConfigurationError, Leave, Member, Standing, Step,
-};
+pub use membership::{ChangeError, Step};
 pub use message::{Ballot, Body, Cause, Message};
 #[cfg(feature = "mutations")]
 pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};

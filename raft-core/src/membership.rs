@@ -1,19 +1,18 @@
 //! Membership changes (paper §6; thesis §4): [`Membership`] holds the configurations of the log,
 //! and a leader appends the next one. A configuration is in force as soon as it is *appended*; if
-//! it is truncated, the one before it is in force again.
+//! it is truncated, the one before it is in force again. [`Configuration::change`] goes through a
+//! joint configuration whenever more than one voter changes (thesis §4.1, §4.3).
 
-mod change;
-mod configuration;
-
+use crate::configuration::{Configuration, Leave, Member, Standing};
 use crate::mutation::bug;
+use crate::progress::Progress;
 use crate::raft::{Core, Raft, Role};
-use crate::replication::Progress;
 use crate::snapshot::SnapshotMeta;
-use crate::types::{Entry, EntryId, EntryKind, Index, LogTime, MemberId, Term};
+use crate::types::{Entry, EntryId, EntryKind, Index, LogTime, MemberId, NodeId, Term};
+use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
-pub use change::{ChangeError, Step};
-pub use configuration::{Configuration, ConfigurationError, Leave, Member, Standing};
+use core::fmt;
 
 /// Invariant: never empty, indexes ascend; the first is in force at the log's start.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -220,60 +219,215 @@ impl Core {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::{Incarnation, NodeId};
-    use bytes::Bytes;
+/// One step of a change. The steps of a change apply in order, and take effect together.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Step {
+    /// Makes a new member or a learner a voter.
+    Voter(Member),
+    /// Makes a new member or a voter a learner. A new incarnation of a member replaces the old one.
+    Learner(Member),
+    /// Adds a learner that becomes a voter once it has caught up.
+    Joining(Member),
+    /// Removes a member.
+    Remove(NodeId),
+}
 
-    fn voters(count: u64) -> Configuration {
-        let id = |node| MemberId::new(NodeId(node), Incarnation(node));
-        Configuration::new((1..=count).map(|node| Member { id: id(node), info: Bytes::new() }))
-    }
+/// Why a change was refused. Nothing has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ChangeError {
+    /// Only a leader changes the configuration.
+    NotLeader,
+    /// Another change is not committed yet.
+    Pending,
+    /// The leader has not committed an entry of its own term yet. Try again at once.
+    TooEarly,
+    /// Leadership is being handed over. Ask the next leader.
+    HandingOver,
+    /// The leader's disk is full. Ask the next leader, or make room.
+    DiskFull,
+    /// The configuration is not the expected one: it was set at this index.
+    Moved(Index),
+    /// The configuration is joint. End that first.
+    Joint,
+    /// The configuration is not joint, so there is nothing to end.
+    NotJoint,
+    /// The new configuration would have no voters.
+    NoVoters,
+    /// Member numbers start at 1.
+    NodeZero,
+    /// There would be more than [`Configuration::MEMBERS_MAX`] members.
+    TooMany,
+    /// The info of this member is longer than [`Configuration::INFO_BYTES_MAX`].
+    TooLong(NodeId),
+    /// Nothing would change.
+    Nothing,
+    /// A new incarnation of this voter would vote at once. Make it a learner first, in a separate
+    /// change.
+    Replaced(NodeId),
+    /// This member is too far behind to vote. It must catch up as a learner first.
+    Behind(NodeId),
+}
 
-    /// A snapshot up to 9 with a configuration of 5, and three in the log: one from before.
-    fn restored() -> Membership {
-        let snapshot = SnapshotMeta {
-            last: EntryId::new(Term(1), Index(9)),
-            configuration: voters(1),
-            configuration_index: Index(5),
-            ..SnapshotMeta::default()
-        };
-        let later = [5, 7, 12].map(|index| (Index(index), voters(index)));
-        Membership::restore(&snapshot, later.into())
-    }
-
-    #[test]
-    fn a_configuration_in_the_snapshot_is_not_taken_from_the_log() {
-        let membership = restored();
-        membership.check(Index(12));
-        assert_eq!(membership.at(Index(5)), &(Index(5), voters(1)));
-        assert_eq!(membership.at(Index(11)).0, Index(7));
-        assert_eq!(membership.latest(), &(Index(12), voters(12)));
-    }
-
-    #[test]
-    fn a_compaction_keeps_the_configuration_in_force_at_the_logs_start() {
-        for (to, kept) in [(6, 3), (7, 2), (11, 2), (12, 1), (13, 1)] {
-            let mut membership = restored();
-            membership.compact(Index(to));
-            assert_eq!(membership.configurations.len(), kept, "up to {to}");
-            assert_eq!(membership.at(Index(to)), restored().at(Index(to)));
+impl fmt::Display for ChangeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotLeader => write!(f, "this member does not lead; ask the leader"),
+            Self::Pending => write!(f, "another change is under way; wait until it is committed"),
+            Self::TooEarly => write!(f, "the leader is too new; try again"),
+            Self::DiskFull => {
+                write!(f, "the leader's disk is full; ask the next leader, or make room")
+            }
+            Self::HandingOver => {
+                write!(f, "leadership is being handed over; ask the next leader")
+            }
+            Self::Moved(index) => {
+                write!(f, "the configuration was set at index {index} meanwhile; look at it again")
+            }
+            Self::Joint => write!(f, "the configuration is joint; leave that first"),
+            Self::NotJoint => {
+                write!(f, "the configuration is not joint; there is nothing to leave")
+            }
+            Self::NoVoters => write!(f, "nobody would vote; keep at least one voter"),
+            Self::NodeZero => write!(f, "member 0 can't be; choose a number from 1"),
+            Self::TooMany => write!(f, "over {} members", Configuration::MEMBERS_MAX),
+            Self::TooLong(node) => write!(
+                f,
+                "the info of member {node} is over {} bytes; shorten it",
+                Configuration::INFO_BYTES_MAX
+            ),
+            Self::Nothing => write!(f, "nothing would change"),
+            Self::Replaced(node) => write!(
+                f,
+                "member {node} votes in another incarnation; add the new one as a learner, alone"
+            ),
+            Self::Behind(node) => write!(
+                f,
+                "member {node} has not caught up; make it a learner, and wait until it has"
+            ),
         }
-    }
-
-    #[test]
-    fn a_truncation_restores_the_configuration_before_it() {
-        for (from, set_at) in [(13, 12), (12, 7), (8, 7), (7, 5), (1, 5)] {
-            let mut membership = restored();
-            membership.truncate(Index(from));
-            assert_eq!(membership.latest().0, Index(set_at), "from {from} on");
-        }
-    }
-
-    #[test]
-    #[should_panic(expected = "a configuration is an entry of the log")]
-    fn a_configuration_beyond_the_log_is_noticed() {
-        restored().check(Index(11));
     }
 }
+
+impl core::error::Error for ChangeError {}
+
+impl Configuration {
+    /// The configuration after these steps. If they add, remove or demote more than one voter, it
+    /// is joint, and ends as `leave` says.
+    ///
+    /// # Errors
+    /// When this configuration is joint, nothing would change, or the result could not work.
+    pub fn change(&self, steps: &[Step], leave: Leave) -> Result<Self, ChangeError> {
+        if self.is_joint() {
+            return Err(ChangeError::Joint);
+        }
+        let wanted = self.after(steps);
+        if wanted == self.members {
+            return Err(ChangeError::Nothing);
+        }
+        if wanted.contains_key(&NodeId(0)) {
+            return Err(ChangeError::NodeZero);
+        }
+        if wanted.len() > Self::MEMBERS_MAX {
+            return Err(ChangeError::TooMany);
+        }
+        let too_long = |(member, _): &&(Member, Standing)| !member.fits();
+        if let Some((member, _)) = wanted.values().find(too_long) {
+            return Err(ChangeError::TooLong(member.id.node));
+        }
+        if !wanted.values().any(|(_, standing)| *standing == Standing::Voter) {
+            return Err(ChangeError::NoVoters);
+        }
+        let voter = |members: &Members, node| {
+            members.get(node).filter(|(_, s)| *s == Standing::Voter).map(|(m, _)| m.id)
+        };
+        let everybody = self
+            .members
+            .keys()
+            .chain(wanted.keys().filter(|node| !self.members.contains_key(node)));
+        let mut changed = 0;
+        for node in everybody {
+            match (voter(&self.members, node), voter(&wanted, node)) {
+                (Some(before), Some(after)) if before != after => {
+                    return Err(ChangeError::Replaced(*node));
+                }
+                (before, after) if before != after => changed += 1,
+                _ => {}
+            }
+        }
+        if changed <= 1 {
+            return Ok(Self { members: wanted, leave: Leave::Automatic });
+        }
+        self.joint(wanted, leave)
+    }
+
+    /// The configuration that follows this joint one.
+    ///
+    /// # Errors
+    /// When it is not joint.
+    pub fn left(&self) -> Result<Self, ChangeError> {
+        if !self.is_joint() {
+            return Err(ChangeError::NotJoint);
+        }
+        let settle = |(node, (member, standing)): (&NodeId, &(Member, Standing))| {
+            let standing = match standing {
+                Standing::Outgoing => return None,
+                Standing::Incoming => Standing::Voter,
+                Standing::Demoted => Standing::Learner,
+                other => *other,
+            };
+            Some((*node, (member.clone(), standing)))
+        };
+        let members = self.members.iter().filter_map(settle).collect();
+        Ok(Self { members, leave: Leave::Automatic })
+    }
+
+    fn after(&self, steps: &[Step]) -> Members {
+        let mut members = self.members.clone();
+        for step in steps {
+            let (member, standing) = match step {
+                Step::Voter(member) => (member, Standing::Voter),
+                Step::Learner(member) => (member, Standing::Learner),
+                Step::Joining(member) => (member, Standing::Joining),
+                Step::Remove(node) => {
+                    members.remove(node);
+                    continue;
+                }
+            };
+            members.insert(member.id.node, (member.clone(), standing));
+        }
+        members
+    }
+
+    /// The joint configuration between this one and `wanted`.
+    fn joint(&self, wanted: Members, leave: Leave) -> Result<Self, ChangeError> {
+        let mut members = wanted;
+        for (node, (_, standing)) in &mut members {
+            let voted = self.members.get(node).is_some_and(|(_, s)| *s == Standing::Voter);
+            if *standing == Standing::Voter && !voted {
+                *standing = Standing::Incoming;
+            }
+        }
+        for (node, (old, standing)) in &self.members {
+            if *standing != Standing::Voter {
+                continue;
+            }
+            match members.get_mut(node) {
+                None => {
+                    members.insert(*node, (old.clone(), Standing::Outgoing));
+                }
+                Some((new, _)) if new.id != old.id => return Err(ChangeError::Replaced(*node)),
+                Some((_, standing)) if *standing != Standing::Voter => {
+                    *standing = Standing::Demoted;
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(Self { members, leave })
+    }
+}
+
+type Members = BTreeMap<NodeId, (Member, Standing)>;
+
+#[cfg(test)]
+mod tests;

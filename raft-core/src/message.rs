@@ -2,8 +2,8 @@
 //! each must pass before a handler sees it. Anybody may send a request, which is judged by term and
 //! log; answers count only from current members.
 
+use crate::configuration::Configuration;
 use crate::interface::Reason;
-use crate::membership::Configuration;
 use crate::mutation::bug;
 use crate::raft::Core;
 use crate::snapshot::{Chunk, SnapshotId};
@@ -365,9 +365,9 @@ fn is_readable(entry: &Entry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Config, Restored};
+    use crate::configuration::{Member, Standing};
     use crate::interface::Event;
-    use crate::interface::config::{Config, Restored};
-    use crate::membership::{Member, Standing};
     use crate::raft::Raft;
     use crate::snapshot::SnapshotMeta;
     use crate::types::{Incarnation, LogTime, NodeId};

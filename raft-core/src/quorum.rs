@@ -1,7 +1,7 @@
 //! Majorities: whether a vote is decided, and which index a majority has reached. A joint
 //! configuration needs a majority of the old voters and one of the new (paper §6).
 
-use crate::membership::Configuration;
+use crate::configuration::Configuration;
 use crate::mutation::bug;
 use crate::types::{Index, NodeId};
 use alloc::collections::BTreeMap;
@@ -98,7 +98,7 @@ pub fn committed(configuration: &Configuration, mut matched: impl FnMut(NodeId) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::{Member, Standing};
+    use crate::configuration::{Member, Standing};
     use crate::types::{Incarnation, MemberId};
     use bytes::Bytes;
 

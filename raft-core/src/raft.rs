@@ -2,17 +2,17 @@
 //! all roles share (paper §5.1): the state, the one place that compares terms, the one place that
 //! changes roles, and the table that sends each message to its handler.
 
+use crate::config::{Config, ConfigError, Restored, Switch};
 use crate::election::{Candidate, PreCandidate, Rng};
-use crate::interface::config::{Config, ConfigError, Restored, Switch};
+use crate::install_snapshot::Receiving;
 use crate::interface::{Dropped, Event, Fate, LogStart, Outbound, Ready};
 use crate::log::{Log, Weights};
 use crate::membership::{ChangeError, Membership};
 use crate::message::{Ballot, Body, Message};
 use crate::mutation::bug;
 use crate::replication::Leader;
-use crate::requests::proposals::{Dedup, Forwarded};
-use crate::requests::reads::Lease;
-use crate::snapshot::{Chunk, Receiving, SnapshotId};
+use crate::requests::{Dedup, Forwarded, Lease};
+use crate::snapshot::{Chunk, SnapshotId};
 use crate::types::{EntryId, HardState, Index, MemberId, RequestNumber, Term, WriteNumber};
 use crate::writes::Writes;
 use alloc::boxed::Box;

@@ -1,21 +1,19 @@
 //! Log replication (paper §5.3, §5.4.2), both ends of it: a leader appends, sends, and commits what
 //! a majority holds; a follower checks, appends, and answers once its disk holds the entries.
 
-mod progress;
-
-use crate::election::transfer::Transfer;
+use crate::configuration::Configuration;
+use crate::election::Transfer;
 use crate::interface::Outbound;
-use crate::membership::Configuration;
 use crate::message::Body;
 use crate::mutation::bug;
+use crate::progress::Progress;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
-use crate::requests::reads::ReadQueue;
+use crate::requests::ReadQueue;
 use crate::types::{Entry, EntryId, EntryKind, Index, LogTime, MemberId, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
-pub(crate) use progress::{InflightLimits, Progress};
 
 /// The state of a leader. Its lease is in [`Core`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -387,9 +385,9 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Config, Restored};
+    use crate::configuration::Member;
     use crate::interface::Event;
-    use crate::interface::config::{Config, Restored};
-    use crate::membership::Member;
     use crate::message::{Ballot, Message};
     use crate::types::{Boot, HardState, Incarnation, RequestNumber, Term};
     use std::vec;

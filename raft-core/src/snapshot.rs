@@ -1,21 +1,16 @@
 //! Snapshots and log compaction (paper §7). A driver takes snapshots and keeps their bytes; the
-//! core knows what they stand for, and moves them in pieces from a leader (`send`) to a follower
-//! (`receive`). The log loses what a snapshot covers, though not before the followers that install
-//! an older one have what comes after it, within a bound.
+//! core knows what they stand for. The log drops what a snapshot covers. Within a bound, it keeps
+//! the entries that followers need after the older snapshot that they are installing.
 
-mod receive;
-mod send;
-
+use crate::configuration::Configuration;
 use crate::interface::LogStart;
 use crate::log::Log;
-use crate::membership::{Configuration, Membership};
+use crate::membership::Membership;
+use crate::progress::Progress;
 use crate::raft::{Core, Raft, Role};
-use crate::replication::Progress;
 use crate::types::{EntryId, Index, LogTime, MemberId, NodeId};
 use alloc::vec::Vec;
 use bytes::Bytes;
-pub(crate) use receive::Receiving;
-pub(crate) use send::{Baseline, Pieces, Sending};
 
 /// What a snapshot stands for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -205,9 +200,9 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Config, Restored, Switch};
+    use crate::configuration::Member;
     use crate::interface::Event;
-    use crate::interface::config::{Config, Restored, Switch};
-    use crate::membership::Member;
     use crate::message::{Ballot, Body, Message};
     use crate::types::{Boot, Incarnation, RequestNumber, Term};
 

@@ -5,7 +5,7 @@
 use super::node::Room;
 use super::node::{Node, TICK_MILLIS};
 use super::outcome::Outcome;
-use crate::membership::Configuration;
+use crate::configuration::Configuration;
 use crate::{
     ChangeError, Entry, EntryId, EntryKind, Event, Fate, Incarnation, Index, Member, MemberId,
     Message, NodeId, RequestNumber, Term,

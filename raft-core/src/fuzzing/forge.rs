@@ -3,7 +3,7 @@
 
 use super::disk::Snapshot;
 use super::node::Node;
-use crate::membership::{Configuration, Leave};
+use crate::configuration::{Configuration, Leave};
 use crate::{
     Ballot, Body, Boot, Cause, Chunk, Entry, EntryId, EntryKind, Incarnation, Index, LogTime,
     Member, MemberId, Message, NodeId, RequestNumber, SnapshotId, SnapshotMeta, Standing, Status,

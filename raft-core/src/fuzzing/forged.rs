@@ -8,7 +8,7 @@
 
 use super::forge::Forge;
 use super::node::{Node, TICK_MILLIS};
-use crate::membership::Configuration;
+use crate::configuration::Configuration;
 use crate::{
     Entry, Event, Incarnation, Leave, Member, MemberId, Message, NodeId, RequestNumber, Status,
     Step,

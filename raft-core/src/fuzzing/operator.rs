@@ -9,7 +9,7 @@
 
 use super::cluster::Cluster;
 use super::node::Node;
-use crate::membership::Configuration;
+use crate::configuration::Configuration;
 use crate::quorum::{self, Tally};
 use crate::{ChangeError, EntryId, Event, Leave, Member, MemberId, NodeId, Standing, Step};
 use bytes::Bytes;

@@ -1,10 +1,11 @@
 //! What a core starts with: [`Config`] (its identity, time-outs and limits) and [`Restored`] (what
 //! its disk holds).
 
+use crate::configuration::{Configuration, ConfigurationError};
+use crate::install_snapshot::Pieces;
 use crate::interface::LogStart;
-use crate::membership::{Configuration, ConfigurationError};
-use crate::replication::InflightLimits;
-use crate::snapshot::{Partial, Pieces, SnapshotMeta};
+use crate::progress::InflightLimits;
+use crate::snapshot::{Partial, SnapshotMeta};
 use crate::types::{Boot, Entry, EntryId, EntryKind, HardState, Index, LogTime, MemberId};
 use alloc::vec::Vec;
 use core::fmt;

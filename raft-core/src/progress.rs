@@ -4,8 +4,8 @@
 //! a window of appends in flight, `next` ahead of `matched`. When the log no longer reaches back to
 //! the follower, it sends a *snapshot* (paper §7).
 
+use crate::install_snapshot::{Baseline, Sending};
 use crate::log::Weights;
-use crate::snapshot::{Baseline, Sending};
 use crate::types::{Index, MemberId};
 use alloc::collections::VecDeque;
 
@@ -221,7 +221,8 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::{Pieces, SnapshotId};
+    use crate::install_snapshot::Pieces;
+    use crate::snapshot::SnapshotId;
     use crate::types::{EntryId, Incarnation, NodeId, Term};
 
     const START: Baseline = Baseline { appended_bytes: 0, log_start: Index(0) };
