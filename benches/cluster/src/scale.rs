@@ -7,6 +7,7 @@ use crate::data::{fill, request_with};
 use crate::load::count;
 use crate::outside::{HttpConnection, http_status};
 use crate::subject::{Programs, Subject};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -57,7 +58,7 @@ pub(crate) fn run(
     println!("\n{CLIENTS} clients write keys of 100 bytes for {} s, over HTTP", time.as_secs());
     println!(
         "      keys   filled s   each s   longest silence ms   new terms   MB   back s   wiped s   \
-         snapshot MB   copied s"
+         snapshot MB   copied s   longest sync ms"
     );
     for keys in scales {
         measure(&runtime, programs, folder, *keys, time, kind)?;
@@ -87,7 +88,10 @@ fn measure(
     let term = |port: u16| http_status(port, "term").unwrap_or(0);
     let leader = cluster.leader()?;
     let before = term(port(leader));
+    let probe = tempfile::tempfile_in(folder).map_err(text)?;
+    let probe = std::thread::spawn(move || longest_sync(&probe, time));
     let written = runtime.block_on(write(port(leader), keys, time, kind));
+    let sync = probe.join().expect("it does not panic").map_err(text)?;
     let leader = cluster.leader()?;
     let terms = term(port(leader)) - before;
     let memory = cluster.anonymous();
@@ -123,13 +127,28 @@ fn measure(
     let (megabytes, copied) = copy_snapshot(&cluster.dir(leader)).map_err(text)?;
     println!(
         "{keys:>10} {:>10.1} {:>8.0} {:>20.0} {terms:>11} {:>4.0} {back:>8.1} {wiped:>9.1} \
-         {megabytes:>13.0} {copied:>10.1}",
+         {megabytes:>13.0} {copied:>10.1} {:>17.0}",
         filled.as_secs_f64(),
         count(written.count) / time.as_secs_f64(),
         written.longest.as_secs_f64() * 1e3,
         count(memory) / 1e6,
+        sync.as_secs_f64() * 1e3,
     );
     Ok(())
+}
+
+/// The longest time that the disk takes to sync one byte for a bystander. Members share the disk,
+/// so they wait as well.
+fn longest_sync(file: &std::fs::File, time: Duration) -> std::io::Result<Duration> {
+    let (begun, mut longest) = (Instant::now(), Duration::ZERO);
+    while begun.elapsed() < time {
+        let asked = Instant::now();
+        file.write_all_at(&[1], 0)?;
+        file.sync_data()?;
+        longest = longest.max(asked.elapsed());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(longest)
 }
 
 /// What the disk allows: the megabytes of a member's newest snapshot, and the seconds that a
