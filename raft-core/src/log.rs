@@ -59,28 +59,28 @@ impl Log {
     /// The id of the last entry, or where the log starts if there is none.
     #[inline]
     pub(crate) fn last(&self) -> EntryId {
-        self.id(self.last).expect("the last index is within the log")
+        EntryId::new(self.runs.last().unwrap_or(&self.start).term, self.last)
     }
 
     /// The term at an index from `start` to `last`.
+    #[inline]
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
-        if index == self.start.index {
-            return Some(self.start.term);
+        match self.runs.last() {
+            // Most callers ask about the end of the log.
+            Some(run) if run.index <= index => (index <= self.last).then_some(run.term),
+            _ => self.earlier_term(index),
         }
-        if index < self.start.index || index > self.last {
-            return None;
-        }
-        // Most callers ask about the end of the log.
-        if let Some(last) = self.runs.last()
-            && last.index <= index
-        {
-            return Some(last.term);
-        }
+    }
+
+    #[inline(never)]
+    fn earlier_term(&self, index: Index) -> Option<Term> {
         let after = self.runs.partition_point(|first| first.index <= index);
-        Some(self.runs[after - 1].term)
+        let run = self.runs[..after].last();
+        run.or((index == self.start.index).then_some(&self.start)).map(|id| id.term)
     }
 
     /// The id of the entry at an index from `start` to `last`.
+    #[inline]
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
         Some(EntryId::new(self.term(index)?, index))
     }
@@ -170,6 +170,7 @@ impl Log {
     }
 
     /// The entries to apply now: committed, durable here, and each returned once.
+    #[inline]
     pub(crate) fn next_to_apply(&mut self) -> Option<core::ops::RangeInclusive<Index>> {
         let first = self.applying.next();
         let mut last = self.committed.min(self.durable);
@@ -292,8 +293,12 @@ impl Weights {
 
     /// An upper bound for the weight of the entries after `after` up to `to`.
     pub(crate) fn between(&self, after: Index, to: Index) -> u64 {
-        let at = self.marks.partition_point(|mark| mark.index < to);
-        let high = self.marks.get(at).map_or(self.total(), |mark| mark.sum);
+        let high = match self.marks.last() {
+            Some(last) if to < last.index => {
+                self.marks[self.marks.partition_point(|mark| mark.index < to)].sum
+            }
+            _ => self.total(),
+        };
         high.saturating_sub(self.up_to(after))
     }
 

@@ -31,8 +31,8 @@ impl Membership {
 
     /// The configuration in force at `index`, and the entry that set it.
     pub(crate) fn at(&self, index: Index) -> &(Index, Configuration) {
-        let after = self.configurations.partition_point(|(set_at, _)| *set_at <= index);
-        &self.configurations[after.max(1) - 1]
+        let mut latest_first = self.configurations.iter().rev();
+        latest_first.find(|(set_at, _)| *set_at <= index).unwrap_or(&self.configurations[0])
     }
 
     /// Every configuration that may be the latest committed one if the log is committed at least up

@@ -228,13 +228,13 @@ impl Core {
         if !is_possible(message) {
             return Err(Reason::Impossible);
         }
+        if !message.body.is_answer() {
+            return Ok(());
+        }
         let known = self.configuration();
         let mut is_member = known.contains(message.from);
         bug!(AnswersFromAnyIncarnation => is_member |= known.member(message.from.node).is_some());
-        if message.body.is_answer() && !is_member {
-            return Err(Reason::Stranger);
-        }
-        Ok(())
+        if is_member { Ok(()) } else { Err(Reason::Stranger) }
     }
 
     /// Answers a message of an earlier term, so that its leader or candidate learns of this term.

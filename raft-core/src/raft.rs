@@ -229,20 +229,30 @@ impl Raft {
     /// What to do now. Empty when nothing happened since the last call.
     #[inline]
     pub fn ready(&mut self) -> Ready {
+        let mut ready = Ready::default();
+        self.ready_into(&mut ready);
+        ready
+    }
+
+    /// The same in place of an earlier [`Ready`], whose memory is used again.
+    pub fn ready_into(&mut self, ready: &mut Ready) {
+        fn refill<T>(to: &mut Vec<T>, from: &mut Vec<T>) {
+            to.clear();
+            if !from.is_empty() {
+                core::mem::swap(to, from);
+            }
+        }
         self.send_appends();
-        let committed = self.core.log.next_to_apply();
+        ready.committed = self.core.log.next_to_apply();
         bug!(ConfigurationAtApply => self.replicate_to_members());
         bug!(ConfigurationAtApply => self.after_commit());
         let out = &mut self.core.out;
-        Ready {
-            persist: self.core.writes.take(self.core.log.last().index),
-            send: core::mem::take(&mut out.send),
-            chunks: core::mem::take(&mut out.chunks),
-            committed,
-            proposals: core::mem::take(&mut out.proposals),
-            reads: core::mem::take(&mut out.reads),
-            changes: core::mem::take(&mut out.changes),
-        }
+        self.core.writes.take(self.core.log.last().index, &mut ready.persist);
+        refill(&mut ready.send, &mut out.send);
+        refill(&mut ready.chunks, &mut out.chunks);
+        refill(&mut ready.proposals, &mut out.proposals);
+        refill(&mut ready.reads, &mut out.reads);
+        refill(&mut ready.changes, &mut out.changes);
     }
 
     fn tick(&mut self, now: u64) {

@@ -237,6 +237,11 @@ impl Core {
         if !progress.may_send(window) {
             return false;
         }
+        let asks = progress.must_ask();
+        if progress.next > self.log.last().index && !asks {
+            self.send_commit(progress);
+            return false;
+        }
         // The log still knows the id of the entry it begins after.
         let mut prev = self.log.id(progress.next.prev());
         bug!(SnapshotOffByOne => prev = prev.filter(|prev| prev.index > self.log.start().index));
@@ -246,7 +251,6 @@ impl Core {
         };
         let (term, commit) = (self.term, self.log.committed());
         let end = progress.window_end(self.log.last().index, window, &self.weights);
-        let asks = progress.must_ask();
         if end == prev.index && !asks {
             self.send_commit(progress);
             return false;
@@ -426,6 +430,22 @@ mod tests {
         assert_eq!(propose(&mut raft, 2, 60_000), [60_000], "a clock that falls is not believed");
         raft.handle(Event::Tick { now: 61_010 });
         assert_eq!(propose(&mut raft, 3, 61_012), [60_012]);
+    }
+
+    #[test]
+    fn a_ready_that_is_used_again_keeps_nothing_of_its_last_use() {
+        let (mut raft, mut reused) = (alone(), crate::Ready::default());
+        for number in (0..12).map(RequestNumber) {
+            match (number.0 % 4, &reused.persist) {
+                (0 | 1, _) => raft.handle(Event::Propose { number, data: Bytes::new() }),
+                (_, Some(persist)) => raft.handle(Event::Persisted(persist.number)),
+                (_, None) => raft.handle(Event::Read { number }),
+            }
+            let mut twin = raft.clone();
+            raft.ready_into(&mut reused);
+            assert_eq!((&reused, &raft), (&twin.ready(), &twin));
+            assert!(!reused.is_empty());
+        }
     }
 
     #[test]

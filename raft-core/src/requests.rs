@@ -122,11 +122,12 @@ impl Raft {
     fn accept(&mut self, data: Bytes) -> Option<EntryId> {
         let Role::Leader(leader) = &self.role else { return None };
         let core = &self.core;
-        let waiting = core.weights.between(core.log.committed(), core.log.last().index);
-        let fits = waiting.saturating_add(data.len() as u64) <= core.config.uncommitted_bytes_max;
+        let waiting = || core.weights.between(core.log.committed(), core.log.last().index);
         // A command larger than the limit may wait alone.
         let alone = core.log.committed() == core.log.last().index;
-        let accepts = leader.transfer.is_none() && !core.writes.is_full() && (fits || alone);
+        let fits = alone
+            || waiting().saturating_add(data.len() as u64) <= core.config.uncommitted_bytes_max;
+        let accepts = leader.transfer.is_none() && !core.writes.is_full() && fits;
         accepts.then(|| self.append(EntryKind::Command, data))
     }
 }

@@ -138,23 +138,36 @@ impl Writes {
         }
     }
 
-    /// The next write, if there is anything to write or to say, and room for it.
+    /// Replaces `to` by the next write, if there is anything to write or to say, and room for it.
     #[inline]
-    pub(crate) fn take(&mut self, log_end: Index) -> Option<Persist> {
+    pub(crate) fn take(&mut self, log_end: Index, to: &mut Option<Persist>) {
+        fn recycle<T>(used: &mut Vec<T>, next: &mut Vec<T>) {
+            if next.capacity() == 0 {
+                used.clear();
+                core::mem::swap(used, next);
+            }
+        }
+        if let Some(used) = to {
+            recycle(&mut used.entries, &mut self.next.entries);
+            recycle(&mut used.then, &mut self.next.then);
+            *to = None;
+        }
         if !self.dirty {
-            return None;
+            return;
         }
         match self.space.fits() {
-            Fits::Nothing => None,
-            Fits::AllButEntries if !self.next.entries.is_empty() => self.take_all_but_entries(),
+            Fits::Nothing => {}
+            Fits::AllButEntries if !self.next.entries.is_empty() => {
+                *to = self.take_all_but_entries();
+            }
             Fits::AllButEntries | Fits::All => {
                 self.space.tried();
                 self.dirty = false;
-                let mut persist = core::mem::take(&mut self.next);
+                let persist = to.insert(core::mem::take(&mut self.next));
                 bug!(TermAndVoteApart => self.next.hard_state = (persist.hard_state.as_mut())
                     .filter(|_| !persist.then.is_empty())
                     .map(|state| HardState { vote: state.vote.take(), ..*state }));
-                Some(self.issue(persist, log_end))
+                persist.number = self.issue(log_end);
             }
         }
     }
@@ -188,17 +201,17 @@ impl Writes {
         {
             self.promised_by.0 += 1;
         }
-        Some(self.issue(persist, written))
+        Some(Persist { number: self.issue(written), ..persist })
     }
 
+    /// Numbers a write that makes the log durable up to `end`.
     #[inline]
-    fn issue(&mut self, mut persist: Persist, end: Index) -> Persist {
+    fn issue(&mut self, end: Index) -> WriteNumber {
         self.last_number.0 += 1;
-        persist.number = self.last_number;
-        let (number, since) = (persist.number, self.ticks);
+        let (number, since) = (self.last_number, self.ticks);
         self.inflight.push_back(PendingWrite { number, end, since, before: self.written });
         self.written = end;
-        persist
+        number
     }
 
     /// The disk was too full for the last write, which now counts as never issued.

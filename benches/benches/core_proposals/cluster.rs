@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use holm_raft_core::{
     Body, Boot, Config, Configuration, Entry, EntryKind, Event, Incarnation, Index, Member,
-    MemberId, Message, NodeId, Outbound, Raft, Ready, RequestNumber, Restored, Term,
+    MemberId, Message, NodeId, Outbound, Raft, Ready, RequestNumber, Restored,
 };
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -18,6 +18,7 @@ const ELECTION_TICKS_MAX: u32 = 10_000;
 /// A cluster with a leader. Between calls there is nothing left to do.
 pub(crate) struct Cluster {
     members: Vec<Replica>,
+    inboxes: Vec<VecDeque<Message>>,
     leader: usize,
     now: u64,
     requests: u64,
@@ -29,7 +30,13 @@ struct Replica {
     raft: Raft,
     /// The entries from index 1 on.
     log: Vec<Entry>,
-    inbox: VecDeque<Message>,
+    /// Reused to avoid allocations.
+    ready: Ready,
+    state: State,
+}
+
+#[derive(Default)]
+struct State {
     /// How many commands were applied.
     applied: u64,
     /// The sum of their bytes, which makes sure that commands are read.
@@ -45,7 +52,8 @@ impl Cluster {
         let configuration = Configuration::new(voters);
         let replica = |&me| Replica::new(me, configuration.clone());
         let members = ids.iter().map(replica).collect();
-        let mut cluster = Self { members, leader: 0, now: 0, requests: 0 };
+        let inboxes = vec![VecDeque::new(); ids.len()];
+        let mut cluster = Self { members, inboxes, leader: 0, now: 0, requests: 0 };
         cluster.settle();
         for _ in 0..ELECTION_TICKS_MAX {
             cluster.tick();
@@ -69,7 +77,7 @@ impl Cluster {
     /// Handles messages until there are none left.
     pub(crate) fn settle(&mut self) {
         self.turn(self.leader);
-        while let Some(at) = self.members.iter().position(|replica| !replica.inbox.is_empty()) {
+        while let Some(at) = self.inboxes.iter().position(|inbox| !inbox.is_empty()) {
             self.turn(at);
         }
     }
@@ -86,47 +94,39 @@ impl Cluster {
 
     /// How many commands every member has applied.
     pub(crate) fn applied(&self) -> u64 {
-        let sums = self.members.iter().map(|replica| (replica.applied, black_box(replica.sum)));
+        let sums = self.members.iter().map(|it| (it.state.applied, black_box(it.state.sum)));
         sums.min().map_or(0, |(applied, _)| applied)
     }
 
     /// Lets a member handle its queue, and carries out what its core asks for.
     fn turn(&mut self, at: usize) {
         let replica = &mut self.members[at];
-        while let Some(message) = replica.inbox.pop_front() {
+        while let Some(message) = self.inboxes[at].pop_front() {
             replica.raft.handle(Event::Message(message));
         }
+        let mut post = |message: Message| {
+            let at = usize::try_from(message.to.node.0 - 1).expect("few members");
+            self.inboxes[at].push_back(message);
+        };
         loop {
-            let replica = &mut self.members[at];
-            let Ready { persist, send, committed, proposals, .. } = replica.raft.ready();
-            let mut then = Vec::new();
-            let mut written = None;
-            if let Some(mut persist) = persist {
+            replica.raft.ready_into(&mut replica.ready);
+            let Ready { persist, send, committed, proposals, .. } = &mut replica.ready;
+            if let Some(persist) = persist {
                 assert_eq!(persist.truncate, None, "one leader, no conflicts");
                 replica.log.append(&mut persist.entries);
-                written = Some(persist.number);
-                then = persist.then;
             }
             black_box(proposals);
             if let Some(range) = committed {
-                replica.apply(*range.start(), *range.end());
+                replica.state.apply(&replica.log[slot(*range.start())..=slot(*range.end())]);
             }
-            for outbound in send {
-                let message = self.members[at].message_for(outbound);
-                self.post(message);
+            for outbound in send.drain(..) {
+                post(message_for(outbound, replica.me, &replica.log));
             }
             // A ready without a write has no consequences.
-            let Some(number) = written else { return };
-            self.members[at].raft.handle(Event::Persisted(number));
-            for message in then {
-                self.post(message);
-            }
+            let Some(persist) = persist else { return };
+            replica.raft.handle(Event::Persisted(persist.number));
+            persist.then.drain(..).for_each(&mut post);
         }
-    }
-
-    fn post(&mut self, message: Message) {
-        let at = usize::try_from(message.to.node.0 - 1).expect("few members");
-        self.members[at].inbox.push_back(message);
     }
 }
 
@@ -135,31 +135,27 @@ impl Replica {
         let config = Config::new(me, Boot(1), me.node.0);
         let mut raft = Raft::new(config, Restored::default()).expect("the defaults work");
         raft.handle(Event::Form(configuration));
-        Self { me, raft, log: Vec::new(), inbox: VecDeque::new(), applied: 0, sum: 0 }
+        Self { me, raft, ready: Ready::default(), log: Vec::new(), state: State::default() }
     }
+}
 
-    fn apply(&mut self, first: Index, last: Index) {
-        for entry in &self.log[slot(first)..=slot(last)] {
-            if entry.kind == EntryKind::Command {
-                self.applied += 1;
-                self.sum += u64::from(entry.data.first().copied().unwrap_or(0));
-            }
+impl State {
+    fn apply(&mut self, entries: &[Entry]) {
+        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
+            self.applied += 1;
+            self.sum += u64::from(entry.data.first().copied().unwrap_or(0));
         }
     }
+}
 
-    fn message_for(&self, outbound: Outbound) -> Message {
-        match outbound {
-            Outbound::Message(message) => message,
-            Outbound::Entries { to, term, prev, last, commit } => {
-                let entries = self.log[slot(prev.index.next())..slot(last.index.next())].to_vec();
-                self.message(to, term, Body::Append { prev, entries, commit })
-            }
-            other => unreachable!("nobody lags behind the log: {other:?}"),
+fn message_for(outbound: Outbound, from: MemberId, log: &[Entry]) -> Message {
+    match outbound {
+        Outbound::Message(message) => message,
+        Outbound::Entries { to, term, prev, last, commit } => {
+            let entries = log[slot(prev.index.next())..slot(last.index.next())].to_vec();
+            Message { from, to, term, body: Body::Append { prev, entries, commit } }
         }
-    }
-
-    fn message(&self, to: MemberId, term: Term, body: Body) -> Message {
-        Message { from: self.me, to, term, body }
+        other => unreachable!("nobody lags behind the log: {other:?}"),
     }
 }
 
