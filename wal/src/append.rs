@@ -2,6 +2,7 @@
 //! first byte is written. Writes stay in memory until the next sync, so they don't wait for the
 //! disk.
 
+use crate::disk::Slice;
 use crate::error::Error;
 use crate::format::{
     BEGIN_BYTES, HEADER_BYTES, Header, Keeps, RECORD_BYTES, Record, encode_entry, entry_span, seed,
@@ -110,12 +111,12 @@ impl Wal {
         let span = records.clone().map(|record| record.span()).sum();
         let reserved = self.reserved_for(batch);
         let result = if span + reserved <= self.active().room() {
-            self.write(records, span)
+            self.write(records, span, batch)
         } else {
             let records: Vec<_> = records.collect();
             let (runs, room) = self.lay_out(&records);
             self.secure(runs.len() - 1 + usize::from(room < reserved))?;
-            self.write_runs(&records, runs)
+            self.write_runs(&records, runs, batch)
         };
         if result.is_err() {
             self.health = Health::Poisoned;
@@ -201,14 +202,19 @@ impl Wal {
         self.check_spares()
     }
 
-    fn write_runs(&mut self, records: &[Record<'_>], runs: Vec<Range<usize>>) -> Result<(), Error> {
+    fn write_runs(
+        &mut self,
+        records: &[Record<'_>],
+        runs: Vec<Range<usize>>,
+        batch: &Batch<'_>,
+    ) -> Result<(), Error> {
         for (at, run) in runs.into_iter().enumerate() {
             if at > 0 {
                 self.roll()?;
             }
             let records = records[run].iter().copied();
             let span = records.clone().map(|record| record.span()).sum();
-            self.write(records, span)?;
+            self.write(records, span, batch)?;
         }
         self.keep_up(Vec::new());
         Ok(())
@@ -285,11 +291,12 @@ impl Wal {
         Ok(self.written)
     }
 
-    /// Writes records of `span` bytes, which fit, into the current segment.
+    /// Writes records of the batch, which have `span` bytes and fit, into the current segment.
     fn write<'a>(
         &mut self,
         records: impl Iterator<Item = Record<'a>> + Clone,
         span: usize,
+        batch: &Batch<'a>,
     ) -> Result<(), Error> {
         if span == 0 {
             return Ok(());
@@ -320,11 +327,12 @@ impl Wal {
             let mut heads = self.scratch.as_slice();
             for record in records.clone() {
                 let (head, rest) = heads.split_at(record.head_bytes());
-                slices.extend([head, record.data(), record.padding()]);
+                let (head, padding) = (Slice::Borrowed(head), Slice::Borrowed(record.padding()));
+                slices.extend([head, batch.data_of(&record), padding]);
                 heads = rest;
             }
-            slices.push(end_mark);
-            segment.file.write(segment.used as u64, &slices)
+            slices.push(Slice::Borrowed(end_mark));
+            segment.file.write_shared(segment.used as u64, &slices)
         };
         written.map_err(|source| Error::io("writing to", &segment.name())(source))?;
         if self.scratch.capacity() > SCRATCH_BYTES_MAX {
@@ -385,6 +393,17 @@ pub(crate) fn record(entry: &Entry) -> Record<'_> {
 impl<'a> Batch<'a> {
     fn is_entries_alone(&self) -> bool {
         self.hard_state.is_none() && self.compact.is_none() && self.truncate.is_none()
+    }
+
+    /// The data of one of its records. Long data is shared with the disk instead of copied.
+    fn data_of(&self, record: &Record<'a>) -> Slice<'a> {
+        match *record {
+            Record::Entry { id, data, .. } if data.len() > GATHERED_RECORD_BYTES_MAX => {
+                let at = self.entries.partition_point(|entry| entry.id.index < id.index);
+                Slice::Shared(&self.entries[at].data)
+            }
+            _ => Slice::Borrowed(record.data()),
+        }
     }
 
     /// The batch as records, in the order that recovery relies on.

@@ -118,6 +118,14 @@ pub trait File: Send + Sync {
     /// reports.
     fn write(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()>;
 
+    /// Like [`write`](Self::write), but the file may keep shared slices instead of copying them.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write).
+    fn write_shared(&self, offset: u64, slices: &[Slice<'_>]) -> io::Result<()> {
+        self.write(offset, &Slice::plain(slices))
+    }
+
     /// `len` bytes from `offset` on, without a copy if possible. As long as the file is open, they
     /// are not written again, except after [`reclaim`](Self::reclaim).
     ///
@@ -169,6 +177,28 @@ pub trait File: Send + Sync {
     /// succeed. After any other error it is unknown what is durable, and another sync may succeed
     /// although data are lost. Never retry then.
     fn sync(&self) -> io::Result<()>;
+}
+
+/// Bytes for [`File::write_shared`].
+#[derive(Clone, Copy, Debug)]
+pub enum Slice<'a> {
+    /// They must be copied.
+    Borrowed(&'a [u8]),
+    /// They may be kept until they are written.
+    Shared(&'a Bytes),
+}
+
+impl<'a> Slice<'a> {
+    pub(crate) fn bytes(self) -> &'a [u8] {
+        match self {
+            Self::Borrowed(bytes) => bytes,
+            Self::Shared(bytes) => bytes,
+        }
+    }
+
+    pub(crate) fn plain(slices: &[Self]) -> Vec<&'a [u8]> {
+        slices.iter().map(|slice| slice.bytes()).collect()
+    }
 }
 
 /// The range of `bytes` bytes from `offset` on, if a file of `len` bytes has it.

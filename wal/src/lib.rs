@@ -67,7 +67,7 @@ pub use disk::map::exit_on_unreadable_page;
 pub use disk::sim::{Faults, Lie, Runner, SimDisk};
 #[doc(hidden)]
 pub use disk::unchanged::UnchangedDisk;
-pub use disk::{Disk, Done, File, Job, Lasts, memory::MemoryDisk, real::RealDisk};
+pub use disk::{Disk, Done, File, Job, Lasts, Slice, memory::MemoryDisk, real::RealDisk};
 pub use error::Error;
 pub use format::Identity;
 #[cfg(any(test, feature = "fuzzing"))]

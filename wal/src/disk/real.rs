@@ -7,8 +7,8 @@ use crate::disk::jobs::Jobs;
 use crate::disk::map::Map;
 use crate::disk::space::{Space, make_directory, sync_directory, write_zeroes};
 use crate::disk::system::{Calls, FileExt, identity};
-use crate::disk::write_buffer::WriteBuffer;
-use crate::disk::{Disk, Done, File, Job, total, unexpected_end, within};
+use crate::disk::write_buffer::{Pieces, WriteBuffer};
+use crate::disk::{Disk, Done, File, Job, Slice, total, unexpected_end, within};
 use crate::error::Error;
 use crate::segment::is_full;
 use bytes::Bytes;
@@ -170,13 +170,25 @@ impl RealDisk {
     }
 }
 
-/// Writes the slices one after the other. There are few: a snapshot's header and its data.
-fn write_all(file: &fs::File, mut offset: u64, slices: &[&[u8]]) -> io::Result<()> {
-    for slice in slices {
-        file.write_all_at(slice, offset)?;
-        offset += slice.len() as u64;
+impl RealFile {
+    /// Lets `add` put `len` bytes into the buffer. If it can't, the buffer is flushed first.
+    #[inline]
+    fn buffer(&self, offset: u64, len: usize, add: impl Fn(&mut Pieces) -> bool) -> io::Result<()> {
+        loop {
+            let mut pieces = self.buffer.lock();
+            self.map.may_write(offset, len)?;
+            if add(&mut pieces) {
+                return Ok(());
+            }
+            drop(pieces);
+            // Only repairs and zeroing get here: records are adjacent.
+            self.hand_over()?;
+        }
     }
-    Ok(())
+
+    fn write_now(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
+        self.calls.write_all(&self.file, offset, slices)
+    }
 }
 
 impl Drop for RealDisk {
@@ -257,23 +269,19 @@ impl File for RealFile {
     fn write(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
         let len = total(slices);
         match self.writes {
-            Writes::Buffered => {}
-            Writes::Direct => {
-                return self.map.write_by(offset, len, || write_all(&self.file, offset, slices));
-            }
+            Writes::Buffered => self.buffer(offset, len, |pieces| pieces.write(offset, slices)),
+            Writes::Direct => self.map.write_by(offset, len, || self.write_now(offset, slices)),
             #[cfg(feature = "floors")]
-            Writes::Stores => return self.map.write(offset, len, slices),
+            Writes::Stores => self.map.write(offset, len, slices),
         }
-        loop {
-            let mut pieces = self.buffer.lock();
-            self.map.may_write(offset, len)?;
-            if pieces.write(offset, slices) {
-                return Ok(());
-            }
-            drop(pieces);
-            // Only repairs and zeroing leave gaps: records are adjacent.
-            self.hand_over()?;
+    }
+
+    fn write_shared(&self, offset: u64, slices: &[Slice<'_>]) -> io::Result<()> {
+        if self.writes != Writes::Buffered {
+            return self.write(offset, &Slice::plain(slices));
         }
+        let len = slices.iter().map(|slice| slice.bytes().len()).sum();
+        self.buffer(offset, len, |pieces| pieces.write_shared(offset, slices))
     }
 
     fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
@@ -310,11 +318,12 @@ impl File for RealFile {
     }
 
     fn hand_over(&self) -> io::Result<()> {
-        self.buffer.flush(&self.file, || Ok(()))
+        self.buffer.flush(|at, slices| self.write_now(at, slices), || Ok(()))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.buffer.flush(&self.file, || self.file.sync_data().map_err(lost))
+        self.buffer
+            .flush(|at, slices| self.write_now(at, slices), || self.file.sync_data().map_err(lost))
     }
 }
 

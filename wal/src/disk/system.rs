@@ -52,6 +52,24 @@ impl Calls {
         Ok(Space::Unknown)
     }
 
+    /// Writes the slices one after the other, with few calls if the system can.
+    pub(super) fn write_all(
+        self,
+        file: &fs::File,
+        mut at: u64,
+        slices: &[&[u8]],
+    ) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        if self == Self::Linux && slices.len() > 1 {
+            return linux::write_all(file, at, slices);
+        }
+        for slice in slices {
+            file.write_all_at(slice, at)?;
+            at += slice.len() as u64;
+        }
+        Ok(())
+    }
+
     /// A hint that these bytes will be read soon. Without it the reads take longer.
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
     pub(super) fn read_ahead(self, file: &fs::File, offset: u64, len: u64) {
@@ -66,9 +84,9 @@ impl Calls {
 mod linux {
     use crate::disk::space::Space;
     use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatfs};
-    use rustix::io::Errno;
+    use rustix::io::{Errno, pwritev};
     use std::fs;
-    use std::io;
+    use std::io::{self, IoSlice};
     use std::num::NonZeroU64;
 
     pub(super) fn allocate(file: &fs::File, bytes: u64) -> io::Result<Space> {
@@ -82,6 +100,25 @@ mod linux {
             }
             Ok(()) => Ok(Space::Allocated),
         }
+    }
+
+    pub(super) fn write_all(file: &fs::File, mut at: u64, slices: &[&[u8]]) -> io::Result<()> {
+        let slices = slices.iter().filter(|slice| !slice.is_empty());
+        let mut slices: Vec<_> = slices.map(|slice| IoSlice::new(slice)).collect();
+        let mut left = &mut slices[..];
+        while !left.is_empty() {
+            // One call takes at most 1,024 slices, and may write only some of them.
+            match pwritev(file, left, at) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(count) => {
+                    IoSlice::advance_slices(&mut left, count);
+                    at += count as u64;
+                }
+                Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn read_ahead(file: &fs::File, offset: u64, len: u64) {
