@@ -3,7 +3,7 @@
 //! It waits for something to happen, takes everything that waits (one *turn*), asks the core once
 //! what to do, and does it: writes the log, sends messages, starts a sync in the background,
 //! applies what is committed, answers callers. Only this task calls `Raft::handle` and
-//! `Raft::ready`.
+//! `Raft::ready_into`.
 
 mod applying;
 mod batching;
@@ -62,7 +62,7 @@ use crate::config::stop::Stop;
 use crate::state::applier::Report;
 
 use disk::{AfterSync, DiskEvent};
-use holm_raft_core::{Body, Boot, Event, MemberId, NodeId, Raft, WriteNumber};
+use holm_raft_core::{Body, Boot, Event, MemberId, NodeId, Raft, Ready, WriteNumber};
 use holm_transport::{Inbound, Transport};
 use holm_wal::Wal;
 use std::collections::VecDeque;
@@ -80,6 +80,8 @@ pub(crate) struct Driver {
     /// Identifies this start in the commands that are proposed here.
     pub(crate) boot: Boot,
     pub(crate) raft: Raft,
+    /// Empty between turns: only its memory is used again.
+    pub(crate) ready: Ready,
     pub(crate) wal: Wal,
     /// Notes for the next start how much of the log is committed.
     pub(crate) committed: CommitNotes,
@@ -251,10 +253,12 @@ impl Driver {
         }
     }
 
-    /// Tells the core the time before a proposal, which may be later than the last tick.
-    fn read_clock(&mut self) {
+    /// Tells the core the time before a proposal, which may be later than the last tick, and
+    /// returns it.
+    fn read_clock(&mut self) -> u64 {
         let now = self.edges.clock.now();
         self.raft.handle(Event::Clock { now });
+        now
     }
 
     fn tick(&mut self) -> Result<(), Stop> {
@@ -286,33 +290,35 @@ impl Driver {
 
     /// Does what the core asks, until it asks for nothing more.
     async fn act(&mut self) -> Result<(), Stop> {
+        let mut ready = std::mem::take(&mut self.ready);
         loop {
-            let ready = self.raft.ready();
+            self.raft.ready_into(&mut ready);
             if ready.is_empty() {
                 break;
             }
-            if let Some(persist) = ready.persist {
+            if let Some(persist) = ready.persist.take() {
                 self.persist(persist).await?;
             }
-            self.store_chunks(ready.chunks);
-            for outbound in ready.send {
+            self.store_chunks(std::mem::take(&mut ready.chunks));
+            for outbound in ready.send.drain(..) {
                 self.send(outbound)?;
             }
-            if let Some(range) = ready.committed {
+            if let Some(range) = ready.committed.take() {
                 self.on_committed(*range.end())?;
             }
-            for (number, fate) in ready.proposals {
+            for (number, fate) in ready.proposals.drain(..) {
                 self.on_fate(number, fate);
             }
-            for (number, changed) in ready.changes {
+            for (number, changed) in ready.changes.drain(..) {
                 self.on_change(number, changed);
             }
-            for (number, index) in ready.reads {
+            for (number, index) in ready.reads.drain(..) {
                 self.on_read_index(number, index);
             }
             self.start_sync();
             self.acknowledge();
         }
+        self.ready = ready;
         self.send_commits();
         if !self.raft.is_full() && !self.wal.waits_for_room() {
             self.has_room();

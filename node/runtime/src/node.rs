@@ -152,20 +152,19 @@ impl<S: StateMachine> Node<S> {
         mut once: Once,
         wait: &Wait,
     ) -> Result<Answered<S::Reply>, Error> {
-        let pending = self.measures.proposal();
+        let pending = self.measures.proposal(wait.begun);
         let place = self.room.take(body.bytes().len());
-        let place = Arc::new(place.ok_or(Error::Busy { limit: "waiting_bytes_max" })?);
+        let command = Arc::new((body, place.ok_or(Error::Busy { limit: "waiting_bytes_max" })?));
         // Whether an earlier attempt may have taken effect.
         let mut uncertain = false;
         loop {
             let (reply, answer) = oneshot::channel();
             let again = once.is_repeatable();
             let proposal = Proposal {
-                body: body.clone(),
+                command: Arc::clone(&command),
                 once: once.clone(),
-                until: self.until(wait),
+                deadline: wait.until,
                 reply: Box::new(reply),
-                place: Arc::clone(&place),
             };
             self.ask(DriverRequest::Propose(proposal))?;
             let failed = match wait.within(answer).await {
@@ -189,13 +188,11 @@ impl<S: StateMachine> Node<S> {
     }
 
     pub(crate) fn encode(&self, command: &S::Command) -> Result<Bytes, Error> {
-        // Most commands fit, so that the buffer need not grow, which would copy it.
-        let buffer = Vec::with_capacity(COMMAND_BYTES_USUAL);
-        let encoded = codec::encode(command, buffer).map_err(Error::Encode)?;
+        let encoded = codec::to_bytes(command).map_err(Error::Encode)?;
         check_size("a command", encoded.len(), self.settings.command_bytes_max)?;
         // Once it is committed, every member must be able to decode it.
-        codec::check::<S::Command>(&encoded).map_err(Error::Encode)?;
-        Ok(encoded.into())
+        S::check_encoded(&encoded).map_err(Error::Encode)?;
+        Ok(encoded)
     }
 
     /// This member's number.
@@ -469,8 +466,6 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
-/// The initial size of the buffer that a command is encoded to.
-const COMMAND_BYTES_USUAL: usize = 256;
 /// The longest pause before a refused request is made again.
 const PAUSE: Duration = Duration::from_millis(20);
 

@@ -168,9 +168,9 @@ impl Measures {
 
     /// Counts a proposal as pending until the result is [`answered`](Pending::answered), or is
     /// dropped: then the proposal has failed.
-    pub(crate) fn proposal(self: &Arc<Self>) -> Pending {
+    pub(crate) fn proposal(&self, begun: Instant) -> Pending<'_> {
         self.proposals_pending.fetch_add(1, Ordering::Relaxed);
-        Pending { measures: Arc::clone(self), is_answered: false, begun: Instant::now() }
+        Pending { measures: self, is_answered: false, begun }
     }
 
     /// How long proposals took until they were answered.
@@ -234,13 +234,13 @@ impl Measures {
 }
 
 /// A proposal that is not answered yet.
-pub(crate) struct Pending {
-    measures: Arc<Measures>,
+pub(crate) struct Pending<'a> {
+    measures: &'a Measures,
     is_answered: bool,
     begun: Instant,
 }
 
-impl Pending {
+impl Pending<'_> {
     /// The proposal was answered, and not with an error.
     pub(crate) fn answered<T>(mut self, answer: T) -> T {
         self.is_answered = true;
@@ -249,7 +249,7 @@ impl Pending {
     }
 }
 
-impl Drop for Pending {
+impl Drop for Pending<'_> {
     fn drop(&mut self) {
         self.measures.proposals_pending.fetch_sub(1, Ordering::Relaxed);
         if !self.is_answered {
@@ -318,7 +318,7 @@ mod tests {
             let measured = measures.measured();
             (measured.proposals_pending, measured.proposals_failed)
         };
-        let (one, other) = (measures.proposal(), measures.proposal());
+        let (one, other) = (measures.proposal(Instant::now()), measures.proposal(Instant::now()));
         assert_eq!(counts(), (2, 0));
         assert_eq!(one.answered(7), 7);
         assert_eq!(counts(), (1, 0));

@@ -8,7 +8,11 @@ const LONGEST: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// The time `duration` from now.
 pub(crate) fn after(duration: Duration) -> Instant {
-    Instant::now() + duration.min(LONGEST)
+    later(Instant::now(), duration)
+}
+
+pub(crate) fn later(time: Instant, duration: Duration) -> Instant {
+    time + duration.min(LONGEST)
 }
 
 pub(crate) fn millis(duration: Duration) -> u64 {

@@ -89,10 +89,8 @@ impl Driver {
         if !is_alone && self.batching.yields_again() {
             return;
         }
-        self.read_clock();
-        for proposal in std::mem::take(&mut self.batching.proposals) {
-            self.propose(proposal);
-        }
+        let proposals = std::mem::replace(&mut self.batching.proposals, Vec::with_capacity(count));
+        self.propose(proposals);
     }
 
     /// At the end of a turn: sends followers the commit index and notes it, unless entries are
@@ -125,10 +123,11 @@ mod tests {
     use std::sync::Arc;
 
     fn proposal(room: &Arc<Room>) -> Proposal {
-        let place = Arc::new(room.take(1).expect("room"));
-        let (body, once) = (envelope::Body::Command(Bytes::new()), Once::Anyway);
+        let command =
+            Arc::new((envelope::Body::Command(Bytes::new()), room.take(1).expect("room")));
+        let (once, deadline) = (Once::Anyway, tokio::time::Instant::now());
         let reply: ReplyTo<()> = tokio::sync::oneshot::channel().0;
-        Proposal { body, once, until: u64::MAX, reply: Box::new(reply), place }
+        Proposal { command, once, deadline, reply: Box::new(reply) }
     }
 
     #[test]

@@ -125,6 +125,7 @@ pub(super) async fn open(
         wal: found.wal,
         committed,
         tail: Tail::default(),
+        ready: holm_raft_core::Ready::default(),
         snapshots: SnapshotTraffic::new(found.snapshots, found.snapshot),
         applying,
         clock_marks: ClockMarks::new(Arc::clone(&system)),

@@ -7,17 +7,19 @@ use crate::cluster::error::Error;
 use crate::cluster::members::{LeaderAnswer, LeaderRequest, Members};
 use crate::cluster::note::{Call, CallFailed};
 use crate::config::stop::Stop;
+use crate::config::time::millis;
 use crate::driver::room::Reservation;
 use crate::state::answer::{AnyProposer, Failed, Serve, Watcher};
 use crate::state::applier::Copied;
 use crate::state::envelope::{Body, Envelope, Once};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use holm_raft_core::{Configuration, EntryId, Event, Fate, Index, MemberId, NodeId, bug};
 use holm_raft_core::{RequestNumber, Term};
 use holm_transport::KeyRing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 /// What a handle to the node asks of the driver.
 pub(crate) enum DriverRequest {
@@ -76,13 +78,12 @@ pub(crate) enum DriverRequest {
 }
 
 pub(crate) struct Proposal {
-    pub(crate) body: Body,
+    /// The command and the memory that it takes up. All attempts share them.
+    pub(crate) command: Arc<(Body, Reservation)>,
     pub(crate) once: Once,
-    /// When the caller gives up, by the node's clock.
-    pub(crate) until: u64,
+    /// When the caller gives up.
+    pub(crate) deadline: Instant,
     pub(crate) reply: AnyProposer,
-    /// The memory that the command takes up; free again once the last copy of this is dropped.
-    pub(crate) place: Arc<Reservation>,
 }
 
 /// How to make sure that a read does not see an old state.
@@ -258,17 +259,22 @@ impl Driver {
         Ok(())
     }
 
-    pub(super) fn propose(&mut self, proposal: Proposal) {
-        let Proposal { body, once, until, reply, place: _place } = proposal;
-        let number = self.waiting.number();
-        self.waiting.proposals_seen += 1;
-        let repeats = if once.is_repeatable() { Repeats::Safely } else { Repeats::Never };
+    /// Gives these proposals to the core. Their envelopes share one allocation.
+    pub(super) fn propose(&mut self, proposals: Vec<Proposal>) {
+        let (now, instant) = (self.read_clock(), Instant::now());
         let term = self.raft.glance().term;
-        self.waiting
-            .proposals
-            .insert(number, PendingProposal { until, term, index: None, repeats, reply });
-        let data = Envelope { boot: self.boot, number, once, body }.encode();
-        self.raft.handle(Event::Propose { number, data });
+        let usual = |proposal: &Proposal| Envelope::FIELDS_MAX + proposal.command.0.bytes().len();
+        let mut buffer = BytesMut::with_capacity(proposals.iter().map(usual).sum());
+        for Proposal { command, once, deadline, reply } in proposals {
+            let number = self.waiting.number();
+            self.waiting.proposals_seen += 1;
+            let repeats = if once.is_repeatable() { Repeats::Safely } else { Repeats::Never };
+            let until = now.saturating_add(millis(deadline.saturating_duration_since(instant)));
+            let pending = PendingProposal { until, term, index: None, repeats, reply };
+            self.waiting.proposals.insert(number, pending);
+            Envelope { boot: self.boot, number, once, body: &command.0 }.put(&mut buffer);
+            self.raft.handle(Event::Propose { number, data: buffer.split().freeze() });
+        }
     }
 
     /// The core says what has become of a proposal.

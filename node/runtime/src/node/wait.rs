@@ -3,7 +3,7 @@
 
 use crate::cluster::error::Error;
 use crate::config::Config;
-use crate::config::time::{after, millis};
+use crate::config::time::{later, millis};
 use crate::state::answer::Failed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -13,6 +13,7 @@ const READ_ATTEMPT: Duration = Duration::from_millis(500);
 
 /// How long a caller waits.
 pub(crate) struct Wait {
+    pub(crate) begun: Instant,
     pub(crate) until: Instant,
     long: Duration,
 }
@@ -43,12 +44,14 @@ impl Settings {
 
 impl Wait {
     pub(crate) fn new(long: Duration) -> Self {
-        Self { until: after(long), long }
+        let begun = Instant::now();
+        Self { begun, until: later(begun, long), long }
     }
 
     /// The same, but at most this long from now on.
     pub(crate) fn at_most(&self, long: Duration) -> Self {
-        Self { until: self.until.min(after(long)), long }
+        let shorter = Self::new(long);
+        Self { until: self.until.min(shorter.until), ..shorter }
     }
 
     pub(crate) fn attempt(&self) -> Self {

@@ -2,11 +2,15 @@
 //! self-describing: it can write some types that it can't read. No member could apply such bytes
 //! once they are committed, so they are checked first.
 
+use bytes::Bytes;
 use memmap2::MmapMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
 use std::io::{Read, Write};
+
+/// A command up to this size is encoded on the stack.
+const SHORT_BYTES_MAX: usize = 512;
 
 /// The attributes that lead to an error, and what to do instead.
 fn cure(error: &postcard::Error) -> String {
@@ -26,6 +30,14 @@ fn cure(error: &postcard::Error) -> String {
 /// Encodes the value after these bytes. The error explains what is wrong with its type.
 pub fn encode<T: Serialize>(value: &T, onto: Vec<u8>) -> Result<Vec<u8>, String> {
     postcard::to_extend(value, onto).map_err(|error| refusal::<T>(&error))
+}
+
+/// The same for a command. Most are short, and take a single allocation of their exact size.
+pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, String> {
+    match postcard::to_slice(value, &mut [0; SHORT_BYTES_MAX]) {
+        Ok(short) => Ok(Bytes::copy_from_slice(short)),
+        Err(_) => encode(value, Vec::with_capacity(2 * SHORT_BYTES_MAX)).map(Bytes::from),
+    }
 }
 
 /// The same into a writer that does not fail.

@@ -29,6 +29,7 @@ use crate::cluster::placement::Placement;
 use crate::state::system::claims::Fence;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{Boot, Index, RequestNumber};
+use std::borrow::Borrow;
 
 const VERSION: u8 = 2;
 /// From before there were system commands.
@@ -36,13 +37,13 @@ const VERSION_WITHOUT_BODY: u8 = 1;
 
 /// A command with its origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Envelope {
+pub(crate) struct Envelope<B = Body> {
     /// The boot of the member that proposed it, and that member's number for the proposal: they say
     /// where a caller waits for the reply.
     pub(crate) boot: Boot,
     pub(crate) number: RequestNumber,
     pub(crate) once: Once,
-    pub(crate) body: Body,
+    pub(crate) body: B,
 }
 
 /// Whose command it is.
@@ -132,23 +133,17 @@ pub(crate) struct SessionPlace {
     pub(crate) answered: u64,
 }
 
-impl Envelope {
-    /// The most bytes that an envelope adds to a command.
-    pub(crate) const OVERHEAD_MAX: usize =
-        Self::FIELDS_MAX + Key::BYTES_MAX + 10 + Placement::KEY_BYTES_MAX;
-    /// The same without key and fence.
-    const FIELDS_MAX: usize = 19 + 25;
-
+impl<B: Borrow<Body>> Envelope<B> {
     pub(crate) fn encode(&self) -> Bytes {
-        // Allocators are quickest with small blocks.
-        let overhead = match (&self.body, &self.once) {
-            (Body::Fenced(..), _) => Self::OVERHEAD_MAX,
-            (_, Once::Keyed(key)) => Self::FIELDS_MAX + key.bytes.len(),
-            _ => Self::FIELDS_MAX,
-        };
-        let mut bytes = BytesMut::with_capacity(overhead + self.body.bytes().len());
+        let mut bytes = BytesMut::new();
+        self.put(&mut bytes);
+        bytes.freeze()
+    }
+
+    /// Appends its bytes.
+    pub(crate) fn put(&self, bytes: &mut BytesMut) {
         bytes.put_u8(VERSION);
-        bytes.put_u8(match self.body {
+        bytes.put_u8(match self.body.borrow() {
             Body::Command(_) => 0,
             Body::System(_) => 1,
             Body::Fenced(..) => 2,
@@ -177,9 +172,13 @@ impl Envelope {
             }
             Once::OpensSession { retention } => bytes.put_u64_le(*retention),
         }
-        self.body.put(&mut bytes);
-        bytes.freeze()
+        self.body.borrow().put(bytes);
     }
+}
+
+impl Envelope {
+    /// The most bytes that an envelope adds to a command, apart from a key and a fence.
+    pub(crate) const FIELDS_MAX: usize = 19 + 25;
 
     /// The envelope in these bytes, or `None` if this build can't read them.
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {

@@ -1,6 +1,7 @@
 //! `StateMachine`, the trait that an embedding program implements, and `Position`, which tells it
 //! how far the log has come.
 
+use crate::state::codec;
 use holm_raft_core::{Index, LogTime};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -65,6 +66,18 @@ pub trait StateMachine: Send + 'static {
     #[must_use]
     fn is_always_readable() -> bool {
         false
+    }
+
+    /// Checks that a command can be decoded from the bytes that it was encoded to.
+    #[doc(hidden)]
+    fn check_encoded(command: &[u8]) -> Result<(), String> {
+        codec::check::<Self::Command>(command)
+    }
+
+    /// Decodes a command and applies it. Holm's own store does that without copying it.
+    #[doc(hidden)]
+    fn apply_encoded(&mut self, command: &[u8]) -> postcard::Result<Self::Reply> {
+        postcard::from_bytes(command).map(|command| self.apply(command))
     }
 
     /// Whether these bytes are an extension: a command that is not one of `Command`. Only Holm's

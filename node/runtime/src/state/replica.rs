@@ -231,12 +231,11 @@ impl<S: StateMachine> Replica<S> {
                 Ok(Ok(Answered::Extension(Applied { reply, index })))
             }
             Body::Command(command) | Body::Fenced(_, command) => {
-                let command = postcard::from_bytes(command).map_err(|error| {
+                self.state.advance(Position::of(index, now));
+                let reply = self.state.apply_encoded(command).map_err(|error| {
                     let why = format!("{error}, as {}", type_name::<S::Command>());
                     Unreadable::Command { index, why }
                 })?;
-                self.state.advance(Position::of(index, now));
-                let reply = self.state.apply(command);
                 self.remember(&envelope.once, now, index, &reply);
                 Ok(Ok(Answered::Applied(Applied { reply, index })))
             }

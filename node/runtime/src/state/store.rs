@@ -84,6 +84,14 @@ pub enum Command {
     },
 }
 
+/// A [`Command`] that borrows from its bytes.
+#[derive(Deserialize)]
+enum CommandRef<'a> {
+    Add { name: &'a str, by: i64 },
+    Put { key: &'a str, value: &'a [u8], expect: Option<u64> },
+    Delete { key: &'a str, expect: Option<u64> },
+}
+
 /// The answer of a [`Store`]. A refused command changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
@@ -163,8 +171,8 @@ impl Store {
         }
     }
 
-    fn add(&mut self, name: String, by: i64) -> Reply {
-        let value = self.counter(&name);
+    fn add(&mut self, name: &str, by: i64) -> Reply {
+        let value = self.counter(name);
         match value.checked_add(by) {
             Some(sum) => {
                 self.counters.insert(name.into(), sum);
@@ -212,7 +220,7 @@ impl StateMachine for Store {
 
     fn apply(&mut self, command: Command) -> Reply {
         match command {
-            Command::Add { name, by } => self.add(name, by),
+            Command::Add { name, by } => self.add(&name, by),
             Command::Put { key, value, expect } => self.put(&key, &value, expect),
             Command::Delete { key, expect } => self.delete(&key, expect),
         }
@@ -242,6 +250,19 @@ impl StateMachine for Store {
 
     fn is_always_readable() -> bool {
         true
+    }
+
+    /// A test shows that every command can be decoded.
+    fn check_encoded(_: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn apply_encoded(&mut self, command: &[u8]) -> postcard::Result<Reply> {
+        Ok(match postcard::from_bytes(command)? {
+            CommandRef::Add { name, by } => self.add(name, by),
+            CommandRef::Put { key, value, expect } => self.put(key, value, expect),
+            CommandRef::Delete { key, expect } => self.delete(key, expect),
+        })
     }
 
     fn is_extension(command: &[u8]) -> bool {

@@ -42,10 +42,11 @@ impl HttpServer {
             shared.request_began();
             request.extensions_mut().insert(caller);
             let request: Request = request.map(Body::new);
-            let (answer, state) = (http.answer(request), Arc::clone(&shared));
-            Box::pin(async move {
-                let answer = answer.await;
-                Ok::<_, Infallible>(answer.map(|inner| AnswerBody { inner, state }))
+            let (mut answer, state) = (http.answer(request), Arc::clone(&shared));
+            poll_fn(move |cx| {
+                let answer = ready!(answer.as_mut().poll(cx));
+                let body = |inner| AnswerBody { inner, state: Arc::clone(&state) };
+                Poll::Ready(Ok::<_, Infallible>(answer.map(body)))
             })
         });
         let mut connection = http1::Builder::new()

@@ -98,10 +98,12 @@ impl Block {
 
     pub(super) fn find(&self, key: &[u8]) -> Span {
         let (keys, mut at, mut values) = (self.keys(), 0, self.bytes.len());
+        let wanted = prefix(key, key.len());
         while at < keys.len() {
             let mut next = at;
             let (known, value_len) = read_head(keys, &mut next);
-            match compare(known, key) {
+            let begins = prefix(&self.bytes[next - known.len()..], known.len());
+            match if begins < wanted { Ordering::Less } else { known.cmp(key) } {
                 Ordering::Less => (at, values) = (next, values - value_len),
                 Ordering::Equal => {
                     return Span { head: at..next, value: values - value_len..values };
@@ -183,16 +185,20 @@ fn gap(between: Range<usize>) -> u16 {
     u16::try_from(between.len()).expect("less than two steps")
 }
 
-/// Most keys are short, and a call of `memcmp` would cost more than this.
-#[inline]
-fn compare(mut left: &[u8], mut right: &[u8]) -> Ordering {
-    while let (Some(one), Some(other)) = (left.split_first_chunk(), right.split_first_chunk()) {
-        if one.0 != other.0 {
-            return u64::from_be_bytes(*one.0).cmp(&u64::from_be_bytes(*other.0));
+/// The first 16 bytes of a key as a number, filled up with zeroes. It decides most comparisons,
+/// without a loop or a call. The key is the first `len` of these bytes.
+#[inline(always)]
+fn prefix(bytes: &[u8], len: usize) -> u128 {
+    const MASKS: [u128; 17] = {
+        let (mut masks, mut len) = ([u128::MAX; 17], 0);
+        while len < 16 {
+            masks[len] = !(u128::MAX >> (8 * len));
+            len += 1;
         }
-        (left, right) = (one.1, other.1);
-    }
-    left.iter().cmp(right)
+        masks
+    };
+    let short = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+    u128::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(short)) & MASKS[len.min(16)]
 }
 
 #[inline]

@@ -31,6 +31,8 @@ pub(super) struct Keyspace {
     expiring: usize,
     revision: u64,
     unpacked: Unpacked,
+    /// Memory for the next row. It is not part of the state.
+    row: Vec<u8>,
 }
 
 impl Keyspace {
@@ -71,8 +73,9 @@ impl Keyspace {
     /// must be written in the order of their names.
     pub(super) fn put(&mut self, key: &str, value: &[u8], revision: u64, due: Option<Duration>) {
         let slot = self.written.push(revision, key.as_bytes());
-        let row = Stamp { slot, due_ms: due.map(due_ms) }.join(value);
-        match self.rows.replace(key.as_bytes(), &row, |row| Stamp::split(row).0) {
+        self.row.clear();
+        Stamp { slot, due_ms: due.map(due_ms) }.write(value, &mut self.row);
+        match self.rows.replace(key.as_bytes(), &self.row, |row| Stamp::split(row).0) {
             Some(before) => self.unlist(key, before),
             None => drop(self.removed.take(&key.into())),
         }

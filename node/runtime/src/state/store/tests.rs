@@ -22,6 +22,26 @@ fn delete(store: &mut Store, key: &str, expect: Option<u64>) -> Reply {
 }
 
 #[test]
+fn an_encoded_command_does_what_the_command_does() {
+    let (mut by_value, mut by_bytes) = (Store::default(), Store::default());
+    // Around the size up to which commands are encoded on the stack.
+    for (len, expect) in (500..520).zip([None, Some(0), Some(7)].into_iter().cycle()) {
+        let (key, value) = (format!("ä{}", len % 2), Bytes::from(vec![0xff; len]));
+        for command in [
+            Command::Add { name: key.clone(), by: -3 },
+            Command::Put { key: key.clone(), value, expect },
+            Command::Delete { key, expect: expect.or(Some(1)) },
+        ] {
+            let bytes = crate::state::codec::to_bytes(&command).unwrap();
+            assert_eq!(decode(&bytes), Ok(command.clone()));
+            assert!(by_bytes.apply_encoded(&bytes[..bytes.len() - 1]).is_err());
+            assert_eq!(by_bytes.apply_encoded(&bytes), Ok(by_value.apply(command)));
+            assert_eq!(by_bytes, by_value);
+        }
+    }
+}
+
+#[test]
 fn a_counter_counts_from_zero_in_both_directions() {
     let mut store = Store::default();
     assert_eq!(store.counter("a"), 0);

@@ -60,7 +60,15 @@ impl Keyspace {
             stamp.write(value, to);
         });
         let removed = Removals::restored(removed, forgotten);
-        Self { rows, written, removed, expiring, revision, unpacked: <_>::default() }
+        Self {
+            rows,
+            written,
+            removed,
+            expiring,
+            revision,
+            unpacked: <_>::default(),
+            row: Vec::new(),
+        }
     }
 }
 
