@@ -25,6 +25,9 @@ const RETRY_TICKS: u64 = 100;
 const RETRY_UNREADABLE_TICKS: u64 = 6_000;
 /// A snapshot with more bytes is encoded a second time, into its file, instead of being kept.
 const KEPT_BYTES_MAX: u64 = 32 << 20;
+/// Unless it is this many times smaller than the state. Writes copy parts of a frozen state, so a
+/// second pass would take more memory than it saves.
+const KEPT_RATIO: u64 = 12;
 
 /// The snapshots on this member's disk, and those on their way to and from it.
 pub(crate) struct SnapshotTraffic {
@@ -164,9 +167,10 @@ impl Driver {
 
     /// The state is frozen. It is encoded and written in the background.
     pub(super) fn save_snapshot(&mut self, Copied { meta, encode }: Copied) {
+        let plain = self.snapshots.newest.as_ref().map_or(0, |newest| plain_bytes(&newest.data));
         let make = move || {
             let unreadable = |error| io::Error::new(ErrorKind::InvalidData, error);
-            let data = encode(KEPT_BYTES_MAX).map_err(unreadable)?;
+            let data = encode(KEPT_BYTES_MAX.max(plain / KEPT_RATIO)).map_err(unreadable)?;
             Ok((data.len(), |to: &mut dyn io::Write| data.write(to)))
         };
         let tell = self.reports(DiskEvent::SnapshotSaved);

@@ -24,11 +24,11 @@ struct Size {
 }
 
 /// A larger block is split, unless it has only one row.
-const FULL: Size = Size { rows: 32, bytes: 1_520 };
+const FULL: Size = Size { rows: 32, bytes: 3_056 };
 /// New blocks are filled so far.
-const FILLED: Size = Size { rows: 21, bytes: 1_008 };
+const FILLED: Size = Size { rows: 21, bytes: 2_032 };
 /// A block that has shrunk to this gives its rows to the block before it.
-const SPARSE: Size = Size { rows: 6, bytes: 256 };
+const SPARSE: Size = Size { rows: 6, bytes: 512 };
 
 /// Invariants: a block has the keys from its boundary up to the next one. The first boundary is the
 /// empty key, and only its block may be empty.
