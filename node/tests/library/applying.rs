@@ -2,6 +2,7 @@
 //! readers choose how fresh the state has to be.
 
 use crate::local::{first_to_stop, open};
+use holm::store::{self, Store};
 use holm::{Consistency, Error, Index, Node, Position, ReadOptions, Seen, StateMachine, Stop};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
@@ -246,4 +247,26 @@ async fn a_snapshot_is_taken_after_many_bytes_in_few_entries() {
     let mut status = nodes[0].status();
     let taken = status.wait_for(|status| status.snapshot > 0).await.unwrap().snapshot;
     assert!(taken < 40, "{taken}");
+}
+
+#[tokio::test]
+async fn the_log_grows_to_the_last_snapshot_s_file_or_to_half_its_plain_size() {
+    let mut seed = 21;
+    let noise = (0..100_000).map(|_| holm_raft_core::split_mix(&mut seed).to_le_bytes()[0]);
+    for (large, entries) in [(vec![7; 100_000], 50), (noise.collect(), 100)] {
+        let nodes = open::<Store>(|config| config.snapshot_log_bytes = 4_096).await;
+        let put = async |key: &str, value: Vec<u8>| {
+            let put = store::Command::Put { key: key.into(), value: value.into(), expect: None };
+            nodes[0].propose(put).await.unwrap().index.0
+        };
+        let mut status = nodes[0].status();
+        let first = put("large", large).await;
+        let first = status.wait_for(|status| status.snapshot >= first).await.unwrap().snapshot;
+        for _ in 0..entries + 10 {
+            // With its envelope, each counts for about 1,000 bytes.
+            put("small", vec![0; 907]).await;
+        }
+        let second = status.wait_for(|status| status.snapshot > first).await.unwrap().snapshot;
+        assert!((entries..entries + 5).contains(&(second - first)), "{first}, then {second}");
+    }
 }

@@ -125,15 +125,15 @@ impl SnapshotTraffic {
 }
 
 impl Driver {
-    /// Takes a snapshot when enough was applied since the last one, and at least as much as that
-    /// one has: so a large state is not written much more often than the log.
+    /// Takes a snapshot when the settings ask for one, and the log has grown in proportion to the
+    /// last one.
     pub(super) fn take_snapshot(&mut self) -> Result<(), Stop> {
         let last = self.applying.sent;
         let since = last.0.saturating_sub(self.snapshots.index());
         let (bytes, newest) = (self.applying.bytes_since_snapshot, &self.snapshots.newest);
         let enough = (since >= self.config.snapshot_entries
             || bytes >= self.config.snapshot_log_bytes)
-            && newest.as_ref().is_none_or(|newest| bytes >= plain_bytes(&newest.data));
+            && newest.as_ref().is_none_or(|newest| bytes >= log_bytes_min(newest));
         let due = since > 0 && enough && self.ticks >= self.snapshots.not_before;
         if self.snapshots.taking != Take::Idle || !due {
             return Ok(());
@@ -313,6 +313,13 @@ impl Driver {
             self.snapshots.outgoing.retain(|node, _| installing.contains(node));
         }
     }
+}
+
+/// How far the log grows before a snapshot follows this one. The size of its file keeps snapshots
+/// from writing more than the log. Half its plain size bounds the time spent on encoding a state
+/// that compresses well; with all of it, a restart would take twice as long to apply the log.
+fn log_bytes_min(snapshot: &Snapshot) -> u64 {
+    (snapshot.data.len() as u64).max(plain_bytes(&snapshot.data) / 2)
 }
 
 fn snapshot_failed(error: &io::Error) -> Stop {
