@@ -58,7 +58,7 @@ pub(crate) fn run(
     println!("\n{CLIENTS} clients write keys of 100 bytes for {} s, over HTTP", time.as_secs());
     println!(
         "      keys   filled s   each s   longest silence ms   new terms   MB   back s   wiped s   \
-         snapshot MB   copied s   longest sync ms"
+         snapshot MB   received s   copied s   longest sync ms"
     );
     for keys in scales {
         measure(&runtime, programs, folder, *keys, time, kind)?;
@@ -112,10 +112,35 @@ fn measure(
     cluster.wipe(follower)?;
     cluster.restart(follower)?;
     let begun = Instant::now();
-    let line =
-        format!("members replace {follower} --timeout 60s --endpoint 127.0.0.1:{}", port(leader));
+    replace(&cluster, follower, port(leader))?;
+    let (replaced, has_snapshot) =
+        (Instant::now(), |id| http_status(port(id), "snapshot") > Some(0));
+    // A leader that still has its whole log sends no snapshot.
+    let is_behind = || http_status(port(follower), "applied") < Some(commit);
+    while !has_snapshot(follower) && is_behind() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let received = replaced.elapsed().as_secs_f64();
+    let wiped = caught_up(begun);
+    let (megabytes, copied) = copy_snapshot(&cluster.dir(leader)).map_err(text)?;
+    println!(
+        "{keys:>10} {:>10.1} {:>8.0} {:>20.0} {terms:>11} {:>4.0} {back:>8.1} {wiped:>9.1} \
+         {megabytes:>13.0} {received:>12.1} {copied:>10.1} {:>17.0}",
+        filled.as_secs_f64(),
+        count(written.count) / time.as_secs_f64(),
+        written.longest.as_secs_f64() * 1e3,
+        count(memory) / 1e6,
+        sync.as_secs_f64() * 1e3,
+    );
+    Ok(())
+}
+
+/// Lets a follower with an empty disk take its old place.
+fn replace(cluster: &Cluster, follower: u64, port: u16) -> Result<(), String> {
+    let begun = Instant::now();
+    let line = format!("members replace {follower} --timeout 60s --endpoint 127.0.0.1:{}", port);
     // It is refused until the leader has heard of the new incarnation.
-    while let output = cluster.holm(&line).output().map_err(text)?
+    while let output = cluster.holm(&line).output().map_err(|error| error.to_string())?
         && !output.status.success()
     {
         if begun.elapsed() > Duration::from_secs(120) {
@@ -123,17 +148,6 @@ fn measure(
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    let wiped = caught_up(begun);
-    let (megabytes, copied) = copy_snapshot(&cluster.dir(leader)).map_err(text)?;
-    println!(
-        "{keys:>10} {:>10.1} {:>8.0} {:>20.0} {terms:>11} {:>4.0} {back:>8.1} {wiped:>9.1} \
-         {megabytes:>13.0} {copied:>10.1} {:>17.0}",
-        filled.as_secs_f64(),
-        count(written.count) / time.as_secs_f64(),
-        written.longest.as_secs_f64() * 1e3,
-        count(memory) / 1e6,
-        sync.as_secs_f64() * 1e3,
-    );
     Ok(())
 }
 
