@@ -2,7 +2,7 @@
 
 mod numbered;
 pub(crate) mod removals;
-mod stored;
+pub(super) mod stored;
 #[cfg(test)]
 mod tests;
 mod view;

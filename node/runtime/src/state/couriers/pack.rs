@@ -125,8 +125,7 @@ impl<K: Ord + Borrow<str>, V: Cargo, Q: Cargo, A: Cargo> Contents<K, V, Q, A> {
 
     /// The bundle has the changes after this revision; 0 if it has all keys.
     fn since(&self) -> u64 {
-        let known = self.table().forgotten()..=self.table().revision();
-        if known.contains(&self.base) { self.base } else { 0 }
+        if self.table().knows_changes_after(self.base) { self.base } else { 0 }
     }
 
     /// The keys of the bundle, with their revisions and values.

@@ -204,7 +204,7 @@ impl Store {
     #[must_use]
     pub fn changed(&self, seen: &mut u64) -> Names {
         let since = std::mem::replace(seen, self.revision());
-        if !(self.keys.forgotten()..=*seen).contains(&since) {
+        if !self.keys.knows_changes_after(since) {
             return Names::TooMany;
         }
         let changes = self.keys.changes_after(since + 1, None);

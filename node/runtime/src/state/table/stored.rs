@@ -1,4 +1,4 @@
-//! A table in a snapshot. It holds the keys with their values and revisions, and [`Rest`]. The
+//! A table in a snapshot. It holds the keys with their values and revisions, and [`Lifetimes`]. The
 //! index by revision is built anew from these.
 
 use super::{Numbered, Removals, Row, Table};
@@ -9,16 +9,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const VERSION: u8 = 1;
 
-/// What a table knows besides its keys.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(bound(deserialize = "K: Ord + Clone + Deserialize<'de>"))]
-struct Rest<K> {
+/// When keys were removed, and when they expire.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(bound(deserialize = "K: Ord + Clone + Deserialize<'de>, D: Deserialize<'de>"))]
+pub(crate) struct Lifetimes<K, D = Tree<K, u64>> {
     /// The latest removal that is no longer remembered.
-    forgotten: u64,
-    /// The others, by their keys.
-    removed: Tree<K, u64>,
-    /// When keys expire, in milliseconds of log time.
-    due: Tree<K, u64>,
+    pub(crate) forgotten: u64,
+    /// The revisions of the others.
+    pub(crate) removed: Tree<K, u64>,
+    /// A map from keys to milliseconds of log time.
+    pub(crate) due: D,
 }
 
 #[derive(Serialize)]
@@ -26,7 +26,7 @@ struct StoredTableRef<'a, K, V> {
     version: u8,
     revision: u64,
     rows: &'a Tree<K, Row<V>>,
-    rest: Rest<K>,
+    rest: Lifetimes<K>,
 }
 
 #[derive(Deserialize)]
@@ -35,20 +35,20 @@ struct StoredTable<K, V> {
     version: u8,
     revision: u64,
     rows: Tree<K, Row<V>>,
-    rest: Rest<K>,
+    rest: Lifetimes<K>,
 }
 
 impl<K: Ord + Clone, V> Table<K, V> {
     /// What a snapshot needs besides the keys.
-    fn rest(&self) -> Rest<K> {
+    fn rest(&self) -> Lifetimes<K> {
         let (removed, due) = (self.removed.keys().clone(), self.due.numbers().clone());
-        Rest { forgotten: self.removed.forgotten(), removed, due }
+        Lifetimes { forgotten: self.removed.forgotten(), removed, due }
     }
 }
 
 impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     /// The table with these keys.
-    fn restored(revision: u64, rows: Tree<K, Row<V>>, rest: Rest<K>) -> Self {
+    fn restored(revision: u64, rows: Tree<K, Row<V>>, rest: Lifetimes<K>) -> Self {
         let written = rows.iter().map(|(key, row)| (row.revision, Some(key.clone())));
         let removed = rest.removed.iter().map(|(key, revision)| (*revision, Some(key.clone())));
         let mut changes = Tree::of_keys(written.chain(removed));

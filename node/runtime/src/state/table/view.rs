@@ -15,6 +15,11 @@ pub trait TableView<V: Clone> {
     /// The latest removal that is no longer remembered.
     fn forgotten(&self) -> u64;
 
+    /// Whether all changes after this revision are known.
+    fn knows_changes_after(&self, revision: u64) -> bool {
+        (self.forgotten()..=self.revision()).contains(&revision)
+    }
+
     /// A key's value.
     fn value(&self, key: &str) -> Option<Cow<'_, V>>;
 

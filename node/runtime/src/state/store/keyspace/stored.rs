@@ -4,19 +4,11 @@
 use super::journal::{Journal, Slot};
 use super::{Key, Keyspace, Removals, Stamp, Versioned};
 use crate::state::packed::PackedMap;
-use crate::state::tree::{Tree, deserialize_rows, serialize_rows};
+use crate::state::table;
+use crate::state::tree::{deserialize_rows, serialize_rows};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// When keys were removed, and when they expire.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Lifetimes<D = Times> {
-    /// The latest removal that is no longer remembered.
-    pub(crate) forgotten: u64,
-    /// The revisions of the others.
-    pub(crate) removed: Tree<Key, u64>,
-    /// A map from names to milliseconds of log time.
-    pub(crate) due: D,
-}
+pub(crate) type Lifetimes<D = Times> = table::stored::Lifetimes<Key, D>;
 
 /// The map of values as it was read, without the times at which they expire.
 #[derive(Default)]
