@@ -2,7 +2,7 @@
 //! its disk holds).
 
 use crate::configuration::{Configuration, ConfigurationError};
-use crate::install_snapshot::Pieces;
+use crate::install_snapshot::ChunkLimits;
 use crate::interface::LogStart;
 use crate::progress::InflightLimits;
 use crate::snapshot::{Partial, SnapshotMeta};
@@ -35,7 +35,7 @@ pub struct Config {
     /// The most bytes of a snapshot's data in one message.
     pub snapshot_chunk_bytes: u64,
     /// The most bytes of a snapshot under way to one follower, and the most that wait for the
-    /// follower's disk. A single piece may be larger.
+    /// follower's disk. A single chunk may be larger.
     pub snapshot_inflight_bytes_max: u64,
     /// The most bytes of new entries that a leader keeps while a follower installs the snapshot
     /// before them. Beyond that it compacts its log, and the follower must start over.
@@ -112,8 +112,8 @@ impl Config {
         }
     }
 
-    pub(crate) const fn pieces(&self) -> Pieces {
-        Pieces {
+    pub(crate) const fn chunk_limits(&self) -> ChunkLimits {
+        ChunkLimits {
             bytes_max: self.snapshot_chunk_bytes,
             inflight_max: self.snapshot_inflight_bytes_max,
         }

@@ -1,11 +1,11 @@
 //! `InstallSnapshot` (paper §7, figure 13), both ends of it.
 //!
-//! The leader ([`Sending`]) sends the first piece alone. The answer says how much of the snapshot
-//! the follower already has, and a window of pieces continues from there. Without news for an
-//! election time-out, one piece is sent again. If pieces have been slower than that, the leader
+//! The leader ([`Sending`]) sends the first chunk alone. The answer says how much of the snapshot
+//! the follower already has, and a window of chunks continues from there. Without news for an
+//! election time-out, one chunk is sent again. If chunks have been slower than that, the leader
 //! waits twice their time, and without any answer at all, the repeats become rarer.
 //!
-//! The follower ([`Receiving`]) has its driver store the pieces in order. Once all are stored, the
+//! The follower ([`Receiving`]) has its driver store the chunks in order. Once all are stored, the
 //! snapshot replaces the log. A new leader continues a transfer that another began, provided its
 //! snapshot has the same bytes.
 
@@ -27,16 +27,16 @@ const PATIENCE_GROWS_TO: u32 = 16;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Sending {
     state: Phase,
-    window: PieceWindow,
-    /// Ticks since the last news, the last repeat, or the last piece left this member.
+    window: ChunkWindow,
+    /// Ticks since the last news, the last repeat, or the last chunk left this member.
     waited: u32,
-    /// Ticks without news after which a piece is sent again; 0: the shortest wait.
+    /// Ticks without news after which a chunk is sent again; 0: the shortest wait.
     patience: u32,
     /// Ticks since the follower answered anything.
     silent: u32,
     /// Ticks without news, repeats or not, while the follower answered other messages.
     quiet: u32,
-    /// The longest such time of late: pieces can be slow in a relay, or on the follower's disk.
+    /// The longest such time of late: chunks can be slow in a relay, or on the follower's disk.
     slowest: u32,
     began: Baseline,
 }
@@ -50,11 +50,11 @@ pub(crate) struct Baseline {
     pub(crate) log_start: Index,
 }
 
-/// How many pieces may be under way.
+/// How many chunks may be under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum PieceWindow {
+enum ChunkWindow {
     Open,
-    /// One: the earlier pieces may be lost, or only late.
+    /// One: the earlier chunks may be lost, or only late.
     One,
 }
 
@@ -62,13 +62,13 @@ enum PieceWindow {
 enum Phase {
     /// Offers the newest snapshot. The follower has not said which one it takes.
     Offer { sent: bool },
-    /// The follower has `stored` bytes of this snapshot; the next piece begins at `next`.
+    /// The follower has `stored` bytes of this snapshot; the next chunk begins at `next`.
     Transfer { snapshot: SnapshotId, stored: u64, next: u64 },
 }
 
-/// The size of pieces, and how many bytes may be under way.
+/// The size of chunks, and how many bytes may be under way.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pieces {
+pub(crate) struct ChunkLimits {
     pub(crate) bytes_max: u64,
     pub(crate) inflight_max: u64,
 }
@@ -76,12 +76,12 @@ pub(crate) struct Pieces {
 impl Sending {
     pub(crate) const fn new(began: Baseline) -> Self {
         let state = Phase::Offer { sent: false };
-        let window = PieceWindow::Open;
+        let window = ChunkWindow::Open;
         Self { state, window, waited: 0, patience: 0, silent: 0, quiet: 0, slowest: 0, began }
     }
 
-    /// The next piece, if one may be sent: of which snapshot, and from which offset.
-    pub(crate) fn next_piece(&mut self, pieces: Pieces) -> Option<(Option<SnapshotId>, u64)> {
+    /// The next chunk, if one may be sent: of which snapshot, and from which offset.
+    pub(crate) fn next_chunk(&mut self, limits: ChunkLimits) -> Option<(Option<SnapshotId>, u64)> {
         match &mut self.state {
             Phase::Offer { sent: true } => None,
             Phase::Offer { sent } => {
@@ -90,10 +90,10 @@ impl Sending {
             }
             Phase::Transfer { snapshot, stored, next } => {
                 let offset = *next;
-                let end = snapshot.length.min(offset.saturating_add(pieces.bytes_max));
+                let end = snapshot.length.min(offset.saturating_add(limits.bytes_max));
                 let alone = offset <= *stored;
-                let one = self.window == PieceWindow::One;
-                let inflight_max = if one { 0 } else { pieces.inflight_max };
+                let one = self.window == ChunkWindow::One;
+                let inflight_max = if one { 0 } else { limits.inflight_max };
                 if offset == snapshot.length || (!alone && end - *stored > inflight_max) {
                     return None;
                 }
@@ -106,7 +106,7 @@ impl Sending {
     /// The follower has `has` bytes of a snapshot. Returns whether that changes anything.
     pub(crate) fn received(&mut self, snapshot: SnapshotId, has: u64) -> bool {
         self.answered();
-        // An empty snapshot has no next piece: its offer is repeated until it is installed.
+        // An empty snapshot has no next chunk: its offer is repeated until it is installed.
         if snapshot.length == 0 {
             return false;
         }
@@ -115,7 +115,7 @@ impl Sending {
                 if has == *stored {
                     return false;
                 }
-                // It may have lost some. If this answer is only late, a few pieces are sent twice.
+                // It may have lost some. If this answer is only late, a few chunks are sent twice.
                 *next = if has < *stored { has } else { has.max(*next) };
                 *stored = has;
             }
@@ -129,7 +129,7 @@ impl Sending {
             }
         }
         self.slowest = self.quiet.max(self.slowest - self.slowest / 4);
-        (self.window, self.waited, self.quiet) = (PieceWindow::Open, 0, 0);
+        (self.window, self.waited, self.quiet) = (ChunkWindow::Open, 0, 0);
         true
     }
 
@@ -138,13 +138,13 @@ impl Sending {
         (self.patience, self.silent) = (0, 0);
     }
 
-    /// Pieces still wait to leave this member, so they are neither lost nor late.
+    /// Chunks still wait to leave this member, so they are neither lost nor late.
     pub(crate) const fn held_back(&mut self) {
         (self.waited, self.quiet) = (0, 0);
     }
 
     /// A tick passed. `patience` is the shortest election time-out.
-    pub(crate) fn tick(&mut self, patience: u32, pieces: Pieces) {
+    pub(crate) fn tick(&mut self, patience: u32, limits: ChunkLimits) {
         self.silent = self.silent.saturating_add(1);
         self.quiet = if self.silent > patience { 0 } else { self.quiet + 1 };
         self.waited += 1;
@@ -153,14 +153,14 @@ impl Sending {
         if self.waited < self.patience.max(patience).max(slow) {
             return;
         }
-        (self.window, self.waited) = (PieceWindow::One, 0);
+        (self.window, self.waited) = (ChunkWindow::One, 0);
         self.patience = self.patience.max(patience).saturating_mul(2).min(longest);
         match &mut self.state {
             Phase::Offer { sent } => *sent = false,
             Phase::Transfer { snapshot, stored, next } => {
-                // Even a follower that has everything gets the last piece again: the answer says
+                // Even a follower that has everything gets the last chunk again: the answer says
                 // what became of the snapshot.
-                let last = snapshot.length.saturating_sub(pieces.bytes_max);
+                let last = snapshot.length.saturating_sub(limits.bytes_max);
                 *next = (*stored).min(last);
             }
         }
@@ -195,11 +195,11 @@ impl Core {
         Baseline { appended_bytes: self.weights.total(), log_start: self.log.start().index }
     }
 
-    /// Sends the next piece, if one may be sent. Returns whether it did.
-    pub(crate) fn send_piece(&mut self, to: MemberId, sending: &mut Sending) -> bool {
-        let pieces = self.config.pieces();
-        let Some((snapshot, offset)) = sending.next_piece(pieces) else { return false };
-        let (term, bytes_max) = (self.term, pieces.bytes_max);
+    /// Sends the next chunk, if one may be sent. Returns whether it did.
+    pub(crate) fn send_chunk(&mut self, to: MemberId, sending: &mut Sending) -> bool {
+        let limits = self.config.chunk_limits();
+        let Some((snapshot, offset)) = sending.next_chunk(limits) else { return false };
+        let (term, bytes_max) = (self.term, limits.bytes_max);
         self.out.send.push(Outbound::Snapshot { to, term, snapshot, offset, bytes_max });
         true
     }
@@ -210,7 +210,7 @@ impl Core {
 pub(crate) struct Receiving {
     id: SnapshotId,
     meta: SnapshotMeta,
-    /// The term in which its last piece came; 0 if that was before a restart.
+    /// The term in which its last chunk came; 0 if that was before a restart.
     term: Term,
     /// Bytes handed to the driver.
     taken: u64,
@@ -239,7 +239,7 @@ impl Receiving {
         self.stored.unwrap_or(0)
     }
 
-    /// The new part of a piece, if it continues what was taken and the disk keeps up.
+    /// The new part of a chunk, if it continues what was taken and the disk keeps up.
     fn take(&mut self, mut chunk: Chunk, inflight_max: u64) -> Option<Chunk> {
         let waiting = self.taken - self.kept();
         let end = chunk.end();
@@ -263,7 +263,7 @@ impl Receiving {
 }
 
 impl Core {
-    /// `InstallSnapshot`, one piece of it.
+    /// `InstallSnapshot`, one chunk of it.
     pub(crate) fn on_snapshot(&mut self, leader: MemberId, chunk: Chunk) {
         let (id, last) = (chunk.id(), chunk.meta.last);
         // A snapshot covers committed entries only. A log that holds its last entry needs nothing.
@@ -292,7 +292,7 @@ impl Core {
                 return;
             }
             if self.storing.is_some() {
-                // The leader asks again. Until then, the driver reports on the earlier pieces: a
+                // The leader asks again. Until then, the driver reports on the earlier chunks: a
                 // report only names the snapshot, and this one may have been among them.
                 return;
             }
@@ -306,7 +306,7 @@ impl Core {
         self.take(leader, chunk);
     }
 
-    /// Takes the new part of a piece. That is answered once it is stored; a piece without anything
+    /// Takes the new part of a chunk. That is answered once it is stored; a chunk without anything
     /// new is answered at once.
     fn take(&mut self, leader: MemberId, chunk: Chunk) {
         let Some(receiving) = &mut self.receiving else { return };
@@ -330,7 +330,7 @@ impl Core {
         self.out.chunks.push(chunk);
     }
 
-    /// Whether a piece belongs to a snapshot that its leader has given up for a newer one.
+    /// Whether a chunk belongs to a snapshot that its leader has given up for a newer one.
     fn is_superseded(&self, chunk: &Chunk) -> bool {
         let arrives = self.receiving.as_ref().filter(|receiving| receiving.term == self.term);
         arrives.is_some_and(|receiving| chunk.meta.last.index <= receiving.id.last.index)
@@ -390,7 +390,7 @@ impl Raft {
             self.core.receiving = None;
             self.core.out.chunks.retain(|chunk| chunk.id() != snapshot);
         }
-        // Without a leader, the next piece from any leader is answered with what is stored.
+        // Without a leader, the next chunk from any leader is answered with what is stored.
         if let Role::Follower(follower) = &self.role
             && let Some(leader) = follower.leader
         {

@@ -42,14 +42,14 @@ pub enum Event {
     /// it fits, this member accepts no proposals, and hands over if it leads. If the write was to
     /// install a snapshot that is already installed, remove the snapshot from it.
     Full(Persist),
-    /// This much of a snapshot is stored and survives a crash. Report on all pieces that were
+    /// This much of a snapshot is stored and survives a crash. Report on all chunks that were
     /// issued, in order; one report may cover several. Until then no other snapshot begins.
     Stored {
         /// Which snapshot.
         snapshot: SnapshotId,
         /// The number of bytes stored, from the beginning. All of them only if they match the
         /// checksum. `None` if they do not, or could not be kept: then nothing is stored any more,
-        /// and pieces that were issued are void.
+        /// and chunks that were issued are void.
         stored: Option<u64>,
     },
     /// A caller proposes a command. Answered in [`Ready::proposals`].
@@ -124,9 +124,9 @@ pub struct Ready {
     pub send: Vec<Outbound>,
     /// The entries to apply next: committed and durable here, in order, each once.
     pub committed: Option<RangeInclusive<Index>>,
-    /// Pieces of one snapshot to store, in order and without gaps. A piece at offset 0 begins a
+    /// Chunks of one snapshot to store, in order and without gaps. A chunk at offset 0 begins a
     /// snapshot, and what is stored of another may be deleted. Acknowledge them with
-    /// [`Event::Stored`], an empty piece as well.
+    /// [`Event::Stored`], an empty chunk as well.
     pub chunks: Vec<Chunk>,
     /// Outcomes of proposals.
     pub proposals: Vec<(RequestNumber, Fate)>,
@@ -192,8 +192,8 @@ pub enum Outbound {
         /// The leader's commit index.
         commit: Index,
     },
-    /// A `Snapshot` message to fill with a piece of this snapshot. If `snapshot` is `None` or gone,
-    /// send the first piece of the newest one.
+    /// A `Snapshot` message to fill with a chunk of this snapshot. If `snapshot` is `None` or gone,
+    /// send the first chunk of the newest one.
     Snapshot {
         /// The follower.
         to: MemberId,
@@ -201,7 +201,7 @@ pub enum Outbound {
         term: Term,
         /// Which snapshot, once the follower has accepted one.
         snapshot: Option<SnapshotId>,
-        /// Where in its data the piece begins, in bytes.
+        /// Where in its data the chunk begins, in bytes.
         offset: u64,
         /// The most bytes of data.
         bytes_max: u64,

@@ -338,7 +338,7 @@ impl Configuration {
         if !wanted.values().any(|(_, standing)| *standing == Standing::Voter) {
             return Err(ChangeError::NoVoters);
         }
-        let voter = |members: &Members, node| {
+        let voter = |members: &Standings, node| {
             members.get(node).filter(|(_, s)| *s == Standing::Voter).map(|(m, _)| m.id)
         };
         let everybody = self
@@ -382,7 +382,7 @@ impl Configuration {
         Ok(Self { members, leave: Leave::Automatic })
     }
 
-    fn after(&self, steps: &[Step]) -> Members {
+    fn after(&self, steps: &[Step]) -> Standings {
         let mut members = self.members.clone();
         for step in steps {
             let (member, standing) = match step {
@@ -400,7 +400,7 @@ impl Configuration {
     }
 
     /// The joint configuration between this one and `wanted`.
-    fn joint(&self, wanted: Members, leave: Leave) -> Result<Self, ChangeError> {
+    fn joint(&self, wanted: Standings, leave: Leave) -> Result<Self, ChangeError> {
         let mut members = wanted;
         for (node, (_, standing)) in &mut members {
             let voted = self.members.get(node).is_some_and(|(_, s)| *s == Standing::Voter);
@@ -427,7 +427,7 @@ impl Configuration {
     }
 }
 
-type Members = BTreeMap<NodeId, (Member, Standing)>;
+type Standings = BTreeMap<NodeId, (Member, Standing)>;
 
 #[cfg(test)]
 mod tests;

@@ -88,7 +88,7 @@ pub enum Body {
     /// The leader hands over: the receiver, whose log is complete, campaigns at once (thesis
     /// §3.10).
     TimeoutNow,
-    /// `InstallSnapshot` (paper §7): a piece of a snapshot.
+    /// `InstallSnapshot` (paper §7): a chunk of a snapshot.
     Snapshot(Box<Chunk>),
     /// How much of a snapshot the sender of this message has stored.
     Received {
@@ -307,7 +307,7 @@ fn is_possible(message: &Message) -> bool {
         Body::Rejected { prev, hint } => index(*prev) && index(hint.index) && hint.index <= *prev,
         Body::Heartbeat { round, commit } => *round > 0 && *round <= NUMBER_MAX && index(*commit),
         Body::HeartbeatAck { round } => *round <= NUMBER_MAX,
-        Body::Snapshot(chunk) => within(chunk.meta.last) && is_a_piece(chunk),
+        Body::Snapshot(chunk) => within(chunk.meta.last) && is_a_chunk(chunk),
         Body::Received { snapshot, stored } => {
             within(snapshot.last) && *stored <= snapshot.length && snapshot.length <= NUMBER_MAX
         }
@@ -321,8 +321,8 @@ fn is_possible(message: &Message) -> bool {
     }
 }
 
-/// Whether this can be a piece of a snapshot. Only an empty snapshot has an empty piece.
-fn is_a_piece(chunk: &Chunk) -> bool {
+/// Whether this can be a chunk of a snapshot. Only an empty snapshot has an empty chunk.
+fn is_a_chunk(chunk: &Chunk) -> bool {
     let meta = &chunk.meta;
     meta.time.0 <= NUMBER_MAX
         && meta.last.index > Index(0)

@@ -142,7 +142,7 @@ mutations! {
     SnapshotLosesConfiguration,
     /// "snapshot off by one at the log's start"
     SnapshotOffByOne,
-    /// A piece of a snapshot is taken though the piece before it is missing.
+    /// A chunk of a snapshot is taken though the chunk before it is missing.
     PieceTakenAtAGap,
     /// A transfer continues with the bytes of another snapshot of the same entry.
     TransferResumedByEntryAlone,

@@ -26,7 +26,7 @@ pub(crate) struct Progress {
     sent_in: u64,
     /// Whether it answered anything since the last quorum check.
     pub(crate) active: bool,
-    state: Mode,
+    state: ProgressState,
 }
 
 /// The last index of each unanswered append.
@@ -42,7 +42,7 @@ pub(crate) struct InflightLimits {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Mode {
+enum ProgressState {
     /// Unknown where the logs agree. `asked` while an append is unanswered.
     Probe { asked: bool },
     /// Appends are sent without waiting for answers. `nudge`: the last one may be lost, and no
@@ -63,23 +63,26 @@ impl Progress {
             round: 0,
             sent_in: 0,
             active: true,
-            state: Mode::Probe { asked: false },
+            state: ProgressState::Probe { asked: false },
         }
     }
 
     /// Whether the window allows another append.
     pub(crate) fn may_send(&self, window: InflightLimits) -> bool {
         match &self.state {
-            Mode::Probe { asked } => !asked,
-            Mode::Replicate { nudge: true, .. } => true,
-            Mode::Replicate { inflight, .. } => inflight.len() < window.appends_max,
-            Mode::Snapshot(_) => false,
+            ProgressState::Probe { asked } => !asked,
+            ProgressState::Replicate { nudge: true, .. } => true,
+            ProgressState::Replicate { inflight, .. } => inflight.len() < window.appends_max,
+            ProgressState::Snapshot(_) => false,
         }
     }
 
     /// Whether to send an append for its answer, even without entries.
     pub(crate) const fn must_ask(&self) -> bool {
-        matches!(self.state, Mode::Probe { .. } | Mode::Replicate { nudge: true, .. })
+        matches!(
+            self.state,
+            ProgressState::Probe { .. } | ProgressState::Replicate { nudge: true, .. }
+        )
     }
 
     /// The last index that the next append may carry; `next.prev()` if the window is full.
@@ -91,8 +94,8 @@ impl Progress {
     ) -> Index {
         let prev = self.next.prev();
         let after = match &self.state {
-            Mode::Replicate { nudge: true, .. } => return prev,
-            Mode::Replicate { inflight, .. } if !inflight.is_empty() => self.matched,
+            ProgressState::Replicate { nudge: true, .. } => return prev,
+            ProgressState::Replicate { inflight, .. } if !inflight.is_empty() => self.matched,
             _ => prev,
         };
         let most = log_end.min(Index(prev.0 + window.entries_max));
@@ -107,9 +110,9 @@ impl Progress {
     /// The state's name in the status.
     pub(crate) const fn name(&self) -> &'static str {
         match self.state {
-            Mode::Probe { .. } => "probe",
-            Mode::Replicate { .. } => "replicate",
-            Mode::Snapshot(_) => "snapshot",
+            ProgressState::Probe { .. } => "probe",
+            ProgressState::Replicate { .. } => "replicate",
+            ProgressState::Snapshot(_) => "snapshot",
         }
     }
 
@@ -119,15 +122,15 @@ impl Progress {
         self.sent_in = round;
         self.commit_sent = self.commit_sent.max(commit);
         match &mut self.state {
-            Mode::Probe { asked } => *asked = true,
-            Mode::Replicate { inflight, nudge } => {
+            ProgressState::Probe { asked } => *asked = true,
+            ProgressState::Replicate { inflight, nudge } => {
                 *nudge = false;
                 if last >= self.next {
                     inflight.push_back(last);
                     self.next = last.next();
                 }
             }
-            Mode::Snapshot(_) => unreachable!("no appends during a snapshot"),
+            ProgressState::Snapshot(_) => unreachable!("no appends during a snapshot"),
         }
     }
 
@@ -138,21 +141,21 @@ impl Progress {
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());
         match &mut self.state {
-            Mode::Replicate { inflight, .. } => {
+            ProgressState::Replicate { inflight, .. } => {
                 while inflight.front().is_some_and(|last| *last <= matched) {
                     inflight.pop_front();
                 }
             }
             // The log has moved on from the snapshot it installed, or this answer is older than
             // that.
-            Mode::Snapshot(sending) if self.matched < now.log_start => {
+            ProgressState::Snapshot(sending) if self.matched < now.log_start => {
                 if sending.is_done(self.matched) {
                     self.install(now);
                 }
             }
-            Mode::Probe { .. } | Mode::Snapshot(_) => {
+            ProgressState::Probe { .. } | ProgressState::Snapshot(_) => {
                 self.next = self.matched.next();
-                self.state = Mode::Replicate { inflight: Inflight::new(), nudge: false };
+                self.state = ProgressState::Replicate { inflight: Inflight::new(), nudge: false };
             }
         }
         news
@@ -162,15 +165,15 @@ impl Progress {
     /// to ask again. The answer to an older question changes nothing.
     pub(crate) fn rejected(&mut self, prev: Index, agree: Index) -> bool {
         let stale = match self.state {
-            Mode::Probe { .. } => prev != self.next.prev(),
-            Mode::Replicate { .. } => prev <= self.matched,
-            Mode::Snapshot(_) => true,
+            ProgressState::Probe { .. } => prev != self.next.prev(),
+            ProgressState::Replicate { .. } => prev <= self.matched,
+            ProgressState::Snapshot(_) => true,
         };
         if stale {
             return false;
         }
         self.next = agree.next().min(prev).max(self.matched.next());
-        self.state = Mode::Probe { asked: false };
+        self.state = ProgressState::Probe { asked: false };
         true
     }
 
@@ -178,7 +181,7 @@ impl Progress {
     /// may be lost: ask again. Returns whether there is something to ask.
     pub(crate) fn heartbeat_answered(&mut self, round: u64) -> bool {
         self.round = self.round.max(round);
-        if let Mode::Snapshot(sending) = &mut self.state {
+        if let ProgressState::Snapshot(sending) = &mut self.state {
             sending.answered();
             return false;
         }
@@ -186,30 +189,30 @@ impl Progress {
             return false;
         }
         match &mut self.state {
-            Mode::Probe { asked } => *asked = false,
-            Mode::Replicate { inflight, nudge } => *nudge = !inflight.is_empty(),
-            Mode::Snapshot(_) => unreachable!("returned above"),
+            ProgressState::Probe { asked } => *asked = false,
+            ProgressState::Replicate { inflight, nudge } => *nudge = !inflight.is_empty(),
+            ProgressState::Snapshot(_) => unreachable!("returned above"),
         }
         self.must_ask()
     }
 
     /// The log no longer reaches back to the follower: begins to send a snapshot.
     pub(crate) fn install(&mut self, now: Baseline) {
-        self.state = Mode::Snapshot(Sending::new(now));
+        self.state = ProgressState::Snapshot(Sending::new(now));
     }
 
     /// The snapshot on its way to the follower.
     pub(crate) const fn sending(&self) -> Option<&Sending> {
         match &self.state {
-            Mode::Snapshot(sending) => Some(sending),
-            Mode::Probe { .. } | Mode::Replicate { .. } => None,
+            ProgressState::Snapshot(sending) => Some(sending),
+            ProgressState::Probe { .. } | ProgressState::Replicate { .. } => None,
         }
     }
 
     pub(crate) const fn sending_mut(&mut self) -> Option<&mut Sending> {
         match &mut self.state {
-            Mode::Snapshot(sending) => Some(sending),
-            Mode::Probe { .. } | Mode::Replicate { .. } => None,
+            ProgressState::Snapshot(sending) => Some(sending),
+            ProgressState::Probe { .. } | ProgressState::Replicate { .. } => None,
         }
     }
 
@@ -221,7 +224,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::install_snapshot::Pieces;
+    use crate::install_snapshot::ChunkLimits;
     use crate::snapshot::SnapshotId;
     use crate::types::{EntryId, Incarnation, NodeId, Term};
 
@@ -358,15 +361,15 @@ mod tests {
 
     #[test]
     fn a_follower_whose_snapshot_is_outdated_is_offered_another() {
-        let pieces = Pieces { bytes_max: 10, inflight_max: 10 };
+        let limits = ChunkLimits { bytes_max: 10, inflight_max: 10 };
         let last = EntryId::new(Term(1), Index(8));
         let mut follower = progress(3);
         follower.install(START);
         let sending = follower.sending_mut().expect("begun");
-        sending.next_piece(pieces);
+        sending.next_chunk(limits);
         sending.received(SnapshotId { last, length: 5, checksum: 0 }, 5);
         follower.appended(Index(8), Baseline { log_start: Index(9), ..START });
         let sending = follower.sending_mut().expect("once more");
-        assert_eq!(sending.next_piece(pieces), Some((None, 0)));
+        assert_eq!(sending.next_chunk(limits), Some((None, 0)));
     }
 }

@@ -55,7 +55,7 @@ pub(crate) struct Core {
     pub(crate) membership: Membership,
     /// The snapshot that is arriving.
     pub(crate) receiving: Option<Box<Receiving>>,
-    /// The last piece issued, until the driver has reported on it: of which snapshot, and where
+    /// The last chunk issued, until the driver has reported on it: of which snapshot, and where
     /// it ends.
     pub(crate) storing: Option<(SnapshotId, u64)>,
     /// A compaction that waits until no follower needs the entries.

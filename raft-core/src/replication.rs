@@ -78,9 +78,9 @@ impl Raft {
     pub(crate) fn tick_leader(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let election_ticks = self.core.config.election_ticks;
-        let pieces = self.core.config.pieces();
+        let limits = self.core.config.chunk_limits();
         for sending in leader.followers.values_mut().filter_map(Progress::sending_mut) {
-            sending.tick(election_ticks, pieces);
+            sending.tick(election_ticks, limits);
             leader.dirty = true;
         }
         self.compact_deferred();
@@ -227,11 +227,11 @@ impl Raft {
 
 /// The leader's end.
 impl Core {
-    /// Sends one append, or a piece of a snapshot, if it is due. Returns whether there may be more.
+    /// Sends one append, or a chunk of a snapshot, if it is due. Returns whether there may be more.
     fn send_append(&mut self, progress: &mut Progress, round: u64) -> bool {
         let to = progress.member;
         if let Some(sending) = progress.sending_mut() {
-            return self.send_piece(to, sending);
+            return self.send_chunk(to, sending);
         }
         let window = self.config.window();
         if !progress.may_send(window) {

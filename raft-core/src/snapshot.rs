@@ -47,7 +47,7 @@ pub struct SnapshotId {
     pub checksum: u32,
 }
 
-/// A piece of a snapshot. Each piece describes the whole snapshot, so it makes sense alone.
+/// A chunk of a snapshot. Each chunk describes the whole snapshot, so it makes sense alone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Chunk {
     /// What the snapshot stands for.
@@ -69,7 +69,7 @@ impl Chunk {
         SnapshotId { last: self.meta.last, length: self.length, checksum: self.checksum }
     }
 
-    /// Where the piece ends.
+    /// Where the chunk ends.
     #[must_use]
     pub const fn end(&self) -> u64 {
         self.offset.saturating_add(self.data.len() as u64)
@@ -128,7 +128,7 @@ impl Raft {
         followers.into_iter().flatten().filter_map(sent)
     }
 
-    /// Pieces of a snapshot for this follower still wait to be written to the network, for instance
+    /// Chunks of a snapshot for this follower still wait to be written to the network, for instance
     /// because the rate is limited. Call it before each tick for which that is so: otherwise the
     /// core takes them for lost after an election time-out, and sends them again.
     pub fn snapshot_held_back(&mut self, to: NodeId) {

@@ -2,7 +2,7 @@
 //! unacknowledged write makes durable once it is acknowledged. The leader may commit an entry
 //! before its own disk holds it (thesis §10.2.1); nobody acknowledges one before.
 //!
-//! If the disk is full ([`DiskSpace`]), a refused write returns to the next one. What the log keeps
+//! If the disk is full ([`Capacity`]), a refused write returns to the next one. What the log keeps
 //! room for (terms and votes, truncations, compactions) is still written, entries wait, and from
 //! time to time everything is tried again.
 
@@ -36,7 +36,7 @@ pub(crate) struct Writes {
     promised: Option<(MemberId, Term, Index)>,
     promised_by: WriteNumber,
     ticks: u64,
-    space: DiskSpace,
+    space: Capacity,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -250,14 +250,14 @@ impl Writes {
 
     /// Whether the disk was full when it was last asked to write.
     pub(crate) const fn is_full(&self) -> bool {
-        matches!(self.space, DiskSpace::Full { .. })
+        matches!(self.space, Capacity::Full { .. })
     }
 
     /// For how many ticks the disk has been full.
     pub(crate) fn full_for(&self) -> Option<u64> {
         match self.space {
-            DiskSpace::Full { since, .. } => Some(self.ticks - since),
-            DiskSpace::Enough | DiskSpace::Tried { .. } => None,
+            Capacity::Full { since, .. } => Some(self.ticks - since),
+            Capacity::Enough | Capacity::Tried { .. } => None,
         }
     }
 
@@ -310,7 +310,7 @@ impl Writes {
 
 /// Whether the disk has room for a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-enum DiskSpace {
+enum Capacity {
     /// As far as is known.
     #[default]
     Enough,
@@ -333,7 +333,7 @@ enum Fits {
     All,
 }
 
-impl DiskSpace {
+impl Capacity {
     const fn fits(self) -> Fits {
         match self {
             Self::Full { fits, .. } => fits,

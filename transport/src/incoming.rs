@@ -24,7 +24,7 @@ pub(crate) struct Incoming {
     buffer: BytesMut,
     /// The size it was made with.
     buffer_bytes: usize,
-    spare: Spare,
+    spare: SpareBuffers,
     /// The length of the latest complete frame.
     length: usize,
     frame_bytes_max: usize,
@@ -34,7 +34,7 @@ pub(crate) struct Incoming {
 /// Full read buffers of long frames. Each is reused once no body from it is in use: allocating
 /// fresh memory costs more than the read itself.
 #[derive(Default)]
-struct Spare(VecDeque<BytesMut>);
+struct SpareBuffers(VecDeque<BytesMut>);
 
 /// How frames are verified.
 enum Verifier {
@@ -50,7 +50,7 @@ impl Incoming {
         Self {
             buffer: BytesMut::new(),
             buffer_bytes: 0,
-            spare: Spare::default(),
+            spare: SpareBuffers::default(),
             length: 0,
             frame_bytes_max,
             verifier: Verifier::Checked,
@@ -128,7 +128,7 @@ impl Incoming {
     }
 }
 
-impl Spare {
+impl SpareBuffers {
     /// An empty buffer of this size, if one is free. When smaller ones are needed again, the long
     /// ones are freed.
     fn take(&mut self, size: usize) -> Option<BytesMut> {

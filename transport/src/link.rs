@@ -79,7 +79,7 @@ struct Running {
     supersede: oneshot::Sender<()>,
 }
 
-enum Event {
+enum LinkEvent {
     Arrived(Connection),
     Ended(End),
     Drained,
@@ -91,7 +91,7 @@ enum Event {
 }
 
 impl Link {
-    async fn next(&mut self, accepted: &mut mpsc::Receiver<Connection>) -> Event {
+    async fn next(&mut self, accepted: &mut mpsc::Receiver<Connection>) -> LinkEvent {
         let arrival = async {
             match accepted.recv().await {
                 Some(connection) => connection,
@@ -99,49 +99,49 @@ impl Link {
             }
         };
         tokio::select! { biased;
-            connection = arrival => Event::Arrived(connection),
-            end = of(self.current.as_mut().map(|running| &mut running.work)) => Event::Ended(end),
-            _ = of(self.draining.as_mut().map(|running| &mut running.work)) => Event::Drained,
-            dialled = of(self.dialling.as_mut()) => Event::Dialled(dialled),
-            () = at(self.redial_at) => Event::Redial,
-            () = at(self.replaced_by) => Event::NotReplaced,
-            () = self.peer.config_changed() => Event::ConfigChanged,
+            connection = arrival => LinkEvent::Arrived(connection),
+            end = of(self.current.as_mut().map(|it| &mut it.work)) => LinkEvent::Ended(end),
+            _ = of(self.draining.as_mut().map(|it| &mut it.work)) => LinkEvent::Drained,
+            dialled = of(self.dialling.as_mut()) => LinkEvent::Dialled(dialled),
+            () = at(self.redial_at) => LinkEvent::Redial,
+            () = at(self.replaced_by) => LinkEvent::NotReplaced,
+            () = self.peer.config_changed() => LinkEvent::ConfigChanged,
         }
     }
 
-    async fn handle(&mut self, event: Event) {
+    async fn handle(&mut self, event: LinkEvent) {
         match event {
-            Event::Arrived(connection) => self.choose(connection).await,
-            Event::Ended(End::Duplicate) => {
+            LinkEvent::Arrived(connection) => self.choose(connection).await,
+            LinkEvent::Ended(End::Duplicate) => {
                 self.current = None;
                 self.peer.duplicate();
                 self.replaced_by = Some(Instant::now() + self.shared.timing.hello_timeout);
             }
-            Event::Ended(end) => {
+            LinkEvent::Ended(end) => {
                 self.current = None;
                 self.down(&end.to_string()).await;
                 self.redial_later();
             }
-            Event::Drained => self.draining = None,
-            Event::Dialled(Ok(connection)) => {
+            LinkEvent::Drained => self.draining = None,
+            LinkEvent::Dialled(Ok(connection)) => {
                 self.dialling = None;
                 self.choose(connection).await;
             }
-            Event::Dialled(Err(error)) => {
+            LinkEvent::Dialled(Err(error)) => {
                 self.dialling = None;
                 self.dial_failed(&error);
                 if self.current.is_none() {
                     self.redial_later();
                 }
             }
-            Event::Redial => self.start_dialling(),
-            Event::ConfigChanged => {
+            LinkEvent::Redial => self.start_dialling(),
+            LinkEvent::ConfigChanged => {
                 (self.current, self.dialling, self.replaced_by) = (None, None, None);
                 self.down("the member's address or key has changed").await;
                 self.backoff.reset();
                 self.start_dialling();
             }
-            Event::NotReplaced => {
+            LinkEvent::NotReplaced => {
                 self.replaced_by = None;
                 self.down("the peer closed it as a duplicate, and no other followed").await;
                 self.redial_later();

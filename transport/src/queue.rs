@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub(crate) struct Queue {
     limits: Limits,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueuedItems>,
     wake: Notify,
 }
 
@@ -58,7 +58,7 @@ pub(crate) enum Lane {
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct QueuedItems {
     /// The member at the other end; `None` while the link is down.
     member: Option<MemberId>,
     /// Only the latest ping is answered, so that a flood of them queues nothing.
@@ -139,7 +139,7 @@ impl Queue {
 
     fn push(
         &self,
-        waiting: &mut Waiting,
+        waiting: &mut QueuedItems,
         lane: Lane,
         item: Item,
         bytes: usize,
@@ -203,7 +203,7 @@ impl Queue {
         [0, 1, 2, 3, 4].map(|at| (waiting.lanes[at].items.len(), waiting.lanes[at].bytes))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, QueuedItems> {
         lock(&self.waiting)
     }
 }
@@ -227,7 +227,7 @@ impl Lane {
     }
 }
 
-impl Waiting {
+impl QueuedItems {
     fn lane(&mut self, lane: Lane) -> &mut Items {
         &mut self.lanes[lane.place()]
     }

@@ -24,7 +24,7 @@ pub(crate) struct Scheduler<'a> {
     shared: &'a Shared,
     peer: &'a PeerHandle,
     /// A long item that is partly written.
-    cut: Option<Cut>,
+    cut: Option<PartlySent>,
     /// The number of the latest long item.
     number: u32,
     /// When the next piece of a snapshot may be sent.
@@ -35,7 +35,7 @@ pub(crate) struct Scheduler<'a> {
 
 /// The rest of a long item.
 #[derive(Debug)]
-struct Cut {
+struct PartlySent {
     kind: FrameKind,
     rope: Rope,
     place: PieceHead,
@@ -175,11 +175,11 @@ impl<'a> Scheduler<'a> {
         self.number = self.number.wrapping_add(1);
         let whole = u32::try_from(rope.bytes()).expect("measured before it was queued");
         let place = PieceHead { number: self.number, offset: 0, whole };
-        self.cut = Some(Cut { kind, rope, place, receiver: receiver.cloned() });
+        self.cut = Some(PartlySent { kind, rope, place, receiver: receiver.cloned() });
     }
 
     /// Encodes one piece; returns what is left.
-    fn put_piece(&mut self, out: &mut Outgoing, mut cut: Cut) -> Option<Cut> {
+    fn put_piece(&mut self, out: &mut Outgoing, mut cut: PartlySent) -> Option<PartlySent> {
         let room = self.shared.limits.frame_bytes_max - ROOM_BYTES - PIECE_HEAD_BYTES;
         let taken = room.min(cut.rope.bytes());
         let (place, rope) = (cut.place, &mut cut.rope);

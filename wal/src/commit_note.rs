@@ -31,12 +31,12 @@ pub struct CommitNote {
 
 struct NoteFile {
     salt: u32,
-    slots: Mutex<Slots>,
+    slots: Mutex<NoteSlots>,
     /// Whether a job exists: one at a time.
     busy: AtomicBool,
 }
 
-struct Slots {
+struct NoteSlots {
     file: Option<Arc<dyn File>>,
     next: u64,
 }
@@ -64,7 +64,7 @@ impl CommitNote {
         }
         found.sort_unstable_by_key(|(last, _)| std::cmp::Reverse(last.index));
         let next = found.first().map_or(0, |(_, at)| SLOT_BYTES - at);
-        let slots = Mutex::new(Slots { file, next });
+        let slots = Mutex::new(NoteSlots { file, next });
         let shared = Arc::new(NoteFile { salt, slots, busy: AtomicBool::new(false) });
         Self { disk, found: found.into_iter().map(|(last, _)| last).collect(), shared }
     }

@@ -30,23 +30,23 @@ pub struct Repair {
     missing: RangeInclusive<Index>,
     /// The highest term that an entry of the range can have.
     term_max: Term,
-    known: Known,
+    known: Evidence,
     /// Written again if the range may have held a hard state.
     hard_state: Option<HardState>,
 }
 
 /// What is known about the damaged entries.
-enum Known {
+enum Evidence {
     /// Their records' heads are intact. So their number and lengths are known, and a replacement
     /// can be checked against what is left of the record.
-    Heads(Vec<Head>),
+    Heads(Vec<DamagedHead>),
     /// Their term, which both neighbours have: in one term, an index has only one entry.
     Term(Term),
     Nothing,
 }
 
 /// The head of a damaged record.
-struct Head {
+struct DamagedHead {
     /// The term may be damaged; the index follows from the record's place.
     id: EntryId,
     offset: usize,
@@ -98,10 +98,10 @@ enum Next {
 }
 
 /// What was found out, or why it can't be.
-type Finding<T> = io::Result<Result<T, &'static str>>;
+type Diagnosis<T> = io::Result<Result<T, &'static str>>;
 
 impl Repair {
-    fn of(disk: &dyn Disk, replay: &Replay, names: &[String]) -> Finding<Self> {
+    fn of(disk: &dyn Disk, replay: &Replay, names: &[String]) -> Diagnosis<Self> {
         let (Some(last), Some(table)) = (replay.segments.back(), &replay.table) else {
             return Ok(Err("there is no whole segment"));
         };
@@ -124,7 +124,7 @@ impl Repair {
         let fits = heads.last().is_some_and(|head| head.id.index == to)
             && heads.iter().map(|head| head.span).sum::<usize>() == bytes.len();
         let (known, hard_state) = if fits {
-            (Known::Heads(heads), None)
+            (Evidence::Heads(heads), None)
         } else {
             match known(&next, table, following.map(|(_, state)| state)) {
                 Ok((known, hard_state)) => (known, Some(hard_state)),
@@ -173,12 +173,12 @@ impl Repair {
             return None;
         }
         match &self.known {
-            Known::Heads(heads) => {
+            Evidence::Heads(heads) => {
                 let id = heads.iter().map(|head| head.id).find(|id| id.index == index)?;
                 (id.term >= self.before.term && id.term <= self.term_max).then_some(id)
             }
-            Known::Term(term) => Some(EntryId::new(*term, index)),
-            Known::Nothing => None,
+            Evidence::Term(term) => Some(EntryId::new(*term, index)),
+            Evidence::Nothing => None,
         }
     }
 
@@ -200,9 +200,9 @@ impl Repair {
             let proved = match proof {
                 Proof::Same => match self.known {
                     // Checked below.
-                    Known::Heads(_) => true,
-                    Known::Term(term) => entry.id.term == term,
-                    Known::Nothing => false,
+                    Evidence::Heads(_) => true,
+                    Evidence::Term(term) => entry.id.term == term,
+                    Evidence::Nothing => false,
                 },
                 Proof::Committed { before } => before == self.before,
             };
@@ -213,7 +213,7 @@ impl Repair {
         }
         let reading = || Error::io("reading", &self.segment);
         let bytes = match &self.known {
-            Known::Heads(heads) => self.restored(heads, entries).map_err(reading())?,
+            Evidence::Heads(heads) => self.restored(heads, entries).map_err(reading())?,
             _ => self.rewritten(entries),
         };
         let bytes = bytes.map_err(unproven)?;
@@ -225,7 +225,11 @@ impl Repair {
 
     /// The original records. Each must match what is on the disk in its checksum, or in everything
     /// else. Otherwise returns the index of the first that does not.
-    fn restored(&self, heads: &[Head], entries: &[Entry]) -> io::Result<Result<Vec<u8>, Index>> {
+    fn restored(
+        &self,
+        heads: &[DamagedHead],
+        entries: &[Entry],
+    ) -> io::Result<Result<Vec<u8>, Index>> {
         let mut out = Vec::with_capacity(self.bytes.len());
         for (head, entry) in heads.iter().zip(entries) {
             let at = out.len();
@@ -269,7 +273,7 @@ fn behind(
     scanner: &mut Scanner<'_>,
     segment: &Segment,
     following: Option<&(Header, Checkpoint)>,
-) -> Finding<(Range<usize>, Next)> {
+) -> Diagnosis<(Range<usize>, Next)> {
     let (end, next) = if let Some(end) = scanner.next_record(segment.used + ALIGN, segment.salt)? {
         let found = scanner.find(end, segment.salt)?;
         let Some(Record::Entry { id, .. }) = found.map(|found| found.record) else {
@@ -292,19 +296,19 @@ fn known(
     next: &Next,
     table: &Table,
     following: Option<Checkpoint>,
-) -> Result<(Known, HardState), &'static str> {
+) -> Result<(Evidence, HardState), &'static str> {
     let Some(following) = following else { return Err("it may cover a hard state") };
     if following.start != table.start() {
         return Err("it may cover a compaction");
     }
     match next {
-        Next::State(state) => Ok((Known::Nothing, state.hard_state)),
+        Next::State(state) => Ok((Evidence::Nothing, state.hard_state)),
         // A hard state written here must not be newer than the records that follow.
         Next::Entry(id) if following.hard_state.term > id.term => Err("it may cover a hard state"),
         Next::Entry(id) => {
             let before = table.last();
             let same = id.term == before.term && before.index > table.start().id.index;
-            let known = if same { Known::Term(id.term) } else { Known::Nothing };
+            let known = if same { Evidence::Term(id.term) } else { Evidence::Nothing };
             Ok((known, following.hard_state))
         }
     }
@@ -316,7 +320,7 @@ fn heads(
     bytes: &Range<usize>,
     salt: u32,
     before: EntryId,
-) -> io::Result<Vec<Head>> {
+) -> io::Result<Vec<DamagedHead>> {
     let (mut heads, mut at, mut last) = (Vec::new(), bytes.start, before);
     while at < bytes.end {
         let Some(Found { record: Record::Entry { id, .. }, span, unsynced }) =
@@ -328,7 +332,7 @@ fn heads(
             break;
         }
         last = EntryId::new(id.term, last.index.next());
-        heads.push(Head { id: last, offset: at, span, unsynced });
+        heads.push(DamagedHead { id: last, offset: at, span, unsynced });
         at += span;
     }
     Ok(heads)

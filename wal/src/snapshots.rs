@@ -1,6 +1,6 @@
-//! Snapshot files: `Snapshots` saves a snapshot atomically, receives one in pieces, keeps the last
+//! Snapshot files: `Snapshots` saves a snapshot atomically, receives one in chunks, keeps the last
 //! two, and finds the newest intact one. `file` has the format; `receive` and `progress` have the
-//! transfer in pieces. `docs/wal-format.md` has the diagrams and the crash cases.
+//! transfer in chunks. `docs/wal-format.md` has the diagrams and the crash cases.
 
 mod file;
 mod progress;
@@ -57,7 +57,7 @@ impl Snapshots {
             |name: &String| is_snapshot(name) || is_unfinished(name) || is_of_a_transfer(name);
         if names.iter().any(ours) {
             // After a killed process the names may not be durable yet. They must be before the log
-            // is compacted, or pieces are removed, because of these files.
+            // is compacted, or chunks are removed, because of these files.
             disk.sync_directory().map_err(Error::io("syncing", "the snapshots' directory"))?;
         }
         let mut damaged = Vec::new();
@@ -129,20 +129,20 @@ impl Snapshots {
         lock(&self.shared).saved.take()
     }
 
-    /// A job that stores pieces of a snapshot. Each must follow the one before it; one that begins
+    /// A job that stores chunks of a snapshot. Each must follow the one before it; one that begins
     /// at 0 starts a new transfer in place of the old one. When the job has succeeded, as much is
     /// durable as [`stored`](Self::stored) returns.
     ///
     /// That is nothing if the transfer was given up, because the snapshot does not fit on the disk,
     /// does not match its checksum, or is older than one that was saved meanwhile.
-    /// [`refused`](Self::refused) has the reason. Later pieces are then ignored until the transfer
+    /// [`refused`](Self::refused) has the reason. Later chunks are then ignored until the transfer
     /// starts again.
     ///
     /// After any other disk error the job fails, and nothing can be stored until a restart. One at
     /// a time, and not while a [`finish_job`](Self::finish_job) runs.
     ///
     /// # Panics
-    /// The job panics if a piece neither begins at 0 nor follows what is stored.
+    /// The job panics if a chunk neither begins at 0 nor follows what is stored.
     #[must_use = "nothing is stored until the job has run"]
     pub fn store_job(&self, chunks: Vec<Chunk>) -> Job {
         let (disk, shared) = (Arc::clone(&self.disk), Arc::clone(&self.shared));
@@ -177,7 +177,7 @@ impl Snapshots {
     /// When it has succeeded, that is durable, all but the snapshot before it are removed, and
     /// [`received`](Self::received) returns it. If a save has ended the transfer meanwhile, the job
     /// does nothing, and [`stored`](Self::stored) says so. If it is interrupted, a restart finds
-    /// the snapshot or all its pieces.
+    /// the snapshot or all its chunks.
     ///
     /// # Panics
     /// The job panics if not all of the snapshot is stored.

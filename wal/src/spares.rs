@@ -35,14 +35,14 @@ struct SparesInner {
     segment_bytes: u64,
     stock: Mutex<Stock>,
     /// Held by the job during each of its steps.
-    gate: Mutex<Gate>,
+    gate: Mutex<LogState>,
     /// Held while segments get their names. Not `gate`: a sync must not wait until a file is made.
-    naming: Mutex<Gate>,
+    naming: Mutex<LogState>,
 }
 
 /// Whether the log is still open.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Gate {
+enum LogState {
     Open,
     Closed,
 }
@@ -87,7 +87,7 @@ impl Spares {
     pub(crate) fn new(segment_bytes: u64, left: &[String]) -> Self {
         let number = left.iter().filter_map(|name| spare_number(name)).max().unwrap_or(0);
         let stock = Mutex::new(Stock { number, ..Stock::default() });
-        let [gate, naming] = [Gate::Open; 2].map(Mutex::new);
+        let [gate, naming] = [LogState::Open; 2].map(Mutex::new);
         Self { shared: Arc::new(SparesInner { segment_bytes, stock, gate, naming }) }
     }
 
@@ -154,8 +154,8 @@ impl Spares {
 
 impl Drop for Spares {
     fn drop(&mut self) {
-        *lock(&self.shared.gate) = Gate::Closed;
-        *lock(&self.shared.naming) = Gate::Closed;
+        *lock(&self.shared.gate) = LogState::Closed;
+        *lock(&self.shared.naming) = LogState::Closed;
     }
 }
 
@@ -169,7 +169,7 @@ impl Naming {
         loop {
             let next = self.0.stock().unnamed.front().cloned();
             let Some([spare, segment]) = next else { return Ok(()) };
-            if *gate == Gate::Closed {
+            if *gate == LogState::Closed {
                 // Another log may be open in its place, and use the file.
                 return Err(io::Error::other("the log was closed before its segments had names"));
             }
@@ -224,7 +224,7 @@ impl SparesInner {
         work: impl FnOnce(&dyn Disk) -> io::Result<()>,
     ) -> io::Result<()> {
         let gate = lock(&self.gate);
-        let (Gate::Open, Some(disk)) = (*gate, disk.upgrade()) else { return Ok(()) };
+        let (LogState::Open, Some(disk)) = (*gate, disk.upgrade()) else { return Ok(()) };
         if self.stock().health == JobHealth::Failed {
             return Ok(());
         }

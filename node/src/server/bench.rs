@@ -48,7 +48,7 @@ pub(super) struct BenchArgs {
 }
 
 /// The result of a round.
-struct Round {
+struct RoundResult {
     clients: u64,
     elapsed: Duration,
     /// The latency of each acknowledged increment, ascending.
@@ -94,13 +94,18 @@ async fn rounds(args: &BenchArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn measure(endpoint: &Endpoint, clients: u64, duration: Duration) -> Result<Round, String> {
+async fn measure(
+    endpoint: &Endpoint,
+    clients: u64,
+    duration: Duration,
+) -> Result<RoundResult, String> {
     let start = Instant::now();
     let end = start + duration;
     let progress = Spinner::of_seconds(format!("{clients} clients"), duration.as_secs());
     let tasks: Vec<_> =
         (0..clients).map(|_| tokio::task::spawn(increment(endpoint.clone(), end))).collect();
-    let mut round = Round { clients, elapsed: Duration::ZERO, latencies: Vec::new(), failed: 0 };
+    let mut round =
+        RoundResult { clients, elapsed: Duration::ZERO, latencies: Vec::new(), failed: 0 };
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     for mut task in tasks {
         let ended = loop {
@@ -135,7 +140,7 @@ async fn increment(endpoint: Endpoint, end: Instant) -> (Vec<Duration>, u64) {
     (latencies, failed)
 }
 
-fn line(round: &Round) -> String {
+fn line(round: &RoundResult) -> String {
     let count = u32::try_from(round.latencies.len()).unwrap_or(u32::MAX);
     let rate = f64::from(count) / round.elapsed.as_secs_f64();
     let millis = |hundredths| quantile(&round.latencies, hundredths).as_secs_f64() * 1000.0;

@@ -34,7 +34,7 @@ const LOG_TAIL_BYTES: usize = 2000;
 #[derive(Debug)]
 pub struct Cluster {
     program: PathBuf,
-    members: Vec<Process>,
+    members: Vec<MemberProcess>,
     client: Client,
     // After the members, so that they are dead before their folder is removed.
     folder: TempDir,
@@ -80,7 +80,7 @@ enum Launch {
 }
 
 #[derive(Debug)]
-struct Process {
+struct MemberProcess {
     id: u64,
     http: Endpoint,
     config: PathBuf,
@@ -150,7 +150,7 @@ impl Cluster {
             let http = Endpoint::parse(&http(id)).expect("an address and a port");
             let config = Setup::config_of(cluster.folder(), id);
             let log = cluster.folder().join(format!("node{id}.log"));
-            cluster.members.push(Process { id, http, config, log, child: None });
+            cluster.members.push(MemberProcess { id, http, config, log, child: None });
         }
         for at in 0..members {
             cluster.launch(at, Launch::Bootstrap)?;
@@ -345,7 +345,7 @@ impl Cluster {
     }
 }
 
-impl Process {
+impl MemberProcess {
     fn kill(&mut self) -> io::Result<()> {
         let Some(mut child) = self.child.take() else { return Ok(()) };
         child.kill()?;
@@ -353,7 +353,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for MemberProcess {
     fn drop(&mut self) {
         // If this fails, the member still stops because its standard input closes.
         let _ = self.kill();

@@ -33,7 +33,7 @@ pub(super) struct Log(Arc<LogBuffer>);
 
 #[derive(Default)]
 struct LogBuffer {
-    queue: Mutex<Queue>,
+    queue: Mutex<LineQueue>,
     /// Notified when lines were added, and when they were written.
     changed: Condvar,
     /// How many writes succeeded.
@@ -41,7 +41,7 @@ struct LogBuffer {
 }
 
 #[derive(Default)]
-struct Queue {
+struct LineQueue {
     lines: Vec<u8>,
     /// How many lines were dropped after those. No line is added until the thread has taken the
     /// queue, so there is only one gap.
@@ -49,7 +49,7 @@ struct Queue {
     is_writing: bool,
 }
 
-impl Queue {
+impl LineQueue {
     const fn is_empty(&self) -> bool {
         self.lines.is_empty() && self.dropped == 0
     }
@@ -106,7 +106,7 @@ impl Log {
 
     /// Waits up to [`FLUSH_MAX`] until all lines are written. Returns whether they are.
     pub(super) fn is_flushed_soon(&self) -> bool {
-        let unwritten = |queue: &mut Queue| queue.is_writing || !queue.is_empty();
+        let unwritten = |queue: &mut LineQueue| queue.is_writing || !queue.is_empty();
         let waited = self.0.changed.wait_timeout_while(self.queue(), FLUSH_MAX, unwritten);
         let (_queue, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
         !timeout.timed_out()
@@ -159,7 +159,7 @@ impl Log {
         0
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+    fn queue(&self) -> MutexGuard<'_, LineQueue> {
         self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

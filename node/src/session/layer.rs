@@ -131,7 +131,7 @@ fn keep_private(headers: &mut HeaderMap) {
 /// [`SessionLayer`] with the same `T`.
 pub struct Session<T> {
     sealer: Sealer,
-    inner: Arc<Mutex<Inner<T>>>,
+    inner: Arc<Mutex<SessionState<T>>>,
 }
 
 impl<T> Clone for Session<T> {
@@ -140,7 +140,7 @@ impl<T> Clone for Session<T> {
     }
 }
 
-struct Inner<T> {
+struct SessionState<T> {
     state: Option<T>,
     subject: Option<Sealed>,
     /// From the client's cookie; none once the client has logged in during this request.
@@ -160,15 +160,18 @@ enum CookieChange {
 impl<T: Kept> Session<T> {
     fn new(sealer: Sealer, opened: Option<Opened<T>>) -> Self {
         let inner = match opened {
-            None => {
-                Inner { state: None, subject: None, shown: None, change: CookieChange::Nothing }
-            }
+            None => SessionState {
+                state: None,
+                subject: None,
+                shown: None,
+                change: CookieChange::Nothing,
+            },
             Some(opened) => {
                 let resealed = opened.is_to_be_resealed();
                 let change = if resealed { CookieChange::Reseal } else { CookieChange::Nothing };
                 let shown = opened.origin;
                 let (state, subject) = (Some(opened.state), shown.inside.subject);
-                Inner { state, subject, shown: Some(shown), change }
+                SessionState { state, subject, shown: Some(shown), change }
             }
         };
         Self { sealer, inner: Arc::new(Mutex::new(inner)) }
@@ -212,7 +215,7 @@ impl<T: Kept> Session<T> {
         codec::check::<T>(&plain).map_err(SealError::Encode)?;
         let token = self.sealer.seal_with(self.sealer.sealing().begin(subject), &state)?;
         *self.lock() =
-            Inner { state: Some(state), subject, shown, change: CookieChange::Set(token) };
+            SessionState { state: Some(state), subject, shown, change: CookieChange::Set(token) };
         Ok(())
     }
 
@@ -220,7 +223,7 @@ impl<T: Kept> Session<T> {
     /// [`Node::revoke_sessions`](crate::Node::revoke_sessions).
     pub fn clear(&self) {
         *self.lock() =
-            Inner { state: None, subject: None, shown: None, change: CookieChange::Clear };
+            SessionState { state: None, subject: None, shown: None, change: CookieChange::Clear };
     }
 
     fn header(&self) -> Option<HeaderValue> {
@@ -244,7 +247,7 @@ impl<T: Kept> Session<T> {
         HeaderValue::try_from(text).ok()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<T>> {
+    fn lock(&self) -> MutexGuard<'_, SessionState<T>> {
         // Under the lock only the caller's `Clone` can panic.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -262,7 +262,7 @@ impl Cluster {
             self.handle(at, Event::Persisted(number));
         }
         if let Some((snapshot, stored)) = self.nodes[at].store(count) {
-            assert!(stored.is_some(), "the pieces make up the whole");
+            assert!(stored.is_some(), "the chunks make up the whole");
             self.handle(at, Event::Stored { snapshot, stored });
         }
     }

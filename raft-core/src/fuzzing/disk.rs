@@ -1,4 +1,4 @@
-//! A disk in memory: `Disk` holds a member's log and snapshots, and takes writes and pieces of
+//! A disk in memory: `Disk` holds a member's log and snapshots, and takes writes and chunks of
 //! snapshots as real disks do. A member has two: what it wrote, and how much of that is durable.
 //! This crate's histories and the scripts in its tests share this file.
 
@@ -35,8 +35,8 @@ impl Snapshot {
         SnapshotId { last, length: self.data.len() as u64, checksum }
     }
 
-    /// The piece at `offset`, at most this long.
-    pub(crate) fn piece(&self, offset: u64, bytes_max: u64) -> Chunk {
+    /// The chunk at `offset`, at most this long.
+    pub(crate) fn chunk(&self, offset: u64, bytes_max: u64) -> Chunk {
         let SnapshotId { length, checksum, .. } = self.id();
         let end = length.min(offset + bytes_max);
         let range = [offset, end].map(|place| usize::try_from(place).expect("it is in memory"));
@@ -82,17 +82,17 @@ impl Disk {
         self.older = self.snapshot.replace(snapshot);
     }
 
-    /// The piece that a leader's core asks for. If that snapshot is gone, it is of the newest.
-    pub(crate) fn piece(&self, of: Option<SnapshotId>, offset: u64, bytes_max: u64) -> Chunk {
+    /// The chunk that a leader's core asks for. If that snapshot is gone, it is of the newest.
+    pub(crate) fn chunk(&self, of: Option<SnapshotId>, offset: u64, bytes_max: u64) -> Chunk {
         let newest = self.snapshot.as_ref().expect("compacted behind a snapshot");
         let named = |snapshot: &&Snapshot| Some(snapshot.id()) == of;
         match [Some(newest), self.older.as_ref()].into_iter().flatten().find(named) {
-            Some(snapshot) => snapshot.piece(offset, bytes_max),
-            None => newest.piece(0, bytes_max),
+            Some(snapshot) => snapshot.chunk(offset, bytes_max),
+            None => newest.chunk(0, bytes_max),
         }
     }
 
-    /// Stores a piece of a snapshot. Returns which snapshot, and how much of it is stored: nothing
+    /// Stores a chunk of a snapshot. Returns which snapshot, and how much of it is stored: nothing
     /// if it is complete and its checksum is wrong.
     pub(crate) fn store(&mut self, chunk: &Chunk) -> (SnapshotId, Option<u64>) {
         if chunk.offset == 0 {
@@ -100,8 +100,8 @@ impl Disk {
             self.partial = Some((Partial { meta, length, checksum, stored: 0 }, Vec::new()));
         }
         let (partial, data) = self.partial.as_mut().expect("a snapshot begins at 0");
-        assert_eq!(partial.id(), chunk.id(), "the pieces of one snapshot");
-        assert_eq!(partial.stored, chunk.offset, "pieces follow one another");
+        assert_eq!(partial.id(), chunk.id(), "the chunks of one snapshot");
+        assert_eq!(partial.stored, chunk.offset, "chunks follow one another");
         data.extend(&chunk.data);
         partial.stored = chunk.end();
         let kept = (partial.id(), Some(partial.stored));

@@ -204,7 +204,7 @@ impl<'a> Forge<'a> {
         Configuration { leave, ..Configuration::with_standings(members) }
     }
 
-    /// A piece of a snapshot, which may exist or not, complete or nearly.
+    /// A chunk of a snapshot, which may exist or not, complete or nearly.
     fn chunk(&mut self, status: &Status, term: Term, other: &Node) -> Chunk {
         let invented = |forge: &mut Self| {
             let meta = SnapshotMeta {
@@ -220,7 +220,7 @@ impl<'a> Forge<'a> {
         let snapshot = real.unwrap_or_else(|| invented(self));
         let offset = self.number(0).min(snapshot.data.len() as u64);
         let length = u64::from(self.byte() % 13);
-        let mut chunk = snapshot.piece(offset, length);
+        let mut chunk = snapshot.chunk(offset, length);
         match self.byte() % 16 {
             0 => chunk.length = self.number(chunk.length),
             1 => chunk.offset = self.number(chunk.offset),

@@ -244,7 +244,7 @@ pub(super) fn a_transfer_never_goes_on_with_the_bytes_of_another_snapshot() {
     cluster.snapshot_of(one, 1);
     cluster.snapshot_of(two, 2);
     cluster.lose_all();
-    // Two of the three pieces of the first snapshot arrive.
+    // Two of the three chunks of the first snapshot arrive.
     let first_two = |body: &Body| !matches!(body, Body::Snapshot(chunk) if chunk.end() > 8);
     for _ in 0..30 {
         cluster.tick(one);

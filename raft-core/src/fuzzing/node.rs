@@ -19,7 +19,7 @@ pub(super) struct Node {
     pub(super) boots: u64,
     seed: u64,
     pending: VecDeque<Persist>,
-    /// Pieces of snapshots on their way to the disk.
+    /// Chunks of snapshots on their way to the disk.
     storing: VecDeque<Chunk>,
     turns: u64,
     pub(super) room: Room,
@@ -141,8 +141,8 @@ impl Node {
                 Some(self.message(to, term, Body::Append { prev, entries, commit }))
             }
             Outbound::Snapshot { to, term, snapshot, offset, bytes_max } => {
-                let piece = self.durable.piece(snapshot, offset, bytes_max);
-                Some(self.message(to, term, Body::Snapshot(piece.into())))
+                let chunk = self.durable.chunk(snapshot, offset, bytes_max);
+                Some(self.message(to, term, Body::Snapshot(chunk.into())))
             }
         }
     }
@@ -163,7 +163,7 @@ impl Node {
         (said, last)
     }
 
-    /// Makes the oldest pieces of a snapshot durable.
+    /// Makes the oldest chunks of a snapshot durable.
     pub(super) fn store(&mut self, count: usize) -> Option<(SnapshotId, Option<u64>)> {
         let mut last = None;
         for _ in 0..count {
@@ -171,7 +171,7 @@ impl Node {
             let (snapshot, stored) = self.durable.store(&chunk);
             last = Some((snapshot, stored));
             if stored.is_none() {
-                // If its checksum is wrong, the remaining pieces are void as well.
+                // If its checksum is wrong, the remaining chunks are void as well.
                 self.storing.retain(|chunk| chunk.id() != snapshot);
                 break;
             }

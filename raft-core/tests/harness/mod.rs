@@ -424,7 +424,7 @@ impl Node {
                 message(to, term, Body::Append { prev, entries, commit })
             }
             Outbound::Snapshot { to, term, snapshot, offset, bytes_max } => {
-                let piece = self.durable.piece(snapshot, offset, bytes_max);
+                let piece = self.durable.chunk(snapshot, offset, bytes_max);
                 message(to, term, Body::Snapshot(piece.into()))
             }
         }

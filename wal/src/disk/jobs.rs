@@ -11,11 +11,11 @@ use std::thread::{self, Thread};
 
 /// A queue of jobs.
 pub(super) struct Jobs {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<JobQueue>,
     jobs_max: usize,
 }
 
-struct Waiting {
+struct JobQueue {
     jobs: VecDeque<(Job, Done)>,
     state: Pool,
     /// The parked threads, the latest last.
@@ -31,7 +31,7 @@ enum Pool {
 
 impl Jobs {
     pub(super) fn new(jobs_max: usize) -> Self {
-        let waiting = Waiting { jobs: VecDeque::new(), state: Pool::Open, idle: Vec::new() };
+        let waiting = JobQueue { jobs: VecDeque::new(), state: Pool::Open, idle: Vec::new() };
         Self { waiting: Mutex::new(waiting), jobs_max }
     }
 
@@ -82,7 +82,7 @@ impl Jobs {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, JobQueue> {
         // Nothing that holds the lock can panic.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }

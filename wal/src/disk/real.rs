@@ -7,7 +7,7 @@ use crate::disk::jobs::Jobs;
 use crate::disk::map::Map;
 use crate::disk::space::{Space, make_directory, sync_directory, write_zeroes};
 use crate::disk::system::{Calls, FileExt, identity};
-use crate::disk::write_buffer::{Pieces, WriteBuffer};
+use crate::disk::write_buffer::{Extents, WriteBuffer};
 use crate::disk::{Disk, Done, File, Job, Slice, total, unexpected_end, within};
 use crate::error::Error;
 use crate::segment::is_full;
@@ -26,7 +26,7 @@ use std::thread::{self, JoinHandle};
 pub struct RealDisk {
     path: PathBuf,
     calls: Calls,
-    writes: Writes,
+    writes: WriteMode,
     lock: Arc<fs::File>,
     descriptors: Descriptors,
     /// The open files by identity: a file has one map and one buffer, however often it is opened.
@@ -37,7 +37,7 @@ pub struct RealDisk {
 
 /// How files are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Writes {
+enum WriteMode {
     /// Into memory first, then by system calls on the thread that syncs the file.
     #[default]
     Buffered,
@@ -52,7 +52,7 @@ struct RealFile {
     file: fs::File,
     map: Arc<Map>,
     calls: Calls,
-    writes: Writes,
+    writes: WriteMode,
     buffer: WriteBuffer,
     /// Keeps the directory locked while a file can still be written to.
     _lock: Arc<fs::File>,
@@ -101,7 +101,7 @@ impl RealDisk {
             })
             .collect::<Result<_, _>>()
             .map_err(Error::io("starting a thread for", &name))?;
-        let (calls, writes, open) = (Calls::new(), Writes::default(), Mutex::default());
+        let (calls, writes, open) = (Calls::new(), WriteMode::default(), Mutex::default());
         Ok(Self { path, calls, writes, lock, descriptors, open, jobs, threads })
     }
 
@@ -110,7 +110,7 @@ impl RealDisk {
     #[cfg(feature = "floors")]
     #[must_use]
     pub fn with_stores_alone(mut self) -> Self {
-        self.writes = Writes::Stores;
+        self.writes = WriteMode::Stores;
         self
     }
 
@@ -119,7 +119,7 @@ impl RealDisk {
         if is_plain { Ok(self.path.join(name)) } else { Err(io::ErrorKind::InvalidInput.into()) }
     }
 
-    fn map(&self, file: fs::File, writes: Writes) -> io::Result<Arc<RealFile>> {
+    fn map(&self, file: fs::File, writes: WriteMode) -> io::Result<Arc<RealFile>> {
         let (key, len) = (identity(&file)?, file.metadata()?.len());
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|_, file| file.strong_count() > 0);
@@ -137,7 +137,7 @@ impl RealDisk {
         Ok(file)
     }
 
-    fn make(&self, name: &str, writes: Writes, bytes: u64) -> io::Result<Arc<dyn File>> {
+    fn make(&self, name: &str, writes: WriteMode, bytes: u64) -> io::Result<Arc<dyn File>> {
         let path = self.path_of(name)?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true);
@@ -150,17 +150,17 @@ impl RealDisk {
         Ok(filled?)
     }
 
-    fn fill(&self, file: fs::File, writes: Writes, bytes: u64) -> io::Result<Arc<RealFile>> {
+    fn fill(&self, file: fs::File, writes: WriteMode, bytes: u64) -> io::Result<Arc<RealFile>> {
         match (self.calls.allocate(&file, bytes)?, writes) {
             // The zeroes take the space. Where that is allocated already, they spare each later
             // sync an update of the file's extents.
-            (Space::Unknown, _) | (Space::Allocated, Writes::Buffered) => {
+            (Space::Unknown, _) | (Space::Allocated, WriteMode::Buffered) => {
                 write_zeroes(&file, bytes, fs::File::sync_data)?;
             }
-            (Space::CopiedOnWrite, Writes::Buffered) => file.sync_data()?,
-            (_, Writes::Direct) => {}
+            (Space::CopiedOnWrite, WriteMode::Buffered) => file.sync_data()?,
+            (_, WriteMode::Direct) => {}
             #[cfg(feature = "floors")]
-            (_, Writes::Stores) => {
+            (_, WriteMode::Stores) => {
                 let file = self.map(file, writes)?;
                 file.map.populate();
                 return file.sync().map(|()| file);
@@ -173,14 +173,19 @@ impl RealDisk {
 impl RealFile {
     /// Lets `add` put `len` bytes into the buffer. If it can't, the buffer is flushed first.
     #[inline]
-    fn buffer(&self, offset: u64, len: usize, add: impl Fn(&mut Pieces) -> bool) -> io::Result<()> {
+    fn buffer(
+        &self,
+        offset: u64,
+        len: usize,
+        add: impl Fn(&mut Extents) -> bool,
+    ) -> io::Result<()> {
         loop {
-            let mut pieces = self.buffer.lock();
+            let mut extents = self.buffer.lock();
             self.map.may_write(offset, len)?;
-            if add(&mut pieces) {
+            if add(&mut extents) {
                 return Ok(());
             }
-            drop(pieces);
+            drop(extents);
             // Only repairs and zeroing get here: records are adjacent.
             self.hand_over()?;
         }
@@ -210,7 +215,7 @@ impl Disk for RealDisk {
     }
 
     fn create_to_fill(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
-        self.make(name, Writes::Direct, bytes)
+        self.make(name, WriteMode::Direct, bytes)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
@@ -269,27 +274,29 @@ impl File for RealFile {
     fn write(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
         let len = total(slices);
         match self.writes {
-            Writes::Buffered => self.buffer(offset, len, |pieces| pieces.write(offset, slices)),
-            Writes::Direct => self.map.write_by(offset, len, || self.write_now(offset, slices)),
+            WriteMode::Buffered => {
+                self.buffer(offset, len, |extents| extents.write(offset, slices))
+            }
+            WriteMode::Direct => self.map.write_by(offset, len, || self.write_now(offset, slices)),
             #[cfg(feature = "floors")]
-            Writes::Stores => self.map.write(offset, len, slices),
+            WriteMode::Stores => self.map.write(offset, len, slices),
         }
     }
 
     fn write_shared(&self, offset: u64, slices: &[Slice<'_>]) -> io::Result<()> {
-        if self.writes != Writes::Buffered {
+        if self.writes != WriteMode::Buffered {
             return self.write(offset, &Slice::plain(slices));
         }
         let len = slices.iter().map(|slice| slice.bytes().len()).sum();
-        self.buffer(offset, len, |pieces| pieces.write_shared(offset, slices))
+        self.buffer(offset, len, |extents| extents.write_shared(offset, slices))
     }
 
     fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         {
-            let pieces = self.buffer.lock();
+            let extents = self.buffer.lock();
             let end = offset.saturating_add(len as u64);
             // Under the lock, so that no write to these bytes comes in between.
-            if end <= pieces.start()
+            if end <= extents.start()
                 && let Some(bytes) = self.map.lend(offset, len)?
             {
                 return Ok(bytes);
@@ -301,11 +308,11 @@ impl File for RealFile {
 
     fn copy_to(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         within(self.map.len(), offset, buffer.len()).ok_or_else(unexpected_end)?;
-        let pieces = self.buffer.lock();
-        if !pieces.has(offset, buffer.len()) {
+        let extents = self.buffer.lock();
+        if !extents.has(offset, buffer.len()) {
             self.file.read_exact_at(buffer, offset)?;
         }
-        pieces.cover(offset, buffer);
+        extents.cover(offset, buffer);
         Ok(())
     }
 

@@ -13,24 +13,24 @@ const SPARE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct WriteBuffer {
-    pieces: Mutex<Pieces>,
+    extents: Mutex<Extents>,
     /// Held during a flush, so that writes stay in their order.
     flushing: Mutex<()>,
 }
 
 /// Where the two overlap, `filling` has the newer bytes.
 #[derive(Default)]
-pub(super) struct Pieces {
+pub(super) struct Extents {
     /// Being flushed, or refused by an earlier flush.
-    in_flush: Option<Arc<Piece>>,
-    filling: Piece,
-    /// Memory for the next piece.
+    in_flush: Option<Arc<Extent>>,
+    filling: Extent,
+    /// Memory for the next extent.
     spare: Vec<u8>,
 }
 
 /// Adjacent bytes of the file: those of `closed`, and then `bytes`.
 #[derive(Default)]
-struct Piece {
+struct Extent {
     /// Everything up to the latest shared slice, each part with its offset. It does not change.
     closed: Vec<(u64, Bytes)>,
     /// The offset of `bytes`.
@@ -39,9 +39,9 @@ struct Piece {
 }
 
 impl WriteBuffer {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Pieces> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Extents> {
         // Nothing panics halfway while it holds the lock.
-        self.pieces.lock().unwrap_or_else(PoisonError::into_inner)
+        self.extents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Passes all bytes to `write`, then calls `then`.
@@ -57,11 +57,11 @@ impl WriteBuffer {
         let _flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
         let refused = usize::from(self.lock().in_flush.is_some());
         for _ in 0..=refused {
-            let piece = self.lock().next();
-            if let Some(piece) = piece {
-                let parts: Vec<_> = piece.parts_from(0).map(|(_, bytes)| bytes).collect();
-                write(piece.start(), &parts)?;
-                self.lock().written(piece);
+            let extent = self.lock().next();
+            if let Some(extent) = extent {
+                let parts: Vec<_> = extent.parts_from(0).map(|(_, bytes)| bytes).collect();
+                write(extent.start(), &parts)?;
+                self.lock().written(extent);
             }
             then()?;
         }
@@ -69,7 +69,7 @@ impl WriteBuffer {
     }
 }
 
-impl Pieces {
+impl Extents {
     /// Adds the slices, which are adjacent and begin at `offset`. `false` if there would be a gap
     /// before them, or they begin in a closed part: then flush first. There is no limit, since the
     /// caller must never wait; the core limits how much a member writes ahead of its syncs.
@@ -93,17 +93,17 @@ impl Pieces {
 
     /// The same, without copying shared slices.
     pub(super) fn write_shared(&mut self, offset: u64, slices: &[Slice<'_>]) -> bool {
-        let piece = &mut self.filling;
-        let Some(from) = piece.position(offset) else { return false };
-        if from + slices.iter().map(|slice| slice.bytes().len()).sum::<usize>() < piece.bytes.len()
+        let extent = &mut self.filling;
+        let Some(from) = extent.position(offset) else { return false };
+        if from + slices.iter().map(|slice| slice.bytes().len()).sum::<usize>() < extent.bytes.len()
         {
             return self.write(offset, &Slice::plain(slices));
         }
-        piece.bytes.truncate(from);
+        extent.bytes.truncate(from);
         for slice in slices {
             match *slice {
-                Slice::Borrowed(bytes) => piece.bytes.extend_from_slice(bytes),
-                Slice::Shared(bytes) => piece.close_with(bytes.clone()),
+                Slice::Borrowed(bytes) => extent.bytes.extend_from_slice(bytes),
+                Slice::Shared(bytes) => extent.close_with(bytes.clone()),
             }
         }
         true
@@ -111,19 +111,19 @@ impl Pieces {
 
     /// The lowest offset in the file of any byte here; `u64::MAX` if there is none.
     pub(super) fn start(&self) -> u64 {
-        self.all().map(Piece::start).min().unwrap_or(u64::MAX)
+        self.all().map(Extent::start).min().unwrap_or(u64::MAX)
     }
 
-    /// Whether one piece has this whole range.
+    /// Whether one extent has this whole range.
     pub(super) fn has(&self, offset: u64, len: usize) -> bool {
-        self.all().any(|piece| piece.start() <= offset && offset + len as u64 <= piece.end())
+        self.all().any(|extent| extent.start() <= offset && offset + len as u64 <= extent.end())
     }
 
     /// Replaces bytes that were read from the file at `offset` by the newer ones here.
     pub(super) fn cover(&self, offset: u64, buffer: &mut [u8]) {
         let end = offset + buffer.len() as u64;
-        for piece in self.all() {
-            for (at, bytes) in piece.parts_from(offset).take_while(|(at, _)| *at < end) {
+        for extent in self.all() {
+            for (at, bytes) in extent.parts_from(offset).take_while(|(at, _)| *at < end) {
                 let (from, to) = (at.max(offset), end.min(at + bytes.len() as u64));
                 let within = |start: u64| within_memory(from - start)..within_memory(to - start);
                 if from < to {
@@ -134,23 +134,23 @@ impl Pieces {
     }
 
     /// Oldest first.
-    fn all(&self) -> impl Iterator<Item = &Piece> {
-        let pieces = self.in_flush.as_deref().into_iter().chain([&self.filling]);
-        pieces.filter(|piece| !piece.is_empty())
+    fn all(&self) -> impl Iterator<Item = &Extent> {
+        let extents = self.in_flush.as_deref().into_iter().chain([&self.filling]);
+        extents.filter(|extent| !extent.is_empty())
     }
 
-    fn next(&mut self) -> Option<Arc<Piece>> {
+    fn next(&mut self) -> Option<Arc<Extent>> {
         if self.in_flush.is_none() && !self.filling.is_empty() {
-            let next = Piece { bytes: std::mem::take(&mut self.spare), ..Piece::default() };
+            let next = Extent { bytes: std::mem::take(&mut self.spare), ..Extent::default() };
             self.in_flush = Some(Arc::new(std::mem::replace(&mut self.filling, next)));
         }
         self.in_flush.clone()
     }
 
-    /// The kernel has this piece.
-    fn written(&mut self, piece: Arc<Piece>) {
+    /// The kernel has this extent.
+    fn written(&mut self, extent: Arc<Extent>) {
         self.in_flush = None;
-        if let Some(Piece { mut bytes, .. }) = Arc::into_inner(piece)
+        if let Some(Extent { mut bytes, .. }) = Arc::into_inner(extent)
             && bytes.capacity() <= SPARE_BYTES_MAX
         {
             bytes.clear();
@@ -159,12 +159,12 @@ impl Pieces {
     }
 }
 
-impl Piece {
+impl Extent {
     fn is_empty(&self) -> bool {
         self.bytes.is_empty() && self.closed.is_empty()
     }
 
-    /// Where in `bytes` a write at this offset begins, if it can. An empty piece moves there.
+    /// Where in `bytes` a write at this offset begins, if it can. An empty extent moves there.
     fn position(&mut self, offset: u64) -> Option<usize> {
         if self.is_empty() {
             self.at = offset;
@@ -249,10 +249,10 @@ mod tests {
 
     #[test]
     fn adjacent_writes_are_taken_however_much_there_is() {
-        let mut pieces = Pieces::default();
+        let mut extents = Extents::default();
         let slice = vec![7; 1 << 20];
-        assert!((0..40).all(|number| pieces.write(number << 20, &[&slice])));
-        assert!(!pieces.write(41 << 20, &[&slice]), "there is a gap");
+        assert!((0..40).all(|number| extents.write(number << 20, &[&slice])));
+        assert!(!extents.write(41 << 20, &[&slice]), "there is a gap");
     }
 
     #[test]

@@ -55,8 +55,8 @@ impl Snapshot {
         SnapshotId { last: self.meta.last, length, checksum: self.checksum }
     }
 
-    /// The piece from `offset` on with at most `bytes_max` bytes. At or beyond the end of the data,
-    /// an empty piece at the end. The bytes are not copied.
+    /// The chunk from `offset` on with at most `bytes_max` bytes. At or beyond the end of the data,
+    /// an empty chunk at the end. The bytes are not copied.
     #[must_use]
     pub fn chunk(&self, offset: u64, bytes_max: u64) -> Chunk {
         let length = self.data.len();

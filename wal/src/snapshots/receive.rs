@@ -1,4 +1,4 @@
-//! A snapshot that arrives in pieces: `Transfer`, which stores pieces and gives up what can't be
+//! A snapshot that arrives in chunks: `Transfer`, which stores chunks and gives up what can't be
 //! kept, and `Receiving`, the two files of a running transfer. One is the later snapshot file,
 //! complete with its header, so that finishing it only takes a rename. The other says how much of
 //! it is durable.
@@ -19,7 +19,7 @@ pub(super) enum Transfer {
     None,
     /// It is running, or complete.
     UnderWay(Receiving),
-    /// It was given up. Pieces that still arrive are ignored until one starts it again. `why` is
+    /// It was given up. Chunks that still arrive are ignored until one starts it again. `why` is
     /// returned once.
     GivenUp { id: SnapshotId, why: Option<String> },
     /// A job has it. If that job has failed, it stays like this until a restart finds out what is
@@ -40,24 +40,24 @@ pub(super) struct Receiving {
     durable: Option<u64>,
 }
 
-/// Why a piece was not stored.
-enum Failure {
+/// Why a chunk was not stored.
+enum NotStored {
     /// The snapshot can't be kept, but the disk works.
     Refused(String),
     Disk(io::Error),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for NotStored {
     fn from(error: io::Error) -> Self {
         Self::Disk(error)
     }
 }
 
 impl Transfer {
-    /// Stores pieces and makes them durable.
+    /// Stores chunks and makes them durable.
     ///
     /// # Panics
-    /// If a piece neither begins at 0 nor follows what is stored.
+    /// If a chunk neither begins at 0 nor follows what is stored.
     pub(super) fn store(mut self, disk: &dyn Disk, chunks: &[Chunk]) -> io::Result<Self> {
         for chunk in chunks {
             self = self.add(disk, chunk)?;
@@ -80,7 +80,7 @@ impl Transfer {
                 assert_eq!(
                     chunk.offset,
                     0,
-                    "a piece of snapshot {} follows nothing that is stored: {:?} is",
+                    "a chunk of snapshot {} follows nothing that is stored: {:?} is",
                     id.last,
                     earlier.stored()
                 );
@@ -97,10 +97,10 @@ impl Transfer {
         }
     }
 
-    fn failed(disk: &dyn Disk, id: SnapshotId, failure: Failure) -> io::Result<Self> {
+    fn failed(disk: &dyn Disk, id: SnapshotId, failure: NotStored) -> io::Result<Self> {
         match failure {
-            Failure::Disk(error) => Err(error),
-            Failure::Refused(why) => {
+            NotStored::Disk(error) => Err(error),
+            NotStored::Refused(why) => {
                 remove_files(disk, &id.last)?;
                 Ok(Self::GivenUp { id, why: Some(why) })
             }
@@ -124,7 +124,7 @@ impl Transfer {
                     "snapshot {} was given up: there is one up to entry {newest} already",
                     id.last
                 );
-                Self::failed(disk, id, Failure::Refused(why))
+                Self::failed(disk, id, NotStored::Refused(why))
             }
             other => Ok(other),
         }
@@ -191,7 +191,7 @@ impl Receiving {
     }
 
     /// Makes the files.
-    fn begin(disk: &dyn Disk, chunk: &Chunk) -> Result<Self, Failure> {
+    fn begin(disk: &dyn Disk, chunk: &Chunk) -> Result<Self, NotStored> {
         let last = &chunk.meta.last;
         let refused = |error: io::Error| refused(error, last, chunk.length);
         let header =
@@ -211,16 +211,16 @@ impl Receiving {
         chunk.id() == self.partial.id() && chunk.offset == self.partial.stored
     }
 
-    fn add(&mut self, chunk: &Chunk) -> Result<(), Failure> {
+    fn add(&mut self, chunk: &Chunk) -> Result<(), NotStored> {
         if chunk.end() > self.partial.length {
             let why = format!(
-                "snapshot {} was given up: a piece of it ends at byte {}, but it has {}; its \
+                "snapshot {} was given up: a chunk of it ends at byte {}, but it has {}; its \
                  sender is faulty, and will be asked again",
                 self.last(),
                 chunk.end(),
                 self.partial.length
             );
-            return Err(Failure::Refused(why));
+            return Err(NotStored::Refused(why));
         }
         let written = self.file.write(self.data_start + self.partial.stored, &[&chunk.data]);
         written.map_err(|error| refused(error, &self.last(), self.partial.length))?;
@@ -233,7 +233,7 @@ impl Receiving {
 
     /// Syncs the data, then the progress file. Complete data are read back in between and checked
     /// against the snapshot's checksum, since the disk may have damaged them.
-    fn make_durable(&mut self, disk: &dyn Disk) -> Result<(), Failure> {
+    fn make_durable(&mut self, disk: &dyn Disk) -> Result<(), NotStored> {
         let stored = self.partial.stored;
         if self.durable == Some(stored) {
             return Ok(());
@@ -248,7 +248,7 @@ impl Receiving {
                  damaged on its way or on the disk, and will be asked for again",
                 self.last()
             );
-            return Err(Failure::Refused(why));
+            return Err(NotStored::Refused(why));
         }
         if self.durable.is_none() {
             disk.sync_directory()?;
@@ -331,15 +331,15 @@ fn remove_files(disk: &dyn Disk, last: &EntryId) -> io::Result<()> {
 }
 
 /// Distinguishes a snapshot that is too large from a failing disk.
-fn refused(error: io::Error, last: &EntryId, bytes: u64) -> Failure {
+fn refused(error: io::Error, last: &EntryId, bytes: u64) -> NotStored {
     use io::ErrorKind::{FileTooLarge, InvalidInput, OutOfMemory, QuotaExceeded, StorageFull};
     match error.kind() {
         FileTooLarge | InvalidInput | OutOfMemory | QuotaExceeded | StorageFull => {
-            Failure::Refused(format!(
+            NotStored::Refused(format!(
                 "snapshot {last} was given up: there is no room for its {bytes} bytes ({error}); \
                  free some space, it will be asked for again"
             ))
         }
-        _ => Failure::Disk(error),
+        _ => NotStored::Disk(error),
     }
 }

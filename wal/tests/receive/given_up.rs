@@ -163,7 +163,7 @@ fn the_same_snapshots_first_piece_begins_it_anew() {
 }
 
 #[test]
-#[should_panic(expected = "a piece of snapshot 7@2 follows nothing that is stored")]
+#[should_panic(expected = "a chunk of snapshot 7@2 follows nothing that is stored")]
 fn a_piece_after_a_gap_is_a_broken_invariant() {
     let (_, snapshots) = opened();
     let snapshot = snapshot(7, 3000);

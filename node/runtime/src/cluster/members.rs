@@ -135,7 +135,7 @@ pub enum Change {
 
 /// A new member, or a new incarnation of one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(into = "Sent", try_from = "Sent")]
+#[serde(into = "WireMember", try_from = "WireMember")]
 pub struct NewMember {
     /// Its incarnation. While the member waits to be added, it logs this at each start, and its
     /// status has it too.
@@ -148,23 +148,23 @@ pub struct NewMember {
 
 /// A [`NewMember`] as it is sent to the leader.
 #[derive(Serialize, Deserialize)]
-struct Sent {
+struct WireMember {
     node: u64,
     incarnation: u64,
     info: Vec<u8>,
 }
 
-impl From<NewMember> for Sent {
+impl From<NewMember> for WireMember {
     fn from(new: NewMember) -> Self {
         let info = new.info().encode().into();
         Self { node: new.member.id, incarnation: new.incarnation.0, info }
     }
 }
 
-impl TryFrom<Sent> for NewMember {
+impl TryFrom<WireMember> for NewMember {
     type Error = Unknown;
 
-    fn try_from(sent: Sent) -> Result<Self, Unknown> {
+    fn try_from(sent: WireMember) -> Result<Self, Unknown> {
         let info = MemberInfo::decode(&sent.info)?;
         let (storage, member) = (info.storage, info.placed(sent.node));
         Ok(Self { incarnation: IncarnationNumber(sent.incarnation), member, storage })

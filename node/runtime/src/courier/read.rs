@@ -162,12 +162,12 @@ impl<'a> Bundle<'a> {
         }
     }
 
-    fn open(&self, own: &KeyPair) -> Result<(Manifest, Pieces<'_>), BundleError> {
+    fn open(&self, own: &KeyPair) -> Result<(Manifest, UnreadPieces<'_>), BundleError> {
         let seal = Seal::of_receiver(&self.label, own).map_err(|flaw| flaw.of(self.name()))?;
         self.check_parts()?;
         let (medium, parts) = (self.medium, self.found.values());
-        let stream = Stream { medium, parts, file: self.name(), at: 0, end: 0 };
-        let mut pieces = Pieces { seal, stream };
+        let stream = PartReader { medium, parts, file: self.name(), at: 0, end: 0 };
+        let mut pieces = UnreadPieces { seal, stream };
         // No type of the state machine occurs in the first piece.
         match pieces.next::<u8, u8, u8>()? {
             Piece::Begin(manifest) => Ok((*manifest, pieces)),
@@ -177,12 +177,12 @@ impl<'a> Bundle<'a> {
 }
 
 /// The pieces that have not been read yet.
-struct Pieces<'a> {
+struct UnreadPieces<'a> {
     seal: Seal,
-    stream: Stream<'a>,
+    stream: PartReader<'a>,
 }
 
-impl Pieces<'_> {
+impl UnreadPieces<'_> {
     fn next<V: Cargo, Q: Cargo, A: Cargo>(&mut self) -> Result<Piece<V, Q, A>, BundleError> {
         let plain = self.seal.open(|bytes| self.stream.read(bytes));
         let piece = plain.and_then(|plain| codec::decode(&plain).map_err(Flaw::Unknown));
@@ -191,7 +191,7 @@ impl Pieces<'_> {
 }
 
 /// The parts without their heads, one after the other.
-struct Stream<'a> {
+struct PartReader<'a> {
     medium: &'a dyn Medium,
     /// Those after `file`.
     parts: std::collections::btree_map::Values<'a, u16, (String, u64)>,
@@ -200,7 +200,7 @@ struct Stream<'a> {
     end: u64,
 }
 
-impl Stream<'_> {
+impl PartReader<'_> {
     fn read(&mut self, bytes: usize) -> Result<Vec<u8>, Flaw> {
         let mut read = vec![0; bytes];
         let mut rest = &mut read[..];

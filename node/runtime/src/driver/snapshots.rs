@@ -42,11 +42,11 @@ pub(crate) struct SnapshotTraffic {
     store: StoreJob,
     /// The snapshot that each follower is sent. It stays the same until the follower has it, even
     /// if there is a newer one.
-    outgoing: BTreeMap<NodeId, Outgoing>,
+    outgoing: BTreeMap<NodeId, SentSnapshot>,
 }
 
 /// A snapshot on its way to a follower.
-struct Outgoing {
+struct SentSnapshot {
     snapshot: Snapshot,
     /// Shared with each chunk that the transport still holds.
     queued: Arc<()>,
@@ -64,7 +64,7 @@ impl AsRef<[u8]> for QueuedChunk {
     }
 }
 
-impl Outgoing {
+impl SentSnapshot {
     fn chunk(&self, offset: u64, max: u64) -> Chunk {
         let mut chunk = self.snapshot.chunk(offset, max);
         let (data, _queued) = (chunk.data, Arc::clone(&self.queued));
@@ -117,7 +117,7 @@ impl SnapshotTraffic {
         let newest = self.newest.clone().expect("the log is compacted only behind a snapshot");
         // If the follower has begun to receive this very snapshot, it goes on from there.
         let offset = if Some(newest.id()) == named { offset } else { 0 };
-        let outgoing = Outgoing { snapshot: newest, queued };
+        let outgoing = SentSnapshot { snapshot: newest, queued };
         let chunk = outgoing.chunk(offset, max);
         self.outgoing.insert(to, outgoing);
         chunk

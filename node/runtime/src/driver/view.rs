@@ -21,12 +21,12 @@ use std::time::Duration;
 const OVERVIEW_TICKS: u64 = 10;
 
 /// What is known of the other members at one moment.
-struct View {
+struct PeerView {
     peers: Vec<PeerStatus>,
     overview: Option<Overview>,
 }
 
-impl View {
+impl PeerView {
     fn peer(&self, node: NodeId) -> Option<&PeerStatus> {
         self.peers.iter().find(|peer| peer.node == node)
     }
@@ -40,8 +40,8 @@ impl View {
 }
 
 impl Driver {
-    fn view(&self, core: &raft::Status) -> View {
-        View { peers: self.transport.peers(), overview: self.overview(core) }
+    fn view(&self, core: &raft::Status) -> PeerView {
+        PeerView { peers: self.transport.peers(), overview: self.overview(core) }
     }
 
     /// The members as `Node::members` shows them.
@@ -112,7 +112,7 @@ impl Driver {
         configuration.members().map(status).collect()
     }
 
-    fn member_status(&self, node: NodeId, info: MemberInfo, view: &View) -> MemberStatus {
+    fn member_status(&self, node: NodeId, info: MemberInfo, view: &PeerView) -> MemberStatus {
         let (matched, trails) = view.progress(node);
         let status = MemberStatus {
             node: node.0,

@@ -51,7 +51,7 @@ pub struct Claim<S: StateMachine> {
     node: Node<S>,
     fence: Fence,
     millis: u64,
-    lease: Arc<Lease>,
+    lease: Arc<Validity>,
 }
 
 /// The holder of a key, as far as this member knows.
@@ -64,7 +64,7 @@ pub struct Holder {
 }
 
 /// How long a claim is valid, by the holder's clock.
-struct Lease {
+struct Validity {
     clock: Arc<dyn Clock>,
     /// By the clock, in milliseconds; or [`OVER`].
     until: AtomicU64,
@@ -73,7 +73,7 @@ struct Lease {
 /// The claim is over for good, even if the answer to an earlier renewal arrives later.
 const OVER: u64 = u64::MAX;
 
-impl Lease {
+impl Validity {
     fn still_mine(&self) -> bool {
         let until = self.until.load(Ordering::Acquire);
         bug!(ClaimHeldForEver => return until != OVER);
@@ -168,7 +168,7 @@ impl<S: StateMachine> Node<S> {
         match reply {
             Reply::Granted { token } => {
                 let (clock, until) = (Arc::clone(&self.clock), AtomicU64::new(0));
-                let lease = Arc::new(Lease { clock, until });
+                let lease = Arc::new(Validity { clock, until });
                 lease.extend(asked, millis);
                 Ok(Claim { node: self.clone(), fence: Fence { key, token }, millis, lease })
             }

@@ -284,7 +284,7 @@ fn is_quorum(configuration: &Configuration, there: &BTreeSet<MemberId>) -> bool 
 
 /// Opens the log of a member that does not run, with the newest configuration in it, committed or
 /// not. Returns nothing if there is none.
-fn open(config: &Config, edges: &Edges) -> Result<Option<(Log, Configuration)>, OpenError> {
+fn open(config: &Config, edges: &Edges) -> Result<Option<(StoredLog, Configuration)>, OpenError> {
     config.check().map_err(OpenError::Config)?;
     if !Wal::exists(&*edges.disk)? {
         return Ok(None);
@@ -296,7 +296,7 @@ fn open(config: &Config, edges: &Edges) -> Result<Option<(Log, Configuration)>, 
     Ok(log.filter(|_| !configuration.is_empty()).map(|log| (log, configuration)))
 }
 
-type Log = (Wal, Recovered);
+type StoredLog = (Wal, Recovered);
 
 /// Connects to the other members, sends nothing, and returns which can be reached. Ends when these
 /// are enough, or after `patience`.

@@ -11,11 +11,11 @@ use tokio::sync::Notify;
 /// Passes everything on to another disk.
 pub(crate) struct Tracked {
     disk: Arc<dyn Disk>,
-    jobs: Arc<Jobs>,
+    jobs: Arc<JobCount>,
 }
 
 #[derive(Default)]
-struct Jobs {
+struct JobCount {
     /// How many are not finished.
     open: AtomicUsize,
     /// Notified when all are finished.
@@ -23,7 +23,7 @@ struct Jobs {
 }
 
 /// Counts one job until it is dropped.
-struct Open(Arc<Jobs>);
+struct RunningJob(Arc<JobCount>);
 
 impl Tracked {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
@@ -38,15 +38,15 @@ impl Tracked {
     }
 }
 
-impl Open {
-    fn new(jobs: &Arc<Jobs>) -> Self {
+impl RunningJob {
+    fn new(jobs: &Arc<JobCount>) -> Self {
         jobs.open.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(jobs))
     }
 }
 
 /// A job may also be dropped without running, if its disk is gone.
-impl Drop for Open {
+impl Drop for RunningJob {
     fn drop(&mut self) {
         if self.0.open.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.0.idle.notify_one();
@@ -88,7 +88,7 @@ impl Disk for Tracked {
     }
 
     fn run(&self, job: Job, done: Done) {
-        let open = Open::new(&self.jobs);
+        let open = RunningJob::new(&self.jobs);
         let done = move |result| {
             done(result);
             drop(open);

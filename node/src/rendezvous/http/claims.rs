@@ -16,10 +16,10 @@ use tokio::sync::OnceCell;
 const CLAIMS_MAX: usize = 10_000;
 
 /// The claims, by their keys.
-pub(crate) struct ClaimCache<S: StateMachine>(Mutex<BTreeMap<Bytes, Arc<Entry<S>>>>);
+pub(crate) struct ClaimCache<S: StateMachine>(Mutex<BTreeMap<Bytes, Arc<CachedClaim<S>>>>);
 
 /// A key that is claimed, or about to be.
-struct Entry<S: StateMachine> {
+struct CachedClaim<S: StateMachine> {
     client: Claimant,
     /// The first request sets it and the others wait, so that many at once make one claim.
     claim: OnceCell<Claim<S>>,
@@ -85,7 +85,7 @@ impl<S: StateMachine> ClaimCache<S> {
             return Err(ClaimError::Lost);
         }
         let claim = client.claim(node, (&key, time)).await?;
-        let entry = Entry { client, claim: claim.clone().into(), used: AtomicU64::new(0) };
+        let entry = CachedClaim { client, claim: claim.clone().into(), used: AtomicU64::new(0) };
         insert(&mut self.lock(), key, Arc::new(entry))?;
         Ok(claim)
     }
@@ -133,7 +133,7 @@ impl<S: StateMachine> ClaimCache<S> {
     }
 
     /// The entry of a key that a request carries.
-    fn entry(&self, node: &Node<S>, key: &Bytes) -> Result<Arc<Entry<S>>, ClaimError> {
+    fn entry(&self, node: &Node<S>, key: &Bytes) -> Result<Arc<CachedClaim<S>>, ClaimError> {
         let now = node.clock.now();
         let mut entries = self.lock();
         let client = match entries.get(key) {
@@ -146,13 +146,13 @@ impl<S: StateMachine> ClaimCache<S> {
             None => Claimant { id: Some(node.entropy.draw()), connection: None },
         };
         let (claim, used) = (OnceCell::new(), AtomicU64::new(now));
-        let entry = Arc::new(Entry { client, claim, used });
+        let entry = Arc::new(CachedClaim { client, claim, used });
         insert(&mut entries, key.clone(), Arc::clone(&entry))?;
         Ok(entry)
     }
 
     /// Removes an entry that no request has used for this many milliseconds. Says whether it did.
-    fn remove_idle(&self, key: &Bytes, entry: &Arc<Entry<S>>, now: u64, kept: u64) -> bool {
+    fn remove_idle(&self, key: &Bytes, entry: &Arc<CachedClaim<S>>, now: u64, kept: u64) -> bool {
         let mut entries = self.lock();
         let idle = now.saturating_sub(entry.used.load(Ordering::Relaxed)) > kept;
         let idle = idle && entries.get(key).is_some_and(|known| Arc::ptr_eq(known, entry));
@@ -162,16 +162,16 @@ impl<S: StateMachine> ClaimCache<S> {
         idle
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Arc<Entry<S>>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Arc<CachedClaim<S>>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Inserts an entry, evicting expired ones if the cache is full.
 fn insert<S: StateMachine>(
-    entries: &mut BTreeMap<Bytes, Arc<Entry<S>>>,
+    entries: &mut BTreeMap<Bytes, Arc<CachedClaim<S>>>,
     key: Bytes,
-    entry: Arc<Entry<S>>,
+    entry: Arc<CachedClaim<S>>,
 ) -> Result<(), ClaimError> {
     if entries.len() >= CLAIMS_MAX {
         entries.retain(|_, entry| match entry.claim.get() {
@@ -191,7 +191,7 @@ fn insert<S: StateMachine>(
 async fn keep<S: StateMachine>(
     claims: Weak<ClaimCache<S>>,
     node: Node<S>,
-    (entry, claim): (Arc<Entry<S>>, Claim<S>),
+    (entry, claim): (Arc<CachedClaim<S>>, Claim<S>),
     kept: Duration,
 ) {
     let kept = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);

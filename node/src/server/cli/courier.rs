@@ -105,7 +105,7 @@ impl KeyArgs {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Listed {
+struct CourierList {
     couriers: Vec<Summary>,
 }
 
@@ -115,7 +115,7 @@ pub(super) async fn run(at: &ClientArgs, action: &CourierAction) -> Result<(), F
         CourierAction::Add(args) => add(at, args).await,
         CourierAction::List { output, consistency } => {
             let ask = Ask::get(format!("/v1/couriers{}", query(*consistency)));
-            let listed: Listed = request_json(at, &ask).await?;
+            let listed: CourierList = request_json(at, &ask).await?;
             show(*output, &listed, || table(&listed.couriers))
         }
         CourierAction::Remove { name, force } => {

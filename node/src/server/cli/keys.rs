@@ -32,7 +32,7 @@ pub(super) enum KeysAction {
 }
 
 #[derive(Deserialize)]
-struct Listed {
+struct KeyList {
     keys: Vec<KeyInfo>,
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn run(at: &ClientArgs, action: &KeysAction) -> Result<(), Fail
             return print(&request(at, &Ask::get(PATH)).await?.body);
         }
         KeysAction::List { output: Output::Table } => {
-            let listed: Listed = request_json(at, &Ask::get(PATH)).await?;
+            let listed: KeyList = request_json(at, &Ask::get(PATH)).await?;
             table(&listed.keys)
         }
         KeysAction::Rotate => {

@@ -28,16 +28,16 @@ pub(super) enum RendezvousAction {
 
 /// A member's answer.
 #[derive(Deserialize, Serialize)]
-struct Found {
+struct Located {
     key: String,
     owner: Option<u64>,
     order: Vec<u64>,
     configuration: u64,
-    holder: Option<Holder>,
+    holder: Option<ClaimAnswer>,
 }
 
 #[derive(Deserialize, Serialize)]
-struct Holder {
+struct ClaimAnswer {
     member: u64,
     token: u64,
 }
@@ -46,11 +46,11 @@ pub(super) async fn run(at: &ClientArgs, action: &RendezvousAction) -> Result<()
     let RendezvousAction::Where { key, island, output } = action;
     let island = island.as_ref().map_or(String::new(), |name| format!("?island={}", encoded(name)));
     let ask = Ask::get(format!("/v1/rendezvous/{}{island}", encoded(key)));
-    let found: Found = request_json(at, &ask).await?;
+    let found: Located = request_json(at, &ask).await?;
     show(*output, &found, || as_table(&found))
 }
 
-fn as_table(found: &Found) -> String {
+fn as_table(found: &Located) -> String {
     let Some(owner) = found.owner else {
         return "no owner: the asked member knows no committed configuration\n".into();
     };
@@ -69,12 +69,12 @@ mod tests {
 
     #[test]
     fn the_owner_stands_first_then_who_comes_next_and_who_holds_it() {
-        let mut found = Found {
+        let mut found = Located {
             key: "k".into(),
             owner: Some(3),
             order: vec![3, 1, 2],
             configuration: 7,
-            holder: Some(Holder { member: 1, token: 40 }),
+            holder: Some(ClaimAnswer { member: 1, token: 40 }),
         };
         let expected = "owner  member 3 (configuration 7)\nnext   1, 2\n\
                         held   by member 1 (token 40)\n";

@@ -25,16 +25,16 @@ const COLUMNS: [&str; 8] =
 /// Shown where no asked member knows the value.
 const UNKNOWN: &str = "-";
 
-type View = (Source, Result<Status, String>);
+type StatusView = (Reporter, Result<Status, String>);
 
 /// Whose status it is.
 #[derive(Clone, Debug)]
-enum Source {
+enum Reporter {
     Endpoint(Endpoint),
     Member(u64),
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for Reporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Endpoint(endpoint) => endpoint.fmt(f),
@@ -59,13 +59,13 @@ struct MemberView {
 /// Asks every endpoint for its own status; fails if none answers.
 pub(super) async fn run(at: &ClientArgs, output: Output) -> Result<(), Failure> {
     let client = at.client()?;
-    let mut views: Vec<View> = Vec::new();
+    let mut views: Vec<StatusView> = Vec::new();
     for endpoint in &at.endpoint {
         let answer = client.ask(endpoint, &Ask::get("/v1/status"), at.timeout).await;
         let status = answer.map_err(|error| error.problem).and_then(|answer| {
             answer.json().ok_or_else(|| format!("{}: not the status of a member", answer.status))
         });
-        views.push((Source::Endpoint(endpoint.clone()), status));
+        views.push((Reporter::Endpoint(endpoint.clone()), status));
     }
     show(&views, output)
 }
@@ -74,13 +74,13 @@ pub(super) async fn run(at: &ClientArgs, output: Output) -> Result<(), Failure> 
 pub(super) async fn of_cluster(at: &ClientArgs, output: Output) -> Result<(), Failure> {
     let cluster: ClusterStatus = request_json(at, &Ask::get("/v1/cluster")).await?;
     let view = |MemberView { node, status, error }| {
-        (Source::Member(node), status.ok_or_else(|| error.unwrap_or_default()))
+        (Reporter::Member(node), status.ok_or_else(|| error.unwrap_or_default()))
     };
-    let views: Vec<View> = cluster.members.into_iter().map(view).collect();
+    let views: Vec<StatusView> = cluster.members.into_iter().map(view).collect();
     show(&views, output)
 }
 
-fn show(views: &[View], output: Output) -> Result<(), Failure> {
+fn show(views: &[StatusView], output: Output) -> Result<(), Failure> {
     super::show(output, &as_json(views), || as_table(views))?;
     if views.iter().any(|(_, status)| status.is_ok()) {
         return Ok(());
@@ -88,11 +88,11 @@ fn show(views: &[View], output: Output) -> Result<(), Failure> {
     Err("no member answered; name others with --endpoint".into())
 }
 
-fn as_json(views: &[View]) -> Value {
-    let view = |(who, status): &View| {
+fn as_json(views: &[StatusView]) -> Value {
+    let view = |(who, status): &StatusView| {
         let mut view = match who {
-            Source::Endpoint(endpoint) => json!({ "endpoint": endpoint.to_string() }),
-            Source::Member(id) => json!({ "member": id }),
+            Reporter::Endpoint(endpoint) => json!({ "endpoint": endpoint.to_string() }),
+            Reporter::Member(id) => json!({ "member": id }),
         };
         match status {
             Ok(status) => view["status"] = json!(status),
@@ -103,7 +103,7 @@ fn as_json(views: &[View]) -> Value {
     views.iter().map(view).collect()
 }
 
-fn as_table(views: &[View]) -> String {
+fn as_table(views: &[StatusView]) -> String {
     let statuses: BTreeMap<u64, &Status> = views
         .iter()
         .filter_map(|(_, status)| status.as_ref().ok().map(|status| (status.node, status)))

@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub(super) struct Slots {
     all_max: usize,
     of_address_max: usize,
-    taken: Mutex<Taken>,
+    taken: Mutex<SlotCounts>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct SlotCounts {
     all: usize,
     of_addresses: BTreeMap<IpAddr, usize>,
 }

@@ -61,7 +61,7 @@ pub(super) async fn put(
     let key = input::name(path, KEY_BYTES_MAX)?;
     let known = ["expect", "claim", "token", "ttl_ms", "of", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &known)?;
-    let (terms, ttl_ms) = (Terms::of(&query, &headers)?, query.ttl_ms()?);
+    let (terms, ttl_ms) = (WriteTerms::of(&query, &headers)?, query.ttl_ms()?);
     if headers.contains_key(CONTENT_RANGE) {
         let detail = "Content-Range means that the body is only part of a value";
         return Err(Problem::bad_request(detail, "send the whole value, without Content-Range"));
@@ -93,7 +93,7 @@ pub(super) async fn delete(
 ) -> Result<Response, Problem> {
     let key = input::name(path, KEY_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["expect", "claim", "token", "of", "timeout_ms"])?;
-    let terms = Terms::of(&query, &headers)?;
+    let terms = WriteTerms::of(&query, &headers)?;
     input::no_body(body)?;
     let delete = |expect| Write { key: key.clone(), value: None, ttl_ms: None, expect };
     if let Some(name) = query.of() {
@@ -114,7 +114,7 @@ pub(super) async fn delete(
 }
 
 /// The terms of a change: when it may be made, and how long to try.
-struct Terms {
+struct WriteTerms {
     /// The revision that the key must have, by the query.
     expect: Option<u64>,
     conditions: Conditions,
@@ -123,7 +123,7 @@ struct Terms {
     timeout: Option<Duration>,
 }
 
-impl Terms {
+impl WriteTerms {
     fn of(query: &Query, headers: &HeaderMap) -> Result<Self, Problem> {
         let (expect, fence) = (query.expect()?, query.fence()?);
         let (key, timeout) = (Key::of(headers)?, query.timeout()?);
@@ -204,13 +204,13 @@ async fn propose(
 
 /// The answer to a change. The order of the fields is that of the JSON.
 #[derive(Serialize)]
-struct Changed {
+struct ChangeAnswer {
     index: u64,
     revision: u64,
 }
 
 pub(super) fn changed<R>(revision: u64, applied: &Applied<R>) -> Response {
-    let body = Changed { index: applied.index.0, revision };
+    let body = ChangeAnswer { index: applied.index.0, revision };
     let mut response = json_answer(StatusCode::OK, &body);
     response.headers_mut().extend([revision_header(revision)]);
     response

@@ -25,10 +25,10 @@ const MICROS: [u64; 10] =
 /// and methods come from a fixed list, so clients can't create new series.
 #[derive(Default)]
 pub(super) struct Metrics {
-    routes: Mutex<BTreeMap<String, Route>>,
+    routes: Mutex<BTreeMap<String, RouteMetrics>>,
 }
 
-struct Route {
+struct RouteMetrics {
     /// By method and status.
     answers: BTreeMap<(&'static str, u16), u64>,
     durations: Distribution,
@@ -48,9 +48,9 @@ impl Metrics {
         if !routes.contains_key(route) {
             let counts = vec![0; MICROS.len() + 1];
             let durations = Distribution { bounds: &MICROS, counts, sum: 0 };
-            routes.insert(route.to_owned(), Route { answers: BTreeMap::new(), durations });
+            routes.insert(route.to_owned(), RouteMetrics { answers: BTreeMap::new(), durations });
         }
-        let Route { answers, durations } = routes.get_mut(route).expect("added above");
+        let RouteMetrics { answers, durations } = routes.get_mut(route).expect("added above");
         *answers.entry((method, status.as_u16())).or_default() += 1;
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         durations.counts[MICROS.partition_point(|bound| *bound < micros)] += 1;
@@ -82,7 +82,7 @@ impl Metrics {
     fn http(&self, text: &mut Text, refused: &BTreeMap<&'static str, u64>) {
         text.family("holm_http_answers_total", "counter", "HTTP answers.");
         let routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
-        for (route, Route { answers, .. }) in routes.iter() {
+        for (route, RouteMetrics { answers, .. }) in routes.iter() {
             for ((method, status), count) in answers {
                 let status = status.to_string();
                 text.sample(
@@ -93,7 +93,7 @@ impl Metrics {
         }
         let help = "How long HTTP requests took, from their head to their answer.";
         text.family("holm_http_request_duration_seconds", "histogram", help);
-        for (route, Route { durations, .. }) in routes.iter() {
+        for (route, RouteMetrics { durations, .. }) in routes.iter() {
             text.seconds(&[("route", route)], durations);
         }
         text.family("holm_http_refused_total", "counter", "HTTP refused for a limit.");

@@ -17,10 +17,10 @@ const WAITING_REQUESTS_MAX: usize = 512;
 
 /// The requests that wait on this member.
 #[derive(Default)]
-pub(super) struct Waits(Mutex<Waiting>);
+pub(super) struct Waits(Mutex<WaitingRequest>);
 
 #[derive(Default)]
-struct Waiting {
+struct WaitingRequest {
     /// By the key or prefix that they want, then by number.
     requests: BTreeMap<String, BTreeMap<u64, Arc<Waiter>>>,
     count: usize,
@@ -115,12 +115,12 @@ impl Waits {
         waiting.wake_all();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, WaitingRequest> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Waiting {
+impl WaitingRequest {
     fn wake_all(&self) {
         self.requests.values().flat_map(BTreeMap::values).for_each(|waiter| waiter.wake());
     }
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_change_wakes_those_that_want_its_key_and_no_others() {
-        let mut waiting = Waiting::default();
+        let mut waiting = WaitingRequest::default();
         let prefixes = ["", "a", "a/", "a/b", "a/b/c", "a/d", "b", "ä", "äß", "ü"];
         let wanted = prefixes.map(|text| Wanted::Prefix(text.into())).into_iter();
         let keys = ["a", "a/b", "äß"].map(|text| Wanted::Key(text.into()));

@@ -48,7 +48,7 @@ impl From<BundleError> for NotTaken {
 }
 
 /// One run of the command.
-struct Run<'a> {
+struct Taking<'a> {
     at: &'a ClientArgs,
     args: &'a TakeArgs,
     client: Client,
@@ -69,7 +69,8 @@ pub(super) async fn run(at: &ClientArgs, args: &TakeArgs) -> Result<(), Failure>
     bundles.retain(|bundle| bundle.label().from != own.public() || !args.path.is_dir());
     let errors = flawed.iter().map(ToString::to_string).collect();
     let (client, couriers, skipped) = (at.client()?, BTreeMap::new(), Vec::new());
-    let mut run = Run { at, args, client, own, folder: folder.clone(), couriers, errors, skipped };
+    let mut run =
+        Taking { at, args, client, own, folder: folder.clone(), couriers, errors, skipped };
     let mut to_reset = BTreeMap::<_, Vec<_>>::new();
     for bundle in &bundles {
         match run.take(bundle, NewOrigin::Refuse).await {
@@ -110,7 +111,7 @@ pub(super) fn fail_with(mut errors: Vec<String>) -> Result<(), Failure> {
     last.map_or(Ok(()), |last| Err(last.into()))
 }
 
-impl Run<'_> {
+impl Taking<'_> {
     async fn take(&self, bundle: &Bundle<'_>, new: NewOrigin) -> Result<Taken, NotTaken> {
         let _progress = Spinner::of_work(format!("taking {}", bundle.name().escape_debug()));
         bundle.take(&self.own, new, |delivery| self.deliver(delivery)).await

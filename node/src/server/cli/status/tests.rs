@@ -35,12 +35,12 @@ fn trailing(mut status: Status, trails: &[u64]) -> Status {
     status
 }
 
-fn endpoint(text: &str) -> Source {
-    Source::Endpoint(Endpoint::parse(text).expect("sound"))
+fn endpoint(text: &str) -> Reporter {
+    Reporter::Endpoint(Endpoint::parse(text).expect("sound"))
 }
 
 /// The views of members 1 and 2 of three; the third does not answer.
-fn both() -> Vec<View> {
+fn both() -> Vec<StatusView> {
     let mut one = status(1, "follower", &["self", "direct", "via 2"]);
     let [_, two, three] = &mut one.members[..] else { panic!("three") };
     (two.round_trip_us, two.sent_bytes, two.received_bytes) = (Some(417), 1_234_567, 890_123);
@@ -183,8 +183,8 @@ fn json_holds_every_endpoint() {
 #[test]
 fn with_cluster_views_are_named_by_member() {
     let views = vec![
-        (Source::Member(1), Ok(status(1, "leader", &["self", "not connected"]))),
-        (Source::Member(2), Err("it is not connected".into())),
+        (Reporter::Member(1), Ok(status(1, "leader", &["self", "not connected"]))),
+        (Reporter::Member(2), Err("it is not connected".into())),
     ];
     let table = as_table(&views);
     assert!(table.ends_with("member 2 did not answer: it is not connected\n"), "{table}");
@@ -198,7 +198,7 @@ fn with_cluster_views_are_named_by_member() {
 fn epochs_are_shown_once_the_cluster_was_recovered() {
     let of = |node, epoch: &str| {
         let own = status(node, "follower", &["direct", "direct", "direct"]);
-        (Source::Member(node), Ok(Status { epoch: Some(epoch.into()), ..own }))
+        (Reporter::Member(node), Ok(Status { epoch: Some(epoch.into()), ..own }))
     };
     let (first, second) = ("0000000000000000", "0001c0ffee000000");
     let table = as_table(&[of(1, first), of(2, first)]);

@@ -45,7 +45,7 @@ pub(in crate::server::http) async fn pack(
     });
     let first = rest.recv().await.transpose()?;
     let octets = [(CONTENT_TYPE, "application/octet-stream")];
-    Ok((octets, Body::new(Pieces { first, rest })).into_response())
+    Ok((octets, Body::new(BundleBody { first, rest })).into_response())
 }
 
 /// `POST /v1/bundles/packed`: the whole bundle with this manifest is on its medium.
@@ -129,12 +129,12 @@ pub(in crate::server) fn unframed(arrived: &mut BytesMut) -> Result<Option<Piece
 }
 
 /// A body whose pieces are made as fast as the client reads them.
-struct Pieces {
+struct BundleBody {
     first: Option<Bytes>,
     rest: mpsc::Receiver<Result<Bytes, Refusal>>,
 }
 
-impl HttpBody for Pieces {
+impl HttpBody for BundleBody {
     type Data = Bytes;
     type Error = Refusal;
 
