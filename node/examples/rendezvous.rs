@@ -2,7 +2,7 @@
 //! that one member alone has in its memory, found by everybody. `cargo run --example rendezvous`
 //!
 //! Three members in this process, each with an HTTP port of its own. A browser begins an approval
-//! at member 1 and waits for its outcome; whoever got the link in a mail confirms it at member 3.
+//! at member 1 and waits for its outcome; the recipient of a mailed link confirms it at member 3.
 //! Both requests carry the approval's name in their path, and are served by the one member whose it
 //! is.
 

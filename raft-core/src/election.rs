@@ -230,10 +230,9 @@ impl Core {
     ///
     /// After long without a leader a learner may, too. A member whose log can block an election
     /// must be allowed to stand in one: voters may need the vote of this member, which another log
-    /// calls a voter, while its own newer log makes it refuse all of them. This is safe: a
-    /// candidate needs a majority of its configuration, whoever it is, and a learner's own vote
-    /// does not count. Removed members receive nothing, so they never hold entries that others
-    /// lack.
+    /// calls a voter, while its own newer log makes it refuse all of them. This is safe: every
+    /// candidate needs a majority of its configuration, and a learner's own vote does not count.
+    /// Removed members receive nothing, so they never hold entries that others lack.
     fn candidacy(&self) -> Candidacy {
         let (me, current) = (self.config.me, self.configuration());
         if self.writes.is_full() {

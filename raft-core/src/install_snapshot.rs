@@ -257,7 +257,7 @@ impl Receiving {
     }
 
     pub(crate) fn check(&self) {
-        assert!(self.kept() <= self.taken, "nothing is stored that was not handed out");
+        assert!(self.kept() <= self.taken, "only issued chunks are stored");
         assert!(self.taken <= self.id.length, "nothing is taken beyond the snapshot's end");
     }
 }

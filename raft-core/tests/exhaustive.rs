@@ -25,7 +25,7 @@ use steps::Steps;
 /// Two threads explore at once; more would not be had where this is usually run.
 const THREADS: usize = 2;
 
-/// Beyond so many steps something is counted as a difference that is none.
+/// With more steps than this, equal states are probably being counted as different ones.
 const STEPS_MAX: usize = 200_000_000;
 
 /// The bounds of an ordinary run, or the larger ones.

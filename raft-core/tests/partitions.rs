@@ -53,7 +53,7 @@ fn recovers(name: &str, most: u64, scenario: impl Fn(u64) -> Cluster) -> Vec<Clu
     clusters
 }
 
-/// The same with relaying, which begins so many ticks after the cut.
+/// The same with relaying, which begins `after` ticks after the cut.
 fn recovers_by_relaying(scenario: Scenario, after: u64, most: u64) -> Vec<Cluster> {
     let name = format!("{}, relayed after {after} ticks", scenario.name);
     recovers(&name, most, |seed| {
@@ -100,7 +100,7 @@ fn a_bridge_that_leads_goes_on_leading() {
     undisturbed(recovers("bridge that leads", 1, |seed| happens(leads, seed)));
 }
 
-/// Whoever hears nobody asks again and again, and that moves no term and costs no commit.
+/// An isolated member keeps asking for pre-votes. That changes no term and delays no commit.
 fn undisturbed(clusters: Vec<Cluster>) {
     for mut cluster in clusters {
         let (leader, term) = (cluster.leader(), cluster.latest_term());
@@ -173,7 +173,7 @@ fn relaying_brings_everybody_to_the_same_log() {
 }
 
 /// A link that has fallen silent is noticed after a while only. Meanwhile all is as without
-/// relaying; afterwards all four recover, and whoever leads by then is ousted by nobody.
+/// relaying; afterwards all four recover, and the leader at that time keeps its role.
 #[test]
 fn relaying_that_begins_late_helps_as_well() {
     for scenario in SCENARIOS {

@@ -273,7 +273,7 @@ fn take_chunk(bytes: &mut Bytes) -> Result<Chunk, Malformed> {
     let configuration_index = Index(bytes.try_get_u64_le()?);
     let offset = bytes.try_get_u64_le()?;
     let configuration = Configuration::decode(take_data(bytes)?)
-        .map_err(|_| Malformed("its configuration is none"))?;
+        .map_err(|_| Malformed("its configuration is malformed"))?;
     let meta = SnapshotMeta { last, time, configuration, configuration_index };
     Ok(Chunk { meta, length, checksum, offset, data: take_data(bytes)? })
 }

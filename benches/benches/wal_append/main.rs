@@ -36,7 +36,7 @@ const RECORD_BYTES: usize = 64;
 #[derive(Clone, Copy)]
 enum Sync {
     Never,
-    /// After so many records.
+    /// After this many records.
     Every(usize),
 }
 

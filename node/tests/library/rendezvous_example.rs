@@ -1,6 +1,6 @@
 //! Runs `examples/rendezvous.rs`.
 
-#[allow(dead_code, reason = "its `main` is for whoever runs it by itself")]
+#[allow(dead_code, reason = "its `main` is used only when it runs as an example")]
 #[path = "../../examples/rendezvous.rs"]
 mod example;
 

@@ -17,7 +17,7 @@ const VALUES: u64 = 24;
 const VALUE_BYTES: usize = 512 << 10;
 const STATE_BYTES: u64 = VALUES * VALUE_BYTES as u64;
 
-/// A snapshot is taken after so many entries, and as many before it stay in the log.
+/// A snapshot is taken after this many entries, and as many before it stay in the log.
 const SNAPSHOT_ENTRIES: u64 = 10;
 
 /// Random bytes that don't compress, different for each number (Marsaglia's xorshift).

@@ -15,13 +15,13 @@ use std::sync::Arc;
 pub(crate) struct Bounds {
     /// No election begins beyond this term.
     pub(crate) term: u64,
-    /// How many commands are proposed, to whoever leads.
+    /// How many commands are proposed to the leader.
     pub(crate) proposals: u8,
     /// How many crashes there are.
     pub(crate) crashes: u8,
     /// How many rounds of heartbeats are sent, beside those of new leaders, which are lost.
     pub(crate) heartbeats: u8,
-    /// Beyond so many writes under way, a member is too busy for messages. 0: no write is ever
+    /// With more writes than this under way, a member is too busy for messages. 0: no write is ever
     /// under way, as each is durable at once.
     pub(crate) writes: usize,
     pub(crate) pre_votes: PreVotes,

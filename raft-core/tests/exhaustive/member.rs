@@ -22,12 +22,12 @@ const TURNS_MAX: u32 = 16;
 /// Whether a pre-vote is a matter of messages and time, or of the explorer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PreVotes {
-    /// Requests and answers travel, and whoever believes in a leader refuses.
+    /// Requests and answers travel, and a member that knows a leader refuses.
     Asked,
-    /// A pre-vote decides only *when* an election begins, and how long one is loyal; here any time
-    /// may be that time. So whoever times out has been granted its pre-votes, and whoever is asked
-    /// for a vote has not heard of its leader for long. It allows more than can happen, in fewer
-    /// states.
+    /// A pre-vote decides only *when* an election begins, and how long a member stays with its
+    /// leader; here that may be any time. So a member that times out has its pre-votes, and one
+    /// that is asked for a vote has not heard its leader for long. It allows more than can happen,
+    /// in fewer states.
     Given,
 }
 

@@ -35,7 +35,7 @@ impl History {
     }
 }
 
-/// What must hold in clusters of so many members, and what must be reached in elections up to
+/// What must hold in clusters of this size, and what must be reached in elections up to
 /// `term`.
 pub(crate) fn properties(members: usize, term: u64) -> Vec<Property<Exploration>> {
     let mut properties = vec![
@@ -93,7 +93,7 @@ fn logs_match(cluster: &Cluster) -> bool {
     logs.iter().enumerate().all(|(at, a)| logs[at + 1..].iter().all(|b| matching(a, b)))
 }
 
-/// Whoever leads a term holds all that committed in earlier terms.
+/// A term's leader has every entry that was committed in earlier terms.
 fn leaders_are_complete(cluster: &Cluster) -> bool {
     let leaders = cluster.members.iter().filter(|member| member.status.role == "leader");
     leaders.into_iter().all(|leader| {

@@ -18,7 +18,7 @@ pub(crate) enum Step {
     Heartbeat,
     /// The oldest write under way is durable.
     Sync,
-    /// So many of the writes under way are on the disk nevertheless.
+    /// This many of the writes under way are on the disk nevertheless.
     Crash(usize),
 }
 

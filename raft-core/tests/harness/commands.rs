@@ -9,7 +9,7 @@
 //! campaign 1             ticks member 1 until it begins a campaign
 //! calm 30                at all members 30 ticks pass, and everything arrives after each
 //! elect 1                silences the others, lets 1 campaign, stabilizes, and prints the outcome
-//! suspend 200            the clock goes on by so many milliseconds, and nobody ticks
+//! suspend 200            the clock advances 200 ms without a tick
 //! propose 1 a b*9000     two proposals in one turn, the second of 9000 bytes
 //! read 1 [2]             two reads in one turn
 //! unsent 1 7 / forget 1 7
@@ -425,12 +425,12 @@ impl Cluster {
     }
 }
 
-/// The bytes of a proposal: the word itself, or `a*9000`, that letter so many times.
+/// The bytes of a proposal: the word itself, or `a*9000`, that letter 9,000 times.
 fn command_of(word: &str) -> Result<Bytes, String> {
     let Some((letter, times)) = word.split_once('*') else {
         return Ok(Bytes::copy_from_slice(word.as_bytes()));
     };
-    let times = times.parse().map_err(|_| format!("`{word}` is not so many letters"))?;
+    let times = times.parse().map_err(|_| format!("`{word}` is not LETTER*COUNT"))?;
     Ok(letter.repeat(times).into())
 }
 

@@ -273,7 +273,7 @@ impl Cluster {
         self.turn(node, [Event::Persisted(number)]);
     }
 
-    /// So many of the pieces of a snapshot that wait become durable.
+    /// This many of the waiting chunks of a snapshot become durable.
     fn store(&mut self, node: NodeId, count: usize) {
         let member = self.members.get_mut(&node).expect("named by a checked command");
         let count = count.min(member.storing.len());

@@ -16,7 +16,7 @@ pub(crate) struct Safety {
 }
 
 impl Safety {
-    /// State-machine safety: whoever applies an entry at an index applies the same.
+    /// State-machine safety: all members apply the same entry at an index.
     pub(crate) fn applied(&mut self, entry: &Entry) {
         let first = self.applied.entry(entry.id.index).or_insert_with(|| entry.clone());
         assert_eq!(first, entry, "state-machine safety (figure 3)");

@@ -1,5 +1,5 @@
 //! Members of any core in memory, whose disks take no time, and the links between them:
-//! [`Cluster`]. Whoever leads is given a command in each tick.
+//! [`Cluster`]. The leader gets a command in each tick.
 
 use crate::ways::Ways;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ const MESSAGES_MAX: usize = 10_000;
 pub(crate) trait Member {
     type Message;
 
-    /// A tick, at so many milliseconds.
+    /// A tick at the time `now`, in milliseconds.
     fn tick(&mut self, now: u64);
     fn handle(&mut self, message: Self::Message);
     /// Only asked of who leads.
@@ -89,7 +89,7 @@ impl<M: Member> Cluster<M> {
         self.members.values().map(|member| format!("\n{}", member.describe())).collect()
     }
 
-    /// Ticks everybody once; whoever leads is given a command.
+    /// Ticks every member once, and gives the leader a command.
     fn tick(&mut self) {
         self.now += TICK_MILLISECONDS;
         self.ways.tick();

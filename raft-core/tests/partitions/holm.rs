@@ -18,7 +18,7 @@ fn id(node: u64) -> MemberId {
 }
 
 impl Holm {
-    /// Member `node` of so many. `checks` stands for pre-votes and check-quorum.
+    /// Member `node` in a cluster of `members`. `checks` stands for pre-votes and check-quorum.
     pub(crate) fn new(node: u64, members: u64, seed: u64, checks: Switch) -> Self {
         let voter = |node| holm_raft_core::Member { id: id(node), info: Bytes::new() };
         let mut config = Config::new(id(node), Boot(1), seed * 1_000 + node);

@@ -26,7 +26,7 @@ impl Plan {
         self.text_with(Happening::text)
     }
 
-    /// The same with other words for happenings.
+    /// The schedule as text, in which `words` describes each happening.
     pub(crate) fn text_with(&self, words: impl Fn(&Happening) -> String) -> String {
         let (seed, is_old) = (self.settings.plain_seed(), self.settings.is_version_2());
         let mut out = format!("holm-schedule {}\n", if is_old { 2 } else { VERSION });

@@ -52,7 +52,7 @@ impl Window {
                 let (word, bit) = Self::place(passed);
                 self.accepted[word] &= !bit;
             }
-            self.next = number.checked_add(1).expect("no key is good for so many numbers");
+            self.next = number.checked_add(1).expect("keys are replaced long before");
         }
         let (word, bit) = Self::place(number);
         self.accepted[word] |= bit;

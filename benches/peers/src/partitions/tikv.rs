@@ -13,7 +13,7 @@ pub(crate) struct TikvRaft {
 }
 
 impl TikvRaft {
-    /// Member `id` of so many.
+    /// Member `id` in a cluster of `members`.
     pub(crate) fn new(id: u64, members: u64) -> Self {
         let ticks = |ticks: u64| usize::try_from(ticks).expect("few ticks");
         let config = Config {

@@ -36,7 +36,7 @@ impl Health {
         }
     }
 
-    /// Whether it is time to log the present trouble.
+    /// Whether to log the current problem now. This limits the rate of log lines.
     fn logs(&mut self) -> bool {
         let due = self.logged.is_none_or(|logged| self.now - logged >= LINES_MS);
         if due {

@@ -63,7 +63,7 @@ impl<K, V> Tree<K, V> {
         self.root.first().map(|(key, value)| (key, value))
     }
 
-    /// The leaf that has this key, or else the key before it.
+    /// The leaf that has this key or, if it is missing, the key before it.
     fn leaf<Q: Ord + ?Sized>(&self, key: &Q) -> &[(K, V)]
     where
         K: Borrow<Q>,
