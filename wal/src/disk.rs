@@ -6,6 +6,8 @@ mod jobs;
 pub(crate) mod map;
 pub(crate) mod memory;
 pub(crate) mod real;
+#[cfg(target_os = "linux")]
+mod removal;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod sim;
 mod space;

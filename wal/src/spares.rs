@@ -272,6 +272,8 @@ impl SparesInner {
         let mut free = file.reclaim();
         bug!(RecycledUnderAReader => free = true);
         if !wanted || !free {
+            // A closed file is freed in steps.
+            drop(file);
             disk.remove(name)?;
             return disk.sync_directory();
         }

@@ -10,8 +10,9 @@
 //!
 //! Only `reclaim` lowers the offset, when there are no references left. It can tell because each
 //! one has a clone of the map's `Arc`, and these clones are made under the lock. A file has only
-//! one map (see `real`) and keeps its size, and the directory's lock excludes other instances of
-//! Holm. As with all mapped files, no other program may write to the file or truncate it.
+//! one map (see `real`) and keeps its size while it is mapped (see `removal`), and the directory's
+//! lock excludes other instances of Holm. As with all mapped files, no other program may write to
+//! the file or truncate it.
 #![allow(unsafe_code)]
 
 use crate::disk::{beyond_end, unexpected_end, within, written_over};

@@ -120,6 +120,7 @@ impl RealDisk {
     }
 
     fn map(&self, file: fs::File, writes: WriteMode) -> io::Result<Arc<RealFile>> {
+        self.calls.protect(&file)?;
         let (key, len) = (identity(&file)?, file.metadata()?.len());
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|_, file| file.strong_count() > 0);
@@ -239,7 +240,7 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path_of(name)?)
+        self.calls.remove(&self.path_of(name)?)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

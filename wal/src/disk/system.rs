@@ -9,7 +9,6 @@ use std::fs;
 use std::io;
 #[cfg(unix)]
 pub(super) use std::os::unix::fs::FileExt;
-#[cfg(unix)]
 use std::path::Path;
 #[cfg(windows)]
 pub(super) use windows::{FileExt, identity, is_short_of_descriptors, open_directory, sync_names};
@@ -68,6 +67,25 @@ impl Calls {
             at += slice.len() as u64;
         }
         Ok(())
+    }
+
+    /// Keeps an open file whole if it is [removed](Self::remove).
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+    pub(super) fn protect(self, file: &fs::File) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        if self == Self::Linux {
+            return super::removal::protect(file);
+        }
+        Ok(())
+    }
+
+    /// Removes a file; on Linux a large one in steps.
+    pub(super) fn remove(self, path: &Path) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        if self == Self::Linux {
+            return super::removal::remove(path, fs::File::sync_data);
+        }
+        fs::remove_file(path)
     }
 
     /// A hint that these bytes will be read soon. Without it the reads take longer.
