@@ -3,6 +3,7 @@
 
 mod connection;
 mod slots;
+mod stream;
 
 use super::descriptors;
 use super::http::{Caller, Direct, Gate};
