@@ -263,8 +263,8 @@ impl Driver {
     pub(super) fn propose(&mut self, proposals: Vec<Proposal>) {
         let (now, instant) = (self.read_clock(), Instant::now());
         let term = self.raft.glance().term;
-        let usual = |proposal: &Proposal| Envelope::FIELDS_MAX + proposal.command.0.bytes().len();
-        let mut buffer = BytesMut::with_capacity(proposals.iter().map(usual).sum());
+        let bytes = |proposal: &Proposal| Envelope::bytes_max(&proposal.once, &proposal.command.0);
+        let mut buffer = BytesMut::with_capacity(proposals.iter().map(bytes).sum());
         for Proposal { command, once, deadline, reply } in proposals {
             let number = self.waiting.number();
             self.waiting.proposals_seen += 1;

@@ -177,8 +177,12 @@ impl<B: Borrow<Body>> Envelope<B> {
 }
 
 impl Envelope {
-    /// The most bytes that an envelope adds to a command, apart from a key and a fence.
-    pub(crate) const FIELDS_MAX: usize = 19 + 25;
+    /// At most how many bytes an envelope with these parts has.
+    pub(crate) fn bytes_max(once: &Once, body: &Body) -> usize {
+        let key = if let Once::Keyed(key) = once { key.bytes.len() } else { 0 };
+        let fence = if let Body::Fenced(fence, _) = body { 10 + fence.key.len() } else { 0 };
+        19 + 25 + key + fence + body.bytes().len()
+    }
 
     /// The envelope in these bytes, or `None` if this build can't read them.
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
@@ -247,7 +251,9 @@ mod tests {
             let fenced = Body::Fenced(fence, bytes.clone());
             for body in [Body::Command(bytes.clone()), Body::System(bytes), fenced] {
                 let envelope = of(once.clone(), body);
-                assert_eq!(Envelope::decode(envelope.encode()), Some(envelope));
+                let bytes = envelope.encode();
+                assert!(bytes.len() <= Envelope::bytes_max(&once, &envelope.body));
+                assert_eq!(Envelope::decode(bytes), Some(envelope));
             }
         }
         let opens = Once::OpensSession { retention: 9 };

@@ -31,7 +31,7 @@ pub(super) struct Keyspace {
     expiring: usize,
     revision: u64,
     unpacked: Unpacked,
-    /// Memory for the next row. It is not part of the state.
+    /// Memory for the next row. It is empty between writes, so that a clone copies nothing.
     row: Vec<u8>,
 }
 
@@ -73,12 +73,12 @@ impl Keyspace {
     /// must be written in the order of their names.
     pub(super) fn put(&mut self, key: &str, value: &[u8], revision: u64, due: Option<Duration>) {
         let slot = self.written.push(revision, key.as_bytes());
-        self.row.clear();
         Stamp { slot, due_ms: due.map(due_ms) }.write(value, &mut self.row);
         match self.rows.replace(key.as_bytes(), &self.row, |row| Stamp::split(row).0) {
             Some(before) => self.unlist(key, before),
             None => drop(self.removed.take(&key.into())),
         }
+        self.row.clear();
         self.expiring += usize::from(due.is_some());
         self.changed(revision);
     }
