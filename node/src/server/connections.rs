@@ -2,8 +2,11 @@
 //! handshake if there is TLS, and serves each. A connection over a limit is told so and closed.
 
 mod connection;
+mod simple;
 mod slots;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 use super::descriptors;
 use super::http::{Caller, Direct, Gate};

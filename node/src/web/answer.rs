@@ -270,6 +270,6 @@ pub(crate) fn revision_header(revision: u64) -> (HeaderName, HeaderValue) {
 
 /// A key's revision as the entity tag of its value (RFC 9110, section 8.8.3).
 pub(crate) fn etag(revision: u64) -> (HeaderName, HeaderValue) {
-    let tag = HeaderValue::from_str(&format!("\"{revision}\"")).expect("digits and quotes");
-    (ETAG, tag)
+    let tag = ["\"", itoa::Buffer::new().format(revision), "\""].concat();
+    (ETAG, tag.try_into().expect("digits and quotes"))
 }

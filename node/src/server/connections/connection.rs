@@ -1,5 +1,6 @@
-//! One connection, served by hyper. A request that breaks a limit or is not HTTP never reaches a
-//! route, so it is refused here, with the same JSON as every other refusal.
+//! One connection. hyper serves it from the first request on that is not simple (`simple.rs`). A
+//! request that breaks a limit or is not HTTP never reaches a route, so it is refused here, with
+//! the same JSON as every other refusal.
 
 use super::stream::{Activity, TimedStream, Timeouts};
 use super::{HttpServer, close};
@@ -34,8 +35,34 @@ impl HttpServer {
             idle: self.gate.idle_timeout(),
             write: limits.body_timeout,
         };
-        let stream = TimedStream::new(io, Arc::clone(&state), timeouts);
-        let (http, shared) = (self.http.clone(), Arc::clone(&state));
+        let mut stream = TimedStream::new(io, Arc::clone(&state), timeouts);
+        let mut error = None;
+        if let Some(unread) = self.serve_simple(&mut stream, caller).await {
+            stream.unread = unread.into();
+            (stream, error) = Box::pin(self.serve_by_hyper(stream, caller)).await;
+        }
+        let problem = state.problem(error.as_ref());
+        if let Some(limit) = problem.as_ref().and_then(Problem::limit) {
+            self.gate.count(limit);
+        }
+        if state.stalled.load(Relaxed) {
+            self.gate.count("http_body_timeout_ms");
+        }
+        close(stream.io, problem).await;
+    }
+
+    /// Serves any requests, until the connection has to be closed.
+    async fn serve_by_hyper<I>(
+        &mut self,
+        stream: TimedStream<I>,
+        caller: Caller,
+    ) -> (TimedStream<I>, Option<hyper::Error>)
+    where
+        I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let state = Arc::clone(&stream.state);
+        let (http, shared, before) =
+            (self.http.clone(), Arc::clone(&state), state.requests.load(Relaxed));
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             shared.request_began();
             request.extensions_mut().insert(caller);
@@ -61,20 +88,13 @@ impl HttpServer {
                     stopping = true;
                     Pin::new(&mut connection).graceful_shutdown();
                     // hyper would still wait for a first request.
-                    if state.requests.load(Relaxed) == 0 {
+                    if state.requests.load(Relaxed) == before {
                         break Ok(());
                     }
                 }
             }
         };
-        let problem = state.problem(ended.as_ref().err());
-        if let Some(limit) = problem.as_ref().and_then(Problem::limit) {
-            self.gate.count(limit);
-        }
-        if state.stalled.load(Relaxed) {
-            self.gate.count("http_body_timeout_ms");
-        }
-        close(connection.into_parts().io.into_inner().io, problem).await;
+        (connection.into_parts().io.into_inner(), ended.err())
     }
 }
 

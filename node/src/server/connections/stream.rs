@@ -1,5 +1,6 @@
 //! `TimedStream`: a connection's bytes, with its time-outs. `Activity` tells it whose turn it is.
 
+use bytes::Bytes;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -97,6 +98,8 @@ pub(super) struct Timeouts {
 /// A stream that fails if the client is too slow.
 pub(super) struct TimedStream<I> {
     pub(super) io: I,
+    /// Bytes that were read from `io` and given back. They are read first.
+    pub(super) unread: Bytes,
     pub(super) state: Arc<Activity>,
     timeouts: Timeouts,
     /// What the client has to send, and until when.
@@ -107,7 +110,7 @@ pub(super) struct TimedStream<I> {
 
 impl<I> TimedStream<I> {
     pub(super) fn new(io: I, state: Arc<Activity>, timeouts: Timeouts) -> Self {
-        Self { io, state, timeouts, read_until: None, write_until: None }
+        Self { io, unread: Bytes::new(), state, timeouts, read_until: None, write_until: None }
     }
 
     /// Fails once the client is late with what it has to send.
@@ -153,6 +156,12 @@ impl<I: AsyncRead + Unpin> AsyncRead for TimedStream<I> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
+        if !self.unread.is_empty() {
+            let len = self.unread.len().min(buf.remaining());
+            buf.put_slice(&self.unread[..len]);
+            self.unread = self.unread.slice(len..);
+            return Poll::Ready(Ok(()));
+        }
         let Poll::Ready(read) = Pin::new(&mut self.io).poll_read(cx, buf) else {
             return self.poll_late(cx);
         };

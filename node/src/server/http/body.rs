@@ -1,5 +1,6 @@
 //! Limits on request bodies. Each must arrive in time, and all that are being read or answered may
-//! take [`BODIES_BYTES_MAX`] of memory together ([`Bodies`]).
+//! take [`BODIES_BYTES_MAX`] of memory together ([`Bodies`]). The short bodies of simple requests
+//! (`connections/simple.rs`) arrive with their head, and are limited like it.
 
 use crate::server::limits::BODIES_BYTES_MAX;
 use axum::body::{Body, Bytes, HttpBody};

@@ -146,6 +146,26 @@ impl Direct {
         }
     }
 
+    /// The same for a request whose body has been read. `None` unless it is a frequent one that
+    /// this member answers itself.
+    pub(in crate::server) fn answer_frequent(
+        &self,
+        request: &mut Request,
+        body: Bytes,
+    ) -> Option<impl Future<Output = Response>> {
+        let frequent = Frequent::of(request)?;
+        let served_by = match self.points.as_ref().map(|points| points.locate(request)) {
+            None | Some(Location::Anywhere) => None,
+            Some(Location::Here(member)) => Some(member),
+            Some(Location::Elsewhere) => return None,
+        };
+        Some(async move {
+            let mut response = handle(&self.app, frequent, request, Some(body)).await;
+            response.headers_mut().extend(served_by.map(|member| (SERVED_BY, member.into())));
+            response
+        })
+    }
+
     /// Forwards a request to another member, which checks that the client's role is sufficient.
     /// This member checks only that the client has access at all.
     async fn forward(self, points: Points<Store>, mut request: Request) -> Response {
@@ -170,8 +190,8 @@ impl Direct {
         response
     }
 
-    fn answer_here(&self, request: Request) -> Answering {
-        let Some((frequent, name)) = Frequent::of(&request) else {
+    fn answer_here(&self, mut request: Request) -> Answering {
+        let Some(frequent) = Frequent::of(&request) else {
             let this = self.clone();
             return Box::pin(async move {
                 let Ok(response) = this.run_slow(this.router.clone().oneshot(request)).await;
@@ -179,12 +199,7 @@ impl Direct {
             });
         };
         let app = Arc::clone(&self.app);
-        Box::pin(async move {
-            let (method, begun) = (request.method().clone(), Instant::now());
-            let mut response = Self::handle(Arc::clone(&app), frequent, name, request).await;
-            app.count(frequent.route(), &method, &mut response, begun.elapsed());
-            response
-        })
+        Box::pin(async move { handle(&app, frequent, &mut request, None).await })
     }
 
     /// Runs what may take long, on the runtime for it if there is one.
@@ -197,34 +212,42 @@ impl Direct {
             Some(runtime) => run_on(runtime, answering).await,
         }
     }
+}
 
-    async fn handle(app: App, frequent: Frequent, name: String, request: Request) -> Response {
-        if let Err(problem) = app.gate.check(&request, Some(frequent.route())) {
-            return problem.into_response();
+/// Checks, answers and counts a frequent request. Its body is `whole`, or else still in `request`.
+async fn handle(
+    app: &App,
+    (frequent, name): (Frequent, String),
+    request: &mut Request,
+    whole: Option<Bytes>,
+) -> Response {
+    let (method, begun) = (request.method().clone(), Instant::now());
+    let mut response = 'answer: {
+        if let Err(problem) = app.gate.check(request, Some(frequent.route())) {
+            break 'answer problem.into_response();
         }
-        if let Some(refusal) = refused_key(&app, &request).await {
-            return refusal;
+        if let Some(refusal) = refused_key(app, request).await {
+            break 'answer refusal;
         }
+        let (state, path) = (State(Arc::clone(app)), Ok(Path(name)));
+        let query = RawQuery(request.uri().query().map(str::to_owned));
+        let headers = std::mem::take(request.headers_mut());
         // The body counts against the shared memory until the request is answered.
-        let (mut request, _share) = app.gate.bound(request);
-        let (path, query) = (Ok(Path(name)), request.uri().query().map(str::to_owned));
-        let (query, state) = (RawQuery(query), State(app));
+        let (body, _share) = match whole {
+            None if !method.is_safe() => {
+                let (request, share) = app.gate.bound(std::mem::take(request));
+                (Bytes::from_request(request, &()).await, share)
+            }
+            whole => (Ok(whole.unwrap_or_default()), None),
+        };
         match frequent {
-            Frequent::ReadKey => {
-                let headers = std::mem::take(request.headers_mut());
-                keys::read(state, path, query, headers).await.into_response()
-            }
-            Frequent::ReadCounter => counters::read(state, path, query).await.into_response(),
-            Frequent::PutKey => {
-                let headers = std::mem::take(request.headers_mut());
-                let body = Bytes::from_request(request, &()).await;
-                keys::put(state, path, query, headers, body).await.into_response()
-            }
-            Frequent::AddToCounter => {
-                let headers = std::mem::take(request.headers_mut());
-                let body = Bytes::from_request(request, &()).await;
-                counters::add(state, path, query, headers, body).await.into_response()
-            }
+            Frequent::ReadKey => keys::read(state, path, query, headers).await,
+            Frequent::ReadCounter => counters::read(state, path, query).await,
+            Frequent::PutKey => keys::put(state, path, query, headers, body).await,
+            Frequent::AddToCounter => counters::add(state, path, query, headers, body).await,
         }
-    }
+        .into_response()
+    };
+    app.count(frequent.route(), &method, &mut response, begun.elapsed());
+    response
 }

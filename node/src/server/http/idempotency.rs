@@ -2,7 +2,7 @@
 
 use super::{IDEMPOTENCY_HEADER, IDEMPOTENCY_KEY_BYTES_MAX};
 use crate::web::answer::Problem;
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use holm_runtime::cluster::digest;
 use holm_runtime::cluster::error::Error;
@@ -20,7 +20,8 @@ pub(super) struct Key {
 impl Key {
     /// The key in these headers, if there is one.
     pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
-        let mut values = headers.get_all(IDEMPOTENCY_HEADER).iter();
+        let mut values =
+            headers.get_all(const { HeaderName::from_static(IDEMPOTENCY_HEADER) }).iter();
         let Some(value) = values.next() else { return Ok(None) };
         let sent = value.as_bytes();
         let (bare, quoted) = match unquoted(sent) {

@@ -72,6 +72,8 @@ pub(super) async fn put(
         let request = Request::Write(put(terms.expect));
         return Box::pin(requests::make(&app, name, request, (&query, &headers))).await;
     }
+    // Other requests can use their memory while this one waits.
+    drop(headers);
     let applied = terms.propose(&app, put).await?;
     match applied.reply {
         Reply::Put { revision } => {
