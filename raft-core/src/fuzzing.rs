@@ -48,9 +48,9 @@ mod tests {
         let mut rng = Rng::new(seed);
         let mut data = Vec::new();
         for _ in 0..steps {
-            let [what, whom, calmly, ..] = rng.next_u64().to_le_bytes();
+            let [what, target, calmly, ..] = rng.next_u64().to_le_bytes();
             data.push(if calmly < calm { Cluster::CALM_STEP } else { what });
-            data.push(whom);
+            data.push(target);
         }
         data
     }

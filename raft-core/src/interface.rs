@@ -26,7 +26,7 @@ pub enum Event {
     },
     /// The clock of [`Event::Tick`], read again between two ticks. Comes before a proposal, with a
     /// reading made after the proposal arrived. An entry must not be stamped earlier than it was
-    /// asked for, even if this member stood still since its last tick: a lease that begins with the
+    /// asked for, even if this member was paused since its last tick: a lease that begins with the
     /// entry would end early.
     Clock {
         /// The clock.

@@ -33,7 +33,7 @@
 //! ```
 //!
 //! The types carry the rules that safety depends on: a message that promises something about the
-//! disk stands inside [`Persist::then`], and a write is acknowledged by its number, never by an
+//! disk is inside [`Persist::then`], and a write is acknowledged by its number, never by an
 //! index.
 #![no_std]
 #![forbid(unsafe_code)]

@@ -213,7 +213,7 @@ impl Raft {
     }
 
     /// Whether there may be something to do. If not, [`ready`](Self::ready) would return nothing,
-    /// and a driver with many cores can save the call. O(1).
+    /// and a driver of many Raft groups can skip the call. O(1).
     #[must_use]
     pub fn has_ready(&self) -> bool {
         let leads = match &self.role {

@@ -252,12 +252,12 @@ impl AddAssign<&Self> for Coverage {
         }
         for (role, row) in other.taken.iter().enumerate() {
             for (kind, count) in row.iter().enumerate() {
-                add_so_many(&mut self.taken, (role, KINDS.len()), kind, *count);
+                add_count(&mut self.taken, (role, KINDS.len()), kind, *count);
             }
         }
         for (role, row) in other.became.iter().enumerate() {
             for (to, count) in row.iter().enumerate() {
-                add_so_many(&mut self.became, (role, ROLES.len()), to, *count);
+                add_count(&mut self.became, (role, ROLES.len()), to, *count);
             }
         }
     }
@@ -268,10 +268,10 @@ fn place(names: &[&str], name: &str) -> usize {
 }
 
 fn add(table: &mut Vec<Vec<u64>>, row: (usize, usize), column: usize) {
-    add_so_many(table, row, column, 1);
+    add_count(table, row, column, 1);
 }
 
-fn add_so_many(table: &mut Vec<Vec<u64>>, (row, width): (usize, usize), column: usize, count: u64) {
+fn add_count(table: &mut Vec<Vec<u64>>, (row, width): (usize, usize), column: usize, count: u64) {
     if table.len() <= row {
         table.resize_with(ROLES.len(), Vec::new);
     }

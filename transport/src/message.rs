@@ -168,7 +168,7 @@ pub(crate) fn take(
     let term = Term(bytes.try_get_u64_le()?);
     let body = take_body(tag, bytes)?;
     if bytes.has_remaining() {
-        return Err(Malformed("bytes stand after its end"));
+        return Err(Malformed("bytes follow its end"));
     }
     Ok(Message { from, to, term, body })
 }

@@ -160,7 +160,7 @@ impl PeerSessions {
         let garbage = || Refused::new(Refusal::Garbage, "a relayed handshake message is malformed");
         let (exchange, rest) = bytes.split_first_chunk().ok_or_else(garbage)?;
         let exchange = u64::from_le_bytes(*exchange);
-        let stands = self.is_from(exchange);
+        let is_established = self.is_from(exchange);
         let handshakes = &mut self.handshakes;
         match rest.split_first().ok_or_else(garbage)? {
             (1, _) if local.now < handshakes.first_at => Ok(Reply::Nothing),
@@ -186,7 +186,7 @@ impl PeerSessions {
                 handshakes.finished = Some(Finished { session, third, sent: 1 });
                 Ok(reply)
             }
-            (3, _) if stands => Ok(Reply::Welcome),
+            (3, _) if is_established => Ok(Reply::Welcome),
             (3, third) => {
                 let answered = handshakes.answered.take_if(|(answered, ..)| *answered == exchange);
                 let Some((_, responder, message)) = answered else { return Ok(Reply::Nothing) };

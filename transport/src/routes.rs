@@ -35,7 +35,8 @@ pub(crate) async fn update_route(shared: &Shared, peer: &Arc<PeerHandle>) -> Dur
     again_at
 }
 
-/// The route to a member through relays, if there is one, and when to look again.
+/// The route to a member through relays, if there is one, and when to look again. With sealed
+/// links, a route needs a session: this starts its handshake, or renews it.
 fn relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRoute>, Duration) {
     let now = shared.now();
     let Some(route) = shared.relay_route_to(peer) else { return (None, Duration::MAX) };
@@ -50,14 +51,17 @@ fn relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRoute>, 
     let Some(credentials) = shared.credentials() else { return ping(route) };
     let own = shared.introduction();
     let silent = peer.is_silent(shared.timing.keepalive_timeout);
-    let (stands, due_at) = peer.relayed.sessions(|sessions| {
+    let (has_session, due_at) = peer.relayed.sessions(|sessions| {
         sessions.keep_only(route.process);
-        let mut stands = sessions.process() == Some(route.process);
-        bug!(SessionKeptOverARestart => stands = sessions.process().is_some());
-        let begins =
-            if stands { sessions.needs_new_key() || silent } else { shared.me.node < peer.node };
-        if !begins {
-            return (stands, Duration::MAX);
+        let mut has_session = sessions.process() == Some(route.process);
+        bug!(SessionKeptOverARestart => has_session = sessions.process().is_some());
+        let needs_handshake = if has_session {
+            sessions.needs_new_key() || silent
+        } else {
+            shared.me.node < peer.node
+        };
+        if !needs_handshake {
+            return (has_session, Duration::MAX);
         }
         let body = shared.with_random(|random| {
             sessions.handshakes.attempt(
@@ -68,9 +72,9 @@ fn relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRoute>, 
         if let Some(body) = body {
             shared.send_greeting(&route.next.queue, peer.node, body);
         }
-        (stands, sessions.handshakes.due_at())
+        (has_session, sessions.handshakes.due_at())
     });
-    if !stands {
+    if !has_session {
         return (None, due_at);
     }
     let (route, ping_at) = ping(route);

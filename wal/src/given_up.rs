@@ -80,7 +80,8 @@ impl Wal {
     }
 }
 
-/// Durably writes after the intact segments that the log begins after the snapshot.
+/// Appends a record to the intact segments, which says that the log now begins after the snapshot,
+/// and syncs it.
 fn compact(
     disk: &Arc<dyn Disk>,
     options: Options,

@@ -234,8 +234,8 @@ impl Repair {
         for (head, entry) in heads.iter().zip(entries) {
             let at = out.len();
             record(entry).encode_whole(seed(self.salt, head.offset), head.unsynced, &mut out);
-            let stood = self.file.copy(head.offset as u64, head.span)?;
-            let same = out[at..].get(..4) == stood.get(..4) || out[at + 4..] == stood[4..];
+            let original = self.file.copy(head.offset as u64, head.span)?;
+            let same = out[at..].get(..4) == original.get(..4) || out[at + 4..] == original[4..];
             if out.len() - at != head.span || !same {
                 return Ok(Err(entry.id.index));
             }

@@ -157,8 +157,8 @@ impl Snapshots {
     }
 
     /// How many bytes of which snapshot are stored, for the core after a successful store job. The
-    /// inner `None` means that the transfer was given up, the outer one that there is none, or that
-    /// a job is running.
+    /// inner `None` means that the transfer was given up. The outer one means that there is no
+    /// transfer, or that a job is running.
     #[must_use]
     pub fn stored(&self) -> Option<(SnapshotId, Option<u64>)> {
         lock(&self.shared).transfer.stored()

@@ -101,30 +101,30 @@ impl Cluster {
         self.nodes.iter().map(|node| node.refused).sum()
     }
 
-    /// One step: `what` happens to the member or message that `whom` selects.
-    pub(crate) fn step(&mut self, what: u8, whom: u8) {
-        let whom = usize::from(whom);
-        let at = whom % self.nodes.len();
+    /// One step: `what` happens to the member or message that `target` selects.
+    pub(crate) fn step(&mut self, what: u8, target: u8) {
+        let target = usize::from(target);
+        let at = target % self.nodes.len();
         match what {
             0..40 => self.tick(at),
-            40..80 => self.deliver(whom, Keep::No),
-            80..90 => self.deliver(whom, Keep::Yes),
-            90..105 => self.lose(whom),
+            40..80 => self.deliver(target, Keep::No),
+            80..90 => self.deliver(target, Keep::Yes),
+            90..105 => self.lose(target),
             105..130 => self.acknowledge(at),
             130..150 => self.acknowledge_oldest(at),
             150..175 => self.propose(at),
             175..182 => self.read(at),
             182..186 => self.read_by_lease(at),
-            186..190 => self.crash(at, whom),
+            186..190 => self.crash(at, target),
             190..195 => self.snapshot(at),
-            195..199 => self.change(whom),
+            195..199 => self.change(target),
             199 => self.transfer(at),
             200..203 => self.cut = Some(self.nodes[at].me),
             203..206 => self.cut_leader(),
             206..208 => self.cut = None,
             208..212 => self.hurry(at),
             212 => self.wipe(at),
-            213..216 => _ = self.replace(whom),
+            213..216 => _ = self.replace(target),
             216.. => self.calm(at),
         }
     }

@@ -91,20 +91,20 @@ impl Cluster {
     }
 
     fn step(&mut self, dice: &mut Forge<'_>) {
-        let (what, whom) = (dice.byte(), usize::from(dice.byte()));
-        let at = whom % self.nodes.len();
+        let (what, target) = (dice.byte(), usize::from(dice.byte()));
+        let at = target % self.nodes.len();
         match what {
             0..90 => self.forge(at, dice),
-            90..105 => self.damage(whom, dice),
+            90..105 => self.damage(target, dice),
             105..135 => self.tick(at, 1),
-            135..175 => self.deliver(whom),
+            135..175 => self.deliver(target),
             175..195 => self.acknowledge(at, usize::MAX),
             195..205 => self.acknowledge(at, 1),
             205..215 => self.propose(at),
             215..220 => self.read(at),
-            220..224 => self.crash(at, whom),
-            224..230 => self.snapshot(at, whom),
-            230..234 => self.change(at, whom),
+            220..224 => self.crash(at, target),
+            224..230 => self.snapshot(at, target),
+            230..234 => self.change(at, target),
             234..236 => self.handle(at, Event::Transfer { to: NodeId(u64::from(dice.byte() % 5)) }),
             236..242 => self.tick(at, 31),
             242.. => self.settle(),
@@ -204,11 +204,11 @@ impl Cluster {
         }
     }
 
-    fn change(&mut self, at: usize, whom: usize) {
-        let member = self.nodes[whom / 3 % self.nodes.len()].as_member();
+    fn change(&mut self, at: usize, target: usize) {
+        let member = self.nodes[target / 3 % self.nodes.len()].as_member();
         let node = member.id.node;
         let step = [Step::Voter(member.clone()), Step::Learner(member), Step::Remove(node)];
-        let steps = step[whom / 9 % 3..][..1].to_vec();
+        let steps = step[target / 9 % 3..][..1].to_vec();
         let (number, leave) = (self.next_request(), Leave::Automatic);
         self.handle(at, Event::Change { number, expected: None, steps, leave });
     }

@@ -18,9 +18,9 @@ use std::vec::Vec;
 
 impl Cluster {
     /// Asks the leader for a change of one or two steps.
-    pub(super) fn change(&mut self, whom: usize) {
+    pub(super) fn change(&mut self, target: usize) {
         let Some(at) = self.leader() else { return };
-        let steps = [whom, whom / 7].map(|which| {
+        let steps = [target, target / 7].map(|which| {
             let node = &self.nodes[which % self.nodes.len()];
             match which / self.nodes.len() % 4 {
                 0 => Step::Voter(node.as_member()),
@@ -29,10 +29,10 @@ impl Cluster {
                 _ => Step::Remove(node.me.node),
             }
         });
-        let steps = steps[..=whom % 2].to_vec();
-        let leave = if whom.is_multiple_of(5) { Leave::Asked } else { Leave::Automatic };
+        let steps = steps[..=target % 2].to_vec();
+        let leave = if target.is_multiple_of(5) { Leave::Asked } else { Leave::Automatic };
         self.ask(at, steps, leave);
-        if whom.is_multiple_of(3) {
+        if target.is_multiple_of(3) {
             let number = self.next_request();
             self.handle(at, Event::LeaveJoint { number });
         }
@@ -92,7 +92,7 @@ impl Cluster {
     /// One step towards replacing all members that lost their disks: the leader adds the new
     /// incarnation as a learner in place of the old one, and makes it a voter once it has caught
     /// up. Returns whether there was a step to take.
-    pub(super) fn replace(&mut self, whom: usize) -> bool {
+    pub(super) fn replace(&mut self, target: usize) -> bool {
         let Some(at) = self.leader() else { return true };
         let configuration = self.nodes[at].raft.configuration();
         if configuration.is_joint() {
@@ -108,7 +108,7 @@ impl Cluster {
         };
         let step = if let Some(node) = self.nodes.iter().find(lost) {
             let member = node.as_member();
-            if whom.is_multiple_of(2) { Step::Learner(member) } else { Step::Joining(member) }
+            if target.is_multiple_of(2) { Step::Learner(member) } else { Step::Joining(member) }
         } else if let Some(node) = self.nodes.iter().find(learns) {
             Step::Voter(node.as_member())
         } else {

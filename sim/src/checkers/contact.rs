@@ -15,7 +15,7 @@ pub struct Contact {
     /// Its term and role after its last tick or message.
     known: (Term, &'static str),
     /// When its election timer was last reset, or it last campaigned.
-    put_off: u64,
+    timer_reset: u64,
     /// When each member last answered it as the leader of this term.
     answered: Vec<(MemberId, u64)>,
     /// Its configuration as leader, and since when.
@@ -72,7 +72,7 @@ impl Contact {
 
     /// The member campaigns: it sends a request for votes or pre-votes.
     pub const fn campaigns(&mut self, now: u64) {
-        self.put_off = now;
+        self.timer_reset = now;
     }
 
     /// Records a delivered message; `after` is the resulting state.
@@ -80,7 +80,7 @@ impl Contact {
         let before = self.known.0;
         self.moves(after, now);
         if said.puts_off && said.term >= before {
-            self.put_off = now;
+            self.timer_reset = now;
         }
         if said.answers && after.role == "leader" && said.term == after.term {
             self.hears(said.from, now);
@@ -91,7 +91,7 @@ impl Contact {
     fn moves(&mut self, after: &Glance, now: u64) {
         if self.known != (after.term, after.role) {
             self.known = (after.term, after.role);
-            self.put_off = now;
+            self.timer_reset = now;
             self.answered.clear();
         }
     }
@@ -129,7 +129,7 @@ impl Contact {
                 self.configured = (set_at, now);
             }
             // It checks its quorum once per election time-out, in the current configuration.
-            let since = self.put_off.max(self.configured.1);
+            let since = self.timer_reset.max(self.configured.1);
             if now - since <= patience {
                 return Ok(());
             }
@@ -142,10 +142,10 @@ impl Contact {
             });
         }
         if may_campaign != MayCampaign::Yes {
-            self.put_off = now;
+            self.timer_reset = now;
         }
         let waits = after.role == "follower" && configuration.is_voter(me);
-        let since = now - self.put_off;
+        let since = now - self.timer_reset;
         ensure((!waits || since <= patience).into(), Self::VOTER, || {
             format!("{me} has waited for {since} ticks in term {}, and heard nobody", after.term)
         })

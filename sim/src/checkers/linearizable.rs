@@ -155,12 +155,13 @@ pub fn culprit(operations: &[Operation], steps_max: u64) -> Option<Operation> {
 #[must_use]
 pub fn search(operations: &[Operation], steps_max: u64) -> Verdict {
     // An unanswered read says nothing.
-    let told = |operation: &&Operation| operation.what != What::Read || operation.ended.is_some();
+    let matters =
+        |operation: &&Operation| operation.what != What::Read || operation.ended.is_some();
     let call = |operation: &Operation| {
         let Operation { what, begun, ended } = *operation;
         Call { what, begun, ended }
     };
-    let calls: Vec<_> = operations.iter().filter(told).map(call).collect();
+    let calls: Vec<_> = operations.iter().filter(matters).map(call).collect();
     let next = |state: &u64, what: &What| match *what {
         What::Put(value) => (value, *state),
         What::Add(value) => (state.wrapping_add(value), state.wrapping_add(value)),

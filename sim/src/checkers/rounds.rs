@@ -123,7 +123,7 @@ impl Rounds {
         configuration: &Configuration,
     ) -> Check {
         let leadership = self.leaders.get(&me).filter(|leadership| leadership.term == term);
-        let stands = leadership.is_some_and(|leadership| {
+        let is_valid = leadership.is_some_and(|leadership| {
             let rests_on = |latest: usize, configuration: &Configuration| {
                 decide(configuration, |member| {
                     let answered =
@@ -136,7 +136,7 @@ impl Rounds {
             rests_on(usize::MAX, configuration)
                 || earlier.any(|(latest, one)| rests_on(*latest, one))
         });
-        ensure(stands.into(), Self::LEASE, || {
+        ensure(is_valid.into(), Self::LEASE, || {
             format!("{me} reads by a lease in term {term} that no majority has renewed in time")
         })
     }

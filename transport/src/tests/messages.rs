@@ -137,7 +137,7 @@ proptest! {
         prop_assert!(take_as(&message, bytes.slice(..at % bytes.len())).is_err());
         let longer = [&bytes[..], &[0]].concat();
         let refused = take_as(&message, longer.into());
-        prop_assert_eq!(refused, Err(Malformed("bytes stand after its end")));
+        prop_assert_eq!(refused, Err(Malformed("bytes follow its end")));
     }
 
     #[test]

@@ -21,9 +21,9 @@ pub(crate) enum Question {
     Occupant,
 }
 
-/// The answer.
+/// A member's answer to a node that is not a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Said {
+pub(crate) enum JoinAnswer {
     Admitted(Admission),
     /// It can never join like this.
     Refused(String),
@@ -74,7 +74,7 @@ pub(crate) fn question() -> Vec<u8> {
 /// Decodes an answer; `None` unless it names an occupant.
 pub(crate) fn decode_answer(answer: &[u8]) -> Option<Occupant> {
     match decode(answer)? {
-        Said::Occupant(occupant) => Some(occupant),
+        JoinAnswer::Occupant(occupant) => Some(occupant),
         _ => None,
     }
 }

@@ -6,7 +6,7 @@ pub(crate) mod removal_check;
 pub(crate) mod server;
 
 use crate::StateMachine;
-use crate::cluster::join_protocol::{Admission, Question, Said, decode, encode};
+use crate::cluster::join_protocol::{Admission, JoinAnswer, Question, decode, encode};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::config::Config;
@@ -187,10 +187,10 @@ pub async fn join(
         last = match asked.map(|answered| decode(&answered.answer)) {
             Err(error) => error.to_string(),
             Ok(None) => format!("{address} runs another version of holm"),
-            Ok(Some(Said::Refused(why))) => return Err(JoinError::Refused { why }),
-            Ok(Some(Said::Later(why))) => why,
-            Ok(Some(Said::Occupant(_))) => format!("{address} answered another question"),
-            Ok(Some(Said::Admitted(known))) => {
+            Ok(Some(JoinAnswer::Refused(why))) => return Err(JoinError::Refused { why }),
+            Ok(Some(JoinAnswer::Later(why))) => why,
+            Ok(Some(JoinAnswer::Occupant(_))) => format!("{address} answered another question"),
+            Ok(Some(JoinAnswer::Admitted(known))) => {
                 config.topology = topology(known, address)?;
                 return Ok(());
             }

@@ -19,7 +19,7 @@
 //! ```
 //!
 //! The body is 0 for a command of the state machine, 1 for a system command (`system.rs`), and 2
-//! for a command of the state machine with a fence. The fence stands before the command: the length
+//! for a command of the state machine with a fence. The fence comes before the command: the length
 //! of the claim's key (u16), the key, and the claim's token (u64).
 //!
 //! Version 1 had no body field, since every command was the state machine's, and no `once` of 4. It
@@ -122,7 +122,7 @@ impl Key {
     pub(crate) const BYTES_MAX: usize = 128;
 }
 
-/// Where a command stands in its client's session.
+/// A command's position in its client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SessionPlace {
     /// The index of the entry that opened the session.

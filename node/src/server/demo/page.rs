@@ -204,9 +204,10 @@ impl Play {
         })
     }
 
-    async fn change(&self, what: &str, whom: &str) -> Result<(), String> {
+    /// Does what a button of the page asks for. `target` is an island's name or a member's id.
+    async fn change(&self, what: &str, target: &str) -> Result<(), String> {
         let mut broken = self.broken.lock().await;
-        if let Some((name, _)) = ISLANDS.iter().find(|(name, _)| *name == whom) {
+        if let Some((name, _)) = ISLANDS.iter().find(|(name, _)| *name == target) {
             match what {
                 "cut" => drop(broken.cut.insert(name)),
                 "join" => drop(broken.cut.remove(name)),
@@ -221,8 +222,8 @@ impl Play {
             }
             return Ok(());
         }
-        let id = whom.parse().ok().filter(|id| self.endpoints.contains_key(id));
-        let id: u64 = id.ok_or_else(|| format!("there is no member {whom}"))?;
+        let id = target.parse().ok().filter(|id| self.endpoints.contains_key(id));
+        let id: u64 = id.ok_or_else(|| format!("there is no member {target}"))?;
         let mut cluster = self.cluster.lock().await;
         let (killed, paused) = (broken.killed.contains(&id), broken.paused.contains(&id));
         match what {
@@ -265,7 +266,7 @@ fn router(play: Arc<Play>, at: String) -> Router {
         .route("/page.css", file("text/css; charset=utf-8", STYLE))
         .route("/icon.svg", file("image/svg+xml", ICON))
         .route("/state", get(state))
-        .route("/{what}/{whom}", post(change))
+        .route("/{what}/{target}", post(change))
         .with_state(play)
         .layer(middleware::from_fn_with_state(at, own_page))
 }
@@ -276,9 +277,9 @@ async fn state(State(play): State<Arc<Play>>) -> Response {
 
 async fn change(
     State(play): State<Arc<Play>>,
-    Path((what, whom)): Path<(String, String)>,
+    Path((what, target)): Path<(String, String)>,
 ) -> Result<(), (StatusCode, String)> {
-    play.change(&what, &whom).await.map_err(|why| (StatusCode::CONFLICT, why))
+    play.change(&what, &target).await.map_err(|why| (StatusCode::CONFLICT, why))
 }
 
 /// Refuses what other web pages send through the browser, also under a name that leads here.

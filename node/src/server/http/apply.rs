@@ -51,7 +51,7 @@ struct Value {
 /// Fields by name. serde alone would also accept an array of their values.
 struct Object<T>(T);
 
-/// An object in which no name stands twice.
+/// An object in which no name appears twice.
 struct Named<T>(BTreeMap<String, T>);
 
 pub(super) async fn apply(

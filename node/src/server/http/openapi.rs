@@ -77,11 +77,11 @@ impl Document {
                         complete(method, operation);
                     }
                 }
-                assert!(paths.insert(path.clone(), operations).is_none(), "{path} stands twice");
+                assert!(paths.insert(path.clone(), operations).is_none(), "{path} appears twice");
             }
             for (name, schema) in taken(part.get("schemas")) {
                 let before = std::mem::replace(&mut whole["components"]["schemas"][&name], schema);
-                assert!(before.is_null(), "the schema {name} stands twice");
+                assert!(before.is_null(), "the schema {name} appears twice");
             }
         }
         let needs = paths.iter().map(|(path, operations)| (path.clone(), needs(operations)));

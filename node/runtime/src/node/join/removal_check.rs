@@ -3,7 +3,7 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::cluster::join_protocol::{Occupant, Said};
+use crate::cluster::join_protocol::{JoinAnswer, Occupant};
 use crate::cluster::member_info::epoch_of;
 use crate::driver::DriverRequest;
 use crate::node::Node;
@@ -18,11 +18,11 @@ const CONFIRMED_WITHIN: Duration = Duration::from_millis(500);
 
 /// A majority must confirm the answer: a member that is behind, cut off or itself removed might
 /// wrongly report a removal.
-pub(super) async fn answer<S: StateMachine>(node: &Node<S>, stranger: &Stranger) -> Said {
+pub(super) async fn answer<S: StateMachine>(node: &Node<S>, stranger: &Stranger) -> JoinAnswer {
     match look(node, stranger.from.node).await {
-        Ok(Some(occupant)) => Said::Occupant(occupant),
-        Ok(None) => Said::Later("this member is not part of the cluster itself".into()),
-        Err(error) => Said::Later(error.to_string()),
+        Ok(Some(occupant)) => JoinAnswer::Occupant(occupant),
+        Ok(None) => JoinAnswer::Later("this member is not part of the cluster itself".into()),
+        Err(error) => JoinAnswer::Later(error.to_string()),
     }
 }
 

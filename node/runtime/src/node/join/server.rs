@@ -8,7 +8,7 @@
 use super::{PURPOSE, removal_check};
 use crate::StateMachine;
 use crate::cluster::digest;
-use crate::cluster::join_protocol::{Admission, Question, Said, decode, encode};
+use crate::cluster::join_protocol::{Admission, JoinAnswer, Question, decode, encode};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::{Change, IncarnationNumber, Members, NewMember, NotChanged, Votes};
 use crate::cluster::topology::Link;
@@ -36,7 +36,7 @@ pub(crate) async fn answer_strangers<S: StateMachine>(
                     admit(&node, &stranger, &ticket, &info, &links).await
                 }
                 Some(Question::Occupant) => removal_check::answer(&node, &stranger).await,
-                None => Said::Refused("it runs another version of holm".into()),
+                None => JoinAnswer::Refused("it runs another version of holm".into()),
             };
             // A stranger that has given up will ask again.
             let _ = stranger.reply.send(encode(&said).into());
@@ -44,62 +44,64 @@ pub(crate) async fn answer_strangers<S: StateMachine>(
     }
 }
 
+/// Consumes the ticket, and adds the node to the cluster or lets it replace the member with its id.
+/// The same node may ask again after a lost answer.
 async fn admit<S: StateMachine>(
     node: &Node<S>,
     stranger: &Stranger,
     ticket: &str,
     info: &[u8],
     links: &[Link],
-) -> Said {
+) -> JoinAnswer {
     let from = stranger.from;
     let (id, incarnation) = (from.node.0, IncarnationNumber(from.incarnation.0));
     let Ok(mut info) = MemberInfo::decode(info) else {
-        return Said::Refused("it runs another version of holm".into());
+        return JoinAnswer::Refused("it runs another version of holm".into());
     };
     info.key = stranger.key;
     let members = match node.members_local().await {
         Ok(members) if members.index > 0 => members,
-        Ok(_) => return Said::Later("this member belongs to no cluster yet".into()),
-        Err(error) => return Said::Later(error.to_string()),
+        Ok(_) => return JoinAnswer::Later("this member belongs to no cluster yet".into()),
+        Err(error) => return JoinAnswer::Later(error.to_string()),
     };
     if info.island.is_empty() {
         let own = members.members.iter().find(|member| member.reached == "self");
         info.island = own.map(|own| own.island.clone()).unwrap_or_default();
     }
-    let there = members.members.iter().find(|member| member.node == id);
+    let existing = members.members.iter().find(|member| member.node == id);
     let tickets = node.tickets(PURPOSE);
     let key = info.key.map(|key| key.0).unwrap_or_default();
     let consumer =
         digest::of(&[b"holm join", &id.to_le_bytes(), &incarnation.0.to_le_bytes(), &key]);
-    if there.is_some_and(|there| there.incarnation == incarnation && there.key == info.key) {
+    if existing.is_some_and(|known| known.incarnation == incarnation && known.key == info.key) {
         return match tickets.spend(ticket, &consumer).await {
-            Ok(()) => Said::Admitted(known(&members, links)),
-            Err(error) => Said::Later(error.to_string()),
+            Ok(()) => JoinAnswer::Admitted(known(&members, links)),
+            Err(error) => JoinAnswer::Later(error.to_string()),
         };
     }
     match tickets.consumed(ticket, &consumer).await {
         Ok(Ok(payload)) if payload == id.to_le_bytes() => {}
         Ok(Ok(_)) => {
-            return Said::Refused(format!(
+            return JoinAnswer::Refused(format!(
                 "the ticket is not for member {id}, and is used up; ask for another one"
             ));
         }
-        Ok(Err(why)) => return Said::Refused(refused(why).into()),
-        Err(error) => return Said::Later(error.to_string()),
+        Ok(Err(why)) => return JoinAnswer::Refused(refused(why).into()),
+        Err(error) => return JoinAnswer::Later(error.to_string()),
     }
     let new = NewMember { incarnation, storage: info.storage, member: info.placed(id) };
-    let change = match there {
+    let change = match existing {
         Some(_) => Change::Replace { new },
         None => Change::Add { new, votes: Votes::OnceCaughtUp },
     };
     let index = match node.change_members(change, None).await {
         Ok(index) => index,
-        Err(NotChanged::Refused(refusal)) => return Said::Refused(refusal.to_string()),
-        Err(NotChanged::Failed(error)) => return Said::Later(error.to_string()),
+        Err(NotChanged::Refused(refusal)) => return JoinAnswer::Refused(refusal.to_string()),
+        Err(NotChanged::Failed(error)) => return JoinAnswer::Later(error.to_string()),
     };
     match tickets.spend(ticket, &consumer).await {
         Ok(()) => admitted(node, index, links).await,
-        Err(error) => Said::Later(error.to_string()),
+        Err(error) => JoinAnswer::Later(error.to_string()),
     }
 }
 
@@ -122,11 +124,11 @@ const fn refused(why: Why) -> &'static str {
 }
 
 /// The answer to a node that was admitted at this index.
-async fn admitted<S: StateMachine>(node: &Node<S>, index: Index, links: &[Link]) -> Said {
+async fn admitted<S: StateMachine>(node: &Node<S>, index: Index, links: &[Link]) -> JoinAnswer {
     let options = ReadOptions { consistency: Consistency::From(index), timeout: None };
     match node.members_with(options).await {
-        Ok(members) => Said::Admitted(known(&members, links)),
-        Err(error) => Said::Later(error.to_string()),
+        Ok(members) => JoinAnswer::Admitted(known(&members, links)),
+        Err(error) => JoinAnswer::Later(error.to_string()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`Change`]: several keys that change together, or one that expires.
 //!
-//! In the log it stands behind the number [`NUMBER`], the next one after those of [`Command`]. It
+//! In the log it follows the number [`NUMBER`], the next one after those of [`Command`]. It
 //! is not a variant of that enum, because programs match on [`Command`] and [`Reply`] and would no
 //! longer compile. The first release can't decode it, so `Node::change` proposes it only once all
 //! members can.

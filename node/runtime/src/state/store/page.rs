@@ -131,8 +131,8 @@ impl Place {
 
 #[doc(hidden)]
 impl dyn TableView<Versioned> {
-    /// The keys that have changed since `place`; those that exist if there is none, or if nobody
-    /// knows any more what has changed since then. `None`: this member has not come that far yet.
+    /// The keys that have changed since `place`. Without a place, or if those changes are
+    /// forgotten, all keys. `None` if this member has not reached `place` yet.
     #[must_use]
     pub fn page(&self, wanted: &Wanted, place: Option<&Place>) -> Option<Page> {
         let (revision, forgotten) = (self.revision(), self.forgotten());

@@ -1,6 +1,6 @@
 //! What the couriers of a [`Store`] carry: a [`Request`] of the other side, and its [`Answer`].
 //!
-//! In the log a [`Step`] stands behind the number 4, as an extension like a [`Change`].
+//! In the log a [`Step`] follows the number 4, as an extension like a [`Change`].
 
 use super::{Change, Changed, Key, Put, Reply, Store, Versioned};
 use crate::state::couriers::pack::{Contents, Source};

@@ -48,7 +48,7 @@ pub(in crate::server::http) async fn pack(
     Ok((octets, Body::new(BundleBody { first, rest })).into_response())
 }
 
-/// `POST /v1/bundles/packed`: the whole bundle with this manifest is on its medium.
+/// `POST /v1/bundles/packed`: the client has stored the whole bundle with this manifest.
 pub(in crate::server::http) async fn packed(
     State(app): State<App>,
     RawQuery(query): RawQuery,

@@ -1,4 +1,4 @@
-//! `Stamp`: when a value was written, and when it expires. In a row it stands before the value:
+//! `Stamp`: when a value was written, and when it expires. In a row it comes before the value:
 //!
 //! ```text
 //! │ 2 × nth, plus 1 if it expires │ revision │ due, if it expires │ value │
