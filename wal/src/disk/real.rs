@@ -17,6 +17,7 @@ use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 
@@ -31,6 +32,8 @@ pub struct RealDisk {
     descriptors: Descriptors,
     /// The open files by identity: a file has one map and one buffer, however often it is opened.
     open: Mutex<BTreeMap<(u64, u64), Weak<RealFile>>>,
+    /// How many bytes were written to its files, apart from the zeroes of new ones.
+    written: Arc<AtomicU64>,
     jobs: Arc<Jobs>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -54,6 +57,7 @@ struct RealFile {
     calls: Calls,
     writes: WriteMode,
     buffer: WriteBuffer,
+    written: Arc<AtomicU64>,
     /// Keeps the directory locked while a file can still be written to.
     _lock: Arc<fs::File>,
 }
@@ -102,7 +106,17 @@ impl RealDisk {
             .collect::<Result<_, _>>()
             .map_err(Error::io("starting a thread for", &name))?;
         let (calls, writes, open) = (Calls::new(), WriteMode::default(), Mutex::default());
-        Ok(Self { path, calls, writes, lock, descriptors, open, jobs, threads })
+        Ok(Self {
+            path,
+            calls,
+            writes,
+            lock,
+            descriptors,
+            open,
+            written: Arc::default(),
+            jobs,
+            threads,
+        })
     }
 
     /// Files that are made or opened from now on are written by stores into the map: a lower limit
@@ -132,8 +146,9 @@ impl RealDisk {
             Calls::Linux => Map::new(&file, len)?,
             Calls::Portable => Map::without_memory(len),
         });
-        let (buffer, lock) = (WriteBuffer::default(), Arc::clone(&self.lock));
-        let file = Arc::new(RealFile { file, map, calls: self.calls, writes, buffer, _lock: lock });
+        let (calls, buffer) = (self.calls, WriteBuffer::default());
+        let (written, _lock) = (Arc::clone(&self.written), Arc::clone(&self.lock));
+        let file = Arc::new(RealFile { file, map, calls, writes, buffer, written, _lock });
         open.insert(key, Arc::downgrade(&file));
         Ok(file)
     }
@@ -156,7 +171,7 @@ impl RealDisk {
             // The zeroes take the space. Where that is allocated already, they spare each later
             // sync an update of the file's extents.
             (Space::Unknown, _) | (Space::Allocated, WriteMode::Buffered) => {
-                write_zeroes(&file, bytes, fs::File::sync_data)?;
+                write_zeroes(&file, bytes, &self.written, fs::File::sync_data)?;
             }
             (Space::CopiedOnWrite, WriteMode::Buffered) => file.sync_data()?,
             (_, WriteMode::Direct) => {}
@@ -193,6 +208,7 @@ impl RealFile {
     }
 
     fn write_now(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
+        self.written.fetch_add(total(slices) as u64, Ordering::Relaxed);
         self.calls.write_all(&self.file, offset, slices)
     }
 }

@@ -5,6 +5,7 @@ use crate::disk::system::{FileExt, open_directory, sync_names};
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// What the file system guarantees about a file's space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,25 +20,40 @@ pub(super) enum Space {
     Unknown,
 }
 
-/// Fills a file with zeroes, and calls `sync` after each [`STEP_BYTES`] and at the end.
+/// The shortest step of zeroes.
+const STEP_BYTES_MIN: u64 = STEP_BYTES / 8;
+
+/// Fills a file with zeroes, and calls `sync` after each step.
+///
+/// The log's syncs wait for a step, so steps are short while it writes little. They have twice the
+/// bytes that the log wrote during the step before, so that the file is ready when the log needs
+/// it. While the log is idle, they grow to [`STEP_BYTES`]. `written` counts the bytes of the log
+/// and its snapshots.
 pub(super) fn write_zeroes(
     file: &fs::File,
     bytes: u64,
+    written: &AtomicU64,
     mut sync: impl FnMut(&fs::File) -> io::Result<()>,
 ) -> io::Result<()> {
     // Not more at a time: see "large folios" in `docs/wal-format.md`.
     const ZEROES: &[u8] = &[0; 64 << 10];
-    let mut at = 0;
-    while at < bytes {
-        let rest = usize::try_from(bytes - at).unwrap_or(usize::MAX);
-        let piece = &ZEROES[..rest.min(ZEROES.len())];
-        file.write_all_at(piece, at)?;
-        at += piece.len() as u64;
-        if at.is_multiple_of(STEP_BYTES) && at < bytes {
-            sync(file)?;
+    let (mut at, mut step) = (0, STEP_BYTES_MIN);
+    loop {
+        let (end, before) = (bytes.min(at + step), written.load(Relaxed));
+        while at < end {
+            let rest = usize::try_from(bytes - at).unwrap_or(usize::MAX);
+            let piece = &ZEROES[..rest.min(ZEROES.len())];
+            file.write_all_at(piece, at)?;
+            at += piece.len() as u64;
         }
+        sync(file)?;
+        if at == bytes {
+            return Ok(());
+        }
+        let meanwhile = written.load(Relaxed) - before;
+        step =
+            (2 * if meanwhile == 0 { step } else { meanwhile }).clamp(STEP_BYTES_MIN, STEP_BYTES);
     }
-    sync(file)
 }
 
 /// Makes a directory and its missing parents. `sync` is called for the parent of each new one, to
@@ -69,12 +85,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeroes_are_synced_in_steps() {
+    fn zeroes_are_synced_in_steps_that_follow_what_the_log_writes() {
         let path = std::env::temp_dir().join(format!("holm-wal-zeroes-{}", std::process::id()));
         let (file, mut synced) = (fs::File::create(&path).expect("made"), Vec::new());
-        let sync = |file: &fs::File| file.metadata().map(|metadata| synced.push(metadata.len()));
-        write_zeroes(&file, 2 * STEP_BYTES + 7, sync).expect("written");
-        assert_eq!(synced, [STEP_BYTES, 2 * STEP_BYTES, 2 * STEP_BYTES + 7]);
+        let (written, mut log_kib) = (AtomicU64::new(5), [0, 0, 0, 0, 1, 200, 9_000].into_iter());
+        let sync = |file: &fs::File| {
+            written.fetch_add(log_kib.next().unwrap_or(0) << 10, Relaxed);
+            file.metadata().map(|metadata| synced.push(metadata.len() - synced.iter().sum::<u64>()))
+        };
+        let steps = [256, 512, 1024, 2048, 2048, 256, 448, 2048, 7].map(|kib| kib << 10);
+        write_zeroes(&file, steps.iter().sum(), &written, sync).expect("written");
+        assert_eq!(synced, steps);
         fs::remove_file(path).expect("there");
     }
 
