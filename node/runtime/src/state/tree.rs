@@ -2,6 +2,7 @@
 //! clone still has is copied before it changes. So the state is frozen for a snapshot at once,
 //! however large it is.
 
+mod iter;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -9,8 +10,6 @@ mod tests;
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
-use std::ops::Bound::{self, Excluded, Included, Unbounded};
-use std::slice;
 use std::sync::Arc;
 pub(crate) use stored::{deserialize_rows, serialize_rows};
 
@@ -43,20 +42,6 @@ impl<K, V> Tree<K, V> {
 
     pub(crate) const fn is_empty(&self) -> bool {
         self.len == 0
-    }
-
-    pub(crate) fn iter(&self) -> Iter<'_, K, V> {
-        let mut iter = Iter { above: Vec::new(), leaf: [].iter() };
-        iter.descend(&self.root);
-        iter
-    }
-
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
-        self.iter().map(|(key, _)| key)
-    }
-
-    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
-        self.iter().map(|(_, value)| value)
     }
 
     pub(crate) fn first(&self) -> Option<(&K, &V)> {
@@ -107,36 +92,6 @@ impl<K, V> Tree<K, V> {
         K: Borrow<Q>,
     {
         self.get_key_value(key).is_some()
-    }
-
-    /// The rows from this key on.
-    pub(crate) fn range<Q: Ord + ?Sized>(&self, from: Bound<&Q>) -> Iter<'_, K, V>
-    where
-        K: Borrow<Q>,
-    {
-        self.skip(|key| match from {
-            Included(from) => key.borrow() < from,
-            Excluded(from) => key.borrow() <= from,
-            Unbounded => false,
-        })
-    }
-
-    /// The rows after those for which `is_before` holds.
-    pub(crate) fn skip(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
-        let (mut above, mut node) = (Vec::new(), &self.root);
-        loop {
-            match &**node {
-                Subtree::Leaf(rows) => {
-                    let at = rows.partition_point(|(key, _)| is_before(key));
-                    return Iter { above, leaf: rows[at..].iter() };
-                }
-                Subtree::Branch(children) => {
-                    let at = children[1..].partition_point(|(key, _)| is_before(key));
-                    above.push(children[at + 1..].iter());
-                    node = &children[at].1;
-                }
-            }
-        }
     }
 }
 
@@ -371,46 +326,6 @@ fn join<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at: usize) {
     {
         let (key, right) = children.remove(left + 1);
         Arc::make_mut(&mut children[left].1).append(key, Arc::unwrap_or_clone(right));
-    }
-}
-
-/// The rows in their order.
-pub(crate) struct Iter<'a, K, V> {
-    /// The rest of each branch above the leaf.
-    above: Vec<slice::Iter<'a, Child<K, V>>>,
-    leaf: slice::Iter<'a, (K, V)>,
-}
-
-impl<'a, K, V> Iter<'a, K, V> {
-    fn descend(&mut self, mut node: &'a Arc<Subtree<K, V>>) {
-        loop {
-            match &**node {
-                Subtree::Leaf(rows) => {
-                    self.leaf = rows.iter();
-                    return;
-                }
-                Subtree::Branch(children) => {
-                    self.above.push(children[1..].iter());
-                    node = &children[0].1;
-                }
-            }
-        }
-    }
-}
-
-impl<'a, K, V> Iterator for Iter<'a, K, V> {
-    type Item = (&'a K, &'a V);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Some((key, value)) = self.leaf.next() {
-                return Some((key, value));
-            }
-            match self.above.last_mut()?.next() {
-                Some((_, node)) => self.descend(node),
-                None => drop(self.above.pop()),
-            }
-        }
     }
 }
 
