@@ -3,13 +3,16 @@
 //! Rows may have a time at which they expire.
 
 mod block;
+mod builder;
 mod deadlines;
 #[cfg(test)]
 mod tests;
 pub(crate) mod varint;
 
 use crate::state::tree::Tree;
-use block::{Block, Pair, row_bytes};
+use block::{Block, Pair};
+pub(crate) use builder::Builder;
+use builder::Packer;
 use bytes::Bytes;
 pub(crate) use deadlines::NEVER;
 use deadlines::{Deadlines, DueOf};
@@ -126,7 +129,7 @@ impl PackedMap {
                 return before;
             }
             self.deadlines.unlist(boundary, block);
-            pack(block.iter()).collect()
+            Packer::pack(block.iter())
         };
         let mut first = Some(boundary.clone());
         for mut part in parts {
@@ -156,24 +159,31 @@ impl PackedMap {
         Some(before)
     }
 
-    /// Gives each row, in order, the value that `rewrite` appends to a buffer. No block is
-    /// split, so values should not grow much. From now on, rows expire as `due_of` says.
+    /// Replaces the start of each value, in order. `rewrite` appends the new start to a buffer, and
+    /// returns the length of the old one. No block is split, so values should not grow much. From
+    /// now on, rows expire as `due_of` says.
     pub(crate) fn rewritten(
         mut self,
         due_of: DueOf,
-        mut rewrite: impl FnMut(Pair<'_>, &mut Vec<u8>),
+        mut rewrite: impl FnMut(Pair<'_>, &mut Vec<u8>) -> usize,
     ) -> Self {
-        let (mut values, mut ranges) = (Vec::new(), Vec::new());
+        let (mut starts, mut changes, mut packer) = (Vec::new(), Vec::new(), Packer::default());
         self.blocks.for_each_mut(|block| {
-            values.clear();
-            ranges.clear();
+            starts.clear();
+            changes.clear();
             for row in block.prefetch().iter() {
-                let start = values.len();
-                rewrite(row, &mut values);
-                ranges.push(start..values.len());
+                let (from, old_len) = (starts.len(), rewrite(row, &mut starts));
+                changes.push((from..starts.len(), old_len));
             }
-            let rows = block.iter().zip(&ranges);
-            *block = Block::of(rows.map(|((key, _), range)| (key, &values[range.clone()])));
+            let new = changes.iter().map(|(range, old_len)| (&starts[range.clone()], *old_len));
+            if new.clone().all(|(start, old_len)| start.len() == old_len) {
+                block.overwrite(new.map(|(start, _)| start));
+            } else {
+                for ((key, value), (start, old_len)) in block.iter().zip(new) {
+                    packer.push(key, [start, &value[old_len..]]);
+                }
+                *block = packer.take();
+            }
             block.due = block.earliest(due_of);
         });
         Self { deadlines: Deadlines::of(&self.blocks, due_of), ..self }
@@ -185,26 +195,6 @@ impl PackedValue<'_> {
     pub(crate) fn share(&self, part: &[u8]) -> Bytes {
         self.block.share(part)
     }
-}
-
-/// Packs sorted rows into blocks.
-fn pack<K: AsRef<[u8]>, V: AsRef<[u8]>>(
-    rows: impl Iterator<Item = (K, V)>,
-) -> impl Iterator<Item = Block> {
-    let mut rows = rows.map(|row| (row_bytes((row.0.as_ref(), row.1.as_ref())), row)).peekable();
-    let mut taken = Vec::with_capacity(FILLED.rows as usize);
-    std::iter::from_fn(move || {
-        let (mut used, first) = rows.next()?;
-        taken.clear();
-        taken.push(first);
-        while taken.len() < FILLED.rows as usize
-            && let Some((bytes, row)) = rows.next_if(|(bytes, _)| used + bytes <= FILLED.bytes)
-        {
-            used += bytes;
-            taken.push(row);
-        }
-        Some(Block::of(taken.iter().map(|(key, value)| (key.as_ref(), value.as_ref()))))
-    })
 }
 
 impl Size {
@@ -227,28 +217,8 @@ impl Boundary {
     }
 }
 
-impl<K: AsRef<[u8]>, V: AsRef<[u8]>> FromIterator<(K, V)> for PackedMap {
-    /// Sorted rows, as in a snapshot, are packed without a search. None of them expires.
-    fn from_iter<I: IntoIterator<Item = (K, V)>>(rows: I) -> Self {
-        let (mut rows, mut last, mut len) = (rows.into_iter().fuse().peekable(), Vec::new(), 0);
-        let sorted = std::iter::from_fn(|| {
-            let row = rows.next_if(|(key, _)| len == 0 || *last < *key.as_ref())?;
-            row.0.as_ref().clone_into(&mut last);
-            len += 1;
-            Some(row)
-        });
-        let mut blocks = pack(sorted);
-        let first = (Boundary::default(), blocks.next().unwrap_or_default());
-        let others = blocks.map(|block| (Boundary::of_block(&block), block));
-        let blocks = std::iter::once(first).chain(others).collect();
-        let mut map = Self { deadlines: Deadlines::of(&blocks, |_| NEVER), blocks, len };
-        rows.for_each(|(key, value)| map.insert(key.as_ref(), value.as_ref()));
-        map
-    }
-}
-
 impl Default for PackedMap {
     fn default() -> Self {
-        std::iter::empty::<Pair<'_>>().collect()
+        Builder::default().finish()
     }
 }

@@ -128,6 +128,18 @@ impl Block {
         }
     }
 
+    /// Overwrites the start of each value.
+    pub(super) fn overwrite<'a>(&mut self, starts: impl Iterator<Item = &'a [u8]>) {
+        let (keys, mut values) =
+            Arc::make_mut(&mut self.bytes).split_at_mut(self.keys_end as usize);
+        let mut at = 0;
+        for start in starts {
+            let from = values.len() - read_head(keys, &mut at).1;
+            let value = values.split_off_mut(from..).expect("it is in the block");
+            value[..start.len()].copy_from_slice(start);
+        }
+    }
+
     /// Puts a row, or none, in the place that `find` has returned.
     pub(super) fn replace(&mut self, span: &Span, row: Option<Pair<'_>>) {
         let value = row.map_or(&[][..], |(_, value)| value);

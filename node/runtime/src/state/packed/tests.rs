@@ -1,5 +1,6 @@
 //! A packed map against a `BTreeMap`, with rows of all sizes.
 
+use super::block::row_bytes;
 use super::*;
 use holm_raft_core::split_mix;
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 /// A row expires at the time in its first byte.
 fn expiring(map: PackedMap) -> PackedMap {
     let due_of: DueOf = |value| value.first().map_or(NEVER, |byte| u64::from(*byte));
-    map.rewritten(due_of, |(_, value), to| to.extend(value))
+    map.rewritten(due_of, |_, _| 0)
 }
 
 fn check(map: &PackedMap, model: &Model) {
@@ -60,6 +61,25 @@ fn it_does_what_a_btree_map_does_and_clones_stay_as_they_were() {
         model.keys().for_each(|key| map.remove(key, |_| ()).unwrap());
         assert_eq!((map.len(), map.blocks.len(), map.due()), (0, 1, None));
     }
+}
+
+#[test]
+fn the_starts_of_values_are_replaced_by_longer_shorter_and_equally_long_ones() {
+    let before: Model = (0..=255).map(|key| (vec![key], vec![key; 2 + key as usize])).collect();
+    let map: PackedMap = before.iter().collect();
+    // Most blocks keep all their lengths.
+    let start = |key: &[u8]| vec![!key[0]; [2, 0, 3].get(key[0] as usize % 99).map_or(2, |it| *it)];
+    let rewritten = map.clone().rewritten(
+        |_| NEVER,
+        |(key, _), to| {
+            to.extend(start(key));
+            2
+        },
+    );
+    let after =
+        before.iter().map(|(key, value)| (key.clone(), [&start(key), &value[2..]].concat()));
+    check(&rewritten, &after.collect());
+    check(&map, &before);
 }
 
 #[test]

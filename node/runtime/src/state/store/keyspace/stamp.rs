@@ -11,8 +11,6 @@ use crate::state::packed::{NEVER, varint};
 /// with their revisions, all blocks would move, and leave holes in the heap.
 const SHORT_BIAS: u64 = 1 << 7;
 const LONG_BIAS: u64 = 1 << 28;
-/// Three varints.
-const BYTES_MAX: usize = 30;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stamp {
@@ -21,14 +19,7 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    /// The row of this value.
-    pub(super) fn join(self, value: &[u8]) -> Vec<u8> {
-        let mut row = Vec::with_capacity(BYTES_MAX + value.len());
-        self.write(value, &mut row);
-        row
-    }
-
-    /// Appends that row.
+    /// Appends the row of this value.
     pub(super) fn write(self, value: &[u8], to: &mut Vec<u8>) {
         let mut write = |number| varint::write(number, |byte| to.push(byte));
         write(2 * self.slot.nth + u64::from(self.due_ms.is_some()) + SHORT_BIAS);

@@ -3,10 +3,12 @@
 
 use super::journal::{Journal, Slot};
 use super::{Key, Keyspace, Removals, Stamp, Versioned};
-use crate::state::packed::PackedMap;
+use crate::state::packed::{Builder, PackedMap};
 use crate::state::table;
 use crate::state::tree::{deserialize_rows, serialize_rows};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+const NUMBER_BYTES: usize = size_of::<u64>();
 
 pub(crate) type Lifetimes<D = Times> = table::stored::Lifetimes<Key, D>;
 
@@ -37,11 +39,12 @@ impl Keyspace {
 
     pub(crate) fn restored(revision: u64, Values(rows): Values, lifetimes: Lifetimes) -> Self {
         let Lifetimes { forgotten, removed, due: Times(times) } = lifetimes;
-        let (written, nths) = journal_of(&rows);
-        let (mut nths, mut times, mut expiring) = (nths.into_iter(), times.iter().peekable(), 0);
+        let (written, names) = journal_of(&rows);
+        let (mut at, mut times, mut expiring) = (0, times.iter().peekable(), 0);
         let rows = rows.rewritten(Stamp::due_of, |(key, row), to| {
             let (mut stamp, value) = Stamp::split(row);
-            stamp.slot.nth = nths.next().expect("each row has one");
+            stamp.slot.nth = number(&names[at..]);
+            at += NUMBER_BYTES + key.len();
             while let Some((named, time)) = times.next_if(|(named, _)| *named <= key) {
                 if named == key {
                     stamp.due_ms = time.try_into().ok().map(u64::from_le_bytes);
@@ -49,7 +52,8 @@ impl Keyspace {
                     break;
                 }
             }
-            stamp.write(value, to);
+            stamp.write(&[], to);
+            row.len() - value.len()
         });
         let removed = Removals::restored(removed, forgotten);
         Self {
@@ -64,22 +68,36 @@ impl Keyspace {
     }
 }
 
-/// The journal of these rows, and the `nth` of each row's slot.
-fn journal_of(rows: &PackedMap) -> (Journal, Vec<u64>) {
-    let mut order = Vec::with_capacity(rows.len());
-    for (at, (key, row)) in rows.iter().enumerate() {
-        order.push((Stamp::split(row).0.slot.revision, at, key));
+/// The journal of these rows. Also returns their names in one buffer, each after the `nth` of its
+/// slot.
+///
+/// The journal needs the names by revision, and so jumps around in memory. With this buffer that is
+/// one jump for each name.
+fn journal_of(rows: &PackedMap) -> (Journal, Vec<u8>) {
+    let (mut order, mut names) = (Vec::with_capacity(rows.len()), Vec::new());
+    for (key, row) in rows.iter() {
+        order.push((Stamp::split(row).0.slot.revision, names.len()));
+        // Its length stands in for the `nth`, until that is known.
+        names.extend_from_slice(&(key.len() as u64).to_le_bytes());
+        names.extend_from_slice(key);
     }
-    order.sort_unstable_by_key(|(revision, at, _)| u128::from(*revision) << 64 | *at as u128);
-    let (mut journal, mut nths) = (Journal::default(), vec![0; rows.len()]);
+    order.sort_unstable_by_key(|(revision, at)| u128::from(*revision) << 64 | *at as u128);
+    let mut journal = Journal::default();
     for some in order.chunks(64) {
-        // The names are all over the memory: fetch many at once.
-        std::hint::black_box(some.iter().filter_map(|(.., key)| key.first().copied()).max());
-        for (revision, at, key) in some {
-            nths[*at] = journal.push(*revision, key).nth;
+        // Fetches many names at once.
+        std::hint::black_box(some.iter().map(|(_, at)| names[*at]).max());
+        for (revision, at) in some {
+            let (head, rest) = names[*at..].split_at_mut(NUMBER_BYTES);
+            let len = usize::try_from(number(head)).expect("it was a length");
+            head.copy_from_slice(&journal.push(*revision, &rest[..len]).nth.to_le_bytes());
         }
     }
-    (journal, nths)
+    (journal, names)
+}
+
+/// The number before a name in that buffer.
+fn number(bytes: &[u8]) -> u64 {
+    u64::from_le_bytes(*bytes.first_chunk().expect("each name has one"))
 }
 
 /// Only the map of values.
@@ -111,10 +129,13 @@ impl<'de> Deserialize<'de> for Values {
 
 impl FromIterator<(String, Versioned)> for Values {
     fn from_iter<I: IntoIterator<Item = (String, Versioned)>>(rows: I) -> Self {
-        let pack = |(key, Versioned { value, revision })| {
-            (key, Stamp { slot: Slot { revision, nth: 0 }, due_ms: None }.join(&value))
-        };
-        Self(rows.into_iter().map(pack).collect())
+        let (mut builder, mut row) = (Builder::default(), Vec::new());
+        rows.into_iter().for_each(|(key, Versioned { value, revision })| {
+            row.clear();
+            Stamp { slot: Slot { revision, nth: 0 }, due_ms: None }.write(&value, &mut row);
+            builder.push(key.as_bytes(), &row);
+        });
+        Self(builder.finish())
     }
 }
 
