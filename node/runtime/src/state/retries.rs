@@ -13,6 +13,7 @@ use crate::state::answer::Failed;
 use crate::state::envelope::{Key, SessionPlace};
 use crate::state::expiring::{Entry, Expiring};
 use crate::state::tree::Tree;
+use bytes::Bytes;
 use holm_raft_core::{Index, LogTime};
 use serde::{Deserialize, Serialize};
 
@@ -36,10 +37,11 @@ const KEY_BYTES: u64 = 64;
 /// What a session's reply weighs besides its bytes.
 const REPLY_BYTES: u64 = 32;
 
-/// The replies that are kept. Snapshots hold them in this order.
+/// The replies that are kept. Snapshots hold them in this order. Keys and replies are `Bytes`,
+/// because serde would encode a `Vec` one byte at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retries {
-    pub(super) keys: Expiring<Vec<u8>, Keyed>,
+    pub(super) keys: Expiring<Bytes, Keyed>,
     /// By the index of the entry that opened each.
     pub(super) sessions: Expiring<u64, Session>,
 }
@@ -48,7 +50,7 @@ pub struct Retries {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FirstReply {
     /// Encoded with postcard.
-    pub(crate) reply: Vec<u8>,
+    pub(crate) reply: Bytes,
     /// Where the command was applied.
     pub(crate) index: u64,
 }
@@ -74,12 +76,18 @@ pub(super) struct Session {
     expires: u64,
 }
 
-impl Entry<Vec<u8>> for Keyed {
+impl FirstReply {
+    fn new(reply: Vec<u8>, index: Index) -> Self {
+        Self { reply: reply.into_boxed_slice().into(), index: index.0 }
+    }
+}
+
+impl Entry<Bytes> for Keyed {
     fn forgotten(&self) -> u64 {
         self.expires
     }
 
-    fn weight(&self, key: &Vec<u8>) -> u64 {
+    fn weight(&self, key: &Bytes) -> u64 {
         (key.len() + self.first.reply.len()) as u64 + KEY_BYTES
     }
 }
@@ -127,9 +135,10 @@ impl Retries {
     /// Keeps the reply to a command that has a key.
     pub fn remember(&mut self, key: &Key, now: LogTime, reply: Vec<u8>, index: Index) {
         let expires = now.0.saturating_add(key.retention);
-        let first = FirstReply { reply, index: index.0 };
+        let first = FirstReply::new(reply, index);
         let keyed = Keyed { fingerprint: key.fingerprint, first, expires };
-        self.keys.insert(key.bytes.to_vec(), keyed);
+        // A copy, or it would keep the memory of a whole batch of entries.
+        self.keys.insert(Bytes::copy_from_slice(&key.bytes), keyed);
     }
 
     /// Opens the session that the entry at this index asks for.
@@ -182,7 +191,7 @@ impl Retries {
         index: Index,
     ) {
         let remembered = self.sessions.change(&place.session.0, |session, bytes| {
-            let first = FirstReply { reply, index: index.0 };
+            let first = FirstReply::new(reply, index);
             *bytes += weight(&first);
             session.replies.insert(place.number, first);
         });

@@ -1,7 +1,6 @@
 //! Tests of what is kept for retries: each command is new once, forgotten by log time, bounded.
 
 use super::*;
-use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -13,7 +12,7 @@ fn restored(retries: &Retries) -> Retries {
 }
 
 fn first(reply: u8, index: u64) -> Known {
-    Ok(Some(FirstReply { reply: vec![reply], index }))
+    Ok(Some(FirstReply { reply: vec![reply].into(), index }))
 }
 
 fn key(name: impl Into<Bytes>, fingerprint: u8) -> Key {
