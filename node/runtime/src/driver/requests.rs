@@ -261,13 +261,18 @@ impl Driver {
 
     /// Gives these proposals to the core. Their envelopes share one allocation.
     pub(super) fn propose(&mut self, proposals: Vec<Proposal>) {
+        self.waiting.proposals_seen += proposals.len() as u64;
+        if self.raft.leader().is_none() {
+            // The core would refuse them too, but only after they were copied. Their callers try
+            // again and again.
+            return proposals.into_iter().for_each(|it| it.reply.fail(Failed::Refused));
+        }
         let (now, instant) = (self.read_clock(), Instant::now());
         let term = self.raft.glance().term;
         let bytes = |proposal: &Proposal| Envelope::bytes_max(&proposal.once, &proposal.command.0);
         let mut buffer = BytesMut::with_capacity(proposals.iter().map(bytes).sum());
         for Proposal { command, once, deadline, reply } in proposals {
             let number = self.waiting.number();
-            self.waiting.proposals_seen += 1;
             let repeats = if once.is_repeatable() { Repeats::Safely } else { Repeats::Never };
             let until = now.saturating_add(millis(deadline.saturating_duration_since(instant)));
             let pending = PendingProposal { until, term, index: None, repeats, reply };
