@@ -179,9 +179,13 @@ impl<B: Borrow<Body>> Envelope<B> {
 impl Envelope {
     /// At most how many bytes an envelope with these parts has.
     pub(crate) fn bytes_max(once: &Once, body: &Body) -> usize {
+        // By the picture above. Of the kinds of `once`, a key has the most fixed bytes.
+        const HEAD: usize = 3 + 8 + 8;
+        const KEY: usize = 8 + 16 + 1;
+        const FENCE: usize = 2 + 8;
         let key = if let Once::Keyed(key) = once { key.bytes.len() } else { 0 };
-        let fence = if let Body::Fenced(fence, _) = body { 10 + fence.key.len() } else { 0 };
-        19 + 25 + key + fence + body.bytes().len()
+        let fence = if let Body::Fenced(fence, _) = body { FENCE + fence.key.len() } else { 0 };
+        HEAD + KEY + key + fence + body.bytes().len()
     }
 
     /// The envelope in these bytes, or `None` if this build can't read them.

@@ -125,24 +125,18 @@ impl Output {
             self.date = (seconds, httpdate::fmt_http_date(now));
         }
         self.bytes.clear();
-        let reason = head.status.canonical_reason().unwrap_or_default();
-        for part in ["HTTP/1.1 ", head.status.as_str(), " ", reason, "\r\n"] {
-            self.bytes.extend_from_slice(part.as_bytes());
-        }
+        let mut append = |parts: &[&[u8]]| parts.iter().for_each(|part| self.bytes.extend(*part));
+        let (code, reason) = (head.status.as_str(), head.status.canonical_reason().unwrap_or(""));
+        append(&[b"HTTP/1.1 ", code.as_bytes(), b" ", reason.as_bytes(), b"\r\n"]);
         for (name, value) in &head.headers {
-            for part in [name.as_ref(), &b": "[..], value.as_bytes(), b"\r\n"] {
-                self.bytes.extend_from_slice(part);
-            }
+            append(&[name.as_ref(), b": ", value.as_bytes(), b"\r\n"]);
         }
         if ![StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&head.status) {
-            for part in ["content-length: ", itoa::Buffer::new().format(body.len()), "\r\n"] {
-                self.bytes.extend_from_slice(part.as_bytes());
-            }
+            let mut digits = itoa::Buffer::new();
+            append(&[b"content-length: ", digits.format(body.len()).as_bytes(), b"\r\n"]);
         }
         let (short, long) = body.split_at(if body.len() <= BYTES_MAX { body.len() } else { 0 });
-        for part in [b"date: ", self.date.1.as_bytes(), b"\r\n\r\n", short] {
-            self.bytes.extend_from_slice(part);
-        }
+        append(&[b"date: ", self.date.1.as_bytes(), b"\r\n\r\n", short]);
         [&self.bytes, long]
     }
 }

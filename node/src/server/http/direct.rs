@@ -11,8 +11,8 @@ use crate::web::access::{ForwardedClient, Role};
 use axum::Router;
 use axum::body::{Bytes, HttpBody};
 use axum::extract::{FromRequest, Path, RawQuery, Request, State};
+use axum::http::Method;
 use axum::http::header::AUTHORIZATION;
-use axum::http::{HeaderValue, Method};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::node::Node;
@@ -136,11 +136,7 @@ impl Direct {
             Location::Anywhere => self.answer_here(request),
             Location::Here(member) => {
                 let answering = self.answer_here(request);
-                Box::pin(async move {
-                    let mut response = answering.await;
-                    response.headers_mut().insert(SERVED_BY, HeaderValue::from(member));
-                    response
-                })
+                Box::pin(async move { served_by(Some(member), answering.await) })
             }
             Location::Elsewhere => Box::pin(self.clone().forward(points.clone(), request)),
         }
@@ -154,15 +150,14 @@ impl Direct {
         body: Bytes,
     ) -> Option<impl Future<Output = Response>> {
         let frequent = Frequent::of(request)?;
-        let served_by = match self.points.as_ref().map(|points| points.locate(request)) {
+        let member = match self.points.as_ref().map(|points| points.locate(request)) {
             None | Some(Location::Anywhere) => None,
             Some(Location::Here(member)) => Some(member),
             Some(Location::Elsewhere) => return None,
         };
         Some(async move {
-            let mut response = handle(&self.app, frequent, request, Some(body)).await;
-            response.headers_mut().extend(served_by.map(|member| (SERVED_BY, member.into())));
-            response
+            let response = handle(&self.app, frequent, request, Some(body)).await;
+            served_by(member, response)
         })
     }
 
@@ -212,6 +207,14 @@ impl Direct {
             Some(runtime) => run_on(runtime, answering).await,
         }
     }
+}
+
+/// Says in the answer which member has served it, if the request was for a certain one.
+fn served_by(member: Option<u64>, mut response: Response) -> Response {
+    if let Some(member) = member {
+        response.headers_mut().insert(SERVED_BY, member.into());
+    }
+    response
 }
 
 /// Checks, answers and counts a frequent request. Its body is `whole`, or else still in `request`.

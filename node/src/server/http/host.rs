@@ -1,7 +1,7 @@
 //! The host that a request names, as a defence against DNS rebinding. A member on loopback without
 //! tokens trusts everybody on the machine, but not the web pages that they open. A page whose
 //! domain resolves to this machine counts as the same origin, so its reads carry no `Origin`. They
-//! still name its domain as their host, and [`Names`] accepts only known hosts.
+//! still name its domain as their host, and [`KnownHosts`] accepts only known hosts.
 
 use crate::rendezvous::http::Hosts;
 use crate::web::answer::Problem;
