@@ -3,6 +3,7 @@
 
 mod descriptors;
 mod jobs;
+mod lock;
 pub(crate) mod map;
 pub(crate) mod memory;
 pub(crate) mod real;

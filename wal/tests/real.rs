@@ -167,6 +167,20 @@ fn a_torn_tail_of_a_real_file_is_cut_wiped_and_appended_behind() {
     assert_eq!((recovered.last, recovered.torn), (entry(3, 0).id, None));
 }
 
+/// Between `fork` and `exec`, a child has all descriptors of its parent.
+#[cfg(unix)]
+#[test]
+fn a_directory_opens_again_at_once_while_another_thread_starts_programs() {
+    let path = directory("children");
+    let starting = std::thread::spawn(|| {
+        (0..200).for_each(|_| assert!(Command::new("true").status().expect("run").success()));
+    });
+    while !starting.is_finished() {
+        drop(disk(&path));
+    }
+    starting.join().expect("all have run");
+}
+
 #[test]
 fn a_job_that_panics_is_an_error_and_the_disk_goes_on() {
     let disk = disk(&directory("panics"));

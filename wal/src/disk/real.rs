@@ -4,6 +4,7 @@
 
 use crate::disk::descriptors::Descriptors;
 use crate::disk::jobs::Jobs;
+use crate::disk::lock::DirectoryLock;
 use crate::disk::map::Map;
 use crate::disk::space::{Space, make_directory, sync_directory, write_zeroes};
 use crate::disk::system::{Calls, FileExt, identity};
@@ -28,7 +29,7 @@ pub struct RealDisk {
     path: PathBuf,
     calls: Calls,
     writes: WriteMode,
-    lock: Arc<fs::File>,
+    lock: Arc<DirectoryLock>,
     descriptors: Descriptors,
     /// The open files by identity: a file has one map and one buffer, however often it is opened.
     open: Mutex<BTreeMap<(u64, u64), Weak<RealFile>>>,
@@ -59,7 +60,7 @@ struct RealFile {
     buffer: WriteBuffer,
     written: Arc<AtomicU64>,
     /// Keeps the directory locked while a file can still be written to.
-    _lock: Arc<fs::File>,
+    _lock: Arc<DirectoryLock>,
 }
 
 impl RealDisk {
@@ -68,7 +69,6 @@ impl RealDisk {
     pub const JOBS_MAX: usize = 64;
     /// One for each of those five jobs, so that a sync never waits for another job.
     const THREADS: usize = 5;
-    const LOCK: &str = "lock";
 
     /// Opens the directory, making it if it is absent, and locks it.
     ///
@@ -79,20 +79,7 @@ impl RealDisk {
         let path = path.as_ref().to_owned();
         let name = path.display().to_string();
         make_directory(&path, sync_directory).map_err(Error::io("making", &name))?;
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(path.join(Self::LOCK))
-            .map_err(Error::io("opening the lock file in", &name))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(fs::TryLockError::WouldBlock) => return Err(Error::Locked { path }),
-            Err(fs::TryLockError::Error(source)) => {
-                return Err(Error::io("locking", &name)(source));
-            }
-        }
-        let lock = Arc::new(lock);
+        let lock = Arc::new(DirectoryLock::take(&path)?);
         let descriptors = Descriptors::of(&path).map_err(Error::io("opening", &name))?;
         let jobs = Arc::new(Jobs::new(Self::JOBS_MAX));
         let threads = (0..Self::THREADS)
@@ -267,7 +254,7 @@ impl Disk for RealDisk {
             // Names that are not UTF-8 are not Holm's.
             names.extend(entry.file_name().into_string().ok().filter(|_| is_file));
         }
-        names.retain(|name| name != Self::LOCK);
+        names.retain(|name| name != DirectoryLock::NAME);
         names.sort_unstable();
         Ok(names)
     }
