@@ -8,7 +8,6 @@ use super::{Boundary, FILLED, NEVER, PackedMap};
 /// Sorted rows are packed without a search. None of them expires.
 #[derive(Default)]
 pub(crate) struct Builder {
-    blocks: Vec<Block>,
     packer: Packer,
     /// How many rows were packed.
     len: usize,
@@ -16,9 +15,10 @@ pub(crate) struct Builder {
     others: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// The rows of the next block.
+/// The filled blocks, and the rows of the next one.
 #[derive(Default)]
 pub(super) struct Packer {
+    filled: Vec<Block>,
     bytes: Vec<u8>,
     /// Where each row's key begins, where its value begins, and where that ends.
     rows: Vec<[usize; 3]>,
@@ -31,14 +31,13 @@ impl Builder {
         if self.packer.rows().next_back().is_some_and(|(last, _)| last >= key) {
             return self.others.push((key.to_vec(), value.to_vec()));
         }
-        self.blocks.extend(self.packer.make_room((key, value)));
-        self.packer.push(key, [value, &[]]);
+        self.packer.add((key, value));
         self.len += 1;
     }
 
-    pub(crate) fn finish(mut self) -> PackedMap {
+    pub(crate) fn finish(self) -> PackedMap {
         let mut first = Some(Boundary::default());
-        let blocks = self.blocks.into_iter().chain([self.packer.take()]);
+        let blocks = self.packer.finish().into_iter();
         let blocks = blocks
             .map(|block| (first.take().unwrap_or_else(|| Boundary::of_block(&block)), block))
             .collect();
@@ -52,23 +51,29 @@ impl Builder {
 impl Packer {
     /// Packs sorted rows into blocks.
     pub(super) fn pack<'a>(rows: impl Iterator<Item = Pair<'a>>) -> Vec<Block> {
-        let (mut packer, mut blocks) = (Self::default(), Vec::new());
-        for row @ (key, value) in rows {
-            blocks.extend(packer.make_room(row));
-            packer.push(key, [value, &[]]);
-        }
-        blocks.push(packer.take());
-        blocks
+        let mut packer = Self::default();
+        rows.for_each(|row| packer.add(row));
+        packer.finish()
     }
 
-    /// Returns the block of the rows so far, if this one does not fit into it.
-    fn make_room(&mut self, row: Pair<'_>) -> Option<Block> {
+    /// Adds a row, to a new block if this one is filled.
+    fn add(&mut self, row @ (key, value): Pair<'_>) {
         let is_filled =
             self.rows.len() == FILLED.rows as usize || self.used + row_bytes(row) > FILLED.bytes;
-        (is_filled && !self.rows.is_empty()).then(|| self.take())
+        if is_filled && !self.rows.is_empty() {
+            let block = self.take();
+            self.filled.push(block);
+        }
+        self.push(key, [value, &[]]);
     }
 
-    /// Adds a row whose value has these two parts.
+    fn finish(mut self) -> Vec<Block> {
+        let last = self.take();
+        self.filled.push(last);
+        self.filled
+    }
+
+    /// Adds a row whose value has these two parts, however full the block is.
     pub(super) fn push(&mut self, key: &[u8], value: [&[u8]; 2]) {
         let start = self.bytes.len();
         for part in [key, value[0], value[1]] {
