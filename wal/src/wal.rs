@@ -265,6 +265,12 @@ impl Wal {
         self.segments.iter().map(|segment| segment.used as u64).sum()
     }
 
+    /// How many segments it has. A new one gets its file name with the next sync.
+    #[must_use]
+    pub fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
     /// Running totals of [`Entry::weight`] from the log's start: pairs of an index and the weight
     /// of all entries up to it. At most `marks_max` pairs, evenly spaced; the last is for the last
     /// entry. O(entries).

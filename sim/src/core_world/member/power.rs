@@ -2,6 +2,7 @@
 //! the log has changed its files or written a term, when durability matters most.
 
 use super::Member;
+use super::running::Running;
 use crate::core_world::random::Random;
 
 /// Whether a member's machine has power.
@@ -23,7 +24,7 @@ pub(super) struct PowerCuts {
 enum When {
     /// After at most this many disk operations.
     Within(u64, Random),
-    /// This many operations after the log's files differ from `known`.
+    /// This many operations after the log's files differ from `known`, or it has begun a segment.
     Files { known: Vec<String>, soon: u64 },
     /// Right after a batch with a term and entries, which is torn.
     Terms,
@@ -45,13 +46,20 @@ impl Member {
     /// Cuts the power `soon` operations after the log has next created or deleted a file, `cuts`
     /// times.
     pub(in crate::core_world) fn cut_power_at_files(&mut self, soon: u64, cuts: u64) {
-        let when = When::Files { known: self.files(), soon };
-        self.power_cuts = Some(PowerCuts { when, left: cuts, limit: u64::MAX });
+        self.cut_power_at(When::Files { known: self.files(), soon }, cuts);
     }
 
     /// Cuts the power right after a batch with a term and entries, `cuts` times.
     pub(in crate::core_world) fn cut_power_at_terms(&mut self, cuts: u64) {
-        self.power_cuts = Some(PowerCuts { when: When::Terms, left: cuts, limit: u64::MAX });
+        self.cut_power_at(When::Terms, cuts);
+    }
+
+    fn cut_power_at(&mut self, when: When, cuts: u64) {
+        // An earlier batch must not set off the cut. It does in schedules of version 2.
+        if let Some(running) = self.running.as_mut().filter(|running| !running.is_version_2()) {
+            running.wrote_mixed = false;
+        }
+        self.power_cuts = Some(PowerCuts { when, left: cuts, limit: u64::MAX });
     }
 
     fn files(&self) -> Vec<String> {
@@ -59,6 +67,14 @@ impl Member {
         names.retain(|name| name.starts_with("segment-"));
         names.sort_unstable();
         names
+    }
+
+    /// A new segment counts before it has its name: the job that names it also syncs it, and a cut
+    /// after that would be too late.
+    fn have_files_changed(&self, known: &[String]) -> bool {
+        let files = self.files();
+        let running = self.running.as_ref().filter(|running| !running.is_version_2());
+        files != known || running.is_some_and(|running| running.wal.segment_count() > files.len())
     }
 
     /// Stops the disk when it reaches the limit.
@@ -84,7 +100,7 @@ impl Member {
         let Some(PowerCuts { when, limit: u64::MAX, .. }) = &self.power_cuts else { return };
         let (soon, changed) = match when {
             When::Within(..) => return,
-            When::Files { known, soon } => (*soon, *known != self.files()),
+            When::Files { known, soon } => (*soon, self.have_files_changed(known)),
             When::Terms => (0, false),
         };
         let mixed = self.running.as_mut().is_some_and(|run| std::mem::take(&mut run.wrote_mixed));
@@ -128,5 +144,12 @@ impl Member {
         self.power_cuts = None;
         self.disk.stop_after(u64::MAX);
         power
+    }
+}
+
+impl Running {
+    /// Only those schedules have no commit note.
+    const fn is_version_2(&self) -> bool {
+        self.note.is_none()
     }
 }

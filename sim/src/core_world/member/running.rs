@@ -58,7 +58,7 @@ pub(in crate::core_world) struct Running {
     /// The applied index when a snapshot did not fit on the disk.
     no_room_at: Index,
     /// The commit index, saved for the next start. Not in schedules of version 2.
-    note: Option<CommitNote>,
+    pub(super) note: Option<CommitNote>,
     batches: u64,
     batches_synced: u64,
     /// The number of syncs that made something durable.
