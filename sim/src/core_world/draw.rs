@@ -40,7 +40,9 @@ impl Plan {
                 given.settle(&mut settings, random);
                 given.draw(random)
             }
-            None if emphasis.is_undisturbed() => topology::one_island(settings.members, random),
+            None if emphasis.is_undisturbed(&settings) => {
+                topology::one_island(settings.members, random)
+            }
             None => topology::draw(settings.members, settings.voters, random),
         };
         // Time-outs fit the network: an election time-out must be several round trips of the
@@ -146,7 +148,7 @@ fn faults(
     random: &mut Random,
 ) -> Vec<(u64, Happening)> {
     let mut happenings = Vec::new();
-    let calm = random.one_in(16) || emphasis.is_undisturbed();
+    let calm = random.one_in(16) || emphasis.is_undisturbed(settings);
     let classes = [Class::Link, Class::Process, Class::Disk, Class::Clock];
     for class in classes {
         let beyond = settings.beyond == 1;
@@ -227,7 +229,7 @@ fn operators(
     random: &mut Random,
 ) -> Vec<(u64, Happening)> {
     let mut happenings = Vec::new();
-    let class_on = random.below(100) < 60 && !emphasis.is_undisturbed();
+    let class_on = random.below(100) < 60 && !emphasis.is_undisturbed(settings);
     let words = Happening::WORDS.iter().filter(|(_, of, _)| *of == Class::Operator);
     for (word, ..) in words {
         let often = emphasis.is_often(word);

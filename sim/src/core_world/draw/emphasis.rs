@@ -18,6 +18,8 @@ pub(super) enum Emphasis {
     /// Power cuts during disk operations: for rare steps of the log, and crashes in the middle of
     /// them.
     Crashes,
+    /// Power cuts at new segments, rare enough that the log recycles files in between.
+    Recycling,
     /// Heavy writes, then a kill or a power cut, soon followed by a power cut.
     Cache,
     /// Leader changes, and power cuts while a member writes a term and entries together.
@@ -51,7 +53,8 @@ impl Emphasis {
             return Self::None;
         }
         let drawn = match random.below(26) {
-            0..=3 => Self::Crashes,
+            0..=2 => Self::Crashes,
+            3 => Self::Recycling,
             4 => Self::Terms,
             5..=7 => Self::Snapshots,
             8..=10 => Self::Groups,
@@ -83,11 +86,17 @@ impl Emphasis {
                 settings.turn = random.pick(&[0, 2_000, 20_000]);
                 settings.padding = random.pick(&[61, 900]);
             }
+            Self::Recycling => {
+                (settings.segment_bytes, settings.padding) = (2_048, 900);
+                (settings.snapshot_entries, settings.recent_entries) = (5, 0);
+            }
             Self::Terms => {
                 // A heartbeat announces a term before an entry does: with long turns, both are
                 // handled together.
                 settings.turn = random.pick(&[2_000, 20_000]);
                 settings.reorders = random.pick(&[0, 300_000]);
+                // A batch can only tear if it has several sectors.
+                (settings.padding, settings.append_entries_max) = (900, 64);
             }
             Self::Snapshots => {
                 settings.snapshot_entries = random.pick(&[5, 20]);
@@ -143,6 +152,8 @@ impl Emphasis {
             settings.snapshot_chunk_bytes = 4_096;
             settings.install_log_bytes_max = 400;
             settings.disk_high = random.pick(&[4_000, 20_000]);
+            // A crowd's entries then share one write.
+            settings.turn = 2_000;
         } else {
             (settings.segment_bytes, settings.padding) = (2_048, 900);
             settings.turn = random.pick(&[0, 2_000]);
@@ -154,7 +165,7 @@ impl Emphasis {
     /// Whether it makes this kind of happening frequent.
     pub(super) fn is_often(self, word: &str) -> bool {
         let often: &[&str] = match self {
-            Self::None => &[],
+            Self::None | Self::Recycling => &[],
             Self::Crashes => &["lights-out", "cut-at-files"],
             Self::Terms => &["cut-at-term", "isolate-leader"],
             Self::Snapshots => &["isolate", "isolate-leader", "transfer"],
@@ -173,9 +184,16 @@ impl Emphasis {
         matches!(self, Self::Groups | Self::Members | Self::Leases | Self::Echoes | Self::Room)
     }
 
-    /// Whether its stories need direct links between all members, and no faults besides them.
-    pub(super) fn is_undisturbed(self) -> bool {
-        self == Self::Late
+    /// Whether its stories get direct links between all members, and no random faults besides them.
+    /// One story always needs that. Others succeed more often with it, and get it in half the runs.
+    pub(super) const fn is_undisturbed(self, settings: &Settings) -> bool {
+        match self {
+            Self::Late => true,
+            Self::Recycling | Self::Terms | Self::Echoes | Self::Room | Self::Behind => {
+                settings.seed.is_multiple_of(2)
+            }
+            _ => false,
+        }
     }
 
     /// Its stories, starting once there is a leader.
@@ -186,6 +204,8 @@ impl Emphasis {
             let member = story.random.between(1, settings.members);
             let lasting = match self {
                 Self::Cache => story.found_and_lost(time, member),
+                Self::Recycling => story.renamed(time, member),
+                Self::Terms => story.missed_term(time, member),
                 Self::Quiet => story.covered(time, member),
                 Self::Echoes if story.random.one_in(2) => story.echoes(time, member),
                 Self::Echoes if story.random.one_in(2) => story.forwarded_again(time, member),
@@ -274,7 +294,7 @@ impl Story<'_> {
     fn behind(&mut self, time: u64, leader: u64) -> u64 {
         let member = self.another(leader);
         let time_out = self.time_out();
-        let (cut, lasting) = (time + 200_000, self.random.between(time_out, 3 * time_out));
+        let (cut, lasting) = (time + 200_000, self.random.between(2 * time_out, 3 * time_out));
         self.happenings.push((time, Happening::Transfer { member: leader }));
         for a in [leader, member] {
             for b in (1..=self.settings.members).filter(|b| ![leader, member].contains(b)) {
@@ -381,6 +401,27 @@ impl Story<'_> {
             self.happenings.push((time, Happening::LightsOut { member, operations, cuts }));
         }
         100_000
+    }
+
+    /// The power fails when a file has its name as a segment, but is not synced.
+    fn renamed(&mut self, time: u64, member: u64) -> u64 {
+        let soon = self.random.between(1, 2);
+        self.happenings.push((time, Happening::CutAtFiles { member, soon, cuts: 1 }));
+        0
+    }
+
+    /// A member is paused while the leader changes, so that it writes the new term and its entries
+    /// in one batch. The power fails during that.
+    fn missed_term(&mut self, time: u64, mut member: u64) -> u64 {
+        let lasting = 60_000;
+        for nth in 0..10 {
+            let (time, next) = (time + nth * 2 * lasting, self.another(member));
+            self.happenings.push((time, Happening::Pause { member, lasting }));
+            self.happenings.push((time, Happening::CutAtTerm { member, cuts: 1 }));
+            self.happenings.push((time + 1_000, Happening::Transfer { member: next }));
+            member = self.another(member);
+        }
+        20 * lasting
     }
 
     /// A member misses some entries, installs a snapshot of them, restarts, and is then to lead.
