@@ -61,7 +61,7 @@ extern crate std;
 // requests          §8, thesis §6.4  commands, and linearizable reads by rounds and by leases
 // writes            thesis §10.2     what waits for the disk
 //
-// config, interface, message and types declare what a driver sees.
+// config, interface, message and types declare what a driver sees; ready collects the effects.
 
 /// Gives each variant its name, and lists the names: nobody has to keep a second list.
 macro_rules! names {
@@ -96,6 +96,7 @@ mod mutation;
 mod progress;
 pub mod quorum;
 mod raft;
+mod ready;
 mod replication;
 mod requests;
 mod snapshot;

@@ -5,19 +5,19 @@
 use crate::config::{Config, ConfigError, Restored, Switch};
 use crate::election::{Candidate, PreCandidate, Rng};
 use crate::install_snapshot::Receiving;
-use crate::interface::{Dropped, Event, Fate, LogStart, Outbound, Ready};
+use crate::interface::{Dropped, Event, LogStart, Outbound};
 use crate::log::{Log, Weights};
-use crate::membership::{ChangeError, Membership};
+use crate::membership::Membership;
 use crate::message::{Ballot, Body, Message};
 use crate::mutation::bug;
+use crate::ready::Out;
 use crate::replication::Leader;
 use crate::requests::{Dedup, Forwarded, Lease};
-use crate::snapshot::{Chunk, SnapshotId};
-use crate::types::{EntryId, HardState, Index, MemberId, RequestNumber, Term, WriteNumber};
+use crate::snapshot::SnapshotId;
+use crate::types::{EntryId, HardState, MemberId, Term, WriteNumber};
 use crate::writes::Writes;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 
 /// One member's view of the protocol: a deterministic state machine over [`Event`]s.
 ///
@@ -84,16 +84,6 @@ pub(crate) struct Core {
     pub(crate) dropped: Dropped,
 }
 
-/// What the next [`Ready`] will contain, apart from the write.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Out {
-    pub(crate) send: Vec<Outbound>,
-    pub(crate) chunks: Vec<Chunk>,
-    pub(crate) proposals: Vec<(RequestNumber, Fate)>,
-    pub(crate) reads: Vec<(RequestNumber, Option<Index>)>,
-    pub(crate) changes: Vec<(RequestNumber, Result<EntryId, ChangeError>)>,
-}
-
 impl Raft {
     /// The names of the roles, as in [`Glance`](crate::Glance) and [`Status`](crate::Status).
     pub const ROLES: &[&str] = Role::NAMES;
@@ -149,8 +139,8 @@ impl Raft {
 
     /// Tells a new core how far its log was known to be committed before the restart, so that it
     /// applies those entries without waiting for a leader. `last` must have been committed and
-    /// durable here, as the entries in [`Ready::committed`] are. Ignored if the log does not hold
-    /// this entry.
+    /// durable here, as the entries in [`Ready::committed`](crate::Ready::committed) are. Ignored
+    /// if the log does not hold this entry.
     pub fn recall_commit(&mut self, last: EntryId) {
         if last.index > self.core.log.committed() && self.core.log.contains(last) {
             self.core.log.commit(last.index);
@@ -210,49 +200,6 @@ impl Raft {
     /// [`leader`](Self::leader). Reads are forwarded either way.
     pub fn forward_proposals(&mut self, switch: Switch) {
         self.core.forwarding = switch;
-    }
-
-    /// Whether there may be something to do. If not, [`ready`](Self::ready) would return nothing,
-    /// and a driver of many Raft groups can skip the call. O(1).
-    #[must_use]
-    pub fn has_ready(&self) -> bool {
-        let leads = match &self.role {
-            Role::Leader(leader) => leader.dirty || leader.reads.wants_round(),
-            _ => false,
-        };
-        leads
-            || self.core.writes.is_dirty()
-            || self.core.log.may_apply()
-            || self.core.out != Out::default()
-    }
-
-    /// What to do now. Empty when nothing happened since the last call.
-    #[inline]
-    pub fn ready(&mut self) -> Ready {
-        let mut ready = Ready::default();
-        self.ready_into(&mut ready);
-        ready
-    }
-
-    /// The same in place of an earlier [`Ready`], whose memory is used again.
-    pub fn ready_into(&mut self, ready: &mut Ready) {
-        fn refill<T>(to: &mut Vec<T>, from: &mut Vec<T>) {
-            to.clear();
-            if !from.is_empty() {
-                core::mem::swap(to, from);
-            }
-        }
-        self.send_appends();
-        ready.committed = self.core.log.next_to_apply();
-        bug!(ConfigurationAtApply => self.replicate_to_members());
-        bug!(ConfigurationAtApply => self.after_commit());
-        let out = &mut self.core.out;
-        self.core.writes.take(self.core.log.last().index, &mut ready.persist);
-        refill(&mut ready.send, &mut out.send);
-        refill(&mut ready.chunks, &mut out.chunks);
-        refill(&mut ready.proposals, &mut out.proposals);
-        refill(&mut ready.reads, &mut out.reads);
-        refill(&mut ready.changes, &mut out.changes);
     }
 
     fn tick(&mut self, now: u64) {

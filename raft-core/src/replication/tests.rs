@@ -1,0 +1,99 @@
+//! Tests of log time, of the reuse of a `Ready`, and of the commit index after a restart.
+
+use super::*;
+use crate::config::{Config, Restored};
+use crate::configuration::Member;
+use crate::interface::Event;
+use crate::message::{Ballot, Message};
+use crate::types::{Boot, HardState, Incarnation, RequestNumber, Term};
+use std::vec;
+
+fn alone() -> Raft {
+    let me = MemberId::new(NodeId(1), Incarnation(1));
+    let mut raft = Raft::new(Config::new(me, Boot(1), 1), Restored::default()).unwrap();
+    raft.handle(Event::Form(Configuration::new([Member { id: me, info: Bytes::new() }])));
+    raft.set_election_timeout(1);
+    raft.handle(Event::Tick { now: 1_000 });
+    times(&mut raft);
+    raft
+}
+
+/// The log times of all entries to be written.
+fn times(raft: &mut Raft) -> Vec<u64> {
+    let mut found = Vec::new();
+    while let Some(persist) = raft.ready().persist {
+        found.extend(persist.entries.iter().map(|entry| entry.time.0));
+        raft.handle(Event::Persisted(persist.number));
+    }
+    found
+}
+
+#[test]
+fn an_entry_is_stamped_with_the_clock_read_for_it() {
+    let mut raft = alone();
+    let propose = |raft: &mut Raft, number, now| {
+        raft.handle(Event::Clock { now });
+        let data = Bytes::new();
+        raft.handle(Event::Propose { number: RequestNumber(number), data });
+        times(raft)
+    };
+    // The member has stood still for a minute since its last tick.
+    assert_eq!(propose(&mut raft, 1, 61_000), [60_000]);
+    assert_eq!(propose(&mut raft, 2, 60_000), [60_000], "a clock that falls is not believed");
+    raft.handle(Event::Tick { now: 61_010 });
+    assert_eq!(propose(&mut raft, 3, 61_012), [60_012]);
+}
+
+#[test]
+fn a_ready_that_is_used_again_keeps_nothing_of_its_last_use() {
+    let (mut raft, mut reused) = (alone(), crate::Ready::default());
+    for number in (0..12).map(RequestNumber) {
+        match (number.0 % 4, &reused.persist) {
+            (0 | 1, _) => raft.handle(Event::Propose { number, data: Bytes::new() }),
+            (_, Some(persist)) => raft.handle(Event::Persisted(persist.number)),
+            (_, None) => raft.handle(Event::Read { number }),
+        }
+        let mut twin = raft.clone();
+        raft.ready_into(&mut reused);
+        assert_eq!((&reused, &raft), (&twin.ready(), &twin));
+        assert!(!reused.is_empty());
+    }
+}
+
+#[test]
+fn a_leader_elected_before_its_first_tick_does_not_count_the_time_before() {
+    let id = |node| MemberId::new(NodeId(node), Incarnation(node));
+    let mut raft = Raft::new(Config::new(id(1), Boot(1), 1), Restored::default()).unwrap();
+    let member = |node| Member { id: id(node), info: Bytes::new() };
+    raft.handle(Event::Form(Configuration::new([member(1), member(2)])));
+    times(&mut raft);
+    let mut say = |term, body| {
+        raft.handle(Event::Message(Message { from: id(2), to: id(1), term: Term(term), body }));
+        times(&mut raft)
+    };
+    say(2, Body::Heartbeat { round: 1, commit: Index(0) });
+    say(2, Body::TimeoutNow);
+    assert_eq!(say(3, Body::Voted(Ballot::Granted)), [0], "it leads");
+    raft.handle(Event::Tick { now: 90_000 });
+    raft.handle(Event::Clock { now: 90_007 });
+    raft.handle(Event::Propose { number: RequestNumber(1), data: Bytes::new() });
+    assert_eq!(times(&mut raft), [7]);
+}
+
+#[test]
+fn entries_committed_before_a_restart_are_applied_without_a_leader() {
+    let id = |index, term| EntryId::new(Term(term), Index(index));
+    let me = MemberId::new(NodeId(1), Incarnation(1));
+    for (last, committed) in [(id(5, 2), 5), (id(5, 1), 2), (id(7, 2), 2)] {
+        let restored = Restored {
+            hard_state: HardState { term: Term(2), vote: None },
+            terms: vec![id(1, 1), id(4, 2)],
+            last: Index(6),
+            ..Restored::default()
+        };
+        let mut raft = Raft::new(Config::new(me, Boot(1), 1), restored).unwrap();
+        raft.recall_commit(last);
+        raft.recall_commit(id(2, 1));
+        assert_eq!(raft.ready().committed, Some(Index(1)..=Index(committed)), "{last}");
+    }
+}
