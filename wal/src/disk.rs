@@ -5,6 +5,7 @@ mod descriptors;
 mod jobs;
 mod lock;
 pub(crate) mod map;
+mod mappings;
 pub(crate) mod memory;
 pub(crate) mod real;
 #[cfg(target_os = "linux")]

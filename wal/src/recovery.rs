@@ -65,7 +65,8 @@ impl Recovered {
     /// [`Error::Configuration`] if this build can't read a configuration in the log.
     pub fn restored(&self, wal: &Wal) -> Result<Restored, Error> {
         let decoded = |entry: &Entry| {
-            let configuration = Configuration::decode(entry.data.clone());
+            // A copy, because slices of the entry would keep its segment mapped.
+            let configuration = Configuration::decode(entry.data.to_vec().into());
             let unreadable = |source| Error::Configuration { entry: entry.id, source };
             Ok((entry.id.index, configuration.map_err(unreadable)?))
         };

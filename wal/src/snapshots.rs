@@ -26,8 +26,8 @@ pub struct Snapshots {
     shared: Arc<Mutex<Catalog>>,
 }
 
-/// What the jobs share. No job holds the lock while it writes, renames or syncs, because the log's
-/// owner needs it and must not wait for the disk.
+/// What the jobs share. No job holds the lock during a disk operation, because the log's owner
+/// needs the lock and must not wait for the disk.
 struct Catalog {
     /// The last entry of the newest snapshot.
     newest: Index,
@@ -36,6 +36,9 @@ struct Catalog {
     transfer: Transfer,
     received: Option<Snapshot>,
     saved: Option<Snapshot>,
+    /// Held while a save removes the files of an outdated transfer. The next transfer reuses a file
+    /// name, and waits for this lock.
+    cleanup: Arc<Mutex<()>>,
 }
 
 impl Snapshots {
@@ -69,8 +72,9 @@ impl Snapshots {
         let receiving = Receiving::find(&*disk, &names, newest)?;
         let partial = receiving.as_ref().map(|receiving| receiving.partial().clone());
         let transfer = receiving.map_or(Transfer::None, Transfer::UnderWay);
+        let (received, saved, cleanup) = (None, None, Arc::default());
         let shared =
-            Catalog { newest, damaged: damaged.clone(), transfer, received: None, saved: None };
+            Catalog { newest, damaged: damaged.clone(), transfer, received, saved, cleanup };
         let shared = Arc::new(Mutex::new(shared));
         Ok((Self { disk, damaged, shared }, snapshot, partial))
     }
@@ -148,10 +152,17 @@ impl Snapshots {
         let (disk, shared) = (Arc::clone(&self.disk), Arc::clone(&self.shared));
         Box::new(move || {
             let transfer = lock(&shared).take()?;
-            let transfer = transfer.store(&*disk, &chunks)?;
+            let cleanup = Arc::clone(&lock(&shared).cleanup);
+            drop(lock(&cleanup));
+            let mut transfer = transfer.store(&*disk, &chunks)?;
             // A newer snapshot may have been saved meanwhile.
-            let mut shared = lock(&shared);
-            shared.transfer = transfer.outdated_by(&*disk, shared.newest)?;
+            let mut catalog = lock(&shared);
+            if let Some(outdated) = transfer.give_up_if_outdated(catalog.newest) {
+                drop(catalog);
+                outdated.remove(&*disk)?;
+                catalog = lock(&shared);
+            }
+            catalog.transfer = transfer;
             Ok(())
         })
     }
@@ -196,8 +207,8 @@ impl Snapshots {
                 _ => panic!("snapshot {last} is to be finished, but none is under way"),
             };
             let snapshot = receiving.finish(&*disk, &last)?;
+            add(&*disk, &shared, &last)?;
             let mut shared = lock(&shared);
-            shared.add(&*disk, &last)?;
             shared.transfer = Transfer::None;
             shared.received = Some(snapshot);
             Ok(())
@@ -223,25 +234,25 @@ impl Catalog {
             transfer => Ok(transfer),
         }
     }
-
-    /// Notes a new durable snapshot. Of the older ones, removes all but the newest intact one.
-    fn add(&mut self, disk: &dyn Disk, last: &EntryId) -> io::Result<()> {
-        self.newest = self.newest.max(last.index);
-        let name = name_of(last);
-        self.damaged.retain(|damaged| *damaged != name);
-        let mut names = disk.list()?;
-        names.retain(|other| is_snapshot(other) && *other <= name);
-        let (damaged, whole): (Vec<_>, Vec<_>) =
-            names.into_iter().partition(|name| self.damaged.contains(name));
-        let old = whole.len().saturating_sub(Snapshots::KEPT);
-        for name in damaged.iter().chain(&whole[..old]) {
-            disk.remove(name)?;
-        }
-        Ok(())
-    }
 }
 
-fn lock(shared: &Mutex<Catalog>) -> MutexGuard<'_, Catalog> {
+/// Notes a new durable snapshot. Of the older ones, removes all but the newest intact one.
+fn add(disk: &dyn Disk, shared: &Mutex<Catalog>, last: &EntryId) -> io::Result<()> {
+    let name = name_of(last);
+    let mut names = disk.list()?;
+    names.retain(|other| is_snapshot(other) && *other <= name);
+    let (damaged, whole): (Vec<_>, Vec<_>) = {
+        let mut catalog = lock(shared);
+        catalog.newest = catalog.newest.max(last.index);
+        catalog.damaged.retain(|damaged| *damaged != name);
+        names.into_iter().partition(|name| catalog.damaged.contains(name))
+    };
+    let old = whole.len().saturating_sub(Snapshots::KEPT);
+    // The other job may be removing the same files.
+    damaged.iter().chain(&whole[..old]).try_for_each(|name| remove_if_there(disk, name))
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     // After a panic of a job the transfer is `Away`, and the rest is consistent.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -294,11 +305,20 @@ fn save_by(
     let saved = written?;
     disk.rename(&unfinished, &name)?;
     disk.sync_directory()?;
-    let mut shared = lock(shared);
-    shared.add(disk, last)?;
-    let transfer = std::mem::replace(&mut shared.transfer, Transfer::Away);
-    shared.transfer = transfer.outdated_by(disk, shared.newest)?;
+    add(disk, shared, last)?;
+    remove_outdated_transfer(disk, shared)?;
     Ok(saved)
+}
+
+/// Gives up the transfer, and removes its files, if the newest snapshot covers it.
+fn remove_outdated_transfer(disk: &dyn Disk, shared: &Mutex<Catalog>) -> io::Result<()> {
+    let cleanup = Arc::clone(&lock(shared).cleanup);
+    let _cleanup = lock(&cleanup);
+    let mut catalog = lock(shared);
+    let newest = catalog.newest;
+    let outdated = catalog.transfer.give_up_if_outdated(newest);
+    drop(catalog);
+    outdated.map_or(Ok(()), |outdated| outdated.remove(disk))
 }
 
 fn write(disk: &dyn Disk, name: &str, snapshot: &Snapshot) -> io::Result<Snapshot> {

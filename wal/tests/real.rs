@@ -4,7 +4,8 @@
 mod at_once;
 
 use at_once::AtOnce;
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
+use holm_raft_core::{Configuration, Entry, EntryId, EntryKind, Index, LogTime, Term};
+use holm_raft_core::{Member, MemberId};
 use holm_wal::random_bytes;
 use holm_wal::{Batch, Disk, Error, Identity, Job, LogStart, Options, RealDisk, Wal};
 use std::fs::{self, OpenOptions};
@@ -96,6 +97,33 @@ fn what_was_read_stays_readable_after_its_segment_and_its_log_are_gone() {
     drop(wal);
     drop(disk);
     assert_eq!(held, entries[0]);
+}
+
+#[cfg(unix)]
+#[test]
+fn reclaim_while_bytes_of_an_earlier_opening_are_held_is_refused() {
+    let path = directory("reopened");
+    let held = disk(&path).create("file", 8192).expect("created").read(0, 100).expect("read");
+    let file = disk(&path).open("file").expect("opened");
+    assert_eq!(file.reclaim(), !is_mapped());
+    drop(held);
+    assert!(file.reclaim());
+}
+
+#[test]
+fn restored_configuration_after_reopening_does_not_keep_its_segment_mapped() {
+    let disk = disk(&directory("configuration"));
+    let mut wal = Wal::create(disk.clone(), OPTIONS, Identity::default()).expect("created");
+    let members = Configuration::new([Member { id: MemberId::default(), info: "info".into() }]);
+    let entry = Entry { kind: EntryKind::Configuration, data: members.encode(), ..entry(1, 0) };
+    wal.append(&Batch { entries: &[entry], ..Batch::default() }).expect("written");
+    sync(&*disk, &mut wal);
+    drop(wal);
+    let (wal, recovered) = Wal::open(disk.clone(), OPTIONS).expect("recovered");
+    let restored = recovered.restored(&wal).expect("decoded");
+    drop((wal, recovered));
+    assert!(disk.open("segment-00000001.wal").expect("opened").reclaim());
+    assert_eq!(restored.configurations, [(Index(1), members)]);
 }
 
 #[test]

@@ -9,12 +9,13 @@
 //! returns a copy; references are only to bytes that the kernel has.
 //!
 //! Only `reclaim` lowers the offset, when there are no references left. It can tell because each
-//! one has a clone of the map's `Arc`, and these clones are made under the lock. A file has only
-//! one map (see `real`) and keeps its size while it is mapped (see `removal`), and the directory's
-//! lock excludes other instances of Holm. As with all mapped files, no other program may write to
-//! the file or truncate it.
+//! one has a clone of the map's `Arc`, and these clones are made under the lock. An open file has
+//! only one map (see `real`). While references keep the map of a closed file alive, that file is
+//! neither truncated nor reclaimed (see `mappings`). The directory's lock excludes other instances
+//! of Holm. As with all mapped files, no other program may write to the file or truncate it.
 #![allow(unsafe_code)]
 
+use crate::disk::mappings::Registration;
 use crate::disk::{beyond_end, unexpected_end, within, written_over};
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
@@ -26,6 +27,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// A shared, writable map of a whole file.
 pub(super) struct Map {
+    /// Dropped before `raw`, since the inode number may be reused once the file is unmapped.
+    registration: Registration,
     /// `None` if the file is not mapped.
     raw: Option<MmapRaw>,
     len: usize,
@@ -100,14 +103,14 @@ struct Lent {
 
 impl Map {
     /// Maps the first `len` bytes of the file, which must be there.
-    pub(super) fn new(file: &fs::File, len: usize) -> io::Result<Self> {
+    pub(super) fn new(file: &fs::File, len: usize, registration: Registration) -> io::Result<Self> {
         let raw = MmapOptions::new().len(len).map_raw(file)?;
-        Ok(Self { raw: Some(raw), len, lent: Mutex::new(0) })
+        Ok(Self { registration, raw: Some(raw), len, lent: Mutex::new(0) })
     }
 
     /// For a file of `len` bytes that is not mapped.
-    pub(super) const fn without_memory(len: usize) -> Self {
-        Self { raw: None, len, lent: Mutex::new(0) }
+    pub(super) const fn without_memory(len: usize, registration: Registration) -> Self {
+        Self { registration, raw: None, len, lent: Mutex::new(0) }
     }
 
     /// Loads all pages for writing, in the page cache's smallest units: see "large folios" in
@@ -183,7 +186,7 @@ impl Map {
     /// these, the caller must have the only clone of the `Arc`.
     pub(super) fn reclaim(self: &Arc<Self>) -> bool {
         let mut lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
-        if Arc::strong_count(self) != 1 {
+        if Arc::strong_count(self) != 1 || !self.registration.is_exclusive() {
             return false;
         }
         // Pairs with the release in each dropped clone: its reads happen before writes to come.

@@ -6,6 +6,7 @@ use crate::disk::descriptors::Descriptors;
 use crate::disk::jobs::Jobs;
 use crate::disk::lock::DirectoryLock;
 use crate::disk::map::Map;
+use crate::disk::mappings::Registration;
 use crate::disk::space::{Space, make_directory, sync_directory, write_zeroes};
 use crate::disk::system::{Calls, FileExt, identity};
 use crate::disk::write_buffer::{Extents, WriteBuffer};
@@ -56,8 +57,9 @@ enum WriteMode {
 }
 
 struct RealFile {
-    file: fs::File,
+    /// Dropped before `file`, whose inode number may be reused once it is closed.
     map: Arc<Map>,
+    file: fs::File,
     calls: Calls,
     writes: WriteMode,
     buffer: WriteBuffer,
@@ -126,17 +128,18 @@ impl RealDisk {
     }
 
     fn map(&self, file: fs::File, writes: WriteMode) -> io::Result<Arc<RealFile>> {
-        self.calls.protect(&file)?;
-        let (key, len) = (identity(&file)?, file.metadata()?.len());
+        let key = identity(&file)?;
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|_, file| file.strong_count() > 0);
         if let Some(file) = open.get(&key).and_then(Weak::upgrade) {
             return Ok(file);
         }
+        let registration = Registration::for_map(key)?;
+        let len = file.metadata()?.len();
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let map = Arc::new(match self.calls {
-            Calls::Linux => Map::new(&file, len)?,
-            Calls::Portable => Map::without_memory(len),
+            Calls::Linux => Map::new(&file, len, registration)?,
+            Calls::Portable => Map::without_memory(len, registration),
         });
         let (calls, buffer) = (self.calls, WriteBuffer::default());
         let (written, _lock) = (Arc::clone(&self.written), Arc::clone(&self.lock));
@@ -266,7 +269,7 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.calls.remove(&self.path_of(name)?)
+        self.calls.remove(&self.path_of(name)?, || self.sync_directory())
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

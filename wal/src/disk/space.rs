@@ -76,7 +76,8 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     match open_directory(path) {
         Ok(directory) => sync_names(&directory),
         // A directory that may be written to but not read can't be synced.
-        Err(_) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
@@ -97,6 +98,12 @@ mod tests {
         write_zeroes(&file, steps.iter().sum(), &written, sync).expect("written");
         assert_eq!(synced, steps);
         fs::remove_file(path).expect("there");
+    }
+
+    #[test]
+    fn directory_sync_without_an_open_directory_fails() {
+        let missing = std::env::temp_dir().join(format!("holm-wal-none-{}", std::process::id()));
+        assert_eq!(sync_directory(&missing).expect_err("missing").kind(), io::ErrorKind::NotFound);
     }
 
     #[test]

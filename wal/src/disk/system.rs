@@ -69,21 +69,16 @@ impl Calls {
         Ok(())
     }
 
-    /// Keeps an open file whole if it is [removed](Self::remove).
+    /// Removes a file; on Linux a large one in steps, after calling `sync_directory`.
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
-    pub(super) fn protect(self, file: &fs::File) -> io::Result<()> {
+    pub(super) fn remove(
+        self,
+        path: &Path,
+        sync_directory: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if self == Self::Linux {
-            return super::removal::protect(file);
-        }
-        Ok(())
-    }
-
-    /// Removes a file; on Linux a large one in steps.
-    pub(super) fn remove(self, path: &Path) -> io::Result<()> {
-        #[cfg(target_os = "linux")]
-        if self == Self::Linux {
-            return super::removal::remove(path, fs::File::sync_data);
+            return super::removal::remove(path, sync_directory, fs::File::sync_data);
         }
         fs::remove_file(path)
     }

@@ -109,24 +109,29 @@ impl Transfer {
 
     fn discard(self, disk: &dyn Disk) -> io::Result<()> {
         match self {
-            Self::UnderWay(receiving) => remove_files(disk, &receiving.partial.meta.last),
+            Self::UnderWay(receiving) => receiving.remove(disk),
             Self::None | Self::GivenUp { .. } => Ok(()),
             Self::Away => unreachable!("a job has taken it for itself"),
         }
     }
 
-    /// Gives up the transfer if there is a snapshot up to `newest` and that is not older.
-    pub(super) fn outdated_by(self, disk: &dyn Disk, newest: Index) -> io::Result<Self> {
-        match self {
+    /// Gives up the transfer if there is a snapshot up to `newest` and that is not older. Returns
+    /// the transfer's files, which the caller must remove.
+    pub(super) fn give_up_if_outdated(&mut self, newest: Index) -> Option<Receiving> {
+        match std::mem::replace(self, Self::None) {
             Self::UnderWay(receiving) if receiving.partial.meta.last.index <= newest => {
                 let id = receiving.partial.id();
                 let why = format!(
                     "snapshot {} was given up: there is one up to entry {newest} already",
                     id.last
                 );
-                Self::failed(disk, id, NotStored::Refused(why))
+                *self = Self::GivenUp { id, why: Some(why) };
+                Some(receiving)
             }
-            other => Ok(other),
+            other => {
+                *self = other;
+                None
+            }
         }
     }
 
@@ -283,6 +288,13 @@ impl Receiving {
         disk.sync_directory()?;
         disk.remove(progress::NAME)?;
         Ok(Snapshot::checked(partial.meta, data, partial.checksum))
+    }
+
+    /// Closes the files, so that their space is freed in steps, and removes them durably.
+    pub(super) fn remove(self, disk: &dyn Disk) -> io::Result<()> {
+        let last = self.last();
+        drop(self);
+        remove_files(disk, &last)
     }
 
     fn last(&self) -> EntryId {

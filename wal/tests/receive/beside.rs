@@ -3,8 +3,9 @@
 use crate::watched::{Operation, watched};
 use crate::{file_name, pieces, snapshot};
 use holm_wal::{Disk, Job, MemoryDisk, Snapshots};
-use std::sync::{Arc, Barrier, Mutex};
+use std::sync::{Arc, Barrier, Mutex, OnceLock, Weak, mpsc};
 use std::thread;
+use std::time::Duration;
 
 /// A job to run after this many operations of the disk.
 type Slot = Arc<Mutex<Option<(u32, Job)>>>;
@@ -82,6 +83,34 @@ fn pieces_that_are_stored_while_a_save_writes_are_kept_unless_it_is_newer() {
             assert_eq!(snapshots.stored(), Some((arriving.id(), kept)), "step {step}");
         }
     }
+}
+
+#[test]
+fn catalog_during_any_disk_operation_is_not_locked() {
+    let observed = Arc::new(OnceLock::<Weak<Snapshots>>::new());
+    let inner = Arc::clone(&observed);
+    let disk = watched(Arc::new(MemoryDisk::new()), move |operation| {
+        let Some(snapshots) = inner.get().and_then(Weak::upgrade) else { return };
+        let (done, answered) = mpsc::channel();
+        thread::spawn(move || done.send(snapshots.stored()));
+        let answer = answered.recv_timeout(Duration::from_secs(20));
+        assert!(answer.is_ok(), "the catalog is locked during {operation:?}");
+    });
+    let snapshots = Arc::new(Snapshots::open(disk.clone()).expect("opened").0);
+    observed.set(Arc::downgrade(&snapshots)).expect("set once");
+    let store = |index| snapshots.store_job(pieces(&snapshot(index, 300), 0, 200))();
+    // Old snapshots are removed by a save and by a finished transfer.
+    for index in [1, 2, 3] {
+        snapshots.save_job(&snapshot(index, 300))().expect("saved");
+    }
+    store(4).expect("stored");
+    snapshots.finish_job(snapshot(4, 300).meta.last)().expect("finished");
+    // Outdated transfers are removed by a save and by a store.
+    store(5).expect("stored");
+    snapshots.save_job(&snapshot(7, 300))().expect("saved");
+    store(6).expect("given up");
+    let kept = [4, 7].map(|index| file_name("snapshot", &snapshot(index, 300)));
+    assert_eq!(disk.list().expect("listed"), kept);
 }
 
 #[test]
