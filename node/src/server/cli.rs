@@ -20,7 +20,7 @@ mod status;
 mod token;
 
 use super::client::Endpoint;
-use super::member_thread::has_few_cores;
+use super::member_thread::ThreadLayout;
 use super::{bench, demo};
 use access::ClientArgs;
 use clap::{Parser, Subcommand};
@@ -320,12 +320,12 @@ enum Output {
 }
 
 fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    runtime()?.block_on(command)
+    runtime(ThreadLayout::Auto)?.block_on(command)
 }
 
-fn runtime() -> Result<Runtime, String> {
+fn runtime(layout: ThreadLayout) -> Result<Runtime, String> {
     // `serve` has another thread for the member.
-    let built = if has_few_cores() {
+    let built = if layout.is_shared() {
         tokio::runtime::Builder::new_current_thread().enable_all().build()
     } else {
         tokio::runtime::Builder::new_multi_thread().enable_all().build()

@@ -387,8 +387,10 @@ fn system(what: &str) -> impl Fn(io::Error) -> ClusterError {
 
 /// Keeps the caller's settings from a command, since they are meant for another cluster.
 pub(super) fn without_settings(command: &mut Command) -> &mut Command {
+    // These concern the machine, and not a cluster.
+    let kept = ["HOLM_LOG", "HOLM_THREAD_LAYOUT"];
     for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(|name| name.starts_with("HOLM_") && name != "HOLM_LOG") {
+        if name.to_str().is_some_and(|name| name.starts_with("HOLM_") && !kept.contains(&name)) {
             command.env_remove(name);
         }
     }

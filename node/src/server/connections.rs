@@ -49,6 +49,8 @@ pub(super) struct HttpServer {
 impl HttpServer {
     /// Serves until the member has to stop, and then until all open requests are answered.
     pub(super) async fn serve(self, listener: TcpListener) {
+        let thread = std::thread::current();
+        tracing::debug!("accepting HTTP on thread {}", thread.name().unwrap_or_default());
         let slots = Slots::new(self.gate.limits());
         let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
         let mut failures = 0_u64;

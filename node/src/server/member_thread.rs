@@ -41,9 +41,27 @@ impl MemberThread {
     }
 }
 
-/// Whether there are too few cores for other threads to run beside the member's.
-pub(super) fn has_few_cores() -> bool {
-    thread::available_parallelism().map_or(1, usize::from) <= 2
+/// Which threads serve HTTP.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum ThreadLayout {
+    // Shared with at most two cores, where other threads can hardly run beside the member's.
+    #[default]
+    Auto,
+    // The member's thread serves HTTP without TLS, and the main thread does the slow work.
+    Shared,
+    // A pool with one thread for each core serves HTTP.
+    Separate,
+}
+
+impl ThreadLayout {
+    pub(super) fn is_shared(self) -> bool {
+        match self {
+            Self::Auto => thread::available_parallelism().map_or(1, usize::from) <= 2,
+            Self::Shared => true,
+            Self::Separate => false,
+        }
+    }
 }
 
 /// Runs `future` on another runtime and waits for it. It is cancelled if nobody waits any more.

@@ -4,7 +4,7 @@ use super::connections::HttpServer;
 use super::control::{Control, requests_max};
 use super::file::{HttpOptions, ServeConfig, Storage};
 use super::http::{Direct, Gate, Guarded};
-use super::member_thread::{MemberThread, has_few_cores};
+use super::member_thread::{MemberThread, ThreadLayout};
 use super::reload::Reload;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::config::stop::Stop;
@@ -73,6 +73,7 @@ pub(super) async fn serve(
         tracing::warn!("HTTP needs no token here: everybody who can reach it may do everything");
     }
     let gate = Gate::new(serving.tokens, serving.guarded, serving.limits);
+    let layout = http_options.thread_layout;
     let gate = Arc::new(http_options.apply(gate, http_bound));
     if let Some(page) = page_at {
         node.system.has_page_at(page);
@@ -94,7 +95,7 @@ pub(super) async fn serve(
     let ending = http_routes.clone();
     let server = HttpServer { http: http_routes, gate, tls, stop: stop.clone() };
     let result = tokio::select! {
-        served = serve_http(server, http, &thread) => served,
+        served = serve_http(server, http, &thread, layout) => served,
         () = end_requests(stop, &ending, requests_max) => {
             tracing::warn!("some requests took longer than {requests_max:?}; ending them");
             Ok(())
@@ -200,15 +201,16 @@ fn unbound(key: &str, address: &str, error: &io::Error) -> String {
 
 /// Serves HTTP until the member stops.
 ///
-/// With few cores this runs on the member's own thread: a common request takes some microseconds
-/// there, less than waking another thread and being woken by it. TLS handshakes and rare requests
-/// may take long, so they stay here.
+/// In the shared layout this runs on the member's own thread: a common request takes some
+/// microseconds there, less than waking another thread and being woken by it. TLS handshakes and
+/// rare requests may take long, so they stay here.
 async fn serve_http(
     server: HttpServer,
     http: TcpListener,
     thread: &MemberThread,
+    layout: ThreadLayout,
 ) -> Result<(), ServeError> {
-    if server.tls.is_some() || !has_few_cores() {
+    if server.tls.is_some() || !layout.is_shared() {
         server.serve(http).await;
         return Ok(());
     }

@@ -31,4 +31,5 @@ mod secrets;
 mod security;
 mod sessions;
 mod terminal;
+mod thread_layout;
 mod watching;

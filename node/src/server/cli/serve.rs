@@ -95,7 +95,8 @@ fn served(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     let control = Control::listen(until, log.clone());
     let unheard = |error| format!("signals can't be awaited: {error}; report this as a defect");
     let control = control.map_err(unheard)?;
-    runtime()?.block_on(serve(config, reload, start(args), control)).map_err(coded)
+    let runtime = runtime(config.1.thread_layout)?;
+    runtime.block_on(serve(config, reload, start(args), control)).map_err(coded)
 }
 
 fn loaded(args: &ServeArgs) -> Result<(ServeConfig, HttpOptions), Failure> {

@@ -4,15 +4,17 @@
 use super::ServeConfig;
 use super::settings::Settings;
 use crate::server::http::{Gate, KnownHosts};
+use crate::server::member_thread::ThreadLayout;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long idle connections stay open, and which hosts requests may name.
+/// How long idle connections stay open, which hosts requests may name, and which threads serve.
 #[derive(Debug)]
 pub(in crate::server) struct HttpOptions {
     idle_timeout: Option<Duration>,
     /// `None` with `auth = "off"`: any host.
     names: Option<KnownHosts>,
+    pub(in crate::server) thread_layout: ThreadLayout,
 }
 
 impl HttpOptions {
@@ -29,6 +31,7 @@ impl HttpOptions {
         Self {
             idle_timeout: settings.http_idle_timeout_ms.map(Duration::from_millis),
             names: settings.auth.is_none().then_some(names),
+            thread_layout: settings.thread_layout.unwrap_or_default(),
         }
     }
 

@@ -3,6 +3,7 @@
 use super::member::Memory;
 use super::serving::{FileToken, Off};
 use crate::server::limits;
+use crate::server::member_thread::ThreadLayout;
 use clap::Args;
 use holm_runtime::cluster::topology::{FileError, Island, Link, Member};
 use holm_runtime::config::{Config, VerifyLog};
@@ -213,6 +214,9 @@ settings! {
         /// Milliseconds an HTTP connection may stay open between requests
         #[arg(value_name = "MS")]
         http_idle_timeout_ms: Option<u64> = 75_000 in limits::TIMEOUT_MS;
+        /// Whether HTTP shares the member's thread; auto shares it on at most two cores
+        #[arg(value_name = "auto|shared|separate", hide_possible_values = true)]
+        thread_layout: Option<ThreadLayout>;
     }
 
     file only {

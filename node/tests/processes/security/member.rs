@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 
 /// How long to wait for something that has to happen.
 pub(crate) const STUCK: Duration = Duration::from_secs(60);
+const LAYOUT: &str = "HOLM_THREAD_LAYOUT";
 const PROGRAM: &str = env!("CARGO_BIN_EXE_holm");
 
 /// A running member. Dropping this kills it and removes its files.
@@ -45,6 +46,9 @@ impl Member {
         let log = File::create(folder.path().join("log")).expect("made");
         let mut command = command();
         command.args(["serve", "--bootstrap", "--stop-with-stdin", "--config"]).arg(config);
+        // The caller chooses the layout, unless the test does.
+        let layout = std::env::var_os(LAYOUT).filter(|_| !settings.contains("thread_layout"));
+        command.envs(layout.map(|layout| (LAYOUT, layout)));
         command.env("HOLM_LOG", "trace").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         let child = command.spawn().expect("it starts");
         let endpoint = Endpoint::parse(&format!("{scheme}://{at}")).expect("sound");
@@ -56,7 +60,7 @@ impl Member {
     /// Waits until it accepts connections and leads.
     async fn up(&mut self) {
         let start = Instant::now();
-        while !self.log().contains("leader term=") || TcpStream::connect(&self.at).await.is_err() {
+        while !["leader term=", "accepting HTTP"].iter().all(|line| self.log().contains(line)) {
             assert!(start.elapsed() < STUCK, "it does not come up:\n{}", self.log());
             let ended = self.child.try_wait().expect("looked at");
             assert!(ended.is_none(), "it ended ({ended:?}):\n{}", self.log());
