@@ -111,16 +111,19 @@ fn a_compare_and_set_needs_the_value_that_it_names() {
     assert!(!is_linearizable(&history("4 :ok :read nil")));
 }
 
-/// The folder with the data, if it is there.
-fn data() -> Option<PathBuf> {
+/// The folder with the data.
+fn data() -> PathBuf {
     let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/porcupine");
     let folder = std::env::var_os("HOLM_JEPSEN").map_or_else(beside, PathBuf::from);
-    folder.join("verdicts.txt").exists().then_some(folder)
+    let is_there = folder.join("verdicts.txt").exists();
+    assert!(is_there, "NOT RUN: no verdicts.txt in {}; set HOLM_JEPSEN", folder.display());
+    folder
 }
 
 #[test]
+#[ignore = "needs Jepsen's histories; run `cargo xtask ignored`"]
 fn the_checker_agrees_with_every_verdict_on_jepsens_histories() {
-    let Some(data) = data() else { return };
+    let data = data();
     let verdicts = std::fs::read_to_string(data.join("verdicts.txt")).expect("the verdicts");
     let folder = std::env::temp_dir().join(format!("holm-jepsen-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a folder");

@@ -408,7 +408,8 @@ fn the_line_that_a_failure_names_writes_its_run_as_a_page_and_as_text() {
         let program = std::env::current_exe().expect("this program");
         let mut test = std::process::Command::new(program);
         let ended = test.args(["--exact", me]).env("HOLM_VIEW", &page).output().expect("it runs");
-        assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stdout));
+        let output = String::from_utf8_lossy(&ended.stdout);
+        assert!(ended.status.success() && output.contains("1 passed"), "{output}");
         std::fs::remove_dir_all(folder).expect("it is there");
         return;
     };

@@ -1,6 +1,8 @@
 //! A few seeds of the node world, so that plain `cargo test` covers it, and the commands for a
 //! failing seed. `core.rs` tests the core world.
 
+mod browser;
+
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -107,12 +109,15 @@ fn disks_that_fail_on_a_majority_break_what_they_must_and_nothing_else() {
 #[test]
 fn what_was_found_once_in_the_nodes_world_stays_mended() {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions/node");
-    for file in std::fs::read_dir(kept).into_iter().flatten() {
+    let mut replayed = 0;
+    for file in std::fs::read_dir(kept).expect("a folder") {
         let path = file.expect("listed").path();
         if path.extension().is_some_and(|extension| extension == "schedule") {
             printed(&["sim", "replay", &path.display().to_string()]);
+            replayed += 1;
         }
     }
+    assert!(replayed > 0, "no schedule was found");
 }
 
 /// A schedule without time for recovery, which violates liveness.
@@ -141,17 +146,17 @@ fn a_failing_schedule_of_the_nodes_world_is_shrunk_kept_replayed_and_looked_at()
     assert!(text(&again.stdout).contains("BROKEN: liveness: "), "{}", text(&again.stdout));
     let page = folder.join("page.html");
     printed(&["sim", "view", path, "--out", &page.display().to_string()]);
-    let browser = Command::new("chromium")
-        .args(["--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=10000"])
-        .arg(format!("--user-data-dir={}", folder.join("browser").display()))
-        .args(["--dump-dom", &format!("file://{}", page.display())])
-        .output();
-    // `view.rs` says so where there is none.
-    let Ok(shown) = browser else { return };
-    let (shown, _) = text(&shown.stdout).split_once("id=\"trace\"").map_or_else(
-        || panic!("the trace's place"),
-        |(document, rest)| (document.to_owned(), rest.len()),
-    );
+    assert!(std::fs::read_to_string(page).expect("written").contains("id=\"trace\""));
+}
+
+#[test]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
+fn node_world_page_in_a_browser_opens_at_the_violation() {
+    let folder = folder("viewed");
+    let page = folder.join("page.html");
+    printed(&["sim", "view", &hurried(&folder), "--out", &page.display().to_string()]);
+    let document = browser::shown(&page, "");
+    let (shown, _) = document.split_once("id=\"trace\"").expect("the trace's place");
     assert!(shown.contains("data-ready=") && !shown.contains("data-error"), "it was shown");
     assert!(shown.contains("BROKEN: liveness: "), "it opens at the violation");
 }

@@ -1,13 +1,15 @@
 //! The page that shows a trace: it contains the whole trace, works offline, escapes text, and shows
 //! the right things in a browser. Invalid traces are refused.
 
+mod browser;
+
+use browser::shown;
 use holm_sim::core_world::plan::Plan;
 use holm_sim::core_world::{self, Mode, Tracing};
 use holm_sim::trace::check;
 use holm_sim::view::page;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -168,39 +170,14 @@ fn a_seed_a_schedule_and_a_trace_in_a_file_are_shown_alike() {
     assert!(says.starts_with(&place) && says.contains("is the file whole?"), "{says}");
 }
 
-/// The document that a browser makes of a page, opened at `place`; `None` without a browser.
-fn shown(page: &Path, place: &str) -> Option<String> {
-    let names = ["chromium", "chromium-browser", "google-chrome", "chrome"];
-    let address = format!("file://{}{place}", page.display());
-    // Two browsers can't share a profile.
-    let profile = format!("--user-data-dir={}", page.with_extension("browser").display());
-    for name in names {
-        let output = Command::new(name)
-            .args(["--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=10000"])
-            .args([&profile, "--dump-dom", &address])
-            .output();
-        if let Ok(output) = output {
-            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-            return Some(String::from_utf8_lossy(&output.stdout).into_owned());
-        }
-    }
-    None
-}
-
 #[test]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
 fn a_browser_shows_the_members_the_messages_and_the_violation() {
     let path: PathBuf = folder().join("broken.html");
     let trace = broken();
     let lines = values(&trace);
     std::fs::write(&path, page(&trace).expect("a trace")).expect("written");
-    let Some(last) = shown(&path, "") else {
-        // Bypasses the test harness, which captures output.
-        let _ = writeln!(
-            std::io::stderr(),
-            "\nNOT RUN: no Chromium is installed, so nobody has looked at the page of `view`\n"
-        );
-        return;
-    };
+    let last = shown(&path, "");
     let count = lines.len();
     let body = format!("<body data-line=\"{count}\" data-ready=\"{count}\">");
     assert!(last.contains(&body), "it opens at the violation, without an error");
@@ -215,15 +192,16 @@ fn a_browser_shows_the_members_the_messages_and_the_violation() {
     // Only the visible lines are in the document.
     assert!(document.matches("<li").count() < 20);
     let sent = lines.iter().position(|line| line["e"] == "sent").expect("somebody speaks");
-    let early = shown(&path, &format!("#line={}", sent + 1)).expect("as before");
+    let early = shown(&path, &format!("#line={}", sent + 1));
     assert!(early.contains(&format!("<body data-line=\"{}\"", sent + 1)));
     assert_eq!(early.matches("class=\"message\"").count(), 1, "one is on its way");
     let arrives = lines[sent]["due"].as_u64().expect("a time");
-    let between = shown(&path, &format!("#t={}", arrives - 1)).expect("as before");
+    let between = shown(&path, &format!("#t={}", arrives - 1));
     assert!(!between.contains("data-error") && between.contains("class=\"message\""));
 }
 
 #[test]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
 fn a_browser_shows_halves_of_a_joint_configuration_and_the_message_before_a_violation() {
     let members = |node: u64| format!("{{\"node\":{node},\"island\":1}}");
     let trace = format!(
@@ -241,7 +219,7 @@ fn a_browser_shows_halves_of_a_joint_configuration_and_the_message_before_a_viol
     );
     let path = folder().join("joint.html");
     std::fs::write(&path, page(&trace).expect("a trace")).expect("written");
-    let Some(shown) = shown(&path, "") else { return };
+    let shown = shown(&path, "");
     let (document, _) = shown.split_once("id=\"trace\"").expect("the trace's place");
     for says in [
         "joint, old half 1 3, new half 1 2; learners 4 (entry 7)",

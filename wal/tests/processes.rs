@@ -75,7 +75,7 @@ fn append_for_ever(path: &Path) -> ! {
 /// Runs this test in a child process.
 fn child(test: &str, path: &Path) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("this test"));
-    command.args(["--exact", test, "--nocapture"]).env(CHILD, path);
+    command.args(["--exact", test, "--nocapture", "--include-ignored"]).env(CHILD, path);
     command
 }
 
@@ -165,9 +165,9 @@ fn fill(path: &Path) {
     println!("filled, and went on");
 }
 
-/// Uses a tmpfs in a new namespace, for which most kernels require no privileges. If it is not
-/// possible, the test says so, and fails if `HOLM_WAL_SMALL_FS=required` is set.
+/// Uses a tmpfs in a new namespace, for which most kernels require no privileges.
 #[test]
+#[ignore = "needs user namespaces; run `cargo xtask ignored`"]
 fn no_write_faults_on_a_full_file_system_and_hard_states_still_fit() {
     const NAME: &str = "no_write_faults_on_a_full_file_system_and_hard_states_still_fit";
     if let Some(path) = std::env::var_os(CHILD) {
@@ -182,18 +182,14 @@ fn no_write_faults_on_a_full_file_system_and_hard_states_still_fit() {
     };
     let mount = "mount -t tmpfs -o size=256k holm \"$1\"";
     let possible = unshare(mount).arg(&path).output();
-    if !possible.as_ref().is_ok_and(|output| output.status.success()) {
-        let required = std::env::var_os("HOLM_WAL_SMALL_FS").is_some_and(|it| it == "required");
-        assert!(!required, "a small file system can't be had here: {possible:?}");
-        eprintln!("NOT SHOWN: {NAME}: a small file system can't be had here: {possible:?}");
-        return;
-    }
+    let is_possible = possible.as_ref().is_ok_and(|output| output.status.success());
+    assert!(is_possible, "NOT RUN: a tmpfs can't be mounted: {possible:?}");
     let script = format!("{mount} && shift && exec \"$@\"");
     let test = std::env::current_exe().expect("this test");
     let output = unshare(&script)
         .arg(&path)
         .arg(test)
-        .args(["--exact", NAME, "--nocapture"])
+        .args(["--exact", NAME, "--nocapture", "--include-ignored"])
         .env(CHILD, &path)
         .output()
         .expect("it ran before");

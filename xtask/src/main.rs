@@ -2,6 +2,7 @@
 
 mod compat;
 mod flakey;
+mod ignored;
 mod lab;
 mod wal;
 
@@ -20,6 +21,12 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
+    /// Run the tests that `cargo test` ignores because they need a browser, root or external data
+    /// (exit code 3 if the machine lacks what some of them need).
+    Ignored {
+        /// Only tests whose names contain one of these.
+        filters: Vec<String>,
+    },
     /// Fuzz each target in turn (needs a nightly toolchain and cargo-fuzz, which it installs).
     Fuzz {
         /// Only this target.
@@ -131,6 +138,7 @@ const CLUSTER: &str = "benches/cluster/Cargo.toml";
 
 fn main() -> ExitCode {
     let done = match Cli::parse().task {
+        Task::Ignored { filters } => return ended(ignored::run(&filters)),
         Task::Fuzz { target, seconds } => fuzz(target.as_deref(), seconds),
         Task::Campaign { core, node } => campaign(core, node),
         Task::Exhaustive => exhaustive(),

@@ -149,11 +149,42 @@ fn published_crates_read_only_their_own_files() {
 #[test]
 fn no_test_is_switched_off_and_nothing_is_left_to_do() {
     for (name, text) in sources() {
-        for word in [concat!("#[", "ignore"), concat!("to", "do!("), concat!("unimplemen", "ted!(")]
-        {
+        for word in [concat!("to", "do!("), concat!("unimplemen", "ted!(")] {
             assert!(!text.contains(word), "{name} contains {word}");
         }
+        for line in text.lines().filter(|line| line.trim_start().starts_with("#[ignore")) {
+            let has_reason = line.contains("= \"needs ") && line.contains("; run `cargo xtask ");
+            assert!(has_reason, "{name}: write \"needs WHAT; run `cargo xtask ignored`\": {line}");
+        }
     }
+}
+
+/// A test that returns early prints `ok`. Only a test that runs itself in a child process may
+/// return, in the branch that reads the child's environment variable.
+#[test]
+fn tests_with_a_missing_prerequisite_do_not_return_early() {
+    let mut wrong = Vec::new();
+    for (name, text) in sources() {
+        // The indentation of the current test, and the first line of its current statement.
+        let (mut test, mut statement) = (None, "");
+        for (at, line) in (1..).zip(text.lines()) {
+            let code = line.trim_start();
+            let indent = line.len() - code.len();
+            if code == "#[test]" || code.starts_with("#[tokio::test") {
+                test = Some(indent);
+            } else if test == Some(indent) && code == "}" {
+                (test, statement) = (None, "");
+            } else if test.is_some_and(|test| test + 4 == indent) && code != "else {" {
+                statement = code;
+            }
+            let is_guard = ["if ", "let Some", "let Ok"].iter().any(|it| statement.starts_with(it));
+            let returns = code == "return;" || code.ends_with(" else { return };");
+            if is_guard && returns && !statement.contains("env::var") {
+                wrong.push(format!("{name}:{at}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "ignore these tests with a reason instead: {wrong:#?}");
 }
 
 fn metadata() -> serde_json::Value {

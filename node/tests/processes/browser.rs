@@ -23,23 +23,16 @@ pub(crate) struct Browser {
     _folder: TempDir,
 }
 
-/// The browser. With `TEST_BROWSER` set there must be one; else its tests are left out without it.
-fn program() -> Option<String> {
+fn program() -> &'static str {
     let names = ["chromium", "chromium-browser", "google-chrome", "chrome"];
     let is_there = |name: &&str| Command::new(name).arg("--version").output().is_ok();
-    let found = names.into_iter().find(is_there).map(str::to_owned);
-    assert!(found.is_some() || std::env::var_os("TEST_BROWSER").is_none(), "install chromium");
-    found
+    names.into_iter().find(is_there).expect("NOT RUN: Chromium is not installed")
 }
 
 impl Browser {
-    /// Opens the page of the member at this host and port. `None`, with a word on standard error,
-    /// if there is no browser.
-    pub(crate) fn open(at: &str) -> Option<Self> {
-        let Some(program) = program() else {
-            eprintln!("NOT TESTED: there is no Chromium here");
-            return None;
-        };
+    /// Opens the page of the member at this host and port. Tests that call this are `ignore`d.
+    pub(crate) fn open(at: &str) -> Self {
+        let program = program();
         let folder = tempfile::tempdir().unwrap();
         let [to, from] = ["to", "from"].map(|name| folder.path().join(name));
         for pipe in [&to, &from] {
@@ -75,7 +68,7 @@ impl Browser {
         let at = at.trim_start_matches("http://");
         let opened = browser.call("Page.navigate", &json!({ "url": format!("http://{at}/") }));
         assert_eq!(opened["errorText"], Value::Null);
-        Some(browser)
+        browser
     }
 
     fn call(&mut self, method: &str, params: &Value) -> Value {

@@ -135,17 +135,29 @@ async fn a_reset_never_guesses_between_origins_and_never_goes_back() {
     assert_eq!(plant.holm("kv list --of harbour"), "");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_and_the_page_show_the_age_of_held_keys_and_open_requests() {
+/// A plant with one held key and one open request.
+async fn plant_with_open_request() -> Side {
     let (harbour, plant, _stick) = sides("--accepts <b>").await;
     harbour.pack("");
     plant.holm("courier take STICK");
     plant.holm("kv delete a --of harbour");
+    plant
+}
+
+#[tokio::test]
+async fn metrics_with_a_courier_show_the_age_of_held_keys_and_open_requests() {
+    let plant = plant_with_open_request().await;
     let metrics = plant.cluster.ask(1, &Ask::get("/metrics"), STUCK).await.unwrap().body;
     let metrics = String::from_utf8_lossy(&metrics);
     assert!(metrics.contains("\nholm_courier_held_age_seconds{courier=\"harbour\"} "));
     assert!(metrics.contains("\nholm_courier_open_requests{courier=\"harbour\"} 1\n"));
-    let Some(mut browser) = Browser::open(&plant.cluster.endpoint(1).to_string()) else { return };
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
+async fn page_with_a_courier_shows_the_age_of_held_keys_and_open_requests() {
+    let plant = plant_with_open_request().await;
+    let mut browser = Browser::open(&plant.cluster.endpoint(1).to_string());
     let row = "/harbour.nothing.<b>.1 key, revision 1.(just now|.* ago).nothing confirmed.1/";
     browser.until(&format!("{row}.test(document.body.innerText)"));
     assert!(browser.errors().is_empty(), "{:?}", browser.errors());

@@ -117,9 +117,8 @@ async fn fill_up_and_go_on() {
 }
 
 /// Runs in its own mount namespace, which needs no privileges if the kernel has user namespaces.
-/// Without them the test is skipped with a message, or fails if `HOLM_WAL_SMALL_FS=required` is
-/// set.
 #[test]
+#[ignore = "needs user namespaces; run `cargo xtask ignored`"]
 fn a_process_on_a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     const NAME: &str =
         "full_disk::a_process_on_a_full_disk_refuses_writes_and_goes_on_once_there_is_room";
@@ -136,16 +135,12 @@ fn a_process_on_a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     };
     let mount = "mount -t tmpfs -o size=64m holm \"$1\"";
     let possible = unshare(mount).output();
-    if !possible.as_ref().is_ok_and(|output| output.status.success()) {
-        let required = std::env::var_os("HOLM_WAL_SMALL_FS").is_some_and(|it| it == "required");
-        assert!(!required, "a small file system can't be had here: {possible:?}");
-        eprintln!("NOT SHOWN: {NAME}: a small file system can't be had here: {possible:?}");
-        return;
-    }
+    let is_possible = possible.as_ref().is_ok_and(|output| output.status.success());
+    assert!(is_possible, "NOT RUN: a tmpfs can't be mounted: {possible:?}");
     let test = std::env::current_exe().expect("this test");
     let output = unshare(&format!("{mount} && shift && exec \"$@\""))
         .arg(test)
-        .args(["--exact", NAME, "--nocapture"])
+        .args(["--exact", NAME, "--nocapture", "--include-ignored"])
         .env(CHILD, "")
         .env("TMPDIR", folder.path())
         .output()

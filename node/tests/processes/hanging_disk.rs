@@ -111,6 +111,7 @@ async fn hang_and_go_on(mounted: &Path) {
 }
 
 #[test]
+#[ignore = "needs root and loop devices; run `cargo xtask ignored`"]
 fn a_process_on_a_disk_that_hangs_answers_and_goes_on_with_the_disk() {
     const NAME: &str =
         "hanging_disk::a_process_on_a_disk_that_hangs_answers_and_goes_on_with_the_disk";
@@ -130,13 +131,11 @@ fn a_process_on_a_disk_that_hangs_answers_and_goes_on_with_the_disk() {
     let mount = "mount -o loop \"$1\" \"$2\"";
     let freeze = "fsfreeze --freeze \"$2\" && fsfreeze --unfreeze \"$2\"";
     let possible = unshare(&format!("mkfs.ext4 -q \"$1\" && {mount} && {freeze}")).output();
-    if !possible.as_ref().is_ok_and(|output| output.status.success()) {
-        eprintln!("NOT SHOWN: {NAME}: a file system can't be frozen here: {possible:?}");
-        return;
-    }
+    let is_possible = possible.as_ref().is_ok_and(|output| output.status.success());
+    assert!(is_possible, "NOT RUN: a file system can't be frozen: {possible:?}");
     let output = unshare(&format!("{mount} && shift 2 && exec \"$@\""))
         .arg(std::env::current_exe().expect("this test"))
-        .args(["--exact", NAME, "--nocapture"])
+        .args(["--exact", NAME, "--nocapture", "--include-ignored"])
         .env(CHILD, &mounted)
         .output()
         .expect("it ran before");

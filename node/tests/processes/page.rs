@@ -23,11 +23,12 @@ fn page_of(cluster: &Cluster, id: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
 async fn a_browser_sees_a_leader_die_and_goes_on_when_its_own_member_does() {
     let mut cluster = three().await;
     let leader = cluster.leader(STUCK).await.unwrap();
     let asked = leader % 3 + 1;
-    let Some(mut browser) = Browser::open(&page_of(&cluster, asked)) else { return };
+    let mut browser = Browser::open(&page_of(&cluster, asked));
     browser.until(IS_WELL);
     let leads = |id| format!("document.querySelector('.member.leader')?.dataset.member === '{id}'");
     browser.until(&leads(leader));
@@ -48,9 +49,10 @@ async fn a_browser_sees_a_leader_die_and_goes_on_when_its_own_member_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
 async fn a_browser_shows_markup_in_data_as_text_and_follows_and_changes_keys() {
     let cluster = three().await;
-    let Some(mut browser) = Browser::open(&page_of(&cluster, 1)) else { return };
+    let mut browser = Browser::open(&page_of(&cluster, 1));
     browser.until(IS_WELL);
     let evil = "<img src=x onerror=\"document.title='owned'\">";
     browser.click("New");
@@ -75,9 +77,10 @@ async fn a_browser_shows_markup_in_data_as_text_and_follows_and_changes_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
 async fn a_browser_invites_and_removes_members_and_shows_the_commands_for_that() {
     let cluster = three().await;
-    let Some(mut browser) = Browser::open(&page_of(&cluster, 1)) else { return };
+    let mut browser = Browser::open(&page_of(&cluster, 1));
     browser.until(IS_WELL);
     browser.click("Invite a member");
     browser.click("Invite");
@@ -94,11 +97,12 @@ async fn a_browser_invites_and_removes_members_and_shows_the_commands_for_that()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
 async fn a_browser_logs_in_and_may_do_what_the_tokens_role_allows() {
     let [reads, rules] = [drawn(), drawn()];
     let settings = entry("reader", "read", &reads) + &entry("ruler", "admin", &rules);
     let member = Member::start(&settings).await;
-    let Some(mut browser) = Browser::open(&member.endpoint.to_string()) else { return };
+    let mut browser = Browser::open(&member.endpoint.to_string());
     for (token, refused) in [("nonsense", true), (reads.reveal(), false)] {
         browser.until("document.getElementById('dialog').open");
         browser.fill("token", token);
@@ -136,8 +140,8 @@ impl Drop for Demo {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_the_demonstration_one_kills_revives_and_cuts_and_it_ends_cleanly() {
+/// Starts the demonstration, calls `visit` with its address, and checks that it ends cleanly.
+fn with_demo(visit: impl FnOnce(&str)) {
     let mut demo = Command::new(env!("CARGO_BIN_EXE_holm"));
     let mut demo = Demo(demo.args(["demo", "--page"]).stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(demo.0.stdout.take().unwrap()).lines();
@@ -145,7 +149,22 @@ async fn in_the_demonstration_one_kills_revives_and_cuts_and_it_ends_cleanly() {
         let line = line.unwrap();
         line.strip_prefix("open http://")?.split_once('/').map(|(at, _)| at.to_owned())
     });
-    if let Some(mut browser) = Browser::open(&at.expect("it says where")) {
+    visit(&at.expect("it says where"));
+    assert!(demo.interrupt().success());
+    let last = lines.last().unwrap().unwrap();
+    assert!(last.ends_with("increments were acknowledged; everything is cleaned up"), "{last}");
+}
+
+#[test]
+fn demo_page_when_interrupted_ends_cleanly() {
+    with_demo(|at| drop(std::net::TcpStream::connect(at).expect("the page is served")));
+}
+
+#[test]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
+fn in_the_demonstration_one_kills_revives_and_cuts_and_it_ends_cleanly() {
+    with_demo(|at| {
+        let mut browser = Browser::open(at);
         browser.until(IS_WELL);
         browser.click("Kill 2");
         browser.until("document.querySelector('.member.down')?.dataset.member === '2'");
@@ -160,8 +179,5 @@ async fn in_the_demonstration_one_kills_revives_and_cuts_and_it_ends_cleanly() {
             "Number(document.getElementById('acknowledged').textContent) > {before}"
         ));
         assert!(browser.errors().is_empty(), "{:?}", browser.errors());
-    }
-    assert!(demo.interrupt().success());
-    let last = lines.last().unwrap().unwrap();
-    assert!(last.ends_with("increments were acknowledged; everything is cleaned up"), "{last}");
+    });
 }

@@ -1,7 +1,6 @@
 //! The log on file systems that can't allocate space, or that write each block to a new place. On
 //! all of them a full disk causes an error and not a signal, and the log works again when there is
-//! room. Each file system is made in a file, which needs root, its tools and loop devices. Without
-//! them, the test says so, and fails if `HOLM_WAL_FILE_SYSTEMS=required` is set.
+//! room. Each file system is made in a file, which needs root, its tools and loop devices.
 
 use super::{CHILD, OPTIONS, child, directory, entry, open_or_create};
 use holm_raft_core::Index;
@@ -98,42 +97,53 @@ fn fill_and_go_on(mounted: &Path) {
     println!("filled, and went on");
 }
 
-#[test]
-fn a_full_disk_is_an_error_that_passes_on_each_file_system() {
-    const NAME: &str = "file_systems::a_full_disk_is_an_error_that_passes_on_each_file_system";
+/// Runs the calling test again in a child process, on a file system of this kind.
+fn run_on(kind: &str) {
     if let Some(path) = std::env::var_os(CHILD) {
         return fill_and_go_on(Path::new(&path));
     }
-    let required = std::env::var_os("HOLM_WAL_FILE_SYSTEMS").is_some_and(|it| it == "required");
-    for kind in ["ext2", "btrfs", "xfs"] {
-        let path = directory(&format!("full-{kind}"));
-        fs::create_dir_all(&path).expect("made");
-        let image = path.with_extension("image");
-        File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).expect("made");
-        // The mount disappears with its namespace.
-        let unshare = |script: &str| {
-            let mut command = Command::new("unshare");
-            command.args(["--mount", "sh", "-c", script, "sh"]).args([&image, &path]);
-            command
-        };
-        let mount = "mount -o loop \"$1\" \"$2\"";
-        let possible = unshare(&format!("mkfs.{kind} -q \"$1\" && {mount}")).output();
-        if !possible.as_ref().is_ok_and(|output| output.status.success()) {
-            assert!(!required, "{kind} can't be had here: {possible:?}");
-            eprintln!("NOT SHOWN: {NAME}: {kind} can't be had here: {possible:?}");
-            continue;
-        }
-        let test = child(NAME, &path);
-        let output = unshare(&format!("{mount} && shift 2 && exec \"$@\""))
-            .arg(test.get_program())
-            .args(test.get_args())
-            .env(CHILD, &path)
-            .output()
-            .expect("it ran before");
-        fs::remove_file(&image).expect("removed");
-        let text = String::from_utf8_lossy(&output.stdout);
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{kind}: {}: {text}{errors}", output.status);
-        assert!(text.contains("filled, and went on"), "{kind}: {text}{errors}");
-    }
+    let path = directory(&format!("full-{kind}"));
+    fs::create_dir_all(&path).expect("made");
+    let image = path.with_extension("image");
+    File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).expect("made");
+    // The mount disappears with its namespace.
+    let unshare = |script: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", script, "sh"]).args([&image, &path]);
+        command
+    };
+    let mount = "mount -o loop \"$1\" \"$2\"";
+    let possible = unshare(&format!("mkfs.{kind} -q \"$1\" && {mount}")).output();
+    let is_possible = possible.as_ref().is_ok_and(|output| output.status.success());
+    assert!(is_possible, "NOT RUN: {kind} can't be mounted: {possible:?}");
+    let test = child(&format!("file_systems::full_disk_on_{kind}_is_a_recoverable_error"), &path);
+    let output = unshare(&format!("{mount} && shift 2 && exec \"$@\""))
+        .arg(test.get_program())
+        .args(test.get_args())
+        .env(CHILD, &path)
+        .output()
+        .expect("it ran before");
+    fs::remove_file(&image).expect("removed");
+    let text = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{kind}: {}: {text}{errors}", output.status);
+    assert!(text.contains("filled, and went on"), "{kind}: {text}{errors}");
+}
+
+#[test]
+#[ignore = "needs root, loop devices and mkfs.ext2; run `cargo xtask ignored`"]
+fn full_disk_on_ext2_is_a_recoverable_error() {
+    run_on("ext2");
+}
+
+#[test]
+#[ignore = "needs root, loop devices and mkfs.btrfs; run `cargo xtask ignored`"]
+fn full_disk_on_btrfs_is_a_recoverable_error() {
+    run_on("btrfs");
+}
+
+#[test]
+#[ignore = "needs root, loop devices and mkfs.xfs; run `cargo xtask ignored`"]
+fn full_disk_on_xfs_is_a_recoverable_error() {
+    run_on("xfs");
 }

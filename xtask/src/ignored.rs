@@ -1,0 +1,84 @@
+//! `cargo xtask ignored`: runs the tests that need something which a machine may lack. The test
+//! harness can't skip a test at run time, so such a test panics with a message that begins with
+//! `NOT RUN: `, and this command tells those panics from failures.
+
+use super::cargo;
+use super::wal::not_run;
+use std::process::{ExitCode, Stdio};
+
+/// What the test programs reported.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Report<'a> {
+    passed: Vec<&'a str>,
+    /// Each with the missing prerequisite.
+    not_run: Vec<(&'a str, &'a str)>,
+    /// Whether a test failed for another reason, or a test program crashed.
+    has_failure: bool,
+}
+
+pub(super) fn run(filters: &[String]) -> Result<ExitCode, String> {
+    super::run(cargo(&["test", "--locked", "--tests", "--no-run"]))?;
+    let mut tests = cargo(&["test", "--locked", "--tests", "--no-fail-fast", "--", "--ignored"]);
+    tests.args(["--format", "pretty", "--color", "never"]).args(filters);
+    let output = tests.env_remove("RUST_TEST_NOCAPTURE").stdin(Stdio::null()).output();
+    let output = output.map_err(|error| format!("cargo did not start: {error}"))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let report = Report::parse(&text);
+    if report.has_failure || (!output.status.success() && report.not_run.is_empty()) {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{text}{errors}\nthe ignored tests failed: {}", output.status));
+    }
+    report.passed.iter().for_each(|name| println!("test {name} ... ok"));
+    report.not_run.iter().for_each(|(name, why)| println!("test {name} ... NOT RUN: {why}"));
+    match (report.passed.len(), report.not_run.len()) {
+        (0, 0) => Err(format!("no ignored test matches {filters:?}")),
+        (_, 0) => Ok(ExitCode::SUCCESS),
+        (passed, missing) => {
+            Ok(not_run("ignored", &format!("{missing} of {} tests", passed + missing)))
+        }
+    }
+}
+
+impl<'a> Report<'a> {
+    fn parse(output: &'a str) -> Self {
+        let mut report = Self::default();
+        let results = || output.lines().filter_map(|line| line.strip_prefix("test "));
+        report.passed = results().filter_map(|line| line.strip_suffix(" ... ok")).collect();
+        for failure in output.split("\n---- ").skip(1) {
+            let Some((name, text)) = failure.split_once(" stdout ----") else { continue };
+            let mut lines = text.lines().skip_while(|line| !line.contains(" panicked at "));
+            let why = lines.nth(1).and_then(|message| message.strip_prefix("NOT RUN: "));
+            report.not_run.extend(why.map(|why| (name, why)));
+        }
+        // Every test that started must be accounted for.
+        let count =
+            |line: &str| line.strip_prefix("running ")?.split(' ').next()?.parse::<usize>().ok();
+        let started: usize = output.lines().filter_map(count).sum();
+        let programs = output.lines().filter_map(count).count();
+        let ended = results().filter(|line| line.starts_with("result: ")).count();
+        report.has_failure =
+            started != report.passed.len() + report.not_run.len() || programs != ended;
+        report
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OUTPUT: &str = "\nrunning 2 tests\ntest a ... ok\ntest b ... FAILED\n\nfailures:\n\n\
+        ---- b stdout ----\n\nthread 'b' (7) panicked at b.rs:1:1:\nNOT RUN: no browser\n\n\
+        test result: FAILED. 1 passed; 1 failed\n";
+
+    #[test]
+    fn report_with_a_missing_prerequisite_has_no_failure() {
+        let (passed, not_run) = (vec!["a"], vec![("b", "no browser")]);
+        assert_eq!(Report::parse(OUTPUT), Report { passed, not_run, has_failure: false });
+    }
+
+    #[test]
+    fn report_with_another_panic_or_a_crash_has_a_failure() {
+        assert!(Report::parse(&OUTPUT.replace("NOT RUN", "assertion failed")).has_failure);
+        assert!(Report::parse(&format!("{OUTPUT}\nrunning 1 test\n")).has_failure);
+    }
+}
