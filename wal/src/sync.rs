@@ -195,6 +195,17 @@ impl Wal {
         sealed.take_while(unneeded).count()
     }
 
+    /// Passes everything written so far to the kernel, without a sync. Benchmarks call it to do the
+    /// same work as their baselines.
+    ///
+    /// # Errors
+    /// As for [`File::hand_over`].
+    #[cfg(feature = "floors")]
+    pub fn hand_over(&self) -> io::Result<()> {
+        let durable = self.segments.partition_point(|segment| segment.end() <= self.durable_end);
+        self.segments.range(durable..).try_for_each(|segment| segment.file.hand_over())
+    }
+
     /// Whether a sync is under way: between [`begin_sync`](Self::begin_sync) and
     /// [`finish_sync`](Self::finish_sync).
     #[must_use]

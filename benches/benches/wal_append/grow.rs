@@ -1,11 +1,11 @@
 //! The cost of an append as the log grows: nanoseconds for each GiB written, as a table and a plot.
-//! Nothing is compacted, so the index and all segments stay.
+//! Each append is passed to the kernel. Nothing is compacted, so the index and all segments stay.
 
-use crate::clear;
+use crate::{append, clear};
 use holm_benches::plot::{Titles, line};
+use holm_benches::records::Records;
 use holm_benches::{Result, median, number};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
-use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
+use holm_wal::{Disk, Identity, Options, RealDisk, Wal};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ const DATA_BYTES: usize = 1 << 10;
 const STEP_BYTES: u64 = 1 << 30;
 /// The log is synced after this many appends, outside the measured time: otherwise the kernel would
 /// delay appends because of too much unwritten data.
-const SYNC_APPENDS: u64 = 4096;
+const SYNC_APPENDS: usize = 4096;
 
 /// Writes this many bytes of data, and prints the cost of an append in each step: the median over
 /// groups of [`SYNC_APPENDS`], and the mean, which includes waiting for new segments, because this
@@ -26,12 +26,6 @@ pub(crate) fn grow(path: &Path, bytes: u64, plot: &Path) -> Result<()> {
     clear(path)?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
     let mut wal = Wal::create(disk, Options::default(), Identity::default())?;
-    let mut entry = Entry {
-        id: EntryId::new(Term(1), Index(0)),
-        time: LogTime(0),
-        kind: EntryKind::Command,
-        data: vec![7; DATA_BYTES].into(),
-    };
     let mut points = Vec::new();
     println!("append by the log's length: records of {DATA_BYTES} bytes, syncs not counted\n");
     println!("{:>10} {:>12} {:>12} {:>12}", "GiB", "ns/append", "mean", "sync, ms");
@@ -40,19 +34,23 @@ pub(crate) fn grow(path: &Path, bytes: u64, plot: &Path) -> Result<()> {
         let step = STEP_BYTES.min(bytes - written);
         let appends = step.div_ceil(DATA_BYTES as u64);
         let (mut costs, mut appending, mut syncing) = (Vec::new(), Duration::ZERO, Duration::ZERO);
-        let mut left = appends;
+        let records = Records::new(written, SYNC_APPENDS, DATA_BYTES);
+        let mut left = usize::try_from(appends)?;
         while left > 0 {
             let count = left.min(SYNC_APPENDS);
             let start = Instant::now();
-            for _ in 0..count {
-                entry.id.index = entry.id.index.next();
-                wal.append(&Batch { entries: std::slice::from_ref(&entry), ..Batch::default() })?;
+            for record in &records[..count] {
+                append(&mut wal, record)?;
+                wal.hand_over()?;
             }
             appending += start.elapsed();
-            costs.push(start.elapsed().as_secs_f64() * 1e9 / number(count));
+            costs.push(start.elapsed().as_secs_f64() * 1e9 / number(count as u64));
+            // The later groups of this step repeat the same records.
+            if costs.len() == 1 {
+                records.check_written(count, path)?;
+            }
             let start = Instant::now();
-            let job = wal.begin_sync().ok_or("a write waits")?.into_job();
-            wal.finish_sync(job())?;
+            wal.sync()?;
             syncing += start.elapsed();
             left -= count;
         }

@@ -1,7 +1,7 @@
-//! How many records per second the log takes, compared with two lower bounds: copying the same
-//! bytes into a mapped file, and writing them with `pwrite` into a file that was written before. By
-//! size of records and frequency of syncs. The table has medians of interleaved rounds, and the
-//! median duration of a durable append. One thread, which waits for each sync.
+//! How many records per second the log takes, compared with two baselines: copying the same bytes
+//! into a mapped file, and writing them with `pwrite` into a file that was written before. Every
+//! subject passes each batch to the kernel within the measured time, and each run checks that. The
+//! table has medians of interleaved rounds. One thread, which waits for each sync.
 //!
 //! `cargo bench -p holm-benches --bench wal_append [-- DIRECTORY]` measures the disk of the
 //! directory, by default the target folder. `--grow BYTES` measures appends as a log grows to this
@@ -14,8 +14,10 @@ mod batches;
 mod grow;
 
 use at_once::AtOnce;
-use holm_benches::{Result, median};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
+use bytes::Bytes;
+use holm_benches::records::Records;
+use holm_benches::{Result, Summary, median, number};
+use holm_raft_core::{Entry, EntryId, EntryKind, LogTime, Term};
 use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -24,7 +26,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 const SIZES: [usize; 3] = [128, 1 << 10, 16 << 10];
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 7;
 /// The most data that a run writes, in bytes.
 const RUN_BYTES: usize = 48 << 20;
 /// How many syncs one run waits for, if each record is synced.
@@ -32,20 +34,32 @@ const SYNCS_EACH: usize = 400;
 /// An upper bound for the overhead of a record, in bytes.
 const RECORD_BYTES: usize = 64;
 
-/// How often the log is synced.
-#[derive(Clone, Copy)]
-enum Sync {
-    Never,
-    /// After this many records.
-    Every(usize),
+/// Where a batch is when the next one begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Durability {
+    PageCache,
+    Synced,
 }
 
-const SYNCS: [(&str, Sync); 3] =
-    [("no sync", Sync::Never), ("sync each", Sync::Every(1)), ("sync each 64", Sync::Every(64))];
+/// How records are written.
+#[derive(Clone, Copy)]
+struct Method {
+    name: &'static str,
+    /// The number of records that are passed to the kernel together.
+    batch: usize,
+    durability: Durability,
+}
+
+const METHODS: [Method; 4] = [
+    Method { name: "no sync", batch: 1, durability: Durability::PageCache },
+    Method { name: "no sync, 64", batch: 64, durability: Durability::PageCache },
+    Method { name: "sync each", batch: 1, durability: Durability::Synced },
+    Method { name: "sync each 64", batch: 64, durability: Durability::Synced },
+];
 
 /// What is measured.
 enum Mode {
-    /// Records a second, next to the floors.
+    /// Records a second, next to the baselines.
     Records,
     /// Large durable batches.
     Batches,
@@ -53,18 +67,17 @@ enum Mode {
     Grow(u64),
 }
 
-type Subject = fn(&Path, usize, usize, Sync) -> Result<Run>;
+type Subject = fn(&Path, &Records, Method) -> Result<Run>;
 
 /// What one run took.
 struct Run {
     /// Records a second.
     rate: f64,
     /// The median time between syncs, in microseconds; `None` without syncs.
-    half_us: Option<f64>,
+    p50_us: Option<f64>,
 }
 
-const SUBJECTS: [(&str, Subject); 3] =
-    [("holm-wal", wal), ("floor: mapped copy", mapped), ("floor: pwrite", pwrite)];
+const SUBJECTS: [(&str, Subject); 3] = [("holm-wal", wal), ("mapped", mapped), ("pwrite", pwrite)];
 
 fn main() -> Result<()> {
     let (mut directory, mut mode) = (None, Mode::Records);
@@ -90,49 +103,55 @@ fn main() -> Result<()> {
 }
 
 fn records_a_second(path: &Path) -> Result<()> {
-    println!("log append, records a second, medians of {ROUNDS} rounds\n");
-    println!("{:<14} {:>8}  {:>20} {:>20} {:>20}", "", "bytes", "holm-wal", "mapped", "pwrite");
-    for (name, sync) in SYNCS {
+    println!("log append, records a second: median and interquartile range of {ROUNDS} rounds\n");
+    let [wal, mapped, pwrite] = SUBJECTS.map(|(name, _)| name);
+    println!("{:<13}{:>6}{wal:>11}{mapped:>16}{pwrite:>16}{:>18}", "", "bytes", "of baseline");
+    for method in METHODS {
         for size in SIZES {
-            let records = records(size, sync);
-            let mut rates = [const { Vec::new() }; SUBJECTS.len()];
-            let mut halves = rates.clone();
-            for _ in 0..ROUNDS {
-                for (at, (_, subject)) in SUBJECTS.iter().enumerate() {
-                    clear(path)?;
-                    let run = subject(path, size, records, sync)?;
-                    rates[at].push(run.rate);
-                    halves[at].extend(run.half_us);
-                }
-            }
-            let [wal, mapped, pwrite] = rates.map(median);
-            println!("{name:<14} {size:>8}  {wal:>20.0} {mapped:>20.0} {pwrite:>20.0}");
-            if !halves[0].is_empty() {
-                let [wal, mapped, pwrite] = halves.map(median);
-                println!(
-                    "{:<14} {:>8}  {wal:>20.1} {mapped:>20.1} {pwrite:>20.1}",
-                    "  p50, us", ""
-                );
-            }
+            print_row(path, method, size)?;
         }
     }
-    println!("\nmapped: the bytes alone copied into a mapped, allocated file, then fdatasync");
-    println!("pwrite: the bytes alone by one pwrite each into a file written before, fdatasync");
+    println!("\nmapped: the bytes alone, copied into a mapped, allocated file");
+    println!("pwrite: the bytes alone, one pwrite for each batch, into a file written before");
+    println!("of baseline: holm-wal relative to the faster of the two");
     clear(path)
 }
 
-fn records(size: usize, sync: Sync) -> usize {
-    let most = RUN_BYTES / (size + RECORD_BYTES);
-    match sync {
-        Sync::Never => most,
-        Sync::Every(1) => most.min(SYNCS_EACH),
-        Sync::Every(batch) => most.min(batch * 10),
+fn print_row(path: &Path, method: Method, size: usize) -> Result<()> {
+    let records = Records::new(0, batch_count(size, method) * method.batch, size);
+    let mut rates = [const { Vec::new() }; SUBJECTS.len()];
+    let mut latencies = rates.clone();
+    for _ in 0..ROUNDS {
+        for (at, (name, subject)) in SUBJECTS.iter().enumerate() {
+            clear(path)?;
+            let run =
+                subject(path, &records, method).map_err(|error| format!("{name}: {error}"))?;
+            rates[at].push(run.rate);
+            latencies[at].extend(run.p50_us);
+        }
+    }
+    let [wal, mapped, pwrite] = rates.map(|rates| Summary::of(rates).expect("there are rounds"));
+    let ratio = wal.median / mapped.median.max(pwrite.median);
+    println!("{:<13}{size:>6} {wal}{mapped}{pwrite}{ratio:>12.2}", method.name);
+    if method.durability == Durability::Synced {
+        let [wal, mapped, pwrite] = latencies.map(median);
+        println!("{:<19}{wal:>11.1}{mapped:>16.1}{pwrite:>16.1}", "  p50, us");
+    }
+    Ok(())
+}
+
+fn batch_count(size: usize, method: Method) -> usize {
+    let most = RUN_BYTES / (size + RECORD_BYTES) / method.batch;
+    match (method.durability, method.batch) {
+        (Durability::PageCache, _) => most,
+        (Durability::Synced, 1) => most.min(SYNCS_EACH),
+        (Durability::Synced, _) => most.min(10),
     }
 }
 
 /// A file size that fits the run, so that no segment is created during the measurement.
-fn file_bytes(size: usize, records: usize) -> u64 {
-    (((records + 64) * (size + RECORD_BYTES)).next_multiple_of(4096)) as u64
+fn file_bytes(records: &Records) -> u64 {
+    ((records.len() + 64) * (records[0].len() + RECORD_BYTES)).next_multiple_of(4096) as u64
 }
 
 fn clear(path: &Path) -> Result<()> {
@@ -142,87 +161,74 @@ fn clear(path: &Path) -> Result<()> {
     }
 }
 
-/// Takes a run's time.
-struct Watch {
-    start: Instant,
-    last: Instant,
-    /// The time between syncs, in microseconds.
-    laps: Vec<f64>,
+/// Times `write`, which gets the number of each batch's first record. Then checks that the files
+/// in `path` contain all records.
+fn measure(
+    path: &Path,
+    records: &Records,
+    method: Method,
+    mut write: impl FnMut(usize) -> Result<()>,
+) -> Result<Run> {
+    let start = Instant::now();
+    let (mut last, mut latencies) = (start, Vec::new());
+    for first in (0..records.len()).step_by(method.batch) {
+        write(first)?;
+        if method.durability == Durability::Synced {
+            let now = Instant::now();
+            latencies.push((now - last).as_secs_f64() * 1e6);
+            last = now;
+        }
+    }
+    let rate = number(records.len() as u64) / start.elapsed().as_secs_f64();
+    records.check_written(records.len(), path)?;
+    Ok(Run { rate, p50_us: (!latencies.is_empty()).then(|| median(latencies)) })
 }
 
-impl Watch {
-    fn start() -> Self {
-        let start = Instant::now();
-        Self { start, last: start, laps: Vec::new() }
-    }
-
-    fn synced(&mut self) {
-        let now = Instant::now();
-        self.laps.push((now - self.last).as_secs_f64() * 1e6);
-        self.last = now;
-    }
-
-    fn stop(self, records: usize) -> Run {
-        let records = u32::try_from(records).map_or(f64::INFINITY, f64::from);
-        let rate = records / self.start.elapsed().as_secs_f64();
-        Run { rate, half_us: (!self.laps.is_empty()).then(|| median(self.laps)) }
-    }
+/// Appends one entry, which stays in the log's write buffer.
+fn append(wal: &mut Wal, record: &Bytes) -> Result<()> {
+    let id = EntryId::new(Term(1), wal.last().index.next());
+    let entry = Entry { id, time: LogTime(0), kind: EntryKind::Command, data: record.clone() };
+    wal.append(&Batch { entries: &[entry], ..Batch::default() })?;
+    Ok(())
 }
 
-fn is_due(sync: Sync, written: usize) -> bool {
-    matches!(sync, Sync::Every(batch) if written.is_multiple_of(batch))
-}
-
-fn wal(path: &Path, size: usize, records: usize, sync: Sync) -> Result<Run> {
+fn wal(path: &Path, records: &Records, method: Method) -> Result<Run> {
     let disk: Arc<dyn Disk> = Arc::new(AtOnce(RealDisk::open(path)?));
-    let options = Options { segment_bytes: file_bytes(size, records) };
+    let options = Options { segment_bytes: file_bytes(records) };
     let mut wal = Wal::create(disk, options, Identity::default())?;
-    let mut entry = Entry {
-        id: EntryId::new(Term(1), Index(0)),
-        time: LogTime(0),
-        kind: EntryKind::Command,
-        data: vec![7; size].into(),
-    };
-    let mut watch = Watch::start();
-    for written in 1..=records {
-        entry.id.index = entry.id.index.next();
-        wal.append(&Batch { entries: std::slice::from_ref(&entry), ..Batch::default() })?;
-        if is_due(sync, written) {
-            let job = wal.begin_sync().expect("a write waits").into_job();
-            wal.finish_sync(job())?;
-            watch.synced();
+    measure(path, records, method, |first| {
+        records[first..][..method.batch].iter().try_for_each(|record| append(&mut wal, record))?;
+        match method.durability {
+            Durability::PageCache => wal.hand_over()?,
+            Durability::Synced => _ = wal.sync()?,
         }
-    }
-    Ok(watch.stop(records))
+        Ok(())
+    })
 }
 
-fn mapped(path: &Path, size: usize, records: usize, sync: Sync) -> Result<Run> {
+fn mapped(path: &Path, records: &Records, method: Method) -> Result<Run> {
     let disk = RealDisk::open(path)?.with_stores_alone();
-    let file = disk.create("floor", file_bytes(size, records))?;
-    let data = vec![7; size];
-    let mut watch = Watch::start();
-    for written in 1..=records {
-        file.write(((written - 1) * size) as u64, &[&data])?;
-        if is_due(sync, written) {
+    let file = disk.create("floor", file_bytes(records))?;
+    let size = records[0].len();
+    measure(path, records, method, |first| {
+        file.write((first * size) as u64, &[records.joined(first, method.batch)])?;
+        if method.durability == Durability::Synced {
             file.sync()?;
-            watch.synced();
         }
-    }
-    Ok(watch.stop(records))
+        Ok(())
+    })
 }
 
-fn pwrite(path: &Path, size: usize, records: usize, sync: Sync) -> Result<Run> {
+fn pwrite(path: &Path, records: &Records, method: Method) -> Result<Run> {
     // Written before in small pages, like the log's files.
-    drop(RealDisk::open(path)?.create("floor", file_bytes(size, records))?);
+    drop(RealDisk::open(path)?.create("floor", file_bytes(records))?);
     let file = OpenOptions::new().write(true).open(path.join("floor"))?;
-    let data = vec![7; size];
-    let mut watch = Watch::start();
-    for written in 1..=records {
-        file.write_all_at(&data, ((written - 1) * size) as u64)?;
-        if is_due(sync, written) {
+    let size = records[0].len();
+    measure(path, records, method, |first| {
+        file.write_all_at(records.joined(first, method.batch), (first * size) as u64)?;
+        if method.durability == Durability::Synced {
             file.sync_data()?;
-            watch.synced();
         }
-    }
-    Ok(watch.stop(records))
+        Ok(())
+    })
 }

@@ -1,9 +1,11 @@
 //! Records appended per second: `measure` runs every subject with every size of record and every
-//! frequency of syncs, interleaved, and prints a table for each.
+//! frequency of syncs, interleaved, and prints a table for each. Each run checks that the kernel
+//! has received every record.
 
 use crate::subjects::{Durability, FLOORS, Result, SUBJECTS, Subject, Syncs};
-use crate::{Effort, clear, median};
-use bytes::Bytes;
+use crate::{Effort, clear};
+use holm_benches::Summary;
+use holm_benches::records::Records;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -32,107 +34,95 @@ pub(crate) struct Table {
     /// In bytes.
     pub(crate) size: usize,
     /// Records per second of each subject; `None` if it does not support this.
-    pub(crate) rates: Vec<Option<f64>>,
+    pub(crate) rates: Vec<Option<Summary>>,
 }
 
 impl Table {
     /// The faster of the two lower bounds.
     pub(crate) fn floor(&self) -> f64 {
-        self.rates[..FLOORS].iter().flatten().copied().fold(0.0, f64::max)
+        self.rates[..FLOORS].iter().flatten().map(|rate| rate.median).fold(0.0, f64::max)
     }
 }
 
 pub(crate) fn measure(root: &Path, effort: Effort) -> Result<Vec<Table>> {
     let mut tables = Vec::new();
     for method in METHODS {
-        println!("\n{}: records a second, and of the better floor", method.name);
-        print!("{:<20}", "");
-        SIZES.iter().for_each(|size| print!("{:>14} B{:>6}", size, ""));
+        println!("\n{}: records a second, spread, and of the better floor", method.name);
+        print!("{:<18}", "");
+        SIZES.iter().for_each(|size| print!("{:>8} B{:>12}", size, ""));
         println!();
         let first = tables.len();
         for size in SIZES {
             tables.push(table(root, effort, method, size)?);
         }
         for (at, subject) in SUBJECTS.iter().enumerate() {
-            print!("{:<20}", subject.name);
+            print!("{:<18}", subject.name);
             for table in &tables[first..] {
                 match table.rates[at] {
-                    Some(rate) => print!("{rate:>16.0}{:>6.2}", rate / table.floor()),
-                    None => print!("{:>16}{:>6}", "-", ""),
+                    Some(rate) => print!("{rate}{:>6.2}", rate.median / table.floor()),
+                    None => print!("{:>10}{:>12}", "-", ""),
                 }
             }
-            println!("{}", remark(subject, method));
+            println!("  {}", unsupported(subject, method).unwrap_or_default());
         }
     }
     Ok(tables)
 }
 
-fn remark(subject: &Subject, method: Method) -> &'static str {
+/// Why the subject can't do the same work as the others, if so.
+fn unsupported(subject: &Subject, method: Method) -> Option<&'static str> {
     match (subject.syncs, method.durability) {
-        (Syncs::Never, Durability::Durable) => "  NOT durable: its flush does nothing",
-        (Syncs::Always, Durability::Buffered) => "  always syncs",
-        _ => "",
+        (Syncs::Never, Durability::Durable) => Some("never syncs"),
+        (Syncs::Always, Durability::Buffered) => Some("syncs every write"),
+        _ => None,
     }
 }
 
 fn table(root: &Path, effort: Effort, method: Method, size: usize) -> Result<Table> {
-    let pool = records(size);
-    let is_supported = |subject: &Subject| {
-        method.durability == Durability::Durable || subject.syncs != Syncs::Always
+    let most = effort.run_bytes / (size + OVERHEAD_BYTES) / method.batch;
+    let batches = match method.durability {
+        Durability::Buffered => most,
+        Durability::Durable => most.min(effort.syncs),
     };
+    // One more batch warms up the log.
+    let records = Records::new(0, (batches + 1) * method.batch, size);
     let mut rates = vec![Vec::new(); SUBJECTS.len()];
     for _ in 0..effort.rounds {
         for (subject, rates) in SUBJECTS.iter().zip(&mut rates) {
-            if is_supported(subject) {
-                let rate = run(root, effort, method, &pool, subject);
+            if unsupported(subject, method).is_none() {
+                let rate = run(root, effort, method, &records, subject);
                 rates.push(rate.map_err(|error| format!("{}: {error}", subject.name))?);
             }
         }
     }
-    let rates = rates.into_iter().map(|all| (!all.is_empty()).then(|| median(all))).collect();
-    Ok(Table { method, size, rates })
+    Ok(Table { method, size, rates: rates.into_iter().map(Summary::of).collect() })
 }
 
 fn run(
     root: &Path,
     effort: Effort,
     method: Method,
-    pool: &[Bytes],
+    records: &Records,
     subject: &Subject,
 ) -> Result<f64> {
     clear(root)?;
     std::fs::create_dir_all(root)?;
     let mut log = (subject.create)(&root.join("log"), method.durability)?;
-    let most = effort.run_bytes / (pool[0].len() + OVERHEAD_BYTES) / method.batch;
-    let batches = match method.durability {
-        Durability::Buffered => most,
-        Durability::Durable => most.min(effort.syncs),
-    };
-    let patience = Duration::from_millis(effort.run_millis);
+    let time_limit = Duration::from_millis(effort.run_millis);
+    let (warm_up, measured) = records.split_at(method.batch);
     // The first append of some logs creates files.
-    log.append(&pool[..method.batch], method.durability)?;
+    log.append(warm_up, method.durability)?;
     log.settle()?;
     let start = Instant::now();
     let mut written = 0;
-    for (batch, records) in pool.chunks_exact(method.batch).cycle().take(batches).enumerate() {
-        log.append(records, method.durability)?;
+    for (number, batch) in measured.chunks_exact(method.batch).enumerate() {
+        log.append(batch, method.durability)?;
         written += method.batch;
-        if batch % 64 == 0 && start.elapsed() > patience {
+        if number % 64 == 0 && start.elapsed() > time_limit {
             break;
         }
     }
     let seconds = start.elapsed().as_secs_f64();
+    records.check_written(warm_up.len() + written, root)?;
     Ok(f64::from(u32::try_from(written)?) / seconds)
-}
-
-/// Incompressible records.
-pub(crate) fn records(size: usize) -> Vec<Bytes> {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut byte = || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state.to_le_bytes()[0]
-    };
-    (0..64).map(|_| (0..size).map(|_| byte()).collect::<Vec<u8>>().into()).collect()
 }

@@ -72,7 +72,10 @@ fn main() -> Result<()> {
         return run_with_variable(&root);
     }
     println!("logs in {}, load average {}", root.display(), load_average());
-    println!("medians of {} rounds, one thread that waits for each sync", effort.rounds);
+    println!(
+        "medians and interquartile ranges of {} rounds, one thread that waits for each sync",
+        effort.rounds
+    );
     let appended = appending::measure(&root, effort)?;
     let plot = target.join("log-peers-append.svg");
     fs::write(&plot, plot::appended(&appended))?;
@@ -97,11 +100,6 @@ pub(crate) fn clear(root: &Path) -> Result<()> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
         _ => Ok(()),
     }
-}
-
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }
 
 /// The load average.

@@ -1,10 +1,11 @@
 //! A large log: `measure` writes one with each subject that can reopen its log, and measures
 //! opening, replaying and random reads, with a warm page cache.
 
-use crate::appending::records;
 use crate::floor::sum_files;
 use crate::subjects::{Durability, Log, Opening, Result, SUBJECTS};
-use crate::{Effort, clear, median};
+use crate::{Effort, clear};
+use holm_benches::median;
+use holm_benches::records::Records;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -47,7 +48,7 @@ pub(crate) fn measure(root: &Path, effort: Effort) -> Result<()> {
 
 /// Writes a log with each subject, durable if the subject supports that.
 fn write(root: &Path, count: u64) -> Result<Vec<Subject>> {
-    let pool = records(usize::try_from(RECORD_BYTES)?);
+    let pool = Records::new(0, usize::try_from(BATCH)?, usize::try_from(RECORD_BYTES)?);
     let mut subjects = Vec::new();
     let able = SUBJECTS.iter().filter(|subject| !subject.open.is_empty());
     for (at, subject) in able.enumerate() {

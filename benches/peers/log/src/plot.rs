@@ -29,7 +29,7 @@ pub(crate) fn appended(tables: &[Table]) -> String {
         for (at, rate) in table.rates.iter().enumerate() {
             top += BAR;
             text(&mut svg, 4, top, "", SUBJECTS[at].name);
-            let Some(rate) = rate else { continue };
+            let Some(rate) = rate.map(|rate| rate.median) else { continue };
             #[expect(clippy::cast_precision_loss, reason = "pixels")]
             let length = ((rate / LEAST).log10() / DECADES).clamp(0.0, 1.0) * WIDTH as f64;
             let fill = if at < FLOORS {

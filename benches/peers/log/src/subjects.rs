@@ -17,10 +17,12 @@ use std::path::Path;
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Whether an append may return before its records are durable.
+/// Where the records are when an append returns.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Durability {
+    /// In the kernel's page cache, and not only in the log's own memory.
     Buffered,
+    /// On the disk.
     Durable,
 }
 
@@ -44,7 +46,7 @@ pub(crate) trait Log {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Syncs {
     AsAsked,
-    /// Every append waits for the disk.
+    /// It has no way to pass an append to the kernel without waiting for the disk.
     Always,
     /// Its flush does not reach the disk.
     Never,

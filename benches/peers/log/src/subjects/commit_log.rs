@@ -1,5 +1,5 @@
-//! commitlog, with segments large enough for a run. Its `flush` is called for each sync, but uses
-//! `File::flush`, which does nothing: appends to this log are never durable.
+//! commitlog, with segments large enough for a run. Its `flush` uses `File::flush`, which does
+//! nothing: appends to this log are never durable.
 
 use super::{Durability, Log, Result, Subject, Syncs};
 use bytes::Bytes;

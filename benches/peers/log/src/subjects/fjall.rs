@@ -1,5 +1,5 @@
 //! fjall, a store of keys in a log-structured tree, with its defaults but without compression: a
-//! record's key is its number; the batch that makes it durable is persisted by `SyncData`.
+//! record's key is its number; a batch is persisted by `Buffer`, or by `SyncData` to be durable.
 
 use super::{Durability, Log, Result, Subject, Syncs};
 use bytes::Bytes;
@@ -24,8 +24,11 @@ struct Peer {
 
 impl Log for Peer {
     fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()> {
-        let durability = (durability == Durability::Durable).then_some(PersistMode::SyncData);
-        let mut batch = self.database.batch().durability(durability);
+        let mode = match durability {
+            Durability::Buffered => PersistMode::Buffer,
+            Durability::Durable => PersistMode::SyncData,
+        };
+        let mut batch = self.database.batch().durability(Some(mode));
         for record in records {
             self.last += 1;
             batch.insert(&self.keyspace, self.last.to_be_bytes(), &record[..]);

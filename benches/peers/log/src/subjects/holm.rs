@@ -74,9 +74,9 @@ impl Log for Holm {
             });
         }
         self.wal.append(&Batch { entries: &self.entries, ..Batch::default() })?;
-        if durability == Durability::Durable {
-            let job = self.wal.begin_sync().ok_or("a write waits")?.into_job();
-            self.wal.finish_sync(job())?;
+        match durability {
+            Durability::Buffered => self.wal.hand_over()?,
+            Durability::Durable => _ = self.wal.sync()?,
         }
         Ok(())
     }

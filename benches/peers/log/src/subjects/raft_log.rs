@@ -1,5 +1,5 @@
 //! raft-log, with its defaults, but flushes are not delayed to be merged, because there is only one
-//! caller. An append is durable when the next flush has called back.
+//! caller. An append is complete when its flush has called back.
 
 use super::{Durability, Log, Result, Subject, Syncs};
 use bytes::Bytes;
@@ -52,14 +52,10 @@ impl Log for Peer {
         self.last += records.len() as u64;
         let entries = (first..).zip(records).map(|(index, record)| ((1, index), record.to_vec()));
         self.log.append(entries.collect::<Vec<_>>())?;
-        // Unflushed data stays in memory; without a sync, the log's own thread writes it.
-        if durability == Durability::Buffered {
-            self.log.flush(false, None)?;
-        } else {
-            let (done, finished) = sync_channel(1);
-            self.log.flush(true, Some(done))?;
-            finished.recv()??;
-        }
+        // The log's own thread writes the records, with or without a sync.
+        let (done, finished) = sync_channel(1);
+        self.log.flush(durability == Durability::Durable, Some(done))?;
+        finished.recv()??;
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
 //! redb, a key-value store in a copy-on-write tree, with its defaults: a record's key is its
-//! number, a batch is a transaction. Buffered appends stay in memory until a durable transaction.
+//! number, a batch is a transaction. Only a durable transaction is sure to leave the process.
 
 use super::{Durability, Log, Result, Subject, Syncs};
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use redb::{Database, TableDefinition};
 
 pub(super) const SUBJECT: Subject = Subject {
     name: "redb 4.6",
-    syncs: Syncs::AsAsked,
+    syncs: Syncs::Always,
     create: |path, _| {
         std::fs::create_dir_all(path)?;
         Ok(Box::new(Peer { database: Database::create(path.join("log.redb"))?, last: 0 }))
@@ -23,12 +23,9 @@ struct Peer {
 }
 
 impl Log for Peer {
-    fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()> {
+    fn append(&mut self, records: &[Bytes], _: Durability) -> Result<()> {
         let mut transaction = self.database.begin_write()?;
-        transaction.set_durability(match durability {
-            Durability::Buffered => redb::Durability::None,
-            Durability::Durable => redb::Durability::Immediate,
-        })?;
+        transaction.set_durability(redb::Durability::Immediate)?;
         let mut table = transaction.open_table(TABLE)?;
         for record in records {
             self.last += 1;
