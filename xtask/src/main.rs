@@ -70,10 +70,10 @@ enum Task {
     /// Run members as real processes on islands of network namespaces, and cut links between them
     /// (needs root and iproute2; else exit code 3).
     Lab(lab::LabArgs),
-    /// Test programs, scripts and stored data of the release with today's build, and a rolling
+    /// Test programs, scripts and stored data of each release with today's build, and a rolling
     /// upgrade under load.
     Compat(compat::CompatArgs),
-    /// Run the release's code and today's in one simulated cluster, with upgrades and downgrades
+    /// Run the first release's code and today's in one simulated cluster, with upgrades and downgrades
     /// at its restarts.
     Upgrades {
         /// The seeds, as FIRST..END.

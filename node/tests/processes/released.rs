@@ -1,11 +1,12 @@
-//! Compatibility with the released build: its stored cluster and backup open with all their data,
-//! its members can be upgraded one by one under load, and its command lines, JSON, HTTP interface
-//! and metrics still exist.
+//! Compatibility with each release: its stored cluster and backup open with all their data, its
+//! members can be upgraded one by one under load, and its command lines, JSON, HTTP interface and
+//! metrics still exist.
 //!
-//! `HOLM_RELEASED` is the path of the released binary, which `cargo xtask compat` sets; without it,
-//! the upgrade goes from this build to itself. The files of the release are in `golden/released`.
-//! `RELEASE=1` replaces them, which only a new release may do.
+//! The files of a release are in `golden/released/VERSION`. `RELEASE=VERSION` writes them with this
+//! build, which only a new release may do. `cargo xtask compat` names the binary of each release in
+//! a variable such as `HOLM_RELEASED_0_1_0`.
 
+mod extended;
 mod interface;
 mod stored;
 mod upgrade;
@@ -17,27 +18,46 @@ use std::path::{Path, PathBuf};
 
 const TODAY: &str = env!("CARGO_BIN_EXE_holm");
 
-fn released() -> PathBuf {
-    std::env::var_os("HOLM_RELEASED").map_or(TODAY.into(), PathBuf::from)
-}
+/// A released version.
+struct Release(&'static str);
 
-fn is_releasing() -> bool {
-    std::env::var_os("RELEASE").is_some()
-}
+/// Oldest first, as in `xtask/src/compat.rs`.
+const RELEASES: [Release; 2] = [Release("0.1.0"), Release("0.1.1")];
 
-fn golden(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/released").join(name)
-}
-
-/// Checks that every line of the release still exists. There may be new ones.
-fn check_kept(name: &str, today: &BTreeSet<String>) {
-    let path = golden(name);
-    if is_releasing() {
-        let lines: Vec<&str> = today.iter().map(String::as_str).collect();
-        fs::write(&path, lines.join("\n") + "\n").expect("written");
+impl Release {
+    /// Whether it has the features that [`extended`] uses.
+    fn is_extended(&self) -> bool {
+        self.0 != "0.1.0"
     }
-    let kept = fs::read_to_string(&path).expect("kept");
-    assert!(kept.lines().count() > 20, "{name} holds nothing");
-    let gone: Vec<&str> = kept.lines().filter(|line| !today.contains(*line)).collect();
-    assert!(gone.is_empty(), "released, and gone or changed ({name}):\n{}", gone.join("\n"));
+
+    fn is_being_recorded(&self) -> bool {
+        std::env::var_os("RELEASE").is_some_and(|version| version == self.0)
+    }
+
+    fn binary(&self) -> Option<PathBuf> {
+        std::env::var_os(format!("HOLM_RELEASED_{}", self.0.replace('.', "_"))).map(PathBuf::from)
+    }
+
+    fn golden(&self, name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/released").join(self.0).join(name)
+    }
+}
+
+/// Checks that every line of each release still exists. There may be new ones. The file of a
+/// release has only the lines that the earlier releases lack.
+fn check_kept(name: &str, today: &BTreeSet<String>) {
+    let mut kept = BTreeSet::new();
+    for release in &RELEASES {
+        let path = release.golden(name);
+        if release.is_being_recorded() {
+            let added: String = today.difference(&kept).map(|line| format!("{line}\n")).collect();
+            fs::create_dir_all(release.golden("")).expect("made");
+            fs::write(&path, added).expect("written");
+        }
+        kept.extend(fs::read_to_string(&path).expect("kept").lines().map(String::from));
+        assert!(kept.len() > 20, "{name} holds nothing");
+        let gone: Vec<&str> = kept.difference(today).map(String::as_str).collect();
+        let (version, lines) = (release.0, gone.join("\n"));
+        assert!(gone.is_empty(), "released in {version}, and gone or changed ({name}):\n{lines}");
+    }
 }

@@ -1,8 +1,8 @@
-//! What scripts and clients of the release rely on, with one fact on each line: commands, flags,
+//! What scripts and clients of the releases rely on, with one fact on each line: commands, flags,
 //! variables, exit codes, JSON output and the HTTP interface. The current facts come from golden
 //! files, which other tests compare with the binary and the router.
 
-use super::{check_kept, golden};
+use super::{RELEASES, check_kept};
 use holm::server::file::{Overrides, ServeConfig};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -107,6 +107,9 @@ fn the_releases_http_interface_is_still_there() {
 
 #[test]
 fn the_releases_configuration_file_is_still_read() {
-    let config = ServeConfig::load(&golden("every-setting.toml"), &Overrides::default()).unwrap();
-    assert_eq!((config.cluster.as_str(), config.snapshot_entries), ("kept", Some(60_000)));
+    for release in &RELEASES {
+        let path = release.golden("every-setting.toml");
+        let config = ServeConfig::load(&path, &Overrides::default()).unwrap();
+        assert_eq!((config.cluster.as_str(), config.snapshot_entries), ("kept", Some(60_000)));
+    }
 }

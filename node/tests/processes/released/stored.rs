@@ -1,7 +1,7 @@
-//! The stored cluster and the backup of the release, in `golden/released`: the folders of three
+//! The stored cluster and the backup of each release, in `golden/released`: the folders of three
 //! members as the released `holm init` and `holm serve` left them, with long files compressed.
 
-use super::{TODAY, check_kept, golden, is_releasing, released, used};
+use super::{RELEASES, Release, TODAY, check_kept, extended, used};
 use crate::looking::STUCK;
 use holm::server::client::{Ask, Client, Endpoint};
 use holm::server::cluster::free_ports;
@@ -43,7 +43,7 @@ async fn turn() -> TcpListener {
 }
 
 /// Runs `holm` without the caller's `HOLM_` variables.
-fn holm(program: &Path, words: &[&str]) -> Command {
+pub(super) fn holm(program: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("HOLM_")) {
@@ -54,10 +54,12 @@ fn holm(program: &Path, words: &[&str]) -> Command {
     command
 }
 
-fn succeeds(mut command: Command) {
+/// Returns the output of a command that must succeed.
+pub(super) fn succeeds(mut command: Command) -> String {
     let output = command.output().expect("it ran");
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {told}");
+    String::from_utf8(output.stdout).expect("text").trim_end().to_owned()
 }
 
 /// A file's name, and what is in it.
@@ -124,14 +126,20 @@ impl Members {
         }
     }
 
-    /// Writes the stored cluster with the released binary.
-    async fn keep(&mut self) {
-        let (program, cluster) = (released(), self.folder.path().join("cluster"));
+    /// Writes the stored cluster with the release's binary, or with this build if it is the
+    /// release.
+    async fn keep(&mut self, release: &Release) {
+        let program = release.binary().unwrap_or(TODAY.into());
+        let cluster = self.folder.path().join("cluster");
         let mut init = holm(&program, &["init", "--cluster", "kept", "--dir"]);
         init.arg(&cluster).args(ADDRESSES.iter().flat_map(|address| ["--address", address]));
         succeeds(init);
         self.start(&program, &["--bootstrap"]);
         used::fill(&self.client, &self.endpoints).await;
+        if release.is_extended() {
+            let files = cluster.join("courier");
+            extended::fill(&program, &files, &self.client, &self.endpoints).await;
+        }
         let backup = self.folder.path().join("cluster.backup");
         let mut command = holm(&program, &["backup", "--endpoint", &self.endpoints[0].to_string()]);
         command.arg(&backup);
@@ -140,10 +148,19 @@ impl Members {
         for id in 1..=ADDRESSES.len() {
             fs::remove_file(cluster.join(format!("node{id}/data/lock"))).expect("removed");
         }
-        let _ = fs::remove_dir_all(golden("cluster"));
-        copy(&cluster, &golden("cluster"), &packed);
-        fs::copy(&backup, golden("cluster.backup")).expect("kept");
+        let _ = fs::remove_dir_all(release.golden("cluster"));
+        copy(&cluster, &release.golden("cluster"), &packed);
+        fs::copy(&backup, release.golden("cluster.backup")).expect("kept");
         fs::remove_dir_all(&cluster).expect("removed");
+    }
+
+    /// Checks that the members have all that the release stored.
+    async fn check(&self, release: &Release) {
+        used::check(&self.client, &self.endpoints).await;
+        if release.is_extended() {
+            let files = self.folder.path().join("cluster/courier");
+            extended::check(&files, &self.endpoints);
+        }
     }
 
     /// The names of all metrics.
@@ -167,31 +184,40 @@ impl Drop for Members {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_releases_stored_cluster_opens_with_all_that_it_held() {
-    let mut members = Members::new().await;
-    if is_releasing() {
-        members.keep().await;
+    let mut metrics = BTreeSet::new();
+    for release in &RELEASES {
+        println!("release {}", release.0);
+        let mut members = Members::new().await;
+        if release.is_being_recorded() {
+            members.keep(release).await;
+        }
+        copy(&release.golden("cluster"), &members.folder.path().join("cluster"), &unpacked);
+        members.start(Path::new(TODAY), &[]);
+        members.check(release).await;
+        // Some metrics exist only once a feature is used.
+        metrics.extend(members.metrics().await);
+        members.stop();
     }
-    copy(&golden("cluster"), &members.folder.path().join("cluster"), &unpacked);
-    members.start(Path::new(TODAY), &[]);
-    used::check(&members.client, &members.endpoints).await;
-    check_kept("metrics.txt", &members.metrics().await);
-    members.stop();
+    check_kept("metrics.txt", &metrics);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_releases_backup_is_restored_with_all_that_it_held() {
-    let mut members = Members::new().await;
-    let cluster = members.folder.path().join("cluster");
-    copy(&golden("cluster"), &cluster, &unpacked);
-    let mut restore = holm(Path::new(TODAY), &["restore"]);
-    restore.arg(golden("cluster.backup"));
-    for id in 1..=ADDRESSES.len() {
-        let member = cluster.join(format!("node{id}"));
-        fs::remove_dir_all(member.join("data")).expect("removed");
-        restore.arg("--config").arg(member.join("holm.toml"));
+    for release in &RELEASES {
+        println!("release {}", release.0);
+        let mut members = Members::new().await;
+        let cluster = members.folder.path().join("cluster");
+        copy(&release.golden("cluster"), &cluster, &unpacked);
+        let mut restore = holm(Path::new(TODAY), &["restore"]);
+        restore.arg(release.golden("cluster.backup"));
+        for id in 1..=ADDRESSES.len() {
+            let member = cluster.join(format!("node{id}"));
+            fs::remove_dir_all(member.join("data")).expect("removed");
+            restore.arg("--config").arg(member.join("holm.toml"));
+        }
+        succeeds(restore);
+        members.start(Path::new(TODAY), &[]);
+        members.check(release).await;
+        members.stop();
     }
-    succeeds(restore);
-    members.start(Path::new(TODAY), &[]);
-    used::check(&members.client, &members.endpoints).await;
-    members.stop();
 }

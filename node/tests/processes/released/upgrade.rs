@@ -1,10 +1,10 @@
 //! A rolling upgrade under load: the members are upgraded one by one, and each goes back to the
 //! release once while another still runs it.
 
-use super::{TODAY, released, used};
+use super::{RELEASES, Release, TODAY, extended, used};
 use crate::backups::{asked, increments};
 use crate::looking::STUCK;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use holm::server::client::Ask;
 use holm::server::cluster::Cluster;
 use std::fs;
@@ -17,12 +17,27 @@ use tokio::sync::watch;
 const CLIENTS: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binaries; run `cargo xtask compat`"]
 async fn members_are_upgraded_one_by_one_under_load_and_nothing_is_lost() {
-    let (old, new) = (released(), Path::new(TODAY));
+    for release in &RELEASES {
+        println!("release {}", release.0);
+        let binary = release.binary().expect("NOT RUN: `cargo xtask compat` builds the releases");
+        upgrade(&binary, release).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolling_restart_of_this_build_under_load_loses_nothing() {
+    upgrade(Path::new(TODAY), &Release("unreleased")).await;
+}
+
+/// Upgrades a cluster from `old`, the binary of this release, to this build.
+async fn upgrade(old: &Path, release: &Release) {
+    let new = Path::new(TODAY);
     // Members run the program that this link names when they start.
     let folder = tempfile::tempdir().unwrap();
-    let program = folder.path().join("holm");
-    symlink(&old, &program).unwrap();
+    let (program, files) = (folder.path().join("holm"), folder.path().join("courier"));
+    symlink(old, &program).unwrap();
     let settings = "snapshot_entries = 150\nsegment_bytes = 8388608";
     let mut cluster = Cluster::start(&program, 3, settings, STUCK).await.unwrap();
 
@@ -32,7 +47,7 @@ async fn members_are_upgraded_one_by_one_under_load_and_nothing_is_lost() {
     let start =
         |name| tokio::spawn(increments(cluster.endpoints(), name, stops.clone(), answered.clone()));
     let clients: Vec<_> = (0..CLIENTS).map(start).collect();
-    let steps = [(1, new), (1, &old), (1, new), (2, new), (2, &old), (2, new), (3, new)];
+    let steps = [(1, new), (1, old), (1, new), (2, new), (2, old), (2, new), (3, new)];
     for (step, (id, build)) in steps.into_iter().enumerate() {
         cluster.kill(id).unwrap();
         fs::remove_file(&program).unwrap();
@@ -47,9 +62,12 @@ async fn members_are_upgraded_one_by_one_under_load_and_nothing_is_lost() {
             // With one new and two old members, all must apply commands in the same way.
             used::fill(cluster.client(), &cluster.endpoints()).await;
         }
-        if step == 3 && old != new {
+        if step == 3 && release.is_extended() {
+            // Member 3 still runs the release, and member 2 goes back to it next.
+            extended::fill(old, &files, cluster.client(), &cluster.endpoints()).await;
+        } else if step == 3 {
             // Member 3 would stop at such a command.
-            let refused = cluster.ask(1, &together(), STUCK).await.unwrap();
+            let refused = cluster.ask(1, &extended::change_of_two_keys(), STUCK).await.unwrap();
             let why = String::from_utf8_lossy(&refused.body).into_owned();
             assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE, "{why}");
             assert!(why.contains("member 3 has not said that it knows this"), "{why}");
@@ -63,12 +81,8 @@ async fn members_are_upgraded_one_by_one_under_load_and_nothing_is_lost() {
     let expected = *progress.borrow();
     assert_eq!(asked(&cluster, &Ask::get("/v1/counters/hits")).await, expected);
     let all = cluster.endpoints();
-    let changed = cluster.client().ask_until_answered(&all, &together(), STUCK).await.unwrap();
-    assert_eq!(changed.status, StatusCode::OK, "{changed:?}");
-}
-
-/// A change of two keys, which the release does not know.
-fn together() -> Ask {
-    let body = r#"{"put":{"one":{"text":"1"},"other":{"text":"2"}}}"#.into();
-    Ask { method: Method::POST, body, ..Ask::get("/v1/kv") }
+    if !release.is_extended() {
+        extended::fill(new, &files, cluster.client(), &all).await;
+    }
+    extended::check(&files, &all);
 }
