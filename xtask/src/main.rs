@@ -73,8 +73,8 @@ enum Task {
     /// Test programs, scripts and stored data of each release with today's build, and a rolling
     /// upgrade under load.
     Compat(compat::CompatArgs),
-    /// Run the first release's code and today's in one simulated cluster, with upgrades and downgrades
-    /// at its restarts.
+    /// Run the code of 0.1.0 and today's in one simulated cluster, with upgrades and downgrades at
+    /// its restarts.
     Upgrades {
         /// The seeds, as FIRST..END.
         #[arg(long, default_value = "0..300")]
