@@ -36,12 +36,15 @@ impl StateMachine for Warehouse {
                 self.stock.insert(part, count);
                 Ok(Done::Changed)
             }
-            Command::Courier(step) => self.couriers.apply(*step, |terms, (part, wanted)| {
-                let there = self.stock.get(&part).filter(|_| terms.accepts(&part));
-                let left = there.and_then(|there| there.checked_sub(wanted)).ok_or(false)?;
-                self.stock.insert(part, left);
-                Ok(true)
-            }),
+            Command::Courier(step) => {
+                let revision = self.stock.revision();
+                self.couriers.apply_checked(*step, revision, |terms, (part, wanted), _| {
+                    let there = self.stock.get(&part).filter(|_| terms.accepts(&part));
+                    let left = there.and_then(|there| there.checked_sub(wanted)).ok_or(false)?;
+                    self.stock.insert(part, left);
+                    Ok(true)
+                })
+            }
         }
     }
 
@@ -78,15 +81,16 @@ impl Side {
     async fn pack(&self, name: &'static str, stick: &mut Folder) -> Result<(), Error> {
         let epoch = self.node.epoch().await?;
         let contents = self.node.read(move |it| it.couriers.contents(name, &it.stock, epoch));
-        Writer::new(stick, name, &self.key)
-            .write_all(contents.await??.pieces(SystemTime::now())?)?;
+        let mut contents = contents.await??;
+        self.step(contents.checkpoint(self.node.random())).await?;
+        Writer::new(stick, name, &self.key).write_all(contents.pieces(SystemTime::now())?)?;
         Ok(())
     }
 
     async fn take(&self, stick: &Folder) -> Result<(), Error> {
         let epoch = self.node.epoch().await?;
-        let propose = |delivery| async move {
-            match self.step(Step::Take { epoch, delivery }).await? {
+        let propose = |delivery, history| async move {
+            match self.step(Step::TakeChecked { epoch, delivery, history, force: false }).await? {
                 Done::Taken(taken) => Ok(taken),
                 other => Err(Error::from(format!("unexpected: {other:?}"))),
             }
@@ -94,7 +98,7 @@ impl Side {
         let (bundles, flawed) = courier::find(stick)?;
         flawed.iter().for_each(|error| eprintln!("{error}"));
         for bundle in bundles.iter().filter(|bundle| bundle.label().to == self.key.public()) {
-            bundle.take(&self.key, NewOrigin::Refuse, propose).await?;
+            bundle.take_checked(&self.key, NewOrigin::Refuse, propose).await?;
         }
         Ok(())
     }
@@ -111,7 +115,8 @@ pub(crate) async fn run() -> Result<(Option<u32>, [Outcome<bool>; 2]), Error> {
 
     for wanted in [3, 99] {
         let (epoch, request) = (ship.node.epoch().await?, ("parts/pump".into(), wanted));
-        ship.step(Step::Request { name: "depot".into(), epoch, request }).await?;
+        let id = ship.node.random();
+        ship.step(Step::RequestWithId { name: "depot".into(), epoch, id, request }).await?;
         // The first order is in both bundles, and the first bundle is taken twice.
         ship.pack("depot", &mut stick).await?;
         depot.take(&stick).await?;

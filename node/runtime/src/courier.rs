@@ -5,9 +5,10 @@
 //! To use them with your own state machine:
 //!
 //! 1. Give it a [`Table`](crate::Table) with the keys to give, a field [`Couriers`], and a command
-//!    that passes a [`Step`] to [`Couriers::apply`].
-//! 2. Pack: call [`Couriers::contents`] in a read, and give its pieces to a [`Writer`].
-//! 3. Take: [`find`] the bundles in a [`Folder`], and [`Bundle::take`] each.
+//!    that passes a [`Step`] to [`Couriers::apply_checked`].
+//! 2. Pack: call [`Couriers::contents`] in a read, propose its [`Contents::checkpoint`], and give
+//!    its pieces to a [`Writer`].
+//! 3. Take: [`find`] the bundles in a [`Folder`], and [`Bundle::take_checked`] each.
 //!
 //! `examples/air_gap.rs` of the crate `holm` does all three.
 
@@ -21,6 +22,7 @@ mod read;
 mod tests;
 mod write;
 
+pub use crate::state::couriers::history::{Basis, Checkpoint, History};
 pub use crate::state::couriers::limits::{Limit, PIECE_BYTES, PIECE_BYTES_MAX};
 pub use crate::state::couriers::pack::Contents;
 pub use crate::state::couriers::piece::{

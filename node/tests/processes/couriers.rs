@@ -47,10 +47,26 @@ impl Side {
         assert!(output.status.code() == Some(1) && is_named, "{line}: {output:?}");
     }
 
+    async fn restart_after(&mut self, work: impl FnOnce()) {
+        self.cluster.kill(1).unwrap();
+        work();
+        self.cluster.restart(1).unwrap();
+        self.cluster.leader(STUCK).await.unwrap();
+    }
+
     /// Packs for the plant, and returns the first file.
     fn pack(&self, flags: &str) -> String {
         let said = self.holm(&format!("courier pack plant STICK {flags}"));
         said.split(' ').find(|word| word.ends_with(".bundle")).unwrap().to_owned()
+    }
+}
+
+/// Replaces a folder without subfolders by a copy of another.
+fn copy_folder(from: &Path, to: &Path) {
+    _ = fs::remove_dir_all(to);
+    fs::create_dir(to).unwrap();
+    for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), to.join(file.file_name())).unwrap();
     }
 }
 
@@ -133,6 +149,27 @@ async fn a_reset_never_guesses_between_origins_and_never_goes_back() {
     plant.holm("courier take STICK --reset");
     plant.fails(&format!("courier take {old} --reset"), "old bundle");
     assert_eq!(plant.holm("kv list --of harbour"), "");
+}
+
+#[tokio::test]
+async fn rollback_is_named_on_both_sides_and_repaired_by_a_reset() {
+    let (mut harbour, plant, stick) = sides("").await;
+    let (data, copy) = (harbour.cluster.folder().join("node1/data"), stick.path().join("copy"));
+    harbour.restart_after(|| copy_folder(&data, &copy)).await;
+    harbour.holm("kv put config/dns lost");
+    let lost = harbour.pack("");
+    plant.holm("courier take STICK");
+    plant.holm("courier pack harbour STICK");
+    harbour.restart_after(|| copy_folder(&copy, &data)).await;
+    harbour.holm("kv put config/dns new");
+    let taken = harbour.run("courier take STICK");
+    assert!(String::from_utf8_lossy(&taken.stderr).contains("it was rolled back"), "{taken:?}");
+    harbour.pack("");
+    plant.fails("courier take STICK", "fork: the history of `harbour` has forked");
+    assert!(plant.holm("courier take STICK --reset").starts_with("harbour: reset; 1 key"));
+    plant.fails(&format!("courier take {lost} --reset --force"), "old bundle");
+    plant.fails("courier take STICK --reset --force", "one file");
+    assert_eq!(plant.holm("kv get config/dns --of harbour"), "new");
 }
 
 /// A plant with one held key and one open request.

@@ -7,6 +7,8 @@ use holm_transport::Epoch;
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
+/// The refusal of a question that can't be decoded. Released versions send exactly this text.
+pub(crate) const OTHER_VERSION: &str = "it runs another version of holm";
 
 /// A question of such a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +21,9 @@ pub(crate) enum Question {
     },
     /// Which incarnation has the sender's member number?
     Occupant,
+    /// `Join`, from a node that supports this store extension. Versions 0.1.0 and 0.1.1 refuse it
+    /// with [`OTHER_VERSION`].
+    JoinWithExtension { ticket: String, info: Vec<u8>, extension: u8 },
 }
 
 /// A member's answer to a node that is not a member.

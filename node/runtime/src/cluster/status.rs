@@ -7,11 +7,25 @@ use std::fmt;
 
 /// Store commands added since the first release (`node/extension.rs`). A member appends the newest
 /// one it supports to the status it sends to peers. The first release neither sends nor reads this.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Extension {
+    #[default]
     None = 0,
     Changes = 1,
+    /// The newest one of version 0.1.1.
     Couriers = 2,
+    /// Checkpoints of couriers, and snapshots that older binaries refuse.
+    Checkpoints = 3,
+}
+
+impl Extension {
+    pub(crate) const NEWEST: Self = Self::Checkpoints;
+
+    /// `None` for an extension of a later version.
+    pub(crate) fn from_number(number: u8) -> Option<Self> {
+        let all = [Self::None, Self::Changes, Self::Couriers, Self::Checkpoints];
+        all.get(usize::from(number)).copied()
+    }
 }
 
 /// The status of a node.

@@ -79,6 +79,8 @@ holm_raft_core::mutations! {
     CourierForgetsServed,
     /// Rule 5: requests outside `accepts` take effect.
     CourierAcceptsEverything,
+    /// Rule 5: the retry of a request after a restore counts as another request.
+    CourierFingerprintsEpoch,
     /// Rule 6: a request takes effect whatever revision it expects.
     CourierIgnoresExpect,
     /// Rule 7: an old bundle replaces newer keys.
@@ -95,4 +97,14 @@ holm_raft_core::mutations! {
     CourierTakesUnchecked,
     /// Rule 11: missing parts are not named.
     CourierOverlooksMissingParts,
+    /// Rule 12: a bundle from after a rollback is taken as a continuation.
+    CourierIgnoresFork,
+    /// Rule 12: answers to requests that a rollback has lost are accepted.
+    CourierTrustsReceipts,
+    /// Rule 12: a new request with a reused number is never served.
+    CourierIgnoresRequestIds,
+    /// Rule 13: a request's `expect` matches a revision of another history.
+    CourierExpectsAcrossHistories,
+    /// Rule 14: a reset replaces the held history by an older one.
+    CourierResetsToOlder,
 }

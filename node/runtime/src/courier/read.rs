@@ -4,7 +4,7 @@
 use super::error::{BundleError, Flaw};
 use super::format::{EXTENSION, HEAD_BYTES, Head, Label, Seal};
 use super::medium::Medium;
-use super::{Cargo, Delivery, Manifest, NewOrigin, Piece, Taken};
+use super::{Cargo, Delivery, History, Manifest, NewOrigin, Piece, Taken};
 use crate::state::codec;
 use holm_raft_core::bug;
 use holm_transport::KeyPair;
@@ -147,12 +147,37 @@ impl<'a> Bundle<'a> {
     where
         F: Future<Output = Result<Taken, E>>,
     {
-        self.check::<V, Q, A>(own, drop)?;
+        self.take_checked(own, new_origin, |delivery, _| propose(delivery)).await
+    }
+
+    /// The same for [`Step::TakeChecked`](super::Step::TakeChecked): with the first piece,
+    /// `propose` also gets the bundle's history, if it has one.
+    ///
+    /// # Errors
+    /// The first [`Flaw`], or the first error of `propose`.
+    pub async fn take_checked<V: Cargo, Q: Cargo, A: Cargo, E: From<BundleError>, F>(
+        &self,
+        own: &KeyPair,
+        new_origin: NewOrigin,
+        mut propose: impl FnMut(Delivery<V, Q, A>, Option<History>) -> F,
+    ) -> Result<Taken, E>
+    where
+        F: Future<Output = Result<Taken, E>>,
+    {
+        let mut bytes = Vec::new();
+        self.check::<V, Q, A>(own, |piece| {
+            if let Piece::Answers(answers) = piece {
+                History::collect(&answers, &mut bytes);
+            }
+        })?;
+        let mut history =
+            History::decode(&bytes).map_err(|it| Flaw::Unknown(it).of(self.name()))?;
         let (manifest, mut pieces) = self.open(own)?;
         let (from, bundle) = (self.label.from, self.label.id());
         let (mut number, mut piece) = (0, Piece::Begin(Box::new(manifest)));
         loop {
-            let taken = propose(Delivery { from, bundle, number, new_origin, piece }).await?;
+            let delivery = Delivery { from, bundle, number, new_origin, piece };
+            let taken = propose(delivery, history.take()).await?;
             let Some(next) = taken.next else { return Ok(taken) };
             // An earlier attempt may have come further.
             (number, piece) = (number + 1, pieces.next()?);

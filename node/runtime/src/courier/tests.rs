@@ -2,6 +2,7 @@
 
 mod files;
 mod limits;
+mod rollbacks;
 mod rules;
 
 use super::*;

@@ -137,7 +137,7 @@ impl Driver {
             Call::Status => {
                 let status = postcard::to_extend(&*self.status.borrow(), Vec::new());
                 let mut status = status.expect("plain values");
-                status.push(Extension::Couriers as u8);
+                status.push(Extension::NEWEST as u8);
                 status.extend(self.clock_marks.system.page().as_bytes());
                 self.answer_call(id, RpcAnswer::Service(Ok(status.into())));
             }

@@ -6,8 +6,11 @@ pub(crate) mod removal_check;
 pub(crate) mod server;
 
 use crate::StateMachine;
-use crate::cluster::join_protocol::{Admission, JoinAnswer, Question, decode, encode};
+use crate::cluster::join_protocol::{
+    Admission, JoinAnswer, OTHER_VERSION, Question, decode, encode,
+};
 use crate::cluster::member_info::MemberInfo;
+use crate::cluster::status::Extension;
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::config::Config;
 use crate::config::edges::Edges;
@@ -176,15 +179,26 @@ pub async fn join(
     let own = own.unwrap_or_else(|| Member::new(config.node, "", None));
     let storage = edges.disk.lasts().into();
     let info = MemberInfo { storage, ..MemberInfo::from(&own) };
-    let question =
-        Question::Join { ticket: ticket.ticket.reveal().to_string(), info: info.encode().into() };
-    let question = Zeroizing::new(encode(&question));
+    let (ticket, info) = (|| ticket.ticket.reveal().to_string(), || info.encode().into());
+    let extension = Extension::NEWEST as u8;
+    let [question, for_older] = [
+        Question::JoinWithExtension { ticket: ticket(), info: info(), extension },
+        Question::Join { ticket: ticket(), info: info() },
+    ]
+    .map(|question| Zeroizing::new(encode(&question)));
     let until = after(within);
     let mut last = "there is no address to ask".to_owned();
     for address in addresses.iter().cycle() {
-        let (caller, timing) = (stranger(config, edges, me), Timing::default());
-        let asked = transport::ask(&*edges.network, address, caller, &question, timing).await;
-        last = match asked.map(|answered| decode(&answered.answer)) {
+        let mut answer = Ok(None);
+        for question in [&question, &for_older] {
+            let (caller, timing) = (stranger(config, edges, me), Timing::default());
+            let asked = transport::ask(&*edges.network, address, caller, question, timing).await;
+            answer = asked.map(|answered| decode(&answered.answer));
+            if !matches!(&answer, Ok(Some(JoinAnswer::Refused(why))) if why == OTHER_VERSION) {
+                break;
+            }
+        }
+        last = match answer {
             Err(error) => error.to_string(),
             Ok(None) => format!("{address} runs another version of holm"),
             Ok(Some(JoinAnswer::Refused(why))) => return Err(JoinError::Refused { why }),

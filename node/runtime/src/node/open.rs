@@ -2,6 +2,7 @@
 
 use super::Node;
 use super::backup::Copies;
+use super::extension::spawn_upgrade;
 use super::join::server::answer_strangers;
 use super::wait::Settings;
 use super::watching::WATCHES_MAX;
@@ -87,6 +88,7 @@ impl<S: StateMachine> Node<S> {
             of: PhantomData,
         };
         tokio::task::spawn(answer_strangers(strangers, WeakNode::of(&node), links));
+        spawn_upgrade(&node);
         Ok(node)
     }
 }

@@ -1,28 +1,38 @@
 //! [`Couriers`]: what a cluster replicates about the clusters that it exchanges bundles with, and
 //! the [`Step`]s that change it. Files and keys are not here, but in `crate::courier`.
 
+mod admit;
 mod held;
+pub(crate) mod history;
 pub(crate) mod limits;
+mod lineage;
 pub(crate) mod pack;
 pub(crate) mod piece;
 mod queue;
 pub(crate) mod refusal;
+mod served;
+mod stored;
 pub(crate) mod take;
 pub(crate) mod terms;
 
 use crate::state::table::{Table, size};
 use crate::state::tree::Tree;
+use admit::Checks;
 use held::Imported;
+use history::{Basis, Checkpoint, History, RequestInfo, Seen};
 use holm_raft_core::bug;
 use holm_transport::PublicKey;
 use limits::Limit;
+use lineage::Lineage;
 use piece::{Delivery, Manifest, Origin};
 use queue::Queue;
 use refusal::Refusal;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use served::Served;
 use smol_str::SmolStr;
-use take::{Taken, Taking};
+use stored::Stored;
+use take::{Host, Taken, Taking, Verification};
 use terms::Terms;
 
 /// What can travel in a bundle. Postcard must be able to decode it.
@@ -34,20 +44,12 @@ impl<T: Clone + Serialize + DeserializeOwned> Cargo for T {}
 /// requests `Q` and answers `A`. A clone takes the same time whatever they hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "V: Cargo, Q: Cargo, A: Cargo")]
+#[serde(from = "Stored<V, Q, A>", into = "Stored<V, Q, A>")]
 pub struct Couriers<V, Q, A> {
-    version: Version,
     by_name: Tree<String, Courier<V, Q, A>>,
-    /// For each origin, the last of its requests that took effect here. This outlives resets and
-    /// removed couriers, so that no bundle can ever repeat a request.
-    served: Tree<Origin, u64>,
+    served: Served,
     /// Counts the couriers that were added and removed, and the switches of held keys.
     changes: u64,
-}
-
-/// The format in a snapshot. Decoding fails for a variant that a later build has added.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Version {
-    First,
 }
 
 /// What a cluster knows of one other cluster.
@@ -72,10 +74,18 @@ pub struct Courier<V, Q, A> {
     retired: Tree<Origin, ()>,
     /// The bundle that is being taken, or was taken last.
     taking: Option<Taking<V>>,
+    /// The checks of that bundle; `None` if a [`Step::Take`] has begun it.
+    #[serde(skip)]
+    verification: Option<Verification>,
+    #[serde(skip)]
+    lineage: Lineage,
 }
 
-/// A command for [`Couriers::apply`]. Only `Request` and `Remove` need an idempotency key to be
+/// A command for [`Couriers::apply`]. Only requests and `Remove` need an idempotency key to be
 /// proposed again safely.
+///
+/// `RequestWithId`, `Checkpoint` and `TakeChecked` protect a courier against a rollback of either
+/// side. Version 0.1.1 can't decode them: propose them only once no member runs that version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Step<V, Q, A> {
@@ -116,6 +126,50 @@ pub enum Step<V, Q, A> {
         /// The piece.
         delivery: Delivery<V, Q, A>,
     },
+    /// `Request`, for a request that stays distinct from one that had its number before a rollback.
+    /// To retry it with an idempotency key, also after a restore, propose the same step again.
+    RequestWithId {
+        /// The courier's name.
+        name: String,
+        /// From `Node::epoch`.
+        epoch: u64,
+        /// A random number, from `Node::random`.
+        id: u64,
+        /// The request.
+        request: Q,
+    },
+    /// Records the checkpoint of a bundle. `Contents::checkpoint` makes this step.
+    #[non_exhaustive]
+    Checkpoint {
+        /// The key of the other side.
+        to: PublicKey,
+        /// The checkpoint.
+        checkpoint: Checkpoint,
+    },
+    /// `Take`, which also detects forks, and refuses a reset to a history that may be older.
+    TakeChecked {
+        /// From `Node::epoch`.
+        epoch: u64,
+        /// The piece.
+        delivery: Delivery<V, Q, A>,
+        /// From `Bundle::take_checked`.
+        history: Option<History>,
+        /// Whether a reset overrides [`Refusal::MaybeOlder`].
+        force: bool,
+    },
+}
+
+impl<V, Q, A> Step<V, Q, A> {
+    /// The equivalent step of version 0.1.1, if there is one.
+    pub(crate) fn downgraded(self) -> Self {
+        match self {
+            Self::RequestWithId { name, epoch, request, .. } => {
+                Self::Request { name, epoch, request }
+            }
+            Self::TakeChecked { epoch, delivery, .. } => Self::Take { epoch, delivery },
+            other => other,
+        }
+    }
 }
 
 /// What a [`Step`] did.
@@ -139,7 +193,7 @@ pub enum Outcome<A> {
     Open,
     /// The other side has served it, with this answer.
     Answered(A),
-    /// The other side has served it, but the answer is too old, or was lost in a reset.
+    /// The other side may have served it, but the answer is too old, or was lost in a reset.
     Forgotten,
 }
 
@@ -166,6 +220,10 @@ pub struct Summary {
     pub open_requests: u64,
     /// The number of answers that the other side has not confirmed.
     pub unconfirmed_answers: u64,
+    /// Whether the other side's latest bundle shows that this cluster was rolled back: the other
+    /// side holds a state that is unknown here, and needs a reset.
+    #[serde(default)]
+    pub rolled_back: bool,
 }
 
 impl<V: Cargo, Q: Cargo, A: Cargo> Couriers<V, Q, A> {
@@ -178,8 +236,42 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Couriers<V, Q, A> {
     pub fn apply(
         &mut self,
         step: Step<V, Q, A>,
-        serve: impl FnMut(&Terms, Q) -> Result<A, A>,
+        mut serve: impl FnMut(&Terms, Q) -> Result<A, A>,
     ) -> Result<Done, Refusal> {
+        let serve = &mut |terms: &Terms, request, _| serve(terms, request);
+        self.apply_in(step, Host { revision: u64::MAX, is_equal: |_, _| true, serve })
+    }
+
+    /// The same with all checks for rollbacks. `revision` is that of the table with the given keys.
+    /// `serve` also gets the [`Basis`] of each request, which matters if requests expect revisions.
+    ///
+    /// # Errors
+    /// See [`Refusal`].
+    pub fn apply_checked(
+        &mut self,
+        step: Step<V, Q, A>,
+        revision: u64,
+        mut serve: impl FnMut(&Terms, Q, Basis) -> Result<A, A>,
+    ) -> Result<Done, Refusal>
+    where
+        V: PartialEq,
+    {
+        self.apply_in(step, Host { revision, is_equal: V::eq, serve: &mut serve })
+    }
+
+    fn apply_in(&mut self, step: Step<V, Q, A>, host: Host<V, Q, A>) -> Result<Done, Refusal> {
+        let is_checked = matches!(
+            step,
+            Step::RequestWithId { .. } | Step::Checkpoint { .. } | Step::TakeChecked { .. }
+        );
+        let done = self.dispatch(step, host)?;
+        if is_checked {
+            self.served.details.get_or_insert_default();
+        }
+        Ok(done)
+    }
+
+    fn dispatch(&mut self, step: Step<V, Q, A>, host: Host<V, Q, A>) -> Result<Done, Refusal> {
         match step {
             Step::Add { name, terms, drawn, replace } => {
                 if !replace && self.get(&name).is_ok_and(|courier| courier.terms != terms) {
@@ -207,7 +299,20 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Couriers<V, Q, A> {
                 }
             }
             Step::Take { epoch, delivery } => {
-                return self.take(epoch, delivery, serve).map(Done::Taken);
+                return self.take(epoch, delivery, None, host).map(Done::Taken);
+            }
+            Step::RequestWithId { name, epoch, id, request } => {
+                let courier = self.get_mut(&name)?;
+                let number = courier.request(epoch, request)?;
+                courier.lineage.requests.insert(number, RequestInfo { id, seen: courier.seen() });
+                return Ok(Done::Requested(number));
+            }
+            Step::Checkpoint { to, checkpoint } => {
+                self.get_mut(&self.name_of(to)?)?.lineage.append(checkpoint)?;
+            }
+            Step::TakeChecked { epoch, delivery, history, force } => {
+                let checks = Some(Checks { history, force });
+                return self.take(epoch, delivery, checks, host).map(Done::Taken);
             }
         }
         Ok(Done::Changed)
@@ -233,6 +338,7 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Couriers<V, Q, A> {
             answered: courier.open.dropped(),
             open_requests: courier.open.len(),
             unconfirmed_answers: courier.unconfirmed.len(),
+            rolled_back: courier.lineage.is_rolled_back,
         };
         self.by_name.iter().map(summary).collect()
     }
@@ -289,6 +395,8 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Courier<V, Q, A> {
             held: Imported::new(generation),
             retired: Tree::default(),
             taking: None,
+            verification: None,
+            lineage: Lineage::default(),
         }
     }
 
@@ -332,6 +440,15 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Courier<V, Q, A> {
         Ok(self.open.last())
     }
 
+    /// The state of the other side that is held now.
+    fn seen(&self) -> Seen {
+        match (self.lineage.held_checkpoint(), self.held.origin) {
+            (Some(checkpoint), _) => Seen::Checkpoint(checkpoint),
+            (None, Some(origin)) => Seen::Revision(origin, self.held.keys.revision()),
+            (None, None) => Seen::Nothing,
+        }
+    }
+
     fn origin(&self, mut epoch: u64) -> Origin {
         bug!(CourierIgnoresEpoch => epoch = 0);
         Origin { drawn: self.drawn, epoch }
@@ -339,13 +456,13 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Courier<V, Q, A> {
 
     fn base(&self, epoch: u64) -> u64 {
         let base = self.base.filter(|(origin, _)| *origin == self.origin(epoch));
-        base.map_or(0, |(_, revision)| revision)
+        // After a rollback the other side needs a whole bundle for its reset.
+        base.filter(|_| !self.lineage.is_rolled_back).map_or(0, |(_, revision)| revision)
     }
 }
 
 impl<V, Q, A> Default for Couriers<V, Q, A> {
     fn default() -> Self {
-        let (by_name, served) = (Tree::default(), Tree::default());
-        Self { version: Version::First, by_name, served, changes: 0 }
+        Self { by_name: Tree::default(), served: Served::default(), changes: 0 }
     }
 }

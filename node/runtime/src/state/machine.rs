@@ -97,6 +97,12 @@ pub trait StateMachine: Send + 'static {
     fn apply_extension(&mut self, _command: &[u8], _at: Index) -> Result<Vec<u8>, String> {
         Err("this state machine has no extensions".to_owned())
     }
+
+    /// The number of the newest extension that a binary must support to run this state.
+    #[doc(hidden)]
+    fn required_extension(&self) -> u8 {
+        0
+    }
 }
 
 /// How far the log has come: an entry's index and log time.

@@ -3,6 +3,7 @@
 //! the first would apply a retry twice.
 
 use crate::cluster::digest::digest;
+use crate::cluster::status::Extension;
 use crate::state::answer::{Answered, Applied, Failed, ProposalResult};
 use crate::state::codec;
 use crate::state::compression::{self, Compressor};
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::any::type_name;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A state machine, and what Holm replicates beside it.
 pub(crate) struct Replica<S> {
@@ -57,7 +59,8 @@ pub(crate) enum Unreadable {
 /// └─────────┴──────────────┴──────────────────────────────────────────────┘
 /// ```
 ///
-/// Version 2 had no system state. It can still be read.
+/// Version 2 had no system state. It can still be read. Version 4 is for a state that versions
+/// 0.1.0 and 0.1.1 must refuse. It has the same layout, but no bytes may follow the state machine.
 #[derive(Deserialize)]
 pub(crate) struct Frozen<T> {
     retries: Retries,
@@ -66,6 +69,8 @@ pub(crate) struct Frozen<T> {
     /// [`StateMachine::is_always_readable`].
     #[serde(skip)]
     is_always_readable: bool,
+    #[serde(skip)]
+    version: u8,
 }
 
 /// [`Frozen::encode`], whatever the state's type is. The larger the state, the longer it takes.
@@ -74,6 +79,7 @@ pub(crate) type Encode = Box<dyn FnOnce(u64) -> Result<Encoded, Unreadable> + Se
 /// The version and the length.
 const HEAD_BYTES: usize = 9;
 const VERSION: u8 = 3;
+const VERSION_UPGRADED: u8 = 4;
 const VERSION_WITHOUT_SYSTEM: u8 = 2;
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
@@ -113,7 +119,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
     /// Returns where the state machine begins and ends in the plain bytes.
     fn write(&self, length: u64, to: &mut dyn Write) -> Result<(u64, u64), String> {
         let failed = |error: io::Error| error.to_string();
-        to.write_all(&[&[VERSION][..], &length.to_le_bytes()].concat()).map_err(failed)?;
+        to.write_all(&[&[self.version][..], &length.to_le_bytes()].concat()).map_err(failed)?;
         let mut compressor = Compressor::new(to).map_err(failed)?;
         codec::write(&(&self.retries, &self.system), &mut compressor)?;
         let begin = compressor.written();
@@ -134,8 +140,8 @@ impl<T: DeserializeOwned> Frozen<T> {
     fn decode(bytes: &[u8]) -> Result<Self, Unreadable> {
         let unreadable = |why: String| Unreadable::Snapshot { why };
         let version = bytes.first().copied().unwrap_or(0);
-        if ![VERSION, VERSION_WITHOUT_SYSTEM].contains(&version) {
-            let reads = format!("{VERSION_WITHOUT_SYSTEM} and {VERSION}");
+        if !(VERSION_WITHOUT_SYSTEM..=VERSION_UPGRADED).contains(&version) {
+            let reads = format!("{VERSION_WITHOUT_SYSTEM} to {VERSION_UPGRADED}");
             return Err(unreadable(format!("version {version}, this build reads {reads}")));
         }
         let header = bytes[1..].split_first_chunk();
@@ -148,9 +154,14 @@ impl<T: DeserializeOwned> Frozen<T> {
                     system: Box::default(),
                     state,
                     is_always_readable: false,
+                    version: VERSION,
                 }))
             } else {
-                codec::read(plain, length)
+                let frozen = codec::read::<Self>(&mut *plain, length)?;
+                if version == VERSION_UPGRADED && frozen.is_ok() && plain.bytes().next().is_some() {
+                    return Err("it has fields of a later version".to_owned());
+                }
+                Ok(frozen.map(|frozen| Self { version, ..frozen }))
             }
         });
         frozen.map_err(unreadable)?.map_err(|error| unreadable(error.to_string()))
@@ -235,6 +246,7 @@ impl<S: StateMachine> Replica<S> {
                 self.state.advance(Position::of(index, now));
                 let reply = self.state.apply_extension(command, index);
                 let reply = reply.map_err(|why| Unreadable::Command { index, why })?;
+                self.publish_extension();
                 self.remember(&envelope.once, now, index, &reply);
                 Ok(Ok(Answered::Extension(Applied { reply, index })))
             }
@@ -258,6 +270,10 @@ impl<S: StateMachine> Replica<S> {
                 Ok(Ok(Answered::System(Applied { reply, index })))
             }
         }
+    }
+
+    fn publish_extension(&self) {
+        self.system.extension.fetch_max(self.state.required_extension(), Ordering::Relaxed);
     }
 
     fn is_valid(&self, fence: &Fence, now: LogTime) -> bool {
@@ -307,7 +323,9 @@ impl<S: StateMachine> Replica<S> {
     pub(crate) fn freeze(&self) -> Frozen<S::Snapshot> {
         let retries = self.system.retries().clone();
         let (system, state) = (Box::new(self.system.freeze()), self.state.snapshot());
-        Frozen { retries, system, state, is_always_readable: S::is_always_readable() }
+        let is_upgraded = self.state.required_extension() > Extension::Couriers as u8;
+        let version = if is_upgraded { VERSION_UPGRADED } else { VERSION };
+        Frozen { retries, system, state, is_always_readable: S::is_always_readable(), version }
     }
 
     /// The same for a backup.
@@ -334,6 +352,7 @@ impl<S: StateMachine> Replica<S> {
         drop(retries);
         drop(before);
         self.state = S::restore(frozen.state);
+        self.publish_extension();
         self.system.set_due_outside(self.state.due());
         self.system.restore(*frozen.system, index, time);
         Ok(())

@@ -10,6 +10,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod unpacked;
+pub(crate) mod upgrade;
 
 use crate::cluster::status::Extension;
 use crate::state::codec::{decode, encode};
@@ -43,6 +44,8 @@ pub struct Store {
     now: Duration,
     /// Whether a [`Change`] was applied: then every member knows them.
     has_changes: bool,
+    /// The extension of the latest upgrade command.
+    upgraded_to: Extension,
     couriers: Couriers<Versioned, remote::Request, remote::Answer>,
 }
 
@@ -163,12 +166,12 @@ impl Store {
     }
 
     /// The newest extension that was applied, which every member must therefore know.
-    pub(crate) const fn extension(&self) -> Extension {
-        match (self.couriers.changes(), self.has_changes) {
+    pub(crate) fn extension(&self) -> Extension {
+        self.upgraded_to.max(match (self.couriers.changes(), self.has_changes) {
             (0, false) => Extension::None,
             (0, true) => Extension::Changes,
             _ => Extension::Couriers,
-        }
+        })
     }
 
     fn add(&mut self, name: &str, by: i64) -> Reply {
@@ -280,7 +283,12 @@ impl StateMachine for Store {
         match command {
             [change::NUMBER, rest @ ..] => encode(&self.change(decode(rest)?), Vec::new()),
             [remote::NUMBER, rest @ ..] => encode(&self.courier(decode(rest)?, at), Vec::new()),
+            [upgrade::NUMBER, to, rest @ ..] => self.upgrade(*to, rest, at),
             _ => Err("a command of a later version".to_owned()),
         }
+    }
+
+    fn required_extension(&self) -> u8 {
+        self.extension() as u8
     }
 }

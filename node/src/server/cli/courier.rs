@@ -177,6 +177,7 @@ fn row(courier: &Summary) -> Vec<String> {
     };
     let there = match courier.given_revision {
         _ if terms.one_way => "unknown (one way)".to_owned(),
+        _ if courier.rolled_back => "a history lost here".to_owned(),
         0 => "nothing confirmed".to_owned(),
         revision => format!("revision {revision}"),
     };

@@ -19,6 +19,8 @@ use std::time::{Duration, SystemTime};
 /// The kinds of errors that `holm courier take` treats specially.
 pub(in crate::server) const OTHER_ORIGIN: &str = "other origin";
 pub(in crate::server) const OLD_BUNDLE: &str = "old bundle";
+pub(in crate::server) const FORK: &str = "fork";
+pub(in crate::server) const MAYBE_OLDER: &str = "maybe older";
 
 pub(super) async fn list(
     State(app): State<App>,
@@ -122,6 +124,15 @@ impl From<Refusal> for Problem {
                 conflict(OTHER_ORIGIN, "if that is right, run `holm courier take --reset`")
             }
             Refusal::OldOrigin { .. } => conflict(OLD_BUNDLE, mend),
+            Refusal::Forked { .. } => conflict(
+                FORK,
+                "run `holm courier pack --whole` there, and `holm courier take --reset` here",
+            ),
+            Refusal::MaybeOlder { .. } => conflict(
+                MAYBE_OLDER,
+                "delete it, and pack a new one there with --whole. Only if the new one is refused \
+                 like this too, take its file with --reset --force",
+            ),
             Refusal::Gap { .. } => conflict("gap", "run `holm courier pack --whole` there"),
             Refusal::Limit { limit, .. } => {
                 Self::too_large(detail, mend).with("limit", limit.name())

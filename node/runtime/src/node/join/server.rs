@@ -8,9 +8,12 @@
 use super::{PURPOSE, removal_check};
 use crate::StateMachine;
 use crate::cluster::digest;
-use crate::cluster::join_protocol::{Admission, JoinAnswer, Question, decode, encode};
+use crate::cluster::join_protocol::{
+    Admission, JoinAnswer, OTHER_VERSION, Question, decode, encode,
+};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::{Change, IncarnationNumber, Members, NewMember, NotChanged, Votes};
+use crate::cluster::status::Extension;
 use crate::cluster::topology::Link;
 use crate::node::reading::{Consistency, ReadOptions};
 use crate::node::{Node, WeakNode};
@@ -33,10 +36,15 @@ pub(crate) async fn answer_strangers<S: StateMachine>(
         tokio::task::spawn(async move {
             let said = match decode(&stranger.question) {
                 Some(Question::Join { ticket, info }) => {
-                    admit(&node, &stranger, &ticket, &info, &links).await
+                    // Versions 0.1.0 and 0.1.1 can't be told apart here.
+                    let extension = Extension::Couriers as u8;
+                    admit(&node, &stranger, &ticket, (&info, extension), &links).await
+                }
+                Some(Question::JoinWithExtension { ticket, info, extension }) => {
+                    admit(&node, &stranger, &ticket, (&info, extension), &links).await
                 }
                 Some(Question::Occupant) => removal_check::answer(&node, &stranger).await,
-                None => JoinAnswer::Refused("it runs another version of holm".into()),
+                None => JoinAnswer::Refused(OTHER_VERSION.into()),
             };
             // A stranger that has given up will ask again.
             let _ = stranger.reply.send(encode(&said).into());
@@ -50,13 +58,13 @@ async fn admit<S: StateMachine>(
     node: &Node<S>,
     stranger: &Stranger,
     ticket: &str,
-    info: &[u8],
+    (info, extension): (&[u8], u8),
     links: &[Link],
 ) -> JoinAnswer {
     let from = stranger.from;
     let (id, incarnation) = (from.node.0, IncarnationNumber(from.incarnation.0));
     let Ok(mut info) = MemberInfo::decode(info) else {
-        return JoinAnswer::Refused("it runs another version of holm".into());
+        return JoinAnswer::Refused(OTHER_VERSION.into());
     };
     info.key = stranger.key;
     let members = match node.members_local().await {
@@ -64,6 +72,9 @@ async fn admit<S: StateMachine>(
         Ok(_) => return JoinAnswer::Later("this member belongs to no cluster yet".into()),
         Err(error) => return JoinAnswer::Later(error.to_string()),
     };
+    if let Err(answer) = check_extension(node, extension).await {
+        return answer;
+    }
     if info.island.is_empty() {
         let own = members.members.iter().find(|member| member.reached == "self");
         info.island = own.map(|own| own.island.clone()).unwrap_or_default();
@@ -102,6 +113,25 @@ async fn admit<S: StateMachine>(
     match tickets.spend(ticket, &consumer).await {
         Ok(()) => admitted(node, index, links).await,
         Err(error) => JoinAnswer::Later(error.to_string()),
+    }
+}
+
+/// Refuses a binary that is too old for the replicated state, before its ticket is used.
+pub(crate) async fn check_extension<S: StateMachine>(
+    node: &Node<S>,
+    supported: u8,
+) -> Result<(), JoinAnswer> {
+    if supported >= Extension::NEWEST as u8 {
+        return Ok(());
+    }
+    match node.read(S::required_extension).await {
+        Ok(required) if required <= supported => Ok(()),
+        Ok(_) => Err(JoinAnswer::Refused(format!(
+            "its binary is too old for the cluster's state; upgrade it to holm {}, and join with \
+             the same ticket",
+            env!("CARGO_PKG_VERSION")
+        ))),
+        Err(error) => Err(JoinAnswer::Later(error.to_string())),
     }
 }
 

@@ -67,6 +67,19 @@ impl<V: Cargo> Staged<V> {
         Limit::GivenMebibytes.check((self.held.bytes / 2) >> 20)
     }
 
+    /// Replaces a key of a whole bundle that should be held already, if the held one differs.
+    /// Returns whether it did.
+    pub(super) fn repair(&mut self, given: &Given<V>, is_equal: fn(&V, &V) -> bool) -> bool {
+        let (keys, key) = (&self.held.keys, given.key.as_str());
+        let is_held = keys.revision_of(key) == given.revision
+            && keys.get(key).zip(given.value.as_ref()).is_some_and(|(a, b)| is_equal(a, b));
+        let differs = given.revision <= keys.revision() && !is_held;
+        if differs {
+            self.set(key.into(), given.revision, given.value.clone());
+        }
+        differs
+    }
+
     /// Makes this the sender's keys at the bundle's revision.
     pub(super) fn finish(&mut self, manifest: &Manifest) -> Result<(), Refusal> {
         if manifest.since == 0 {

@@ -10,6 +10,12 @@ pub const PIECE_BYTES_MAX: usize = ITEM_BYTES_MAX + 1024;
 const ITEM_BYTES_MAX: usize = 2 << 20;
 /// How many answers to its own requests a side remembers for each courier.
 pub(super) const ANSWERS_KEPT: u64 = 100_000;
+/// How many ids of served requests a cluster remembers.
+pub(super) const REQUEST_IDS_KEPT: u64 = 100_000;
+/// How many checkpoints of each side a courier remembers.
+pub(super) const CHECKPOINTS_KEPT: u64 = 32_768;
+/// How many of them a bundle carries, unless more are unconfirmed.
+pub(crate) const CHECKPOINTS_SENT_MIN: u64 = 1_024;
 
 /// A limit of couriers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +33,7 @@ pub enum Limit {
     AnswerBytes,
     /// 2 MiB for one key with its value, one request or one answer.
     ItemBytes,
-    /// 1,000,000 origins whose requests a cluster has ever served.
+    /// 1,000,000 origins of served requests for each sender's key.
     Origins,
 }
 

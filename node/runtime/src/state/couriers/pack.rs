@@ -1,10 +1,11 @@
 //! Packing: [`Contents`] is a frozen copy of what a bundle will hold, and yields its pieces.
 
 use super::held::given_bytes;
+use super::history::History;
 use super::limits::{Limit, PIECE_BYTES};
 use super::piece::{Given, Manifest, Piece, Receipt};
 use super::refusal::Refusal;
-use super::{Cargo, Courier, Couriers};
+use super::{Cargo, Courier, Couriers, Step};
 use crate::state::table::{Listing, Table, TableView, size};
 use holm_raft_core::bug;
 use serde::Serialize;
@@ -14,6 +15,9 @@ use std::ops::Bound::Included;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::SystemTime;
 
+/// The smallest limit for the pieces that carry a history, in bytes.
+const HISTORY_PIECE_BYTES_MIN: usize = 1024;
+
 /// What the next bundle for a courier holds. It shares its memory with the state.
 pub struct Contents<K, V, Q, A> {
     courier: Courier<V, Q, A>,
@@ -22,6 +26,8 @@ pub struct Contents<K, V, Q, A> {
     /// The revision that the other side has.
     base: u64,
     piece_bytes: usize,
+    /// `None` without a checkpoint.
+    history: Option<History>,
 }
 
 /// The frozen keys.
@@ -52,7 +58,8 @@ impl<V: Cargo, Q: Cargo, A: Cargo> Couriers<V, Q, A> {
         epoch: u64,
     ) -> Result<Contents<K, V, Q, A>, Refusal> {
         let courier = self.get(name)?.clone();
-        Ok(Contents { base: courier.base(epoch), courier, source, epoch, piece_bytes: PIECE_BYTES })
+        let base = courier.base(epoch);
+        Ok(Contents { base, courier, source, epoch, piece_bytes: PIECE_BYTES, history: None })
     }
 }
 
@@ -67,6 +74,17 @@ impl<K: Ord + Borrow<str>, V: Cargo, Q: Cargo, A: Cargo> Contents<K, V, Q, A> {
     #[must_use]
     pub fn in_pieces_of(self, bytes: usize) -> Self {
         Self { piece_bytes: bytes.min(PIECE_BYTES), ..self }
+    }
+
+    /// Gives the bundle a checkpoint, by which both sides detect a later rollback of this one.
+    /// `id` is from `Node::random`. Write the bundle only after the returned step has succeeded;
+    /// after [`Refusal::ConcurrentPack`], read the contents again.
+    pub fn checkpoint(&mut self, id: u64) -> Step<V, Q, A> {
+        let mut lineage = self.courier.lineage.clone();
+        let checkpoint = lineage.next(id);
+        lineage.append(checkpoint).expect("it is the next one");
+        self.history = Some(lineage.history(&self.courier.terms));
+        Step::Checkpoint { to: self.courier.terms.key, checkpoint }
     }
 
     /// The pieces of the bundle, each made when it is asked for. This looks at all given keys, so
@@ -87,11 +105,14 @@ impl<K: Ord + Borrow<str>, V: Cargo, Q: Cargo, A: Cargo> Contents<K, V, Q, A> {
             revision,
             value: value.map(Cow::into_owned),
         });
+        let history = self.history.iter().flat_map(History::encode);
+        let history = batches(history, self.piece_bytes.max(HISTORY_PIECE_BYTES_MIN));
         Ok(iter::once(Piece::Begin(Box::new(self.manifest(now))))
             .chain(batches(keys, self.piece_bytes).map(Piece::Keys))
             .chain([Piece::Switch])
             .chain(batches(self.courier.unconfirmed.iter(), self.piece_bytes).map(Piece::Answers))
             .chain(batches(self.courier.open.iter(), self.piece_bytes).map(Piece::Requests))
+            .chain(history.map(Piece::Answers))
             .chain([Piece::End]))
     }
 

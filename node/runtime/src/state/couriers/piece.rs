@@ -30,7 +30,8 @@ pub struct Manifest {
     pub origin: Origin,
     /// Whether the sender's courier goes one way.
     pub one_way: bool,
-    /// Milliseconds since 1970 by the sender's clock. Only for people: it decides nothing.
+    /// Milliseconds since 1970 by the sender's clock. It decides only whether a reset that
+    /// checkpoints can't order needs to be forced.
     pub packed_at_ms: u64,
     /// The prefixes of the given keys.
     pub gives: Vec<String>,
@@ -62,7 +63,7 @@ pub struct Receipt {
 }
 
 /// One history of a cluster and its courier. Within an origin, revisions and the numbers of
-/// requests never go back.
+/// requests go back only in a rollback, which a [`History`](super::history::History) reveals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Origin {
     /// Drawn when the courier was added.
@@ -97,7 +98,7 @@ pub struct Delivery<V, Q, A> {
     pub piece: Piece<V, Q, A>,
 }
 
-/// What to do with a bundle whose sender was recovered, restored or set up anew.
+/// What to do with a bundle whose sender was recovered, restored, rolled back or set up again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewOrigin {
     /// Refuse it.

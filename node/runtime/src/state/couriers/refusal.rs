@@ -65,7 +65,7 @@ pub enum Refusal {
         /// The courier.
         name: String,
     },
-    /// The bundle has an origin that a reset has replaced.
+    /// The bundle is from a history that a reset has replaced.
     #[error("the bundle is from before the last reset of `{name}`; delete it")]
     OldOrigin {
         /// The courier.
@@ -95,6 +95,28 @@ pub enum Refusal {
         /// What would be needed.
         needed: u64,
     },
+    /// The bundle has the held origin but another history: its sender went back to an earlier copy
+    /// of its data.
+    #[error(
+        "the history of `{name}` has forked: it was rolled back to an earlier copy of its data; \
+         pack a whole bundle there, and take it with a reset"
+    )]
+    Forked {
+        /// The courier.
+        name: String,
+    },
+    /// The bundle has another history than the held keys, and a reset might replace the newer one.
+    #[error(
+        "the bundle has another history of `{name}` than the held keys, and may be the older one; \
+         delete it, pack a new one there, and force a reset only if that is refused too"
+    )]
+    MaybeOlder {
+        /// The courier.
+        name: String,
+    },
+    /// Another checkpoint was committed since the contents of this bundle were read.
+    #[error("another bundle for this courier was packed meanwhile; pack this one again")]
+    ConcurrentPack,
 }
 
 impl Refusal {

@@ -95,6 +95,35 @@ fn a_snapshot_of_garbage_changes_nothing_and_says_so() {
 }
 
 #[test]
+fn snapshot_of_an_upgraded_store_has_a_version_that_releases_refuse() {
+    use crate::state::store::{Change, Store, upgrade};
+    let new = || Replica::new(Store::default(), system::Shared::in_test());
+    let apply = |replica: &mut Replica<Store>, command: Vec<u8>| {
+        let body = Body::Command(command.into());
+        replica.apply(&Envelope { once: Once::Anyway, body, ..add(0, "") }, Index(1), LogTime(1))
+    };
+    let mut replica = new();
+    apply(&mut replica, Change::default().encode()).unwrap().unwrap();
+    assert_eq!(replica.freeze().encode(u64::MAX).unwrap().kept()[0], 3, "0.1.1 may be a member");
+    apply(&mut replica, upgrade::encode(&[])).unwrap().unwrap();
+    let (bytes, mut restored) = (replica.freeze().encode(u64::MAX).unwrap().kept(), new());
+    assert_eq!(bytes[0], 4);
+    restored.restore(&bytes, Index(1), LogTime(1)).unwrap();
+    assert_eq!(restored.freeze().encode(u64::MAX).unwrap().kept(), bytes);
+
+    // What a later version may write: another extension, or more fields.
+    let later = Extension::NEWEST as u8 + 1;
+    let error = apply(&mut replica, vec![upgrade::NUMBER, later]).err().unwrap().to_string();
+    assert!(error.contains("upgrade holm"), "{error}");
+    let plain = compression::decompress(&bytes[HEAD_BYTES..], plain_bytes(&bytes)).unwrap();
+    for plain in [[&plain[..plain.len() - 1], &[later]].concat(), [&plain[..], &[0]].concat()] {
+        let (length, packed) = (plain.len() as u64, compression::compress(&plain).unwrap());
+        let bytes = [&[4][..], &length.to_le_bytes(), &packed].concat();
+        assert!(restored.restore(&bytes, Index(1), LogTime(1)).is_err());
+    }
+}
+
+#[test]
 fn a_snapshot_has_the_system_state() {
     let mut replica = summing(7);
     let name = system::tickets::Name([1; 32]);

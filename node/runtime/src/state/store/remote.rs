@@ -3,6 +3,7 @@
 //! In the log a [`Step`] follows the number 4, as an extension like a [`Change`].
 
 use super::{Change, Changed, Key, Put, Reply, Store, Versioned};
+use crate::state::couriers::history::Basis;
 use crate::state::couriers::pack::{Contents, Source};
 use crate::state::couriers::refusal::Refusal;
 use crate::state::couriers::terms::Terms;
@@ -128,19 +129,32 @@ impl Store {
 
     pub(crate) fn courier(&mut self, step: Step, index: Index) -> Result<Done, Refusal> {
         let mut couriers = std::mem::take(&mut self.couriers);
-        let done = couriers.apply(step, |terms, request| {
-            let answer = self.serve(terms, request, index.0);
+        let done = couriers.apply_checked(step, self.revision(), |terms, request, basis| {
+            let answer = self.serve(terms, request, basis, index.0);
             if answer.took_effect() { Ok(answer) } else { Err(answer) }
         });
         self.couriers = couriers;
         done
     }
 
-    fn serve(&mut self, terms: &Terms, request: Request, index: u64) -> Answer {
+    fn serve(&mut self, terms: &Terms, request: Request, basis: Basis, index: u64) -> Answer {
         if let Some(key) = request.forbidden(terms) {
             return Answer::Forbidden { key: key.clone() };
         }
+        // An expected 0 says that there is no such key, which means the same in every history.
+        let is_foreign = |expected: &u64| basis != Basis::ThisHistory && *expected != 0;
         match request {
+            Request::Change(Change { mut expect, .. }) if expect.values().any(is_foreign) => {
+                expect.retain(|key, expected| {
+                    let revision = self.keys.revision_of(key);
+                    std::mem::replace(expected, revision) != 0 || revision != 0
+                });
+                Answer::Changed { changed: Changed::Conflict { revisions: expect }, index }
+            }
+            Request::Write(Write { key, expect: Some(expected), .. }) if is_foreign(&expected) => {
+                let reply = Reply::Conflict { revision: self.keys.revision_of(&key) };
+                Answer::Written { key, reply, index }
+            }
             Request::Change(change) => Answer::Changed { changed: self.change(change), index },
             Request::Write(mut write) => {
                 bug!(CourierIgnoresExpect => write.expect = None);

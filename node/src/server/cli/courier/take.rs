@@ -2,15 +2,17 @@
 //! that is refused does not keep the others from being taken.
 
 use super::words::{ago, count, prefixes};
-use super::{KeyArgs, post};
-use crate::server::cli::client::{NOT_HOLM, checked};
+use super::{CourierList, KeyArgs, post};
+use crate::server::cli::client::{NOT_HOLM, checked, request_json};
 use crate::server::cli::{ClientArgs, Failure, print};
-use crate::server::client::Client;
-use crate::server::http::couriers::{OLD_BUNDLE, OTHER_ORIGIN};
+use crate::server::client::{Ask, Client};
+use crate::server::http::couriers::bundles::Checks;
+use crate::server::http::couriers::{FORK, MAYBE_OLDER, OLD_BUNDLE, OTHER_ORIGIN};
 use crate::server::progress::Spinner;
 use crate::server::setup::parent_of;
+use axum::http::StatusCode;
 use holm_runtime::courier::{
-    Bundle, BundleError, Flaw, Folder, Manifest, Medium, NewOrigin, Taken, find,
+    Bundle, BundleError, Flaw, Folder, History, Manifest, Medium, NewOrigin, Taken, find,
 };
 use holm_runtime::store::remote::Delivery;
 use holm_transport::KeyPair;
@@ -22,9 +24,12 @@ use std::path::{Path, PathBuf};
 pub(in crate::server::cli) struct TakeArgs {
     /// A folder with files that end in .bundle, or one such file
     path: PathBuf,
-    /// Accept that the other side was recovered, restored or set up anew
+    /// Accept that the other side was recovered, restored, rolled back or set up again
     #[arg(long)]
     reset: bool,
+    /// Reset to this one file even if it seems older than the held keys
+    #[arg(long, requires = "reset")]
+    force: bool,
     /// Delete each bundle once it is taken
     #[arg(long)]
     delete: bool,
@@ -62,6 +67,9 @@ struct Taking<'a> {
 }
 
 pub(super) async fn run(at: &ClientArgs, args: &TakeArgs) -> Result<(), Failure> {
+    if args.force && args.path.is_dir() {
+        return Err("--force takes one file; name the bundle that was packed last".into());
+    }
     let folder = folder_of(&args.path);
     let (mut bundles, flawed) = bundles_at(&folder, &args.path)?;
     let own = args.key.read()?;
@@ -74,7 +82,7 @@ pub(super) async fn run(at: &ClientArgs, args: &TakeArgs) -> Result<(), Failure>
     let mut to_reset = BTreeMap::<_, Vec<_>>::new();
     for bundle in &bundles {
         match run.take(bundle, NewOrigin::Refuse).await {
-            Err(NotTaken::Refused(kind, _)) if args.reset && kind == OTHER_ORIGIN => {
+            Err(NotTaken::Refused(kind, _)) if args.allows_reset(&kind) => {
                 to_reset.entry(bundle.label().from).or_default().push(bundle);
             }
             result => run.report(bundle, result)?,
@@ -83,7 +91,16 @@ pub(super) async fn run(at: &ClientArgs, args: &TakeArgs) -> Result<(), Failure>
     for bundles in to_reset.values() {
         run.reset(bundles).await?;
     }
+    run.warn_of_rollback().await;
     run.end()
+}
+
+impl TakeArgs {
+    /// Whether a bundle that was refused with this kind of error is taken again with a reset.
+    fn allows_reset(&self, kind: &str) -> bool {
+        self.reset && [OTHER_ORIGIN, FORK].contains(&kind)
+            || self.force && [MAYBE_OLDER, OLD_BUNDLE].contains(&kind)
+    }
 }
 
 /// The path itself, or the folder of this file.
@@ -114,14 +131,27 @@ pub(super) fn fail_with(mut errors: Vec<String>) -> Result<(), Failure> {
 impl Taking<'_> {
     async fn take(&self, bundle: &Bundle<'_>, new: NewOrigin) -> Result<Taken, NotTaken> {
         let _progress = Spinner::of_work(format!("taking {}", bundle.name().escape_debug()));
-        bundle.take(&self.own, new, |delivery| self.deliver(delivery)).await
+        bundle.take_checked(&self.own, new, |piece, history| self.deliver(piece, history)).await
     }
 
-    async fn deliver(&self, delivery: Delivery) -> Result<Taken, NotTaken> {
-        let ask = post("/v1/bundles/pieces", &delivery);
-        drop(delivery);
-        let answer = self.client.ask_until_answered(&self.at.endpoint, &ask, self.at.timeout).await;
-        let answer = answer.map_err(|error| NotTaken::Unanswered(error.to_string()))?;
+    async fn deliver(&self, piece: Delivery, history: Option<History>) -> Result<Taken, NotTaken> {
+        const PATH: &str = "/v1/bundles/pieces";
+        let send = async |ask: Ask| {
+            let answer = self.client.ask_until_answered(&self.at.endpoint, &ask, self.at.timeout);
+            answer.await.map_err(|error| NotTaken::Unanswered(error.to_string()))
+        };
+        let checks = Checks { history, force: self.args.force && piece.number == 0 };
+        let plain = post(PATH, &piece);
+        let with_checks = (checks != Checks::default()).then(|| post(PATH, &(&piece, checks)));
+        drop(piece);
+        let answer = match with_checks {
+            Some(ask) => match send(ask).await? {
+                // A member of version 0.1.1 takes the piece only without the checks.
+                answer if is_left_over(answer.status, &answer.body) => send(plain).await?,
+                answer => answer,
+            },
+            None => send(plain).await?,
+        };
         let body = answer.json::<Value>().unwrap_or_default();
         let field = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
         if answer.is_undecided() {
@@ -181,6 +211,24 @@ impl Taking<'_> {
         Ok(())
     }
 
+    /// Warns if the bundles that were taken show that this side was rolled back.
+    async fn warn_of_rollback(&self) {
+        if self.couriers.is_empty() {
+            return;
+        }
+        // The bundles are taken, so a failure of this read does not fail the command.
+        let listed = request_json::<CourierList>(self.at, &Ask::get("/v1/couriers")).await;
+        for courier in listed.iter().flat_map(|list| &list.couriers) {
+            if courier.rolled_back && self.couriers.contains_key(&courier.name) {
+                eprintln!(
+                    "holm: the history of this cluster has forked: it was rolled back, and `{}` \
+                     holds data that it has lost; pack a bundle, and take it there with --reset",
+                    courier.name
+                );
+            }
+        }
+    }
+
     fn end(mut self) -> Result<(), Failure> {
         if self.couriers.is_empty() {
             self.errors.append(&mut self.skipped);
@@ -193,6 +241,11 @@ impl Taking<'_> {
         self.skipped.iter().for_each(|why| eprintln!("holm: skipped {why}"));
         fail_with(self.errors)
     }
+}
+
+/// Whether a member has refused a body because of the bytes after the piece.
+fn is_left_over(status: StatusCode, body: &[u8]) -> bool {
+    status == StatusCode::BAD_REQUEST && String::from_utf8_lossy(body).contains("left over")
 }
 
 /// Summarizes a taken bundle.

@@ -12,17 +12,28 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf, Bytes, BytesMut};
-use holm_runtime::ProposeOptions;
-use holm_runtime::courier::{Done, PIECE_BYTES_MAX, Refusal, Step};
+use holm_runtime::courier::{Contents, Done, History, PIECE_BYTES_MAX, Refusal, Step};
 use holm_runtime::state::codec;
-use holm_runtime::store::Change;
-use holm_runtime::store::remote::{Delivery, Piece, Request};
+use holm_runtime::store::remote::{Answer, Delivery, Piece, Request};
+use holm_runtime::store::{Change, Key, Store, Versioned};
+use holm_runtime::{Error, Node, ProposeOptions};
 use hyper::body::Frame;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::SystemTime;
 use tokio::sync::mpsc;
+
+/// How often a pack is attempted while others for the same courier commit their checkpoints first.
+const PACK_ATTEMPTS_MAX: usize = 32;
+
+/// What may follow the first piece of a bundle in a request. Version 0.1.1 refuses it with `400`.
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::server) struct Checks {
+    pub(in crate::server) history: Option<History>,
+    pub(in crate::server) force: bool,
+}
 
 /// `GET /v1/couriers/{name}/bundle`: the pieces, each after its length as a little-endian `u32`.
 pub(in crate::server::http) async fn pack(
@@ -33,9 +44,7 @@ pub(in crate::server::http) async fn pack(
     let name = input::name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["whole", "timeout_ms"])?;
     let (node, whole) = (app.waiting(query.timeout()?), query.flag("whole")?);
-    let epoch = epoch(&node).await?;
-    let contents = node.read(move |store| store.contents(&name, epoch)).await;
-    let contents = contents.map_err(|error| Problem::of_read(&error))??;
+    let contents = contents_with_checkpoint(&node, &name).await?;
     let contents = if whole { contents.whole() } else { contents };
     let (sender, mut rest) = mpsc::channel(1);
     // It ends early if the client has gone.
@@ -48,6 +57,32 @@ pub(in crate::server::http) async fn pack(
     Ok((octets, Body::new(BundleBody { first, rest })).into_response())
 }
 
+/// Reads the contents of the next bundle, and commits its checkpoint.
+async fn contents_with_checkpoint(
+    node: &Node<Store>,
+    name: &str,
+) -> Result<Contents<Key, Versioned, Request, Answer>, Problem> {
+    let epoch = epoch(node).await?;
+    let read = async || {
+        let name = name.to_owned();
+        let contents = node.read(move |store| store.contents(&name, epoch)).await;
+        Ok::<_, Problem>(contents.map_err(|error| Problem::of_read(&error))??)
+    };
+    for _ in 0..PACK_ATTEMPTS_MAX {
+        let mut contents = read().await?;
+        let step = contents.checkpoint(node.random());
+        match node.courier(&step, ProposeOptions::default()).await.map(|applied| applied.reply) {
+            Ok(Ok(_)) => return Ok(contents),
+            Ok(Err(Refusal::ConcurrentPack)) => {}
+            Ok(Err(refusal)) => return Err(refusal.into()),
+            // No checkpoint can be written now. A bundle without one is like those of 0.1.1.
+            Err(Error::OldMember { .. } | Error::DiskFull) => return read().await,
+            Err(error) => return Err(Problem::of_read(&error)),
+        }
+    }
+    Err(Problem::unavailable("too many bundles are being packed for this courier", "try again"))
+}
+
 /// `POST /v1/bundles/packed`: the client has stored the whole bundle with this manifest.
 pub(in crate::server::http) async fn packed(
     State(app): State<App>,
@@ -55,7 +90,7 @@ pub(in crate::server::http) async fn packed(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let node = app.waiting(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
-    change(&node, &Step::Packed(decoded(body)?), None).await
+    change(&node, &Step::Packed(decoded(&input::value(body)?)?), None).await
 }
 
 /// `POST /v1/bundles/pieces`: takes one piece.
@@ -65,12 +100,16 @@ pub(in crate::server::http) async fn take(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let node = app.waiting(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
-    let delivery: Delivery = decoded(body)?;
+    let body = input::value(body)?;
+    let (delivery, Checks { history, force }) = match postcard::take_from_bytes::<Delivery>(&body) {
+        Ok((delivery, [])) => (delivery, Checks::default()),
+        _ => decoded(&body)?,
+    };
     if !is_within_limits(&delivery.piece) {
         let detail = "the bundle has a key, value or request that no client could have written";
         return Err(Problem::bad_request(detail, "check the program that has packed it"));
     }
-    let step = Step::Take { epoch: epoch(&node).await?, delivery };
+    let step = Step::TakeChecked { epoch: epoch(&node).await?, delivery, history, force };
     // A piece may be repeated, so an unknown outcome means no more than "try again".
     let applied = node.courier(&step, ProposeOptions::default()).await;
     match applied.map_err(|error| Problem::of_read(&error))?.reply? {
@@ -79,8 +118,8 @@ pub(in crate::server::http) async fn take(
     }
 }
 
-fn decoded<T: DeserializeOwned>(body: BodyInput) -> Result<T, Problem> {
-    codec::decode(&input::value(body)?).map_err(|why| {
+fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    codec::decode(body).map_err(|why| {
         Problem::bad_request(format!("the body: {why}"), "use `holm courier` of this version")
     })
 }

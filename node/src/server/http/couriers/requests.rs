@@ -62,7 +62,7 @@ pub(in crate::server::http) async fn answer(
         Outcome::Forgotten => Err(Problem::new(
             StatusCode::GONE,
             "answer forgotten",
-            format!("request {number} was served, but its answer is too old or lost in a reset"),
+            format!("request {number} may have been served, but its answer is too old or lost"),
             "read its keys on the other side before you repeat it",
         )),
     }

@@ -1,0 +1,35 @@
+//! The replicated command that raises a [`Store`] to a newer [`Extension`]. Older binaries can
+//! decode neither this command nor the snapshots after it, so they stop instead of diverging.
+//!
+//! ```text
+//! │ NUMBER u8 │ extension u8 │ another extension command, optional │
+//! ```
+
+use super::Store;
+use crate::cluster::status::Extension;
+use crate::state::machine::StateMachine;
+use holm_raft_core::Index;
+
+/// The first byte of an encoded upgrade.
+pub(crate) const NUMBER: u8 = 5;
+
+/// An upgrade to the newest extension, followed by `command`, which may be empty.
+pub(crate) fn encode(command: &[u8]) -> Vec<u8> {
+    [&[NUMBER, Extension::NEWEST as u8], command].concat()
+}
+
+/// Decodes the extension that an upgrade or a snapshot requires.
+pub(super) fn required(number: u8) -> Result<Extension, String> {
+    Extension::from_number(number).ok_or_else(|| {
+        let newest = Extension::NEWEST as u8;
+        format!("it needs store extension {number}, and this build has {newest}: upgrade holm")
+    })
+}
+
+impl Store {
+    /// Applies an upgrade and the command after it, and returns the reply to that command.
+    pub(super) fn upgrade(&mut self, to: u8, command: &[u8], at: Index) -> Result<Vec<u8>, String> {
+        self.upgraded_to = self.upgraded_to.max(required(to)?);
+        if command.is_empty() { Ok(Vec::new()) } else { self.apply_extension(command, at) }
+    }
+}
