@@ -1,9 +1,11 @@
 //! Two clusters without a link, and a courier that loses, repeats, reorders, cuts, alters and
-//! forges bundles. Meanwhile machines fail, also amid a take, and either cluster may be recovered
-//! or restored. Checkers are named after the rules in docs/couriers.md.
+//! forges bundles. Meanwhile machines fail, also amid a take, and either cluster may be recovered,
+//! restored, or rolled back to a copy of its disks. Checkers are named after the rules in
+//! docs/couriers.md.
 //!
 //! One operator does one thing after another, and the whole state is checked after each entry.
 
+mod image;
 mod rules;
 mod side;
 mod stick;
@@ -14,12 +16,12 @@ use super::scenario::on_own_thread;
 use crate::checkers::Check;
 use crate::core_world::random::Random;
 use crate::outcome::{Outcome, Tracing};
-use holm::courier::{NewOrigin, Refusal};
+use holm::courier::Refusal;
 use madsim::runtime::Runtime;
 use side::Side;
 use std::time::Duration;
 use stick::{Extent, Stick};
-use take::{NotTaken, take};
+use take::{Flags, NotTaken, take};
 use tokio::time::sleep;
 use tracing::subscriber::NoSubscriber;
 
@@ -29,18 +31,23 @@ pub const EXPECTED: &[&str] = &[
     "bundles cut",
     "bundles forged",
     "bundles lost",
+    "bundles refused as maybe older",
+    "bundles refused for a fork",
     "bundles refused for a gap",
     "bundles refused for their origin",
     "bundles taken again",
     "bundles taken out of order",
     "bundles without a part",
     "couriers removed and added",
+    "expects that matched",
     "power cuts amid a take",
     "recoveries",
     "requests refused one way",
+    "requests retried after a restore",
     "requests that took effect",
     "resets",
     "restores",
+    "rollbacks",
 ];
 
 /// When the faults end, in simulated microseconds.
@@ -83,7 +90,7 @@ async fn story(sides: &[Side; 2], random: &mut Random) -> Check {
     while now() < FAULTS_END && !any_broken() {
         let at = random.pick(&[0, 1]);
         let (side, other) = (&sides[at], &sides[1 - at]);
-        match random.below(40) {
+        match random.below(44) {
             0..10 => side.write(random).await?,
             10..17 => side.ask(random).await?,
             17..24 => {
@@ -92,7 +99,9 @@ async fn story(sides: &[Side; 2], random: &mut Random) -> Check {
             }
             24..36 => carry(&mut sticks[at], (side, other), random).await?,
             36..39 => side.back_up().await,
-            _ if has_disasters => side.disaster(random).await?,
+            39..41 if side.can_roll_back => side.take_image().await?,
+            41..43 if has_disasters => side.roll_back().await?,
+            43 if has_disasters => side.disaster(random).await?,
             _ => {}
         }
         sleep(Duration::from_millis(random.below(100))).await;
@@ -121,11 +130,16 @@ async fn carry(sticks: &mut Vec<Stick>, (from, to): (&Side, &Side), random: &mut
     } else if sticks[at + 1..].iter().any(|stick| stick.was_taken) {
         happened("bundles taken out of order");
     }
-    // An operator resets only for a bundle that the other side vouches for.
-    let resets = sticks[at].life == from.known().life && random.one_in(2);
-    let new_origin = if resets { NewOrigin::Reset } else { NewOrigin::Refuse };
+    // Where the checks can order two histories, the operator resets for any bundle. Elsewhere, and
+    // with force, only for a bundle that the other side vouches for.
+    let flags = match (sticks[at].life == from.known().life, random.below(4)) {
+        (true, 0) => Flags::Force,
+        (true, 1) => Flags::Reset,
+        (false, 0 | 1) if from.has_clock && to.has_checks => Flags::Reset,
+        _ => Flags::None,
+    };
     let pieces = if random.one_in(5) { random.between(1, 6) } else { u64::MAX };
-    take(&sticks[at], to, new_origin, pieces).await.map(drop)
+    take(&sticks[at], (from, to), flags, pieces).await.map(drop)
 }
 
 /// Carries a new bundle, and does what a refusal advises.
@@ -133,8 +147,11 @@ async fn carry_well(from: &Side, to: &Side, random: &mut Random) -> Check {
     let mut taken = Ok(());
     for extent in [Extent::Usual, Extent::Whole] {
         let stick = Stick::pack(from, extent, random).await?;
-        taken = take(&stick, to, NewOrigin::Reset, u64::MAX).await?;
-        if !matches!(taken, Err(NotTaken::Refused(Refusal::Gap { .. }))) {
+        taken = take(&stick, (from, to), Flags::Reset, u64::MAX).await?;
+        if let Err(NotTaken::Refused(Refusal::MaybeOlder { .. })) = taken {
+            taken = take(&stick, (from, to), Flags::Force, u64::MAX).await?;
+        }
+        if !matches!(taken, Err(NotTaken::Refused(Refusal::Gap { .. } | Refusal::Forked { .. }))) {
             break;
         }
     }

@@ -1,7 +1,8 @@
 //! One of the two clusters, and what its clients and its operator do to it.
 
 use super::FAULTS_END;
-use super::rules::{self, Known, LIFE, OTHER, ensure};
+use super::image::Image;
+use super::rules::{self, Beginning, Known, LIFE, OTHER, ensure};
 use crate::check::Sweep;
 use crate::checkers::{Check, Violation};
 use crate::core_world::random::Random;
@@ -24,11 +25,29 @@ pub(super) struct Side {
     pub(super) key: KeyPair,
     pub(super) terms: Terms,
     known: RefCell<Known>,
-    backup: RefCell<Option<Backup>>,
+    /// Whether it packs and takes bundles with checkpoints, or as version 0.1.1 does.
+    pub(super) has_checks: bool,
+    /// Whether both sides do, as a rollback requires.
+    pub(super) can_roll_back: bool,
+    /// Whether its bundles have the right time, or a random one.
+    pub(super) has_clock: bool,
+    /// With the latest request before it.
+    backup: RefCell<Option<(Backup, Option<Accepted>)>>,
+    pub(super) image: RefCell<Option<Image>>,
+    /// The latest request in this life.
+    pub(super) request: RefCell<Option<Accepted>>,
     /// The machines that no recovery has left out.
     members: RefCell<Vec<u64>>,
     /// Makes idempotency keys and the keys of requests unique.
     count: Cell<u64>,
+}
+
+/// A request with its idempotency key and its reply.
+#[derive(Clone)]
+pub(super) struct Accepted {
+    key: String,
+    request: Request,
+    reply: Result<Done, Refusal>,
 }
 
 impl Side {
@@ -36,6 +55,7 @@ impl Side {
     pub(super) fn both(seed: u64) -> [Self; 2] {
         let mut random = Random::new(seed, 201);
         let (one_way, snapshot_entries) = (random.one_in(5), random.pick(&[3, 20, 1_000]));
+        let (old_side, has_clock) = (random.pick(&[0, 0, 0, 0, 0, 0, 1, 2]), !random.one_in(4));
         let key = |number: u8| KeyPair::of([number; 32].into());
         [("harbour", 1, 3), ("plant", 2, random.pick(&[1, 3]))].map(|(name, number, members)| {
             let mut sweep = Sweep::seeds(0..0);
@@ -57,7 +77,12 @@ impl Side {
                     one_way,
                 },
                 known: RefCell::default(),
+                has_checks: old_side != number,
+                can_roll_back: old_side == 0,
+                has_clock: has_clock || old_side != 0,
                 backup: RefCell::default(),
+                image: RefCell::default(),
+                request: RefCell::default(),
                 members: RefCell::new((1..=members).collect()),
                 count: Cell::default(),
             }
@@ -71,7 +96,7 @@ impl Side {
     /// Adds the courier, and lets the machines begin to fail.
     pub(super) async fn begin(&self, random: &mut Random) -> Check {
         self.add(random).await;
-        self.begin_life().await?;
+        self.begin_life(Beginning::NewOrigin).await?;
         let alone = [crate::Class::Process, crate::Class::Clock];
         let classes = (self.machines.count() == 1).then_some(&alone[..]);
         let faults = Faults::new(&self.machines, classes, FAULTS_END);
@@ -148,11 +173,25 @@ impl Side {
     pub(super) async fn ask(&self, random: &mut Random) -> Check {
         let sound = (rules::SOUND, None);
         let kinds = [sound, sound, (rules::STALE, Some(1)), (rules::FORBIDDEN, None)];
-        let ((kind, expect), epoch) = (random.pick(&kinds), self.known().epoch);
+        let seen = self.known().held().row(LIFE).filter(|_| self.can_roll_back && random.one_in(3));
+        let (kind, expect) =
+            if seen.is_some() { (rules::EXPECTING, None) } else { random.pick(&kinds) };
         let key = format!("{kind}{}/{}", self.known().life, self.unique());
-        let write = Write { key: key.clone(), value: Some("".into()), ttl_ms: None, expect };
-        let request = Request::Write(write);
-        let done = self.step(Step::Request { name: OTHER.into(), epoch, request }).await?;
+        let request = match seen {
+            Some((revision, value)) => Request::Change(Change {
+                expect: [(LIFE.to_owned(), revision)].into(),
+                put: [(key.clone(), Put { value, ttl_ms: None })].into(),
+                ..Change::default()
+            }),
+            None => {
+                let value = Some("".into());
+                Request::Write(Write { key: key.clone(), value, ttl_ms: None, expect })
+            }
+        };
+        let done = self.propose_request(&key, &request).await.expect("the key is new");
+        self.request.replace(Some(Accepted { key: key.clone(), request, reply: done.clone() }));
+        let store = self.read().await;
+        self.known().advance(store)?;
         note(|| format!("{} asks for {key}: {done:?}", self.name));
         match done {
             Ok(Done::Requested(number)) => drop(self.known().asked.insert(number, key)),
@@ -163,7 +202,7 @@ impl Side {
 
     pub(super) async fn back_up(&self) {
         let backup = self.insist(async |node, _| node.backup(ReadOptions::default()).await).await;
-        self.backup.replace(Some(backup));
+        self.backup.replace(Some((backup, self.request.borrow().clone())));
     }
 
     /// Cuts the power of all members, and starts them again.
@@ -175,8 +214,10 @@ impl Side {
     /// Gives this side a new origin.
     pub(super) async fn disaster(&self, random: &mut Random) -> Check {
         let (backup, members) = (self.backup.borrow().clone(), self.members.borrow().len());
+        let mut retried = None;
         let what = match (random.below(4), backup) {
-            (0 | 1, Some(backup)) => {
+            (0 | 1, Some((backup, request))) => {
+                retried = request;
                 self.restore(&backup).await;
                 "restores"
             }
@@ -197,7 +238,40 @@ impl Side {
         note(|| format!("{} has a new origin ({what})", self.name));
         // A survivor too may have no courier.
         self.add(random).await;
-        self.begin_life().await
+        self.begin_life(Beginning::NewOrigin).await?;
+        self.retry(retried).await
+    }
+
+    /// Puts the latest copy of its disks back, if there is one.
+    pub(super) async fn roll_back(&self) -> Check {
+        let Some(image) = self.image.borrow().clone() else { return Ok(()) };
+        self.put_back(&image).await;
+        happened("rollbacks");
+        note(|| format!("{} is rolled back", self.name));
+        self.begin_life(Beginning::Rollback).await?;
+        self.known().last_whole = image.last_whole;
+        self.retry(image.request).await
+    }
+
+    /// Repeats a request that the restored state has accepted already.
+    async fn retry(&self, accepted: Option<Accepted>) -> Check {
+        let Some(Accepted { key, request, reply }) = accepted else { return Ok(()) };
+        happened("requests retried after a restore");
+        let again = self.propose_request(&key, &request).await;
+        ensure(again == Some(reply), rules::RETRIES, || format!("the retry got {again:?}"))
+    }
+
+    /// `None` if the idempotency key is refused.
+    async fn propose_request(&self, key: &str, request: &Request) -> Option<Result<Done, Refusal>> {
+        let (name, epoch, request) = (OTHER.into(), self.known().epoch, request.clone());
+        let (step, key) = (Step::Request { name, epoch, request }, Some(key.to_owned().into()));
+        self.insist(async |node, options| {
+            match node.courier(&step, ProposeOptions { key: key.clone(), ..options }).await {
+                Err(Error::KeyReused) => Ok(None),
+                other => other.map(|applied| Some(applied.reply)),
+            }
+        })
+        .await
     }
 
     async fn restore(&self, backup: &Backup) {
@@ -215,7 +289,7 @@ impl Side {
         self.start(all);
     }
 
-    async fn stop(&self) -> Vec<u64> {
+    pub(super) async fn stop(&self) -> Vec<u64> {
         let members = self.members.take();
         for &id in &members {
             while !self.machines.occupy(id) {
@@ -227,7 +301,7 @@ impl Side {
         members
     }
 
-    fn start(&self, members: Vec<u64>) {
+    pub(super) fn start(&self, members: Vec<u64>) {
         for &id in &members {
             // This ends what a recovery or restore has left open.
             self.machines.power_cut(id);
@@ -237,11 +311,17 @@ impl Side {
         self.members.replace(members);
     }
 
-    /// Notes the new origin in a given key, so that held keys tell which one they are from.
-    async fn begin_life(&self) -> Check {
+    /// Notes the new life in a given key, so that held keys tell which one they are from.
+    async fn begin_life(&self, how: Beginning) -> Check {
         let (epoch, store) =
             (self.insist(async |node, _| node.epoch().await).await, self.read().await);
-        let life = self.known().begin_life(epoch, store)?;
+        self.known().begin_life(epoch, store, how)?;
+        self.request.take();
+        self.write_life().await
+    }
+
+    pub(super) async fn write_life(&self) -> Check {
+        let life = self.known().life;
         let put = [(LIFE.to_owned(), Put { value: vec![life].into(), ttl_ms: None })].into();
         self.change(Change { put, ..Change::default() }).await
     }

@@ -4,7 +4,7 @@ use super::rules::{self, KeysAtRevision, OTHER, ensure};
 use super::side::Side;
 use crate::checkers::Violation;
 use crate::core_world::random::Random;
-use crate::node_world::findings::{happened, note};
+use crate::node_world::findings::{happened, note, now};
 use holm::KeyPair;
 use holm::courier::{InMemory, Manifest, PART_BYTES_MIN, Step, Writer};
 use holm::store::remote::Piece;
@@ -32,7 +32,7 @@ impl Stick {
         extent: Extent,
         random: &mut Random,
     ) -> Result<Self, Violation> {
-        let stick = Self::of(side, extent, random);
+        let stick = Self::of(side, extent, random).await?;
         let Manifest { since, revision, keys, requests, answers, .. } = stick.manifest;
         let holds = format!("{keys} keys, {requests} requests, {answers} answers");
         note(|| format!("{} packs revisions {since} to {revision}: {holds}", side.name));
@@ -53,16 +53,20 @@ impl Stick {
         Ok(stick)
     }
 
-    fn of(side: &Side, extent: Extent, random: &mut Random) -> Self {
-        let known = side.known();
-        let contents = known.store.contents(OTHER, known.epoch).expect("checked after each entry");
+    async fn of(side: &Side, extent: Extent, random: &mut Random) -> Result<Self, Violation> {
+        let epoch = side.known().epoch;
+        let contents = side.known().store.contents(OTHER, epoch).expect("checked after each entry");
         let contents = contents.in_pieces_of(random.pick(&[1, 100, 4_000]));
-        let contents = if extent == Extent::Whole { contents.whole() } else { contents };
-        // Clocks must not matter.
-        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(random.below(1 << 32));
-        let pieces: Vec<_> = contents.pieces(now).expect("within the limits").collect();
-        let (files, manifest) = sealed(&pieces, &side.key, random);
-        Self { files, manifest, pieces, life: known.life, given: known.given(), was_taken: false }
+        let mut contents = if extent == Extent::Whole { contents.whole() } else { contents };
+        if side.has_checks {
+            side.step(contents.checkpoint(random.next())).await?.expect("no concurrent pack");
+        }
+        let micros = if side.has_clock { now() } else { random.below(1 << 52) };
+        let pieces = contents.pieces(SystemTime::UNIX_EPOCH + Duration::from_micros(micros));
+        let pieces: Vec<_> = pieces.expect("within the limits").collect();
+        let ((files, manifest), known) = (sealed(&pieces, &side.key, random), side.known());
+        let (life, given) = (known.life, known.given());
+        Ok(Self { files, manifest, pieces, life, given, was_taken: false })
     }
 
     /// A damaged copy of its files, and phrases of which the refusal must have one.

@@ -16,6 +16,15 @@ pub(super) enum NotTaken {
     Broken(Violation),
 }
 
+/// The flags of `holm courier take`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flags {
+    None,
+    Reset,
+    /// With a reset.
+    Force,
+}
+
 impl From<BundleError> for NotTaken {
     fn from(error: BundleError) -> Self {
         Self::Flawed(error)
@@ -25,20 +34,27 @@ impl From<BundleError> for NotTaken {
 /// Takes an intact stick. The power fails before piece number `pieces`.
 pub(super) async fn take(
     stick: &Stick,
-    side: &Side,
-    new_origin: NewOrigin,
+    (from, side): (&Side, &Side),
+    flags: Flags,
     pieces: u64,
 ) -> Result<Result<(), NotTaken>, Violation> {
     let before = side.known().held();
-    let result = deliver(stick, &stick.files, side, new_origin, pieces).await?;
+    let result = deliver(stick, &stick.files, side, flags, pieces).await?;
     let after = side.known().held();
     let says = || format!("{} held {before:?}, and after {result:?} holds {after:?}", side.name);
     let is_other_life = before.life().is_some_and(|life| life != stick.life);
+    let is_same_origin = |life| from.known().have_same_origin([life, stick.life]);
+    let is_other_origin = before.life().is_some_and(|life| !is_same_origin(life));
     match &result {
         Ok(taken) => {
-            ensure(!is_other_life || new_origin == NewOrigin::Reset, rules::ORIGINS, says)?;
-            ensure(after.life() == Some(stick.life), rules::ORIGINS, says)?;
-            ensure(after.revision >= stick.given.revision, rules::HELD_AS_GIVEN, says)?;
+            ensure(!is_other_origin || flags != Flags::None, rules::ORIGINS, says)?;
+            ensure(after.life().is_some_and(is_same_origin), rules::ORIGINS, says)?;
+            let is_held = after == stick.given
+                || after == before && from.known().leads_to(&stick.given, &after);
+            let checker = if is_other_life { rules::FORKS } else { rules::HELD_AS_GIVEN };
+            ensure(is_held, checker, says)?;
+            let continues = !is_other_life || from.known().leads_to(&before, &after);
+            ensure(continues || taken.reset && flags != Flags::None, rules::FORKS, says)?;
             let known = side.known();
             if let (Some(receipt), 1) = (stick.manifest.receipt, known.life) {
                 let is_open = known.courier().outcome(receipt.served) == Outcome::Open;
@@ -54,22 +70,32 @@ pub(super) async fn take(
         Err(NotTaken::Refused(Refusal::Gap { .. })) => {
             happened("bundles refused for a gap");
             // Otherwise it holds what it has confirmed.
-            ensure(side.terms.one_way || side.known().life > 1, rules::MADE_UP_FOR, says)?;
+            let may_lack = side.terms.one_way || side.known().life > 1 || is_other_life;
+            ensure(may_lack, rules::MADE_UP_FOR, says)?;
         }
         Err(NotTaken::Refused(Refusal::OtherOrigin { .. } | Refusal::OldOrigin { .. })) => {
             happened("bundles refused for their origin");
             ensure(is_other_life, rules::ORIGINS, says)?;
         }
+        Err(NotTaken::Refused(Refusal::Forked { .. })) => {
+            happened("bundles refused for a fork");
+            ensure(is_other_life && !is_other_origin, rules::FORKS, says)?;
+        }
+        Err(NotTaken::Refused(Refusal::MaybeOlder { .. })) => {
+            happened("bundles refused as maybe older");
+            ensure(is_other_life && flags != Flags::Force, rules::NEWER_STAYS, says)?;
+        }
         Err(_) => ensure(false, rules::MADE_UP_FOR, says)?,
     }
     ensure(is_other_life || after.revision >= before.revision, rules::NEVER_BACK, says)?;
+    ensure(after.life() >= before.life(), rules::NEWER_STAYS, says)?;
     Ok(result.map(drop))
 }
 
 /// Spoils a stick, and tries to take it.
 pub(super) async fn spoiled(stick: &Stick, side: &Side, random: &mut Random) -> Check {
     let (files, words) = stick.spoiled(random);
-    let why = match deliver(stick, &files, side, NewOrigin::Refuse, u64::MAX).await? {
+    let why = match deliver(stick, &files, side, Flags::None, u64::MAX).await? {
         Err(NotTaken::Flawed(error)) => error.to_string(),
         Err(NotTaken::Refused(refusal)) => refusal.to_string(),
         other => format!("{other:?}"),
@@ -82,22 +108,27 @@ async fn deliver(
     stick: &Stick,
     files: &InMemory,
     side: &Side,
-    new_origin: NewOrigin,
+    flags: Flags,
     pieces: u64,
 ) -> Result<Result<Taken, NotTaken>, Violation> {
     let before = side.known().store.clone();
-    let propose = |delivery: holm::store::remote::Delivery| async move {
+    let propose = |delivery: holm::store::remote::Delivery, history| async move {
         if delivery.number >= pieces {
             return Err(NotTaken::PowerCut);
         }
-        let epoch = side.known().epoch;
+        let (epoch, force) = (side.known().epoch, flags == Flags::Force);
         let before = side.known().held();
         // As if the answer to some pieces had been lost.
-        if (delivery.bundle ^ delivery.number).is_multiple_of(5) {
-            let first = Step::Take { epoch, delivery: delivery.clone() };
-            _ = side.step(first).await.map_err(NotTaken::Broken)?;
+        let is_repeated = (delivery.bundle ^ delivery.number).is_multiple_of(5);
+        let step = if side.has_checks {
+            Step::TakeChecked { epoch, delivery, history, force }
+        } else {
+            Step::Take { epoch, delivery }
+        };
+        if is_repeated {
+            _ = side.step(step.clone()).await.map_err(NotTaken::Broken)?;
         }
-        let done = side.step(Step::Take { epoch, delivery }).await.map_err(NotTaken::Broken)?;
+        let done = side.step(step).await.map_err(NotTaken::Broken)?;
         let held = side.known().held();
         let says = || format!("{} holds {held:?}, not {:?}", side.name, stick.given);
         ensure(held == before || held == stick.given, rules::HELD_AS_GIVEN, says)
@@ -108,12 +139,13 @@ async fn deliver(
         }
     };
     let (bundles, mut flawed) = find(files).expect("it is in memory");
+    let new_origin = if flags == Flags::None { NewOrigin::Refuse } else { NewOrigin::Reset };
     let result = match flawed.pop() {
         Some(error) => Err(error.into()),
-        None => bundles[0].take(&side.key, new_origin, propose).await,
+        None => bundles[0].take_checked(&side.key, new_origin, propose).await,
     };
     let (life, revision) = (stick.life, stick.given.revision);
-    note(|| format!("{} takes revision {revision} of origin {life}: {result:?}", side.name));
+    note(|| format!("{} takes revision {revision} of life {life}: {result:?}", side.name));
     match result {
         Err(NotTaken::Broken(violation)) => return Err(violation),
         Err(NotTaken::Flawed(_) | NotTaken::Refused(_)) => {
