@@ -200,8 +200,12 @@ impl Retries {
 
     /// Whether at most a twentieth of the room for keys is left.
     pub fn is_scarce(&self) -> bool {
-        self.keys.len() >= IDEMPOTENCY_KEYS_MAX / 20 * 19
-            || self.keys.bytes() >= IDEMPOTENCY_BYTES_MAX / 20 * 19
+        self.keys.len() >= IDEMPOTENCY_KEYS_MAX / 20 * 19 || self.bytes_until_scarce() == 0
+    }
+
+    /// How many more bytes of keys and replies fit until only a twentieth of the room is left.
+    pub fn bytes_until_scarce(&self) -> u64 {
+        (IDEMPOTENCY_BYTES_MAX / 20 * 19).saturating_sub(self.keys.bytes())
     }
 
     /// Whether a new key would be refused.

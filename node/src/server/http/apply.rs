@@ -4,9 +4,10 @@ use super::couriers::requests;
 use super::idempotency::{Key, resolved};
 use super::input::{self, BodyInput, Query, TTL_MS_MAX};
 use super::keys::changed;
-use super::{App, KEY_BYTES_MAX, conditions};
+use super::shares::Reservation;
+use super::{App, Caller, KEY_BYTES_MAX, conditions};
 use crate::web::answer::Problem;
-use axum::extract::{RawQuery, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use base64ct::{Base64, Encoding};
@@ -57,6 +58,7 @@ struct Named<T>(BTreeMap<String, T>);
 pub(super) async fn apply(
     State(app): State<App>,
     RawQuery(query): RawQuery,
+    caller: Option<Extension<Caller>>,
     headers: HeaderMap,
     body: BodyInput,
 ) -> Result<Response, Problem> {
@@ -67,10 +69,16 @@ pub(super) async fn apply(
     if let Some(name) = query.of() {
         return requests::make(&app, name, Request::Change(change), (&query, &headers)).await;
     }
+    let client = (caller.map(|Extension(caller)| caller), &headers);
+    let reservation = match Reservation::of(&app, client, key.as_ref(), &change.expect).await {
+        Ok(reservation) => reservation,
+        Err(refusal) => return Ok(*refusal),
+    };
     let node = app.waiting(timeout);
     let key = resolved(&node, key.as_ref()).await?;
     let applied = node.change_fenced(fence, &change, ProposeOptions { key, timeout }).await;
     let applied = applied.map_err(|error| Problem::of_write(&error))?;
+    reservation.settle(&app, &applied.reply);
     match &applied.reply {
         Changed::Applied { revision } => Ok(changed(*revision, &applied)),
         Changed::Conflict { revisions } => Err(Problem::conflicts(revisions)),

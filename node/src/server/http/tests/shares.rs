@@ -34,3 +34,33 @@ async fn who_has_used_many_keys_leaves_the_last_ones_to_others_and_may_repeat_it
     assert_eq!(ask(1, "a7").await.status(), 200, "a retry");
     assert_eq!(ask(2, "other").await.status(), 200);
 }
+
+#[tokio::test]
+async fn large_conflicts_of_one_client_leave_room_for_others() {
+    let node = open().await;
+    let router = routes(Context::new(Arc::default(), node.clone()));
+    let change = async |host: u8, key: String, revision: u64| {
+        let expect: serde_json::Map<_, _> =
+            (0..128).map(|name| (format!("{name:01024}"), json!(revision))).collect();
+        let caller = Caller { address: [10, 0, 0, host].into(), connection: host.into() };
+        let request = Request::post("/v1/kv").header("host", "localhost").extension(caller);
+        let body = Body::from(json!({ "expect": expect }).to_string());
+        let request = request.header(IDEMPOTENCY_HEADER, key).body(body).unwrap();
+        router.clone().oneshot(request).await.unwrap().status().as_u16()
+    };
+    // This leaves room for about 8 such replies before the reserved part, and 25 in it.
+    let earlier = node.key("earlier".into(), b"").unwrap();
+    let bytes = usize::try_from(node.system.retries().bytes_until_scarce()).unwrap() - (1 << 20);
+    node.system.retries().remember(&earlier, node.system.now(), vec![0; bytes], Index(1));
+    for number in 0..10 {
+        assert_eq!(change(1, format!("applied-{number}"), 0).await, 200, "its reply is short");
+    }
+    for number in 0..20 {
+        let statuses =
+            tokio::join!(change(1, format!("a{number}"), 7), change(1, format!("b{number}"), 7));
+        assert!(number < 19 || statuses == (503, 503), "{statuses:?}");
+    }
+    assert!(!node.system.retries().is_scarce());
+    assert_eq!(change(1, "a0".into(), 7).await, 409, "a retry");
+    assert_eq!(change(2, "other".into(), 7).await, 409);
+}
