@@ -39,6 +39,11 @@ impl StateMachine for Routes {
     fn restore(snapshot: Self) -> Self {
         snapshot
     }
+
+    /// After a restore or recovery, no revision repeats.
+    fn on_new_epoch(&mut self, floor: u64) {
+        self.0.raise_revision(floor);
+    }
 }
 
 /// The routes as a proxy has them.

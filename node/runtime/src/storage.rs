@@ -1,13 +1,16 @@
 //! Opens, repairs, recovers and restores a stopped member's storage, and defines the backup format.
 
 pub mod backup;
+pub mod index_jump;
 pub(crate) mod links;
 pub mod open;
 pub mod recover;
 pub mod restore;
 pub(crate) mod tracked;
 
-use holm_wal::{Batch, Disk, Job, Wal};
+use crate::state::replica::epoch_start::EpochStart;
+use holm_raft_core::SnapshotMeta;
+use holm_wal::{Batch, Disk, Job, Snapshots, Wal};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -24,6 +27,21 @@ pub(crate) fn run_job(
     };
     disk.run(job, Box::new(tell));
     async { finished.await.unwrap_or_else(|_| Err(io::Error::other("the disk's thread ended"))) }
+}
+
+/// Saves the snapshot that starts a new epoch, and waits until it is durable.
+async fn save_epoch_start(
+    disk: &Arc<dyn Disk>,
+    snapshots: &Snapshots,
+    meta: SnapshotMeta,
+    start: EpochStart,
+) -> Result<(), holm_wal::Error> {
+    let make = move || Ok((start.encoded_len(), move |to: &mut dyn io::Write| start.write(to)));
+    run_job(disk, snapshots.stream_job(meta, make)).await.map_err(|source| holm_wal::Error::Io {
+        doing: "saving the snapshot into",
+        name: "the storage".into(),
+        source,
+    })
 }
 
 /// Appends to the log and waits until everything is durable.

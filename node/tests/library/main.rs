@@ -17,6 +17,7 @@ mod from_code;
 mod local;
 mod measures;
 mod membership;
+mod new_epoch;
 mod older_copy;
 #[cfg(feature = "server")]
 mod points;

@@ -2,26 +2,30 @@
 //! restored as a cluster of one member besides the others. Invariants: the restored state is the
 //! result of the committed commands up to the backup's index, and no others (replicas compare their
 //! sums in `machine.rs`); and a command retried there under its key gets the same answer and has no
-//! effect.
+//! effect. Each backup is restored twice, on a machine whose wall clock may be far off: log indexes
+//! and revisions must exceed all that were issued before, and stay below 2⁵³.
 
 use super::clients::{NodeClient, Observed};
-use super::clock::Skewed;
-use super::findings::{any_broken, broken, happened};
+use super::findings::{any_broken, broken, happened, now};
 use super::machine::{Command, Register};
-use super::plan::Place;
 use holm::topology::{Island, Member, Topology};
 use holm::{
     Answer, Applied, Backup, Clock, Config, Consistency, Edges, Entropy, Listener, Network, Node,
-    ProposeOptions, ReadOptions, Security, Stream,
+    ProposeOptions, ReadOptions, Security, Seen, Stream,
 };
 use holm_wal::MemoryDisk;
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 const STATE_KEPT: &str = "backups are what they say";
 const RETRIES_KEPT: &str = "backups keep what is remembered of keys";
+pub(super) const NEVER_REPEAT: &str = "numbers never repeat";
+
+/// What a wall clock shows at the start of a run, in years since 1970: unset, right, far ahead.
+const WALL_YEARS: [u64; 3] = [0, 57, 8_000];
 
 /// The node id of the restored member. Its log lines are not part of the cluster's trace.
 pub(super) const RESTORED: u64 = 1_000;
@@ -53,7 +57,14 @@ impl NodeClient {
                 let index = backup.index().0;
                 self.end(op, index);
                 let answered_before = self.observed().pick_answered(index, self.draw());
-                restore_and_check(&backup, answered_before, self.draw()).await;
+                let (draw, mut issued) = (self.draw(), self.observed().highest_index());
+                let clock = WallClock::drawn(draw);
+                for draw in [draw, !draw] {
+                    let edges = edges(draw, clock);
+                    issued =
+                        restore_and_check(&backup, answered_before.clone(), edges, issued).await;
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
             }
             Err(error) => self.check_error(member.node, &error),
         }
@@ -61,6 +72,11 @@ impl NodeClient {
 }
 
 impl Observed {
+    /// The highest log index that a client has seen in a reply.
+    fn highest_index(&self) -> u64 {
+        self.answers.borrow().iter().map(|it| it.applied.index.0).max().unwrap_or(0)
+    }
+
     /// One of the commands with a key that were answered up to this index.
     fn pick_answered(&self, index: u64, draw: u64) -> Option<Answered> {
         let answers = self.answers.borrow();
@@ -71,22 +87,26 @@ impl Observed {
     }
 }
 
-async fn restore_and_check(backup: &Backup, answered_before: Option<Answered>, draw: u64) {
-    let edges = edges(draw);
-    let members = [(single_member(), edges.clone())];
-    if let Err(error) = holm::restore(backup, "simulated", &members).await {
-        return broken(STATE_KEPT, format!("restoring it failed: {error}"));
-    }
-    let node = match Node::open_with(single_member(), edges, Register::default()).await {
-        Ok(node) => node,
-        Err(error) => return broken(STATE_KEPT, format!("opening it failed: {error}")),
-    };
-    match node.read(Register::clone).await {
-        Ok(state) => {
-            RESTORED_STATES.with_borrow_mut(|states| states.push((backup.index().0, state)))
+/// `issued` is the highest number that clients have seen so far. Returns the one afterwards.
+async fn restore_and_check(
+    backup: &Backup,
+    answered_before: Option<Answered>,
+    edges: Edges,
+    issued: u64,
+) -> u64 {
+    let (node, Seen { value: state, index }) = match restore_and_read(backup, edges).await {
+        Ok(restored) => restored,
+        Err(error) => {
+            broken(STATE_KEPT, format!("restoring, opening or reading it failed: {error}"));
+            return issued;
         }
-        Err(error) => broken(STATE_KEPT, format!("reading the restored state failed: {error}")),
+    };
+    for (what, number) in [("index", index.0), ("revision", state.latest().revision())] {
+        if number <= issued || number >= 1 << 53 {
+            broken(NEVER_REPEAT, format!("{what} {number} follows {issued}"));
+        }
     }
+    RESTORED_STATES.with_borrow_mut(|states| states.push((backup.index().0, state)));
     if let Some(Answered { command, key: Some(key), applied }) = answered_before {
         let options = ProposeOptions { key: Some(key.into()), timeout: None };
         let again = node.propose_with(command, options).await;
@@ -97,6 +117,17 @@ async fn restore_and_check(backup: &Backup, answered_before: Option<Answered>, d
         }
     }
     node.shutdown().await;
+    index.0
+}
+
+async fn restore_and_read(
+    backup: &Backup,
+    edges: Edges,
+) -> Result<(Node<Register>, Seen<Register>), Box<dyn std::error::Error>> {
+    holm::restore(backup, "simulated", &[(single_member(), edges.clone())]).await?;
+    let node = Node::open_with(single_member(), edges, Register::default()).await?;
+    let seen = node.read_with(ReadOptions::default(), Register::clone).await?;
+    Ok((node, seen))
 }
 
 /// A cluster of one member, in memory.
@@ -111,11 +142,10 @@ fn single_member() -> Config {
     Config { allow_memory_majority: true, ..config }
 }
 
-fn edges(draw: u64) -> Edges {
-    let place = Place { island: 1, listens: 0, relays: 0, rate: 1_000_000, ahead: 0 };
+fn edges(draw: u64, clock: WallClock) -> Edges {
     Edges {
         disk: Arc::new(MemoryDisk::new()),
-        clock: Arc::new(Skewed::new(&place)) as Arc<dyn Clock>,
+        clock: Arc::new(clock),
         entropy: Arc::new(Counter(AtomicU64::new(draw))),
         network: Arc::new(NoNetwork),
     }
@@ -136,6 +166,27 @@ pub(super) fn conclude(observed: &Observed) {
                 broken(STATE_KEPT, says);
             }
         }
+    }
+}
+
+/// Simulated time, with a wall clock that showed this at the start of the run.
+#[derive(Clone, Copy)]
+struct WallClock(Duration);
+
+impl WallClock {
+    fn drawn(draw: u64) -> Self {
+        let years = WALL_YEARS[usize::try_from(draw % WALL_YEARS.len() as u64).expect("a few")];
+        Self(Duration::from_secs(years * 365 * 86_400))
+    }
+}
+
+impl Clock for WallClock {
+    fn now(&self) -> u64 {
+        now() / 1_000
+    }
+
+    fn wall_time(&self) -> Duration {
+        self.0 + Duration::from_micros(now())
     }
 }
 

@@ -163,6 +163,10 @@ impl StateMachine for Register {
         }
     }
 
+    fn on_new_epoch(&mut self, floor: u64) {
+        self.latest.raise_revision(floor);
+    }
+
     fn due(&self) -> Option<Duration> {
         self.latest.due()
     }

@@ -5,6 +5,7 @@ use holm_transport::{Network, Tcp};
 use holm_wal::{Disk, MemoryDisk, RealDisk};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 /// The disk, clock, entropy and network of one node.
 #[derive(Clone)]
@@ -23,6 +24,12 @@ pub struct Edges {
 pub trait Clock: Send + Sync {
     /// The time in milliseconds.
     fn now(&self) -> u64;
+
+    /// The wall clock, as the time since 1970; by default the system's. Only a restore and a
+    /// recovery read it, to continue above the revisions and fencing tokens that were lost.
+    fn wall_time(&self) -> Duration {
+        SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+    }
 }
 
 /// A source of unpredictable random numbers.

@@ -51,6 +51,12 @@ holm_raft_core::mutations! {
     BackupOfAnotherIndex,
     /// A backup has no retry table.
     BackupWithoutRetries,
+    /// After a restore, the log continues right after the backup's index.
+    NoIndexJump,
+    /// Two restores of one backup continue at the same index.
+    IndexJumpIgnoresClock,
+    /// After a restore, the state machine's revisions continue from the backup's.
+    RevisionsNotRaised,
     /// "removal forgotten": a table does not report removed keys.
     RemovalForgotten,
     /// "wake-up lost": watchers are not notified of a change.

@@ -49,6 +49,18 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// Called between the last command before a restore or recovery and the first one after it, on
+    /// every member, and again after a restart. Clients may have seen later states, which are lost.
+    ///
+    /// If the state machine hands out numbers that must never repeat, such as versions, continue
+    /// them above `floor`: for a [`Table`](crate::state::table::Table), call
+    /// [`raise_revision`](crate::state::table::Table::raise_revision). `floor` is below 2⁵³, and
+    /// above every counter that has grown by less than a million a second. Log indexes continue
+    /// above it too, so numbers taken from [`Position::index`] need nothing. By default nothing
+    /// happens.
+    #[allow(unused_variables, reason = "the name is for those who implement it")]
+    fn on_new_epoch(&mut self, floor: u64) {}
+
     /// Whether applying the log up to this position may take long. If so, that happens on a thread
     /// that may block, which costs two wake-ups. If not, it happens on the async runtime, and moves
     /// to such a thread only after a batch has taken 2 ms.

@@ -2,6 +2,8 @@
 //! together with what is kept for retries and Holm's system state. A state machine restored without
 //! the first would apply a retry twice.
 
+pub(crate) mod epoch_start;
+
 use crate::cluster::digest::digest;
 use crate::cluster::status::Extension;
 use crate::state::answer::{Answered, Applied, Failed, ProposalResult};
@@ -342,6 +344,9 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         time: LogTime,
     ) -> Result<(), Unreadable> {
+        if bytes.first() == Some(&epoch_start::VERSION) {
+            return self.start_epoch(bytes, index, time);
+        }
         let mut frozen = Frozen::<S::Snapshot>::decode(bytes)?;
         let mut retries = self.system.retries();
         bug!(SnapshotWithoutRetries => frozen.retries.keys = retries.keys.clone());

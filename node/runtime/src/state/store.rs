@@ -35,7 +35,7 @@ pub type Key = SmolStr;
 /// Counters (name → `i64`) and keys (key → value and revision).
 ///
 /// Each change of a key gets the next revision of the whole store, so a key that is deleted and
-/// written again never has an earlier revision.
+/// written again never has an earlier revision. After a restore or recovery, revisions jump ahead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Store {
     counters: Tree<Key, i64>,
@@ -245,6 +245,10 @@ impl StateMachine for Store {
 
     fn due(&self) -> Option<Duration> {
         self.keys.due()
+    }
+
+    fn on_new_epoch(&mut self, floor: u64) {
+        self.keys.raise_revision(floor);
     }
 
     fn may_block(&self, to: Position) -> bool {

@@ -26,7 +26,8 @@ pub use view::{Listing, TableView};
 /// latest change. Older values are not kept. Of removed keys the table remembers the names of the
 /// latest 100,000, or 16 MiB of them. A reader that has missed more has to start anew.
 ///
-/// Keys can expire by log time: see [`expire`](Self::expire).
+/// Keys can expire by log time: see [`expire`](Self::expire). If readers outlive a restore or
+/// recovery, see [`raise_revision`](Self::raise_revision).
 ///
 /// ```
 /// # extern crate holm_runtime as holm;
@@ -187,6 +188,18 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         while self.due().is_some_and(|due| due <= now) {
             let (_, key) = self.due.pop_first().expect("one is due");
             self.change([(key, None)]);
+        }
+    }
+
+    /// Continues the revisions above `floor`. Call it from `StateMachine::on_new_epoch`, so that no
+    /// revision repeats after a restore or recovery. Keys keep their revisions, and
+    /// [`changes`](Self::changes) returns `None` for every earlier one.
+    pub fn raise_revision(&mut self, floor: u64) {
+        self.revision = self.revision.max(floor);
+        let removed =
+            std::mem::replace(&mut self.removed, Removals::forgotten_up_to(self.revision));
+        for (revision, key) in removed.order().keys() {
+            self.changes.remove_present(&(*revision, Some(key.clone())));
         }
     }
 

@@ -2,26 +2,28 @@
 //! the only voter. All entries in its log are kept, committed or not. Entries that only the lost
 //! members had are lost, even if they were acknowledged.
 //!
-//! This appends a configuration entry, in a term in which nobody else can have led, and writes a
-//! file beside the log that says what was done. The configuration has a new epoch, which each
-//! handshake checks, and random incarnations for the other members. So an old member that comes
-//! back is refused: it has to come back with an empty storage and be readmitted
-//! ([`Readmit`](crate::members::Change)).
+//! This replaces the log by a snapshot, at a far higher index (`index_jump.rs`) and in a term in
+//! which nobody else can have led, and writes a file beside the log that says what was done. The
+//! snapshot's configuration has a new epoch, which each handshake checks, and random incarnations
+//! for the other members. So an old member that comes back is refused: it has to come back with an
+//! empty storage and be readmitted ([`Readmit`](crate::members::Change)).
 
 use crate::cluster::member_info::{MemberInfo, epoch_of, next_epoch};
 use crate::config::Config;
 use crate::config::edges::Edges;
 use crate::config::time::after;
-use crate::storage::append;
+use crate::state::replica::epoch_start::EpochStart;
+use crate::storage::index_jump::next_index;
 use crate::storage::links::{addresses_of_file, peers, transport_config};
-use crate::storage::open::{OpenError, core, find};
+use crate::storage::open::{OpenError, OpenedStorage, core, find};
+use crate::storage::{append, save_epoch_start};
 use holm_raft_core::quorum::{Tally, tally};
 use holm_raft_core::{
-    Boot, Configuration, Entry, EntryId, EntryKind, HardState, Incarnation, Index, Member,
-    MemberId, Standing,
+    Boot, Configuration, EntryId, HardState, Incarnation, Index, LogStart, Member, MemberId,
+    SnapshotMeta, Standing,
 };
 use holm_transport::{Epoch, Inbound, Transport};
-use holm_wal::{Batch, Disk, Recovered, Wal};
+use holm_wal::{Batch, Disk, Snapshots, Wal};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
@@ -32,8 +34,13 @@ use tokio::time::sleep_until;
 pub struct Recovery {
     edges: Edges,
     wal: Wal,
+    snapshots: Snapshots,
     hard_state: HardState,
-    entry: Entry,
+    /// The end of the old log, and the state there.
+    end: LogStart,
+    state: EpochStart,
+    /// The new configuration.
+    configuration: Configuration,
     me: MemberId,
     prospect: Prospect,
 }
@@ -102,6 +109,9 @@ pub enum RecoverError {
     /// Writing to the storage failed. Run the recovery again.
     #[error("writing failed ({0}); run the recovery again")]
     Write(holm_wal::Error),
+    /// Revisions and fencing tokens would reach 2⁵³.
+    #[error("the log index is too close to 2^53; copy the data into a new cluster")]
+    IndexesExhausted,
 }
 
 /// Numbers of members. They are displayed as `1, 2, 3`.
@@ -154,7 +164,7 @@ impl Recovery {
         patience: Duration,
     ) -> Result<Self, RecoverError> {
         let node = config.node;
-        let Some(((wal, recovered), configuration)) = open(&config, &edges)? else {
+        let Some((storage, configuration)) = open(&config, &edges)? else {
             return Err(RecoverError::Empty { node });
         };
         let known = || configuration.members().map(|(member, _)| member.id.node.0);
@@ -165,7 +175,7 @@ impl Recovery {
         if !members.contains(&node) {
             return Err(RecoverError::WithoutItself { node });
         }
-        let me = wal.identity().member;
+        let me = storage.wal.identity().member;
         let mut there = BTreeSet::from([me]);
         let quorum = |there: &BTreeSet<MemberId>| is_quorum(&configuration, there);
         if !quorum(&there) {
@@ -180,18 +190,12 @@ impl Recovery {
         if quorum(&there) {
             return Err(RecoverError::Quorum { voters: Ids(voters), there: Ids(there_vote) });
         }
-        let last = wal.last();
-        let term = recovered.hard_state.term.max(last.term).next();
-        let id = EntryId::new(term, last.index.next());
+        let (end, state) = final_state(&storage).map_err(OpenError::Log)?;
+        let (OpenedStorage { wal, snapshots, .. }, last) = (storage, end.id);
+        let term = wal.hard_state().term.max(last.term).next();
         let epoch = next_epoch(epoch_of(&configuration), edges.entropy.draw());
         let next =
             recovered_configuration(&configuration, (me, epoch), members, || edges.entropy.draw());
-        let entry = Entry {
-            id,
-            time: recovered.last_time,
-            kind: EntryKind::Configuration,
-            data: next.encode(),
-        };
         let others = || known().filter(|id| *id != node);
         let prospect = Prospect {
             cluster: config.cluster.clone(),
@@ -204,7 +208,17 @@ impl Recovery {
             drops: others().filter(|id| !members.contains(id)).collect(),
         };
         let hard_state = HardState { term, vote: Some(me) };
-        Ok(Self { edges, wal, hard_state, entry, me, prospect })
+        Ok(Self {
+            edges,
+            wal,
+            snapshots,
+            hard_state,
+            end,
+            state,
+            configuration: next,
+            me,
+            prospect,
+        })
     }
 
     /// What the recovery will do, and what may be lost.
@@ -216,15 +230,16 @@ impl Recovery {
     /// Carries out the recovery. On return everything is durable and the member can be started.
     /// Returns the name of the file that says what was done.
     ///
-    /// If the future is dropped, the storage is either unchanged or recovered.
+    /// Log indexes, fencing tokens and revisions jump ahead, as after a [`restore`](crate::restore).
+    /// If the future is dropped, the storage's data is either unchanged or recovered.
     ///
     /// # Errors
-    /// [`RecoverError::Write`].
-    pub async fn carry_out(mut self) -> Result<String, RecoverError> {
-        let id = self.entry.id;
+    /// [`RecoverError::Write`], [`RecoverError::IndexesExhausted`].
+    pub async fn carry_out(self) -> Result<String, RecoverError> {
+        let index = next_index(self.end.id.index, self.edges.clock.wall_time());
+        let id = EntryId::new(self.hard_state.term, index.ok_or(RecoverError::IndexesExhausted)?);
         let name = format!("recovery-{:016x}-{:016x}.txt", id.index.0, id.term.0);
-        let said =
-            format!("{}Written: configuration entry {id}, by member {}.\n", self.prospect, self.me);
+        let said = format!("{}Written: snapshot {id}, by member {}.\n", self.prospect, self.me);
         let disk = &*self.edges.disk;
         note(disk, &name, said.as_bytes()).map_err(|source| {
             RecoverError::Write(holm_wal::Error::Io {
@@ -233,15 +248,33 @@ impl Recovery {
                 source,
             })
         })?;
-        let batch = Batch {
-            hard_state: Some(self.hard_state),
-            compact: None,
-            truncate: None,
-            entries: std::slice::from_ref(&self.entry),
-        };
-        let appended = append(&self.edges.disk, &mut self.wal, &batch).await;
-        appended.map(|()| name).map_err(RecoverError::Write)
+        self.replace_log(id).await.map(|()| name).map_err(RecoverError::Write)
     }
+
+    /// The snapshot is the commit point: after a crash, a start prefers it to the older log.
+    async fn replace_log(self, last: EntryId) -> Result<(), holm_wal::Error> {
+        let Self { edges, mut wal, snapshots, hard_state, end, state, configuration, .. } = self;
+        let disk = &edges.disk;
+        append(disk, &mut wal, &Batch { hard_state: Some(hard_state), ..Batch::default() }).await?;
+        let meta =
+            SnapshotMeta { last, time: end.time, configuration, configuration_index: last.index };
+        let compact = Some(meta.log_start());
+        save_epoch_start(disk, &snapshots, meta, state).await?;
+        append(disk, &mut wal, &Batch { compact, ..Batch::default() }).await
+    }
+}
+
+/// The last entry in a storage, committed or not, and the state after it.
+fn final_state(storage: &OpenedStorage) -> Result<(LogStart, EpochStart), holm_wal::Error> {
+    let base = storage.snapshot.as_ref().map(|snapshot| (&snapshot.meta, &snapshot.data));
+    let start = base.map_or_else(LogStart::default, |(meta, _)| meta.log_start());
+    let (wal, mut entries) = (&storage.wal, Vec::new());
+    // After a crash during an installation, the log does not lead to the snapshot and is obsolete.
+    if wal.term(start.id.index) == Some(start.id.term) {
+        entries = wal.entries(start.id.index.next()..=wal.last().index, u64::MAX)?;
+    }
+    let end = entries.last().map_or(start, |entry| LogStart { id: entry.id, time: entry.time });
+    Ok((end, EpochStart::new(base, entries)))
 }
 
 /// Writes the recovery report, replacing that of an earlier attempt.
@@ -284,7 +317,10 @@ fn is_quorum(configuration: &Configuration, there: &BTreeSet<MemberId>) -> bool 
 
 /// Opens the log of a member that does not run, with the newest configuration in it, committed or
 /// not. Returns nothing if there is none.
-fn open(config: &Config, edges: &Edges) -> Result<Option<(StoredLog, Configuration)>, OpenError> {
+fn open(
+    config: &Config,
+    edges: &Edges,
+) -> Result<Option<(OpenedStorage, Configuration)>, OpenError> {
     config.check().map_err(OpenError::Config)?;
     if !Wal::exists(&*edges.disk)? {
         return Ok(None);
@@ -292,11 +328,8 @@ fn open(config: &Config, edges: &Edges) -> Result<Option<(StoredLog, Configurati
     let found = find(config, edges)?;
     let member = found.wal.identity().member;
     let configuration = core(config, member, Boot(0), 0, &found)?.configuration().clone();
-    let log = found.recovered.map(|recovered| (found.wal, recovered));
-    Ok(log.filter(|_| !configuration.is_empty()).map(|log| (log, configuration)))
+    Ok((!configuration.is_empty()).then_some((found, configuration)))
 }
-
-type StoredLog = (Wal, Recovered);
 
 /// Connects to the other members, sends nothing, and returns which can be reached. Ends when these
 /// are enough, or after `patience`.

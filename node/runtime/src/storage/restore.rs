@@ -1,18 +1,22 @@
 //! [`restore`] creates a new cluster from a backup. Each member's storage gets the state of the
 //! backup, a new incarnation, and a configuration with only the new members. Members of the old
-//! cluster are strangers to it, even if they have the same numbers.
+//! cluster are strangers to it, even if they have the same numbers. The log continues at a far
+//! higher index (`index_jump.rs`), so that no revision or fencing token repeats.
 
 use crate::cluster::digest::digest;
 use crate::cluster::member_info::{MemberInfo, epoch_of, next_epoch};
 use crate::cluster::topology::Member;
 use crate::config::Config;
 use crate::config::edges::Edges;
+use crate::state::replica::epoch_start::EpochStart;
 use crate::storage::backup::Backup;
-use crate::storage::{append, run_job};
-use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta};
-use holm_wal::{Batch, Identity, Options, Snapshot, Snapshots, Wal};
+use crate::storage::index_jump::next_index;
+use crate::storage::{append, save_epoch_start};
+use holm_raft_core::{
+    Configuration, EntryId, HardState, Incarnation, MemberId, NodeId, SnapshotMeta,
+};
+use holm_wal::{Batch, Identity, Options, Snapshots, Wal};
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 
 /// Why a cluster was not restored.
@@ -48,6 +52,9 @@ pub enum RestoreError {
         /// The disk or log error.
         error: holm_wal::Error,
     },
+    /// Revisions and fencing tokens would reach 2⁵³. Nothing was changed.
+    #[error("the backup's log index is too close to 2^53; copy its data into a new cluster")]
+    IndexesExhausted,
 }
 
 /// A restored cluster.
@@ -64,6 +71,11 @@ pub struct Restored {
 /// Creates a new cluster from a backup of the cluster `of`, on the empty storages of `members`.
 /// Open the members with [`Start::Join`](crate::Start::Join) afterwards. Their addresses, islands
 /// and keys come from the topology in their configurations.
+///
+/// Log indexes, fencing tokens and the store's revisions continue above all earlier ones, provided
+/// that the first member's [wall clock](crate::Clock::wall_time) is about right. See
+/// [`StateMachine::on_new_epoch`](crate::StateMachine::on_new_epoch) for your own numbers. Each
+/// call creates another cluster: members from different calls refuse each other.
 ///
 /// Everything is checked before anything is written, and everything is durable on return. If the
 /// future is dropped, empty the storages before another attempt.
@@ -86,8 +98,11 @@ pub async fn restore(
             return Err(RestoreError::NotEmpty { node: config.node });
         }
     }
-    let drawn = members.first().map_or(0, |(_, edges)| edges.entropy.draw());
-    let epoch = next_epoch(epoch_of(&backup.meta().configuration), drawn);
+    // One machine decides for all members.
+    let (_, Edges { clock, entropy, .. }) = &members[0];
+    let epoch = next_epoch(epoch_of(&backup.meta().configuration), entropy.draw());
+    let index = next_index(backup.index(), clock.wall_time());
+    let last = EntryId::new(backup.meta().last.term, index.ok_or(RestoreError::IndexesExhausted)?);
     let named = |(config, edges): &(Config, Edges)| {
         let id = MemberId::new(NodeId(config.node), Incarnation(edges.entropy.draw()));
         let member = config.topology.member(config.node).expect("checked above");
@@ -95,7 +110,6 @@ pub async fn restore(
         holm_raft_core::Member { id, info: info.encode() }
     };
     let configuration = Configuration::new(members.iter().map(named));
-    let last = backup.meta().last;
     let meta = SnapshotMeta {
         last,
         time: backup.meta().time,
@@ -156,12 +170,8 @@ async fn write(
 ) -> Result<(), holm_wal::Error> {
     let disk = Arc::clone(&edges.disk);
     let (snapshots, _, _) = Snapshots::open(Arc::clone(&disk))?;
-    let snapshot = Snapshot::new(meta.clone(), backup.data().clone());
-    let failed = |doing: &'static str| {
-        move |source: io::Error| holm_wal::Error::Io { doing, name: "the storage".into(), source }
-    };
-    let saved = run_job(&disk, snapshots.save_job(&snapshot)).await;
-    saved.map_err(failed("saving the snapshot into"))?;
+    let start = EpochStart::new(Some((backup.meta(), backup.data())), Vec::new());
+    save_epoch_start(&disk, &snapshots, meta.clone(), start).await?;
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
     let options = Options { segment_bytes: config.segment_bytes };
     let mut wal = Wal::create(Arc::clone(&disk), options, identity)?;

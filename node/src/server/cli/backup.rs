@@ -7,8 +7,11 @@ use crate::server::file::{Overrides, ServeConfig};
 use crate::server::progress::Spinner;
 use crate::server::setup::{parent_of, persist};
 use clap::Args;
+use holm_raft_core::Index;
+use holm_runtime::config::edges::Edges;
 use holm_runtime::config::{Start, Storage};
 use holm_runtime::storage::backup::{Backup, BackupCheck, BackupHead, NoBackup};
+use holm_runtime::storage::index_jump::clock_warning;
 use holm_runtime::storage::open::edges;
 use holm_runtime::storage::recover::Ids;
 use holm_runtime::storage::restore;
@@ -168,6 +171,14 @@ pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     print(summary(&check.end().map_err(wrong)?).as_bytes())
 }
 
+/// Warns on standard error if the clock can't be trusted to keep revisions from repeating.
+pub(super) fn warn_of_clock(last: Index, edges: &Edges) {
+    if let Some(warning) = clock_warning(last, edges.clock.wall_time()) {
+        // There is nowhere else to report a failure.
+        let _ = writeln!(io::stderr(), "holm: warning: {warning}");
+    }
+}
+
 /// Checks everything before it writes anything.
 pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let mut members = Vec::new();
@@ -187,6 +198,7 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let storages: Result<Vec<_>, _> = members.iter().map(|config| edges(&config.storage)).collect();
     let members: Vec<_> = members.into_iter().zip(storages?).collect();
     let restored = restore::restore(&backup, &of, &members).await?;
+    warn_of_clock(backup.index(), &members[0].1);
     let mut text = format!(
         "restored cluster {of} up to index {} to a new cluster {} of members {}.\n\
          Start them without --bootstrap. Members of the old cluster can't connect to them.\n",

@@ -1,5 +1,6 @@
 //! `holm recover`: continues from one member after a majority is lost for good.
 
+use super::backup::warn_of_clock;
 use super::{Failure, duration, print};
 use crate::server::file::{Overrides, ServeConfig};
 use clap::Args;
@@ -36,8 +37,9 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let config = ServeConfig::load(&args.config, &Overrides::default()).map_err(Failure::usage)?;
     let config = config.into_config(Start::Join);
     let edges = edges(&config.storage)?;
-    let plan = Recovery::plan(config, edges, &args.members, args.wait).await?;
+    let plan = Recovery::plan(config, edges.clone(), &args.members, args.wait).await?;
     print(plan.prospect().to_string().as_bytes())?;
+    warn_of_clock(plan.prospect().last, &edges);
     if !args.yes {
         confirm(&plan.prospect().cluster)?;
     }

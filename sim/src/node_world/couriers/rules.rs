@@ -2,6 +2,7 @@
 
 use super::side::Side;
 use crate::checkers::{Check, Violation};
+use crate::node_world::backups::NEVER_REPEAT;
 use crate::node_world::findings::happened;
 use bytes::Bytes;
 use holm::courier::{Courier, Outcome, Piece};
@@ -138,6 +139,10 @@ impl Known {
 
     /// Continues from a state that may be an older one.
     pub(super) fn begin_life(&mut self, epoch: u64, store: Store, how: Beginning) -> Check {
+        let (before, after) = (self.store.revision(), store.revision());
+        let is_new_epoch = epoch != self.epoch && how != Beginning::Rollback;
+        let says = || format!("revision {after} follows {before}");
+        ensure(!is_new_epoch || after > before, NEVER_REPEAT, says)?;
         (self.life, self.epoch, self.last_whole) = (self.life + 1, epoch, 0);
         let parent = (store.get(LIFE).map_or(0, |it| it.value[0]), store.revision());
         let origin =

@@ -114,6 +114,12 @@ impl Keyspace {
         }
     }
 
+    /// Continues the revisions above `floor`. Readers at an earlier revision have to start over.
+    pub(super) fn raise_revision(&mut self, floor: u64) {
+        self.changed(self.revision.max(floor));
+        self.removed = Removals::forgotten_up_to(self.revision);
+    }
+
     fn changed(&mut self, revision: u64) {
         self.revision = revision;
         self.unpacked = Unpacked::default();

@@ -149,6 +149,15 @@ impl ClaimTable {
         Reply::Granted { token }
     }
 
+    /// A new epoch starts at this index. The lost history may have granted any key again, so no old
+    /// token stays valid. Each claim still blocks its key until it expires: its holder may rely on
+    /// that.
+    pub(crate) fn replace_tokens(&mut self, index: Index) {
+        for (key, grant) in self.claims.clone().iter() {
+            self.claims.insert(key.clone(), Grant { token: index.0, ..grant.clone() });
+        }
+    }
+
     pub(crate) fn expire(&mut self, now: LogTime) {
         self.claims.expire(now);
     }

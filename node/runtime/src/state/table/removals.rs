@@ -59,8 +59,15 @@ impl<K: Ord + Clone + Serialize> Removals<K> {
     }
 }
 
+impl<K> Removals<K> {
+    /// Remembers nothing up to this revision.
+    pub(crate) fn forgotten_up_to(revision: u64) -> Self {
+        Self { keys: Numbered::default(), bytes: 0, forgotten: revision }
+    }
+}
+
 impl<K> Default for Removals<K> {
     fn default() -> Self {
-        Self { keys: Numbered::default(), bytes: 0, forgotten: 0 }
+        Self::forgotten_up_to(0)
     }
 }

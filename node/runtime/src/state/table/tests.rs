@@ -158,3 +158,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn raise_revision_keeps_key_revisions_and_forgets_earlier_changes() {
+    let mut table = Numbers::default();
+    table.change([(1, Some(1)), (2, Some(2))]);
+    table.remove(&2);
+    table.raise_revision(100);
+    assert!((0..100).all(|since| table.changes(since).is_none()));
+    assert_eq!((table.revision_of(&1), table.insert(2, 3)), (1, 101));
+    assert_eq!(table.changes(100).unwrap().map(|it| *it.key).collect::<Vec<_>>(), [2]);
+    let decoded: Numbers = postcard::from_bytes(&postcard::to_stdvec(&table).unwrap()).unwrap();
+    assert_eq!(decoded, table);
+}

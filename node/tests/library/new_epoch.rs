@@ -1,0 +1,160 @@
+//! Revisions, log indexes and fencing tokens never repeat after a restore or a recovery, and a
+//! recovery survives a power cut at any point.
+
+use holm::store::{Command, Reply, Store};
+use holm::{Backup, Config, Edges, Listen, Node, ReadOptions, RecoverError, Recovery, Security};
+use holm::{Start, restore, topology::Topology};
+use holm_wal::{Disk, SimDisk};
+use std::time::Duration;
+
+const LONG: Duration = Duration::from_secs(600);
+
+fn put(key: &str, expect: Option<u64>) -> Command {
+    Command::Put { key: key.into(), value: "value".into(), expect }
+}
+
+/// Writes a key and claims another. Returns the revision, the log index and the fencing token.
+async fn next_numbers(node: &Node<Store>) -> [u64; 3] {
+    let applied = node.propose(put("changed", None)).await.unwrap();
+    let Reply::Put { revision } = applied.reply else { panic!("{applied:?}") };
+    let claim = node.claim("job", LONG).await.unwrap();
+    let token = claim.token();
+    claim.release().await.unwrap();
+    [revision, applied.index.0, token]
+}
+
+fn assert_above(new: [u64; 3], old: [u64; 3]) {
+    let is_above = new.into_iter().zip(old).all(|(new, old)| old < new && new < 1 << 53);
+    assert!(is_above, "{new:?} follow {old:?}");
+}
+
+async fn restored(backup: &Backup, members: u64) -> Vec<Node<Store>> {
+    let configs = Config::local_cluster(members).await.unwrap();
+    let joining = |config| Config { start: Start::Join, request_timeout: LONG, ..config };
+    let members: Vec<_> = configs.into_iter().map(|it| (joining(it), Edges::in_memory())).collect();
+    restore(backup, "local", &members).await.unwrap();
+    let mut nodes = Vec::new();
+    for (config, edges) in members {
+        nodes.push(Node::open_with(config, edges, Store::default()).await.unwrap());
+    }
+    nodes
+}
+
+#[tokio::test]
+async fn restore_same_or_older_backup_never_repeats_numbers() {
+    let nodes = crate::local::open::<Store>(|_| ()).await;
+    assert_eq!(nodes[0].epoch().await, Ok(0));
+    nodes[0].propose(put("kept", None)).await.unwrap();
+    let mut backups = vec![nodes[0].backup(ReadOptions::default()).await.unwrap()];
+    next_numbers(&nodes[0]).await;
+    let mut issued = next_numbers(&nodes[0]).await;
+    for (backup, members) in [(0, 3), (0, 1), (2, 1), (2, 1), (0, 1)] {
+        let nodes = restored(&backups[backup], members).await;
+        backups.push(nodes[0].backup(ReadOptions::default()).await.unwrap());
+        let numbers = next_numbers(&nodes[0]).await;
+        assert_above(numbers, issued);
+        for node in &nodes {
+            let revisions = |store: &Store| (store.get("kept").unwrap().revision, store.revision());
+            assert_eq!(node.read(revisions).await, Ok((1, numbers[0])));
+        }
+        let stale = nodes[0].propose(put("changed", Some(issued[0]))).await.unwrap();
+        assert_eq!(stale.reply, Reply::Conflict { revision: numbers[0] });
+        issued = numbers;
+    }
+}
+
+#[tokio::test]
+async fn claim_in_backup_after_restore_blocks_its_key_but_passes_no_fence() {
+    let nodes = crate::local::open::<Store>(|_| ()).await;
+    let claim = nodes[0].claim("job", LONG).await.unwrap();
+    let fence = claim.fence().clone();
+    let backup = nodes[0].backup(ReadOptions::default()).await.unwrap();
+    claim.release().await.unwrap();
+    let successor = nodes[1].claim("job", LONG).await.unwrap().token();
+    let node = restored(&backup, 1).await.remove(0);
+    assert!(node.claim("job", LONG).await.is_err(), "the first holder may still rely on its claim");
+    assert!(node.holder(b"job").unwrap().token > successor);
+    let fenced = node.propose_fenced(fence, put("key", None), Default::default()).await;
+    assert!(matches!(fenced, Err(holm::rendezvous::ClaimError::Lost)), "{fenced:?}");
+}
+
+/// Small segments, so that a disk is quickly copied and the recovery removes some.
+fn small(config: Config) -> Config {
+    Config { segment_bytes: 32 << 10, command_bytes_max: 8 << 10, request_timeout: LONG, ..config }
+}
+
+fn survivor(topology: &Topology) -> Config {
+    let config = Config::new("local", 1, topology.clone(), Security::Insecure);
+    small(Config { listen: Some(Listen::Address("127.0.0.1:0".into())), ..config })
+}
+
+fn edges(disk: &SimDisk) -> Edges {
+    Edges { disk: disk.attach(), ..Edges::in_memory() }
+}
+
+fn copy_of(from: &dyn Disk, seed: u64) -> SimDisk {
+    let copy = SimDisk::new(seed, SimDisk::at_once());
+    let to = copy.attach();
+    for name in from.list().unwrap() {
+        let file = from.open(&name).unwrap();
+        let bytes = file.copy(0, file.len().try_into().unwrap()).unwrap();
+        let new = to.create(&name, file.len()).unwrap();
+        new.write(0, &[&bytes]).and_then(|()| new.sync()).unwrap();
+    }
+    to.sync_directory().unwrap();
+    copy.power_cut();
+    copy
+}
+
+#[tokio::test]
+async fn recovery_power_cut_at_each_operation_keeps_data_and_never_repeats_numbers() {
+    let configs = Config::local_cluster(3).await.unwrap();
+    let (topology, original) = (configs[0].topology.clone(), SimDisk::new(0, SimDisk::at_once()));
+    let mut nodes = Vec::new();
+    for config in configs {
+        let edges = if config.node == 1 { edges(&original) } else { Edges::in_memory() };
+        let config = small(Config { snapshot_entries: 10, ..config });
+        nodes.push(Node::open_with(config, edges, Store::default()).await.unwrap());
+    }
+    for number in 1..=25 {
+        let (key, value) = (format!("key {number}"), vec![7; 4_000].into());
+        nodes[0].propose(Command::Put { key, value, expect: None }).await.unwrap();
+    }
+    nodes[0].shutdown().await;
+    // The survivor never learns of these.
+    let client = nodes[1].client();
+    client.propose(put("changed", None)).await.unwrap();
+    let lost = next_numbers(&nodes[1]).await;
+    for node in nodes {
+        node.shutdown().await;
+    }
+    let plan =
+        |disk: &SimDisk| Recovery::plan(survivor(&topology), edges(disk), &[1], Duration::ZERO);
+    for operations in 0.. {
+        let disk = copy_of(&*original.attach(), operations);
+        let recovery = plan(&disk).await.unwrap();
+        disk.stop_after(disk.operations() + operations);
+        let completed = recovery.carry_out().await.is_ok();
+        disk.power_cut();
+        match plan(&disk).await {
+            Ok(again) if !completed => drop(again.carry_out().await.unwrap()),
+            Err(RecoverError::Quorum { .. }) => {}
+            other => panic!("after {operations} operations: {:?}", other.err()),
+        }
+        disk.power_cut();
+        let node =
+            Node::open_with(survivor(&topology), edges(&disk), Store::default()).await.unwrap();
+        let revisions = |store: &Store| -> Vec<_> {
+            (1..=25)
+                .filter_map(|number| Some(store.get(&format!("key {number}"))?.revision))
+                .collect()
+        };
+        assert_eq!(node.read(revisions).await, Ok((1..=25).collect()), "{operations} operations");
+        assert_above(next_numbers(&node).await, lost);
+        node.shutdown().await;
+        if completed {
+            assert!(operations > 5, "the power cuts had no effect");
+            break;
+        }
+    }
+}
