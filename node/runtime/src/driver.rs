@@ -49,7 +49,7 @@ pub(crate) use snapshots::SnapshotTraffic;
 pub(crate) use tail::Tail;
 pub(crate) use trace::Traced;
 
-use crate::cluster::member_info::epoch_of;
+use crate::cluster::member_info::{epoch_of, public_epoch};
 use crate::cluster::members::IncarnationNumber;
 pub use crate::cluster::note::CallFailed;
 use crate::cluster::note::Overview;
@@ -292,6 +292,7 @@ impl Driver {
 
     /// Does what the core asks, until it asks for nothing more.
     async fn act(&mut self) -> Result<(), Stop> {
+        self.learn_epoch();
         let mut ready = std::mem::take(&mut self.ready);
         loop {
             self.raft.ready_into(&mut ready);
@@ -382,7 +383,8 @@ impl Driver {
             proposals: self.waiting.proposals_seen,
             elections: core.elections,
             messages_dropped: core.dropped.total(),
-            epoch: formed.then(|| format!("{:016x}", epoch_of(self.raft.configuration()).0)),
+            epoch: formed
+                .then(|| format!("{:016x}", public_epoch(epoch_of(self.raft.configuration())))),
             stopped: stop.map(ToString::to_string),
         };
         let mut led_anew = false;

@@ -1,11 +1,12 @@
 //! `MemberInfo`: what the replicated configuration says about a member besides its id. The core
 //! stores it without reading it.
 
+use crate::cluster::digest::digest;
 use crate::cluster::members::StorageKind;
 use crate::cluster::topology::Member;
 use bytes::Bytes;
 use holm_raft_core as raft;
-use holm_raft_core::Configuration;
+use holm_raft_core::{Configuration, MemberId};
 use holm_transport::{Epoch, PublicKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -37,11 +38,27 @@ pub(crate) fn epoch_of(configuration: &Configuration) -> Epoch {
     Epoch(configuration.members().map(said).max().unwrap_or(0))
 }
 
+/// The epoch of a cluster that these members form. Their incarnations are random, so it differs
+/// from that of any other cluster. Clusters formed by 0.1.0 or 0.1.1 have [`Epoch::FIRST`].
+pub(crate) fn first_epoch(members: impl Iterator<Item = MemberId>) -> Epoch {
+    let incarnations: Vec<u8> = members.flat_map(|id| id.incarnation.0.to_le_bytes()).collect();
+    let hash = u64::from_le_bytes(*digest(&incarnations).first_chunk().expect("16 bytes"));
+    Epoch((hash >> 16).max(1))
+}
+
 /// A later epoch, different from that of any other recovery.
 pub(crate) fn next_epoch(epoch: Epoch, drawn: u64) -> Epoch {
-    // The upper 16 bits count the recoveries, the others are random.
-    let count = if epoch == Epoch::NONE_YET { 0 } else { epoch.0 >> 48 };
-    Epoch((count + 1).min(0x7fff) << 48 | drawn >> 16)
+    Epoch((recoveries(epoch) + 1).min(0x7fff) << 48 | drawn >> 16)
+}
+
+/// How many restores and recoveries have led to an epoch: its upper 16 bits. The others are random.
+pub(crate) fn recoveries(epoch: Epoch) -> u64 {
+    if epoch == Epoch::NONE_YET { 0 } else { epoch.0 >> 48 }
+}
+
+/// An epoch as users see it: 0 until the first restore or recovery.
+pub(crate) fn public_epoch(epoch: Epoch) -> u64 {
+    if recoveries(epoch) == 0 { 0 } else { epoch.0 }
 }
 
 /// Why bytes can't be decoded as `MemberInfo`.
@@ -72,7 +89,7 @@ struct Format2 {
 
 /// The first byte. An unreleased version had none, and began with 0 or 1.
 const FORMAT: u8 = 3;
-/// The format in a cluster that was recovered or restored: the epoch, a u64, then as in format 3.
+/// The format in a cluster with an epoch other than 0: the epoch, a u64, then as in format 3.
 const FORMAT_WITH_EPOCH: u8 = 4;
 
 impl Default for MemberInfo {

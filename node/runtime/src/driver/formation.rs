@@ -4,7 +4,7 @@
 //! ones. The others ask until they get it as an answer. A node that is not in it is refused.
 
 use super::Driver;
-use crate::cluster::member_info::MemberInfo;
+use crate::cluster::member_info::{MemberInfo, epoch_of, first_epoch};
 use crate::cluster::members::StorageKind;
 use crate::cluster::note::Note;
 use crate::cluster::topology;
@@ -92,14 +92,25 @@ impl Driver {
             )));
         }
         if members.iter().all(|member| member.id >= self.me.node.0) {
+            let epoch = first_epoch(members.iter().map(|member| known(NodeId(member.id)).0)).0;
             let configuration = Configuration::new(members.iter().map(|member| {
                 let (id, storage) = known(NodeId(member.id));
-                Member { id, info: MemberInfo { storage, ..MemberInfo::from(member) }.encode() }
+                let info = MemberInfo { storage, epoch, ..MemberInfo::from(member) };
+                Member { id, info: info.encode() }
             }));
             tracing::info!(node = self.config.node, members = members.len(), "forming the cluster");
             self.raft.handle(Event::Form(configuration));
         }
         Ok(())
+    }
+
+    /// Publishes the epoch of this member's first configuration before any entry is applied, so
+    /// that no reader sees a state without its epoch.
+    pub(super) fn learn_epoch(&self) {
+        let system = &self.clock_marks.system;
+        if system.history().is_none() {
+            system.belongs_to(epoch_of(self.raft.configuration()));
+        }
     }
 
     /// Another member has an empty storage, and is to form the cluster.

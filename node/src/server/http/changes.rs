@@ -50,7 +50,10 @@ struct ChangesQuery {
     until: Instant,
     /// When to stop waiting, and to make sure that nothing is missing.
     confirm_at: Instant,
-    epoch: u64,
+    /// The epoch of this member; `None` while it belongs to no cluster.
+    epoch: Option<u64>,
+    /// The revision that the client's previous page was read at.
+    floor: u64,
     /// The courier whose keys are wanted, and their generation.
     of: Option<String>,
     generation: u64,
@@ -59,7 +62,7 @@ struct ChangesQuery {
 /// Why an attempt has no answer.
 enum NoPage {
     Problem(Problem),
-    /// The courier was reset or removed meanwhile.
+    /// The courier was reset or removed meanwhile, or this member has joined a cluster.
     Replaced,
 }
 
@@ -82,10 +85,26 @@ pub(super) async fn changes(
     let ReadOptions { consistency, timeout } = query.read_options()?;
     let (within, now) = (timeout.unwrap_or_else(|| app.node.request_timeout()), Instant::now());
     let confirm_at = now + within.saturating_sub(CONFIRM_MAX.min(within / 4));
-    let (epoch, of, until) = (app.node.system.epoch(), query.of(), now + within);
-    let mut asked =
-        ChangesQuery { wanted, of, consistency, until, confirm_at, epoch, generation: 0 };
+    let (of, until, floor) = (query.of(), now + within, since.as_ref().map_or(0, |it| it.floor));
     loop {
+        let epoch = app.node.system.history();
+        let consistency = match &since {
+            Some(since) if epoch.is_some_and(|epoch| epoch != since.epoch) => {
+                consistency_of_reset(&app, since, consistency)
+            }
+            _ => consistency,
+        };
+        let (wanted, of) = (wanted.clone(), of.clone());
+        let mut asked = ChangesQuery {
+            wanted,
+            consistency,
+            until,
+            confirm_at,
+            epoch,
+            floor,
+            of,
+            generation: 0,
+        };
         asked.generation = asked.generation(&app).await?;
         match asked.attempt(&app, since.clone()).await {
             Ok(response) => return Ok(response),
@@ -95,14 +114,16 @@ pub(super) async fn changes(
     }
 }
 
-/// Where a client goes on in this epoch of the cluster and generation of the keys. `None`: it has
-/// to begin anew, since others may have had other changes under the same revisions.
-fn continued(since: Since, epoch: u64, generation: u64) -> Result<Option<Place>, Problem> {
-    if since.epoch > epoch {
-        let detail = "the cluster was recovered, and this member does not know it yet";
-        return Err(Problem::unavailable(detail, "ask another member"));
+/// How to read for a client whose `since` is from another history. Epochs are partly random, so
+/// their order does not say which one is current.
+fn consistency_of_reset(app: &App, since: &Since, requested: Consistency) -> Consistency {
+    match requested {
+        // The index is from that history too, and this log may never reach it.
+        Consistency::From(_) => Consistency::Linearizable,
+        // A member that a recovery has left behind has no leader, and must not reset the client.
+        Consistency::Local if app.node.system.may_precede(since.epoch) => Consistency::Linearizable,
+        other => other,
     }
-    Ok((since.epoch == epoch && since.generation == generation).then_some(since.place))
 }
 
 /// The generation of a courier's keys; 0 for the store's own.
@@ -125,11 +146,19 @@ impl ChangesQuery {
 
     async fn attempt(&self, app: &App, since: Option<Since>) -> Result<Response, NoPage> {
         let Some(since) = since else { return self.confirmed(app, None).await };
-        if since.epoch == self.epoch && since.generation > self.generation && !self.asks_leader() {
+        if since.epoch != self.epoch.unwrap_or(0) {
+            if self.epoch.is_none() && self.consistency == Consistency::Local {
+                return Err(behind().into());
+            }
+            return self.confirmed(app, None).await;
+        }
+        if since.generation > self.generation && !self.asks_leader() {
             return Err(behind().into());
         }
-        let place = continued(since, self.epoch, self.generation)?;
-        let Some(mut place) = place else { return self.confirmed(app, None).await };
+        if since.generation != self.generation {
+            return self.confirmed(app, None).await;
+        }
+        let mut place = since.place;
         match self.until_changed(app, &mut place).await? {
             Some(seen) => Ok(self.answer(seen)),
             None => self.confirmed(app, Some(place)).await,
@@ -151,7 +180,10 @@ impl ChangesQuery {
             Consistency::From(index) => Consistency::From(index),
             _ => Consistency::Local,
         };
-        let mut consistency = own;
+        // A token from 0.1.1 has no floor: only a leader can confirm that this member has caught up
+        // with the earlier pages.
+        let may_lack_floor = !place.is_complete() && self.floor == place.revision();
+        let mut consistency = if may_lack_floor { self.consistency } else { own };
         loop {
             wait.iter().for_each(Wait::looks);
             let seen = self.look(app, consistency, Some(place.clone())).await?;
@@ -206,14 +238,16 @@ impl ChangesQuery {
         loop {
             let (wanted, from) = (self.wanted.clone(), place.take());
             let (of, generation) = (self.of.clone(), self.generation);
+            let floor = if reset { 0 } else { self.floor };
             let look = move |store: &Store| {
                 let keys = store.keys_of(of.as_deref()).ok()?;
                 let is_same = generation_of(store, of.as_deref()) == Ok(generation);
-                is_same.then(|| keys.page(&wanted, from.as_ref()))
+                is_same.then(|| keys.page_from(&wanted, from.as_ref(), floor))
             };
             let seen = app.node.read_with(self.options(consistency), look).await;
             let Seen { value, index } = seen.map_err(|error| Problem::of_read(&error))?;
-            let mut value = value.ok_or(NoPage::Replaced)?;
+            let is_same_epoch = app.node.system.history() == self.epoch;
+            let mut value = value.filter(|_| is_same_epoch).ok_or(NoPage::Replaced)?;
             if let Some(page) = &mut value {
                 reset |= page.reset;
                 page.reset = reset;
@@ -228,8 +262,8 @@ impl ChangesQuery {
 
     fn answer(&self, Seen { value, index }: Looked) -> Response {
         let Page { reset, keys, more, next, revision } = value.expect("a page");
-        let since =
-            Since { epoch: self.epoch, generation: self.generation, place: next }.to_string();
+        let (epoch, generation) = (self.epoch.unwrap_or(0), self.generation);
+        let since = Since { epoch, generation, place: next, floor: revision }.to_string();
         let keys = keys.into_iter().map(KeyJson::from).collect();
         let answer = ChangesJson { revision, since, reset, more, keys };
         let mut response = json_answer(StatusCode::OK, &answer);
@@ -242,19 +276,5 @@ impl From<Found> for KeyJson {
     fn from(Found { key, revision, value }: Found) -> Self {
         let value = value.map(|value| Base64::encode_string(&value));
         Self { key, revision, removed: value.is_none(), value }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_client_begins_anew_after_a_recovery_and_no_old_member_answers_it() {
-        let place = Place::Seen { revision: 7, key: None };
-        let since = |epoch| Since { epoch, generation: 0, place: place.clone() };
-        assert_eq!(continued(since(2), 2, 0).ok(), Some(Some(place.clone())));
-        assert_eq!(continued(since(1), 2, 0).ok(), Some(None));
-        assert!(continued(since(3), 2, 0).is_err());
     }
 }

@@ -6,14 +6,20 @@
 //! a830~Y29uZmln   it has listed the keys up to `config`, and knows nothing of later changes
 //! ```
 //!
-//! In a cluster that was recovered or restored, the epoch follows the revision: `a830-1f00c0de`.
-//! For the keys that a courier has brought, their generation follows both: `a830_2`.
+//! The cluster's epoch follows the revision, unless it is 0: `a830-1f00c0de`. For the keys that a
+//! courier has brought, their generation follows both: `a830_2`.
+//!
+//! Between pages, the upper 32 bits of the generation say by how many revisions the last page was
+//! newer than the place. A member of 0.1.1 sees an unknown generation there and answers with a
+//! reset, whereas it would reject a new field with `400` during a rolling upgrade.
 
 use base64ct::{Base64UrlUnpadded, Encoding};
 use holm_runtime::state::store::page::Place;
 use std::fmt;
 
 const VERSION: char = 'a';
+/// The low bits of the generation field, which hold the generation itself.
+const GENERATION_BITS: u32 = 32;
 
 /// How far a client has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +29,8 @@ pub(super) struct Since {
     /// The generation of a courier's keys; 0 for the cluster's own.
     pub(super) generation: u64,
     pub(super) place: Place,
+    /// The revision that the last page was read at, or that of `place` if it is unknown.
+    pub(super) floor: u64,
 }
 
 impl Since {
@@ -38,13 +46,14 @@ impl Since {
             Some((revision, epoch)) => (revision, u64::from_str_radix(epoch, 16).ok()?),
             None => (numbers, 0),
         };
-        let revision = revision.parse().ok()?;
+        let (revision, field): (u64, u64) = (revision.parse().ok()?, generation.parse().ok()?);
+        let floor = revision.checked_add(field >> GENERATION_BITS)?;
         let place = match key {
             None => Place::Seen { revision, key: None },
             Some((".", key)) => Place::Seen { revision, key: Some(key) },
             Some((_, key)) => Place::Listed { revision, key },
         };
-        let since = Self { epoch, generation: generation.parse().ok()?, place };
+        let since = Self { epoch, generation: field % (1 << GENERATION_BITS), place, floor };
         // Only one spelling is valid.
         (since.to_string() == format!("{VERSION}{text}")).then_some(since)
     }
@@ -60,8 +69,10 @@ impl fmt::Display for Since {
         if self.epoch != 0 {
             write!(f, "-{:x}", self.epoch)?;
         }
-        if self.generation != 0 {
-            write!(f, "_{}", self.generation)?;
+        let ahead = u32::try_from(self.floor.saturating_sub(*revision)).unwrap_or(0);
+        let field = u64::from(ahead) << GENERATION_BITS | self.generation;
+        if field != 0 {
+            write!(f, "_{field}")?;
         }
         match key {
             Some((kind, key)) => {
@@ -90,12 +101,15 @@ mod tests {
             (0x1f, Place::Listed { revision: 0, key: "ü".into() }, "a0-1f~w7w"),
             (u64::MAX, seen(None), "a830-ffffffffffffffff"),
         ] {
-            let since = Since { epoch, generation: 0, place };
+            let since = Since { epoch, generation: 0, floor: place.revision(), place };
             assert_eq!(since.to_string(), text);
             assert_eq!(Since::parse(text), Some(since));
         }
-        let held = Since { epoch: 0x1f, generation: 2, place: seen(Some("???")) };
-        assert_eq!(Since::parse("a830-1f_2.Pz8_"), Some(held));
+        let held = Since { epoch: 0x1f, generation: 2, place: seen(Some("???")), floor: 830 };
+        assert_eq!(Since::parse("a830-1f_2.Pz8_"), Some(held.clone()));
+        let newer = Since { floor: 831, ..held };
+        assert_eq!(newer.to_string(), "a830-1f_4294967298.Pz8_");
+        assert_eq!(Since::parse(&newer.to_string()), Some(newer));
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod once;
 mod refused;
 mod session_keys;
 mod shares;
+mod since;
 mod timeouts;
 
 use super::*;

@@ -57,7 +57,7 @@ mod tests {
         for node in &nodes {
             let occupant = look(node, NodeId(3)).await.unwrap().expect("it is a member");
             assert_eq!((occupant.index, occupant.incarnation), (members.index, Some(third)));
-            assert_eq!(occupant.epoch(), Epoch::FIRST);
+            assert_eq!(Some(occupant.epoch()), node.system.history().map(Epoch));
         }
         let index = nodes[0].change_members(Change::Remove { node: 3 }, None).await.unwrap();
         let occupant = look(&nodes[1], NodeId(3)).await.unwrap().expect("it is a member");

@@ -2,7 +2,8 @@
 //! as well. The limits bound how long the state's task is busy, and how long an answer is.
 //!
 //! A reader first lists the keys that it wants, by name, while others write. Then it gets what has
-//! changed since it began. So after the last page its copy is the store at one revision.
+//! changed since it began. So after the last page its copy is the store at one revision, provided
+//! that no page was read from an older state than the page before it.
 
 #[cfg(test)]
 mod tests;
@@ -122,7 +123,9 @@ impl Place {
         }
     }
 
-    const fn revision(&self) -> u64 {
+    /// The revision after which the reader needs the changes.
+    #[must_use]
+    pub const fn revision(&self) -> u64 {
         match self {
             Self::Listed { revision, .. } | Self::Seen { revision, .. } => *revision,
         }
@@ -151,6 +154,17 @@ impl dyn TableView<Versioned> {
                 self.follow(wanted, after, Filling::default(), begin.clone())
             }
         })
+    }
+
+    /// The same for a reader that may come from another member. `floor` is the revision of its
+    /// previous page. `None` below that revision: an older state would not report the keys that the
+    /// reader has in a newer version, nor those that the newer state has deferred to a later page.
+    #[must_use]
+    pub fn page_from(&self, wanted: &Wanted, place: Option<&Place>, floor: u64) -> Option<Page> {
+        if place.is_some() && self.revision() < floor {
+            return None;
+        }
+        self.page(wanted, place)
     }
 
     /// Lists keys by name, and then what has changed since the list was begun, at revision `since`.

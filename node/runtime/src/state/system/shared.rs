@@ -3,6 +3,7 @@
 
 use super::{Command, Reply, State};
 use crate::cluster::cluster_id::ClusterId;
+use crate::cluster::member_info::{public_epoch, recoveries};
 use crate::config::edges::{Clock, Entropy};
 use crate::state::retries::Retries;
 use crate::state::system::wrapping::Wrapping;
@@ -122,10 +123,19 @@ impl Shared {
 
     /// The epoch of the cluster as a number; 0 if it was never recovered, or is not known yet.
     pub fn epoch(&self) -> u64 {
-        match Epoch(self.epoch.load(Ordering::Relaxed)) {
-            Epoch::NONE_YET => 0,
-            Epoch(number) => number,
-        }
+        public_epoch(Epoch(self.epoch.load(Ordering::Relaxed)))
+    }
+
+    /// Identifies the cluster's history: its full epoch, which also differs between two formations.
+    /// `None` until this member has a configuration.
+    pub fn history(&self) -> Option<u64> {
+        Some(self.epoch.load(Ordering::Relaxed)).filter(|epoch| Epoch(*epoch) != Epoch::NONE_YET)
+    }
+
+    /// Whether another history has had more restores and recoveries, and so may have replaced this
+    /// member's.
+    pub fn may_precede(&self, history: u64) -> bool {
+        recoveries(Epoch(self.epoch.load(Ordering::Relaxed))) < recoveries(Epoch(history))
     }
 
     /// The cluster's id, which is final once an entry of the cluster is applied here.

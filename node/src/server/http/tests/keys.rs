@@ -14,6 +14,11 @@ async fn changes(router: &Direct, query: &str) -> Value {
     got.json()
 }
 
+/// The token for this revision of the member's history.
+fn since(router: &Direct, revision: u64) -> String {
+    format!("a{revision}-{:x}", router.app().node.system.history().expect("a formed cluster"))
+}
+
 /// What only these answer, with something to change.
 pub(super) async fn answers(nodes: [&Direct; 2], method: &str, reused: &str) -> Vec<u16> {
     let [leader, stopped] = nodes;
@@ -44,7 +49,7 @@ async fn keys_are_listed_by_prefix_or_alone_with_their_values_in_base64() {
     }
     ask(&router, "DELETE", "/v1/kv/b", "").await;
     let one = |key: &str, revision: u64| json!({ "key": key, "revision": revision, "value": "MTAuMC4wLjI=" });
-    let answer = |keys: &[Value]| json!({ "revision": 4, "since": "a4", "reset": true, "more": false, "keys": keys });
+    let answer = |keys: &[Value]| json!({ "revision": 4, "since": since(&router, 4), "reset": true, "more": false, "keys": keys });
     let all = answer(&[one("a/1", 2), one("a/2", 3)]);
     assert_eq!(changes(&router, "").await, all);
     assert_eq!(changes(&router, "prefix=a/&consistency=local").await, all);
@@ -75,8 +80,9 @@ async fn a_request_waits_for_a_change_of_its_keys_and_of_no_others() {
 async fn with_nothing_new_a_leader_confirms_that_and_without_one_it_is_a_503() {
     let router = alone().await;
     put(&router, "b", "other").await;
-    let quiet = changes(&router, "prefix=a&since=a0&timeout_ms=100").await;
-    assert_eq!((&quiet["keys"], &quiet["since"]), (&json!([]), &json!("a1")));
+    let quiet =
+        changes(&router, &format!("prefix=a&since={}&timeout_ms=100", since(&router, 0))).await;
+    assert_eq!((&quiet["keys"], &quiet["since"]), (&json!([]), &json!(since(&router, 1))));
     let router = waiting().await;
     let got = ask(&router, "GET", "/v1/kv?since=a0&timeout_ms=100", "").await;
     assert_eq!(got.status, 503);
@@ -90,10 +96,8 @@ async fn with_nothing_new_a_leader_confirms_that_and_without_one_it_is_a_503() {
 async fn what_no_member_of_this_cluster_has_answered_starts_anew_or_is_refused() {
     let router = alone().await;
     put(&router, "a", "1").await;
-    let anew = changes(&router, "since=a9").await;
-    assert_eq!((&anew["reset"], &anew["since"]), (&json!(true), &json!("a1")));
-    let later = ask(&router, "GET", "/v1/kv?since=a1-1f", "").await;
-    assert_eq!(later.status, 503, "of a cluster that was recovered since");
+    let anew = changes(&router, &format!("since={}", since(&router, 9))).await;
+    assert_eq!((&anew["reset"], &anew["since"]), (&json!(true), &json!(since(&router, 1))));
     for query in ["since=1", "key=a&prefix=a", "key=", "prefix=a&prefix=b", "limit=5"] {
         assert_eq!(ask(&router, "GET", &format!("/v1/kv?{query}"), "").await.status, 400);
     }
@@ -103,13 +107,13 @@ async fn what_no_member_of_this_cluster_has_answered_starts_anew_or_is_refused()
 async fn a_key_with_a_ttl_is_removed_without_another_write() {
     let router = alone().await;
     for body in [None, Some(r#"{"put":{"lock":{"text":"node 7","ttl_ms":20}}}"#)] {
-        let since = changes(&router, "").await["revision"].clone();
+        let revision = changes(&router, "").await["revision"].as_u64().unwrap();
         let got = match body {
             None => ask(&router, "PUT", "/v1/kv/lock?ttl_ms=20&expect=0", "node 7").await,
             Some(body) => ask(&router, "POST", "/v1/kv", body).await,
         };
         assert_eq!(got.status, 200);
-        let mut since = format!("a{since}");
+        let mut since = since(&router, revision);
         loop {
             let changed = changes(&router, &format!("key=lock&since={since}")).await;
             if changed["keys"][0]["removed"] == json!(true) {
@@ -173,11 +177,11 @@ async fn so_many_requests_may_wait_and_none_once_the_member_stops() {
     let waits = &router.app().waits;
     let wait = || waits.register(&node, Wanted::Prefix(String::new()));
     let waiting: Vec<_> = (0..512).map(|_| wait().expect("room")).collect();
-    let got = ask(&router, "GET", "/v1/kv?since=a0", "").await;
+    let uri = &format!("/v1/kv?since={}&timeout_ms=60000", since(&router, 0));
+    let got = ask(&router, "GET", uri, "").await;
     assert_eq!((got.status, &got.json()["limit"]), (503, &json!("http_waiting_requests_max")));
     drop(waiting);
     let ending = async { router.end_waits() };
-    let uri = "/v1/kv?since=a0&timeout_ms=60000";
     let (got, ()) = tokio::join!(ask(&router, "GET", uri, ""), ending);
     assert_eq!(got.status, 503);
     assert_eq!(ask(&router, "GET", uri, "").await.status, 503);

@@ -15,17 +15,28 @@ static VALUE: [u8; PAGE_BYTES_MAX / 2 - 100] = [7; PAGE_BYTES_MAX / 2 - 100];
 struct Mirror {
     wanted: Wanted,
     place: Option<Place>,
+    /// The revision of the latest page.
+    floor: u64,
     keys: BTreeMap<String, (u64, usize)>,
 }
 
 impl Mirror {
     fn of(prefix: &str) -> Self {
-        Self { wanted: Wanted::Prefix(prefix.into()), place: None, keys: BTreeMap::new() }
+        Self { wanted: Wanted::Prefix(prefix.into()), place: None, floor: 0, keys: BTreeMap::new() }
     }
 
     /// Takes over one page. Returns whether the copy is complete.
     fn ask(&mut self, store: &Store) -> bool {
-        let page = store.page(&self.wanted, self.place.as_ref()).expect("it is not behind");
+        self.try_ask(store).expect("it is not behind")
+    }
+
+    /// The same; `None` if the store is behind.
+    fn try_ask(&mut self, store: &Store) -> Option<bool> {
+        let page = store.keys_of(None).unwrap().page_from(
+            &self.wanted,
+            self.place.as_ref(),
+            self.floor,
+        )?;
         if page.reset {
             self.keys.clear();
         }
@@ -38,8 +49,8 @@ impl Mirror {
                 None => drop(self.keys.remove(&key)),
             }
         }
-        self.place = Some(page.next);
-        !page.more
+        (self.place, self.floor) = (Some(page.next), page.revision);
+        Some(!page.more)
     }
 
     fn is_right(&self, store: &Store) -> bool {
@@ -119,6 +130,46 @@ fn a_member_that_is_behind_has_no_page() {
 }
 
 #[test]
+fn list_continued_on_lagging_member_never_mixes_revisions() {
+    let mut lagging = Store::default();
+    for key in ["a", "b", "c", "d", "e"] {
+        put(&mut lagging, key, VALUE.len());
+    }
+    let (mut current, mut reader) = (lagging.clone(), Mirror::of(""));
+    assert!(!reader.ask(&current));
+    put(&mut current, "c", VALUE.len() - 1);
+    assert!(!reader.ask(&current) && matches!(reader.place, Some(Place::Listed { .. })));
+    assert_eq!(reader.try_ask(&lagging), None, "the reader has a newer `c`");
+    assert!(reader.ask(&current) || reader.ask(&current));
+    assert!(reader.is_right(&current));
+}
+
+#[test]
+fn changes_continued_on_lagging_member_never_skip_a_key() {
+    let (mut lagging, mut reader) = (Store::default(), Mirror::of(""));
+    assert!(reader.ask(&lagging));
+    for key in ["a", "b", "c", "d"] {
+        put(&mut lagging, key, VALUE.len());
+    }
+    let mut current = lagging.clone();
+    put(&mut current, "a", VALUE.len());
+    assert!(!reader.ask(&current) && matches!(reader.place, Some(Place::Seen { .. })));
+    assert_eq!(reader.try_ask(&lagging), None, "`a` was deferred, but is before the place here");
+    assert!(reader.ask(&current) && reader.is_right(&current));
+}
+
+#[test]
+fn reader_from_lost_history_after_new_epoch_is_reset() {
+    let mut restored = Store::default();
+    put(&mut restored, "kept", 1);
+    let (mut lost, mut reader) = (restored.clone(), Mirror::of(""));
+    put(&mut lost, "lost", 1);
+    assert!(reader.ask(&lost));
+    restored.on_new_epoch(100);
+    assert!(reader.ask(&restored) && reader.is_right(&restored));
+}
+
+#[test]
 fn counters_are_listed_by_name_from_any_of_them_on() {
     let mut store = Store::default();
     for name in ["a/1", "a/2", "b"] {
@@ -141,6 +192,8 @@ enum Step {
     Delete(u8),
     Together(Vec<u8>, Vec<u8>),
     Ask(usize),
+    /// The next page comes from a member that lags by this many steps.
+    AskLagging(usize, usize),
     /// The next page comes from a member that was restored from a snapshot.
     Restore,
 }
@@ -152,6 +205,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..8_u8).prop_map(Step::Delete),
         2 => (keys(), keys()).prop_map(|(put, delete)| Step::Together(put, delete)),
         6 => (0..3_usize).prop_map(Step::Ask),
+        4 => (0..3_usize, 0..12_usize).prop_map(|(at, lag)| Step::AskLagging(at, lag)),
         1 => Just(Step::Restore),
     ]
 }
@@ -167,8 +221,16 @@ proptest! {
     ) {
         let mut store = Store::default();
         let mut mirrors = ["", "even/", "odd/3"].map(Mirror::of);
+        let mut history = Vec::new();
         for step in steps {
+            history.push(store.clone());
             match step {
+                Step::AskLagging(at, lag) => {
+                    let lagging = &history[history.len().saturating_sub(lag + 1)];
+                    if mirrors[at].try_ask(lagging) == Some(true) {
+                        prop_assert!(mirrors[at].is_right(lagging));
+                    }
+                }
                 Step::Put(key, length) => put(&mut store, &name(key), length),
                 Step::Delete(key) => delete(&mut store, &name(key)),
                 Step::Together(put, delete) => {
