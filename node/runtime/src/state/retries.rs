@@ -203,7 +203,7 @@ impl Retries {
         self.keys.len() >= IDEMPOTENCY_KEYS_MAX / 20 * 19 || self.bytes_until_scarce() == 0
     }
 
-    /// How many more bytes of keys and replies fit until only a twentieth of the room is left.
+    /// How many more bytes of keys and replies fit until only a twentieth of the table is left.
     pub fn bytes_until_scarce(&self) -> u64 {
         (IDEMPOTENCY_BYTES_MAX / 20 * 19).saturating_sub(self.keys.bytes())
     }

@@ -230,7 +230,8 @@ impl Recovery {
     /// Carries out the recovery. On return everything is durable and the member can be started.
     /// Returns the name of the file that says what was done.
     ///
-    /// Log indexes, fencing tokens and revisions jump ahead, as after a [`restore`](crate::restore).
+    /// Log indexes, fencing tokens and revisions jump, as after a [`restore`](crate::restore).
+    ///
     /// If the future is dropped, the storage's data is either unchanged or recovered.
     ///
     /// # Errors

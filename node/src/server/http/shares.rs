@@ -119,7 +119,7 @@ fn period(app: &App) -> (Instant, Duration) {
     (Instant::now(), Duration::from_millis(app.node.retention()))
 }
 
-/// The refusal, if there is no room for the request's idempotency key.
+/// The refusal, if there is no space for the request's idempotency key.
 pub(super) fn refused_key<'a>(
     app: &'a App,
     request: &Request,
@@ -151,20 +151,20 @@ impl KeyedRequest {
         Some(Self { client, key, weight: 1 + (path.len() / PATH_BYTES_PER_KEY) as u64 })
     }
 
-    /// The refusal, if there is no room for the key.
+    /// The refusal, if there is no space for the key.
     async fn refusal(self, app: &App) -> Option<Response> {
-        let detail = self.lacks_room(app)?;
+        let detail = self.lacks_space(app)?;
         refuse_unless_retry(app, &self.key, detail).await
     }
 
-    /// Why there is no room for another key of this client. If there is room, the key is counted.
-    fn lacks_room(&self, app: &App) -> Option<&'static str> {
+    /// Why there is no space for another key of this client. If there is space, the key is counted.
+    fn lacks_space(&self, app: &App) -> Option<&'static str> {
         let node = &app.node;
         let retries = node.system.retries();
         if is_known(&self.key, &retries) {
             return None;
         }
-        // An expired key makes room for the next one.
+        // An expired key frees space for the next one.
         let waits = retries.frees_in(node.system.now()) > 0;
         let (scarce, full) = (waits && retries.is_scarce(), waits && retries.is_full());
         drop(retries);
@@ -182,7 +182,7 @@ impl KeyedRequest {
     }
 }
 
-/// Room in the table for the largest possible reply to a change. It stays charged to the client
+/// Space in the table for the largest possible reply to a change. It stays charged to the client
 /// unless it is settled, because a change that times out may still be applied.
 pub(super) struct Reservation {
     client: ClientId,
@@ -190,7 +190,7 @@ pub(super) struct Reservation {
 }
 
 impl Reservation {
-    /// Reserves room for a conflict on all of `expect`, or returns the refusal.
+    /// Reserves space for a conflict on all of `expect`, or returns the refusal.
     pub(super) async fn of(
         app: &App,
         (caller, headers): (Option<Caller>, &HeaderMap),
@@ -250,8 +250,8 @@ async fn refuse_unless_retry(app: &App, key: &Key, detail: &str) -> Option<Respo
         return None;
     }
     let seconds = retries.frees_in(node.system.now()).div_ceil(1000).max(1);
-    let mend = "nothing was changed: try again later, or shorten idempotency_retention_s";
-    let mut response = Problem::unavailable(detail, mend).into_response();
+    let hint = "nothing was changed: try again later, or shorten idempotency_retention_s";
+    let mut response = Problem::unavailable(detail, hint).into_response();
     response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
     Some(response)
 }

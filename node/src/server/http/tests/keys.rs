@@ -49,7 +49,12 @@ async fn keys_are_listed_by_prefix_or_alone_with_their_values_in_base64() {
     }
     ask(&router, "DELETE", "/v1/kv/b", "").await;
     let one = |key: &str, revision: u64| json!({ "key": key, "revision": revision, "value": "MTAuMC4wLjI=" });
-    let answer = |keys: &[Value]| json!({ "revision": 4, "since": since(&router, 4), "reset": true, "more": false, "keys": keys });
+    let since = since(&router, 4);
+    let answer = |keys: &[Value]| {
+        json!({
+            "revision": 4, "since": since, "reset": true, "more": false, "keys": keys,
+        })
+    };
     let all = answer(&[one("a/1", 2), one("a/2", 3)]);
     assert_eq!(changes(&router, "").await, all);
     assert_eq!(changes(&router, "prefix=a/&consistency=local").await, all);

@@ -36,7 +36,7 @@ async fn who_has_used_many_keys_leaves_the_last_ones_to_others_and_may_repeat_it
 }
 
 #[tokio::test]
-async fn large_conflicts_of_one_client_leave_room_for_others() {
+async fn large_conflicts_of_one_client_leave_space_for_others() {
     let node = open().await;
     let router = routes(Context::new(Arc::default(), node.clone()));
     let change = async |host: u8, key: String, revision: u64| {
@@ -48,7 +48,7 @@ async fn large_conflicts_of_one_client_leave_room_for_others() {
         let request = request.header(IDEMPOTENCY_HEADER, key).body(body).unwrap();
         router.clone().oneshot(request).await.unwrap().status().as_u16()
     };
-    // This leaves room for about 8 such replies before the reserved part, and 25 in it.
+    // This leaves space for about 8 such replies before the reserved part, and 25 in it.
     let earlier = node.key("earlier".into(), b"").unwrap();
     let bytes = usize::try_from(node.system.retries().bytes_until_scarce()).unwrap() - (1 << 20);
     node.system.retries().remember(&earlier, node.system.now(), vec![0; bytes], Index(1));
