@@ -25,6 +25,7 @@ mod rpc;
 mod shutdown;
 mod snapshots;
 mod tail;
+mod task;
 mod trace;
 mod view;
 
@@ -137,7 +138,7 @@ enum Input {
     Request(DriverRequest),
     Inbound(Inbound),
     Disk(DiskEvent),
-    /// From the state's task. `None`: the task has ended, which only a panic can cause.
+    /// From the state's task. `None`: the task has panicked, or the runtime is shutting down.
     Report(Option<Report>),
     /// The last handle to the node was dropped.
     Abandoned,
@@ -229,10 +230,10 @@ impl Driver {
             Input::Request(request) => self.on_request(request),
             Input::Disk(event) => self.disk_event(event),
             Input::Report(Some(report)) => self.on_report(report),
-            Input::Report(None) => Err(self.applying.panicked()),
+            Input::Report(None) => Err(self.applying.ended()),
             Input::Abandoned => Err(Stop::Shutdown),
             Input::Inbound(Inbound::Message(message)) => {
-                if let Body::Propose { .. } = message.body {
+                if let Body::Propose { .. } | Body::Voted(_) | Body::TimeoutNow = message.body {
                     self.read_clock();
                 }
                 self.on_message(message);

@@ -286,6 +286,9 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// As for the others.
+    ///
+    /// # Panics
+    /// Every kind of read resumes a panic of its closure in the caller. The member keeps running.
     pub async fn read_with<R: Send + 'static>(
         &self,
         options: ReadOptions,
@@ -410,17 +413,12 @@ impl<S: StateMachine> Node<S> {
         answer.await.map_err(|_| self.stopped_error())?
     }
 
-    /// Waits until the member has stopped, and says why.
+    /// Waits until the member has stopped, and says why. A member also stops when its tokio runtime
+    /// is dropped.
     pub async fn stopped(&self) -> Stop {
         let mut stopped = self.stopped.clone();
-        loop {
-            if let Some(stop) = stopped.borrow_and_update().clone() {
-                return stop;
-            }
-            if stopped.changed().await.is_err() {
-                return Stop::Fault("the driver panicked; see its message".into());
-            }
-        }
+        let stop = stopped.wait_for(Option::is_some).await.ok().and_then(|stop| stop.clone());
+        stop.expect("the driver's task reports a reason however it ends")
     }
 
     /// Stops the member. For two election time-outs at most, a leader first transfers leadership,

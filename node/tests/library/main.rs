@@ -32,6 +32,7 @@ mod session_cookie;
 mod session_layer;
 mod sessions;
 mod snapshots;
+mod stopping;
 mod streams;
 mod tickets;
 mod unreadable;

@@ -5,7 +5,7 @@ use std::fmt;
 /// Why a node stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// It was asked to, or every handle to it was dropped.
+    /// It was asked to, or every handle to it was dropped, or its tokio runtime was.
     Shutdown,
     /// Its disk failed, and can't be trusted with further writes.
     Disk(String),

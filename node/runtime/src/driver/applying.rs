@@ -119,8 +119,11 @@ impl Applying {
         let _ = self.work.send(work);
     }
 
-    /// The state's task has ended by a panic.
-    pub(super) fn panicked(&self) -> Stop {
+    /// Why the state's task has ended: by a panic, or because the runtime is shutting down.
+    pub(super) fn ended(&self) -> Stop {
+        if !self.common.panicked.load(Ordering::Relaxed) {
+            return Stop::Shutdown;
+        }
         let at = match self.common.at.load(Ordering::Relaxed) {
             0 => String::new(),
             index => format!(" at the command with index {index}"),

@@ -71,13 +71,7 @@ pub(crate) fn start(
         let edges = Edges { disk: disk.clone(), ..edges };
         match open(config, edges, forming, replica, stopped).await {
             Ok((driver, started)) => {
-                tokio::task::spawn(async move {
-                    let stop = driver.run().await;
-                    disk.idle().await;
-                    // This is the last reference, so the disk is closed here.
-                    drop(disk);
-                    stopping.send_replace(Some(stop));
-                });
+                super::task::spawn(driver, disk, stopping);
                 Ok(started)
             }
             Err(error) => {

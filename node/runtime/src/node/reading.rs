@@ -5,7 +5,9 @@ use crate::StateMachine;
 use crate::state::answer::{AnyRead, Failed, Serve};
 use holm_raft_core::Index;
 use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -41,8 +43,8 @@ pub struct ReadOptions {
     pub timeout: Option<Duration>,
 }
 
-/// Receives the result, whichever attempt was served.
-pub(crate) type ReadResult<R> = oneshot::Receiver<Seen<R>>;
+/// Receives the closure's result or panic, whichever attempt was served.
+pub(crate) type ReadResult<R> = oneshot::Receiver<thread::Result<Seen<R>>>;
 
 type ReadClosure<S, R> = Box<dyn FnOnce(&S) -> R + Send>;
 
@@ -50,7 +52,7 @@ type ReadClosure<S, R> = Box<dyn FnOnce(&S) -> R + Send>;
 /// made another attempt since.
 pub(crate) struct Reading<S, R>(Arc<Mutex<Option<ReadOnce<S, R>>>>);
 
-type ReadOnce<S, R> = (ReadClosure<S, R>, oneshot::Sender<Seen<R>>);
+type ReadOnce<S, R> = (ReadClosure<S, R>, oneshot::Sender<thread::Result<Seen<R>>>);
 
 struct ReadAttempt<S, R> {
     reading: Reading<S, R>,
@@ -77,7 +79,8 @@ impl<S: StateMachine, R: Send + 'static> Reading<S, R> {
         reading.as_ref().is_some_and(|(_, tell)| !tell.is_closed())
     }
 
-    /// The result, or why this attempt failed; `None` if the node has stopped.
+    /// The result, or why this attempt failed; `None` if the node has stopped. Resumes a panic of
+    /// the closure.
     pub(crate) async fn answered(
         &self,
         answer: &mut ReadResult<R>,
@@ -85,7 +88,7 @@ impl<S: StateMachine, R: Send + 'static> Reading<S, R> {
     ) -> Result<Seen<R>, Option<Failed>> {
         let refused = tokio::select! {
             biased;
-            seen = &mut *answer => return seen.map_err(|_| None),
+            seen = &mut *answer => return seen.map(or_resume_panic).map_err(|_| None),
             refused = refused => refused,
         };
         match refused {
@@ -93,7 +96,7 @@ impl<S: StateMachine, R: Send + 'static> Reading<S, R> {
             // The driver has ended, and the attempt with it.
             Err(_) if self.is_wanted() => Err(None),
             // The closure runs, or has run a moment ago.
-            Err(_) => answer.await.map_err(|_| None),
+            Err(_) => answer.await.map(or_resume_panic).map_err(|_| None),
         }
     }
 }
@@ -105,8 +108,9 @@ impl<S: StateMachine, R: Send + 'static> AnyRead for ReadAttempt<S, R> {
                 let first = self.reading.0.lock().ok().and_then(|mut reading| reading.take());
                 if let Some((read, tell)) = first {
                     let state = state.downcast_ref().expect("a node has one state machine");
+                    let seen = catch_panic(|| Seen { value: read(state), index });
                     // A caller that no longer listens has given up waiting.
-                    let _ = tell.send(Seen { value: read(state), index });
+                    let _ = tell.send(seen);
                 }
             }
             Err(failed) => {
@@ -118,4 +122,15 @@ impl<S: StateMachine, R: Send + 'static> AnyRead for ReadAttempt<S, R> {
     fn is_abandoned(&self) -> bool {
         !self.reading.is_wanted()
     }
+}
+
+/// Runs a caller's closure on the task that owns the state. The closure has only a shared
+/// reference, so the state is intact after a panic.
+pub(super) fn catch_panic<T>(closure: impl FnOnce() -> T) -> thread::Result<T> {
+    catch_unwind(AssertUnwindSafe(closure))
+}
+
+/// Returns the result of [`catch_panic`], or resumes the panic on the caller's task.
+pub(super) fn or_resume_panic<T>(result: thread::Result<T>) -> T {
+    result.unwrap_or_else(|panic| resume_unwind(panic))
 }

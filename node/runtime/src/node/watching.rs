@@ -8,6 +8,7 @@ use crate::cluster::error::Error;
 use crate::driver::DriverRequest;
 use crate::driver::room::Reservation;
 use crate::node::Node;
+use crate::node::reading::{catch_panic, or_resume_panic};
 use crate::state::answer::Watcher;
 use holm_raft_core::Index;
 use std::any::Any;
@@ -35,8 +36,8 @@ struct Closure<S, R> {
     seen: Option<Index>,
 }
 
-/// The result and the closure itself.
-type Finding<S, R> = (R, Closure<S, R>);
+/// The result and the closure itself, or the closure's panic.
+type Finding<S, R> = std::thread::Result<(R, Closure<S, R>)>;
 type Tell<S, R> = oneshot::Sender<Finding<S, R>>;
 
 /// The closure while the state's task holds it.
@@ -48,7 +49,8 @@ impl<S: StateMachine> Node<S> {
     /// It runs again when the next result is requested, if the state has changed since. So a slow
     /// reader misses intermediate states, but never the newest one.
     ///
-    /// Commands wait while the closure runs, so it should be quick. It must not panic.
+    /// Commands wait while the closure runs, so it should be quick. If the closure panics,
+    /// [`Watch::next`] resumes the panic and the stream ends; the member keeps running.
     ///
     /// The state may be older than that of other members. Dropping the stream ends it, and it does
     /// not keep the member running.
@@ -106,6 +108,9 @@ impl<S: StateMachine> Node<S> {
 impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
     /// Waits until the closure finds something. `None` once the member has stopped. If this future
     /// is dropped, the next call gets the result.
+    ///
+    /// # Panics
+    /// If the closure panics. Later calls return `None`.
     pub async fn next(&mut self) -> Option<R> {
         if self.on_its_way.is_none() {
             let requests = self.requests.upgrade()?;
@@ -118,7 +123,7 @@ impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
         }
         let found = self.on_its_way.as_mut()?.await;
         self.on_its_way = None;
-        let (value, closure) = found.ok()?;
+        let (value, closure) = or_resume_panic(found.ok()?);
         self.closure = Some(closure);
         Some(value)
     }
@@ -134,10 +139,10 @@ impl<S: StateMachine, R: Send + 'static> Watcher for Looking<S, R> {
             return true;
         }
         let state = state.downcast_ref().expect("a node has one state machine");
-        let Some(value) = (closure.look)(state) else { return true };
+        let Some(found) = catch_panic(|| (closure.look)(state)).transpose() else { return true };
         if let Some((closure, tell)) = self.0.take() {
             // The stream may just have been dropped.
-            let _ = tell.send((value, closure));
+            let _ = tell.send(found.map(|value| (value, closure)));
         }
         false
     }

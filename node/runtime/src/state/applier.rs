@@ -87,6 +87,8 @@ pub(crate) struct Common {
     pub(crate) stopping: Arc<AtomicBool>,
     /// The index of the command that is being applied, to name it after a panic; 0 between batches.
     pub(crate) at: Arc<AtomicU64>,
+    /// The applier has ended by a panic.
+    pub(crate) panicked: Arc<AtomicBool>,
 }
 
 /// The applier's connections to the driver.
@@ -96,6 +98,13 @@ pub(crate) struct Channels {
     pub(crate) common: Common,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) measures: Arc<Measures>,
+}
+
+impl Drop for Channels {
+    /// Runs before `reports` closes, which is how the driver learns that the applier has ended.
+    fn drop(&mut self) {
+        self.common.panicked.store(std::thread::panicking(), Ordering::Relaxed);
+    }
 }
 
 /// A [`Replica`] with the type of its state machine hidden.

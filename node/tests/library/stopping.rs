@@ -1,0 +1,77 @@
+//! What stops a member and what does not: panics in callers' closures, and a dropped runtime.
+
+use crate::counter::Counter;
+use holm::{Config, Consistency, Error, Index, Node, ReadOptions, Stop};
+use std::time::Duration;
+use tokio::runtime::Builder;
+use tokio::task::JoinError;
+
+async fn single_member() -> Node<Counter> {
+    let mut config = Config::local_cluster(1).await.unwrap().remove(0);
+    config.request_timeout = Duration::from_secs(60);
+    Node::open(config, Counter(0)).await.unwrap()
+}
+
+/// The payload of the closures' panics.
+#[derive(Debug, PartialEq)]
+struct Payload(i64);
+
+fn payload(error: JoinError) -> Payload {
+    *error.into_panic().downcast().expect("the closure's own payload")
+}
+
+#[tokio::test]
+async fn read_closure_panic_reaches_the_caller_and_member_continues() {
+    let node = single_member().await;
+    let from = Consistency::From(Index(1));
+    let kinds = [Consistency::Linearizable, Consistency::Lease, Consistency::Local, from];
+    for (sum, consistency) in (1..).zip(kinds) {
+        assert_eq!(node.propose(1).await.unwrap().reply, sum);
+        let (reader, options) = (node.clone(), ReadOptions { consistency, timeout: None });
+        let read = |counter: &Counter| -> i64 { std::panic::panic_any(Payload(counter.0)) };
+        let caller = tokio::spawn(async move { reader.read_with(options, read).await });
+        assert_eq!(payload(caller.await.unwrap_err()), Payload(sum), "{consistency:?}");
+    }
+    assert_eq!(node.read(|counter| counter.0).await, Ok(4));
+}
+
+#[tokio::test]
+async fn watch_closure_panic_reaches_the_caller_and_member_continues() {
+    let node = single_member().await;
+    let mut healthy = node.watch(|counter| (counter.0 == 2).then_some(counter.0)).unwrap();
+    let look = |counter: &Counter| match counter.0 {
+        0 => None::<()>,
+        sum => std::panic::panic_any(Payload(sum)),
+    };
+    // The first closure panics after a batch, the second one at its first call.
+    for command in [1, 0] {
+        let mut watch = node.watch(look).unwrap();
+        let caller = tokio::spawn(async move { watch.next().await });
+        node.read(|_| ()).await.unwrap();
+        node.propose(command).await.unwrap();
+        assert_eq!(payload(caller.await.unwrap_err()), Payload(1));
+    }
+    node.propose(1).await.unwrap();
+    assert_eq!(healthy.next().await, Some(2));
+}
+
+#[test]
+fn node_with_dropped_runtime_reports_that_it_stopped() {
+    let other = Builder::new_current_thread().enable_all().build().unwrap();
+    for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread()] {
+        // Without a command, the driver's task may never have been polled.
+        for commands in [0, 1] {
+            let runtime = builder.enable_all().build().unwrap();
+            let node = runtime.block_on(single_member());
+            for _ in 0..commands {
+                runtime.block_on(node.propose(1)).unwrap();
+            }
+            drop(runtime);
+            let status = node.status_now();
+            assert_eq!(status.role, "stopped");
+            assert!(status.stopped.is_some_and(|why| why.contains("shut down")));
+            assert_eq!(other.block_on(node.stopped()), Stop::Shutdown);
+            assert!(matches!(other.block_on(node.propose(1)), Err(Error::Stopped { .. })));
+        }
+    }
+}
