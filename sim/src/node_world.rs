@@ -80,6 +80,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "changes followed",
     "changes of the members",
     "claims granted",
+    "claims kept until they ended",
     "claims refused",
     "claims released",
     "claims renewed",

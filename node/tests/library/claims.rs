@@ -5,9 +5,12 @@ use crate::forward::Forward;
 use holm::rendezvous::{Affinity, ClaimError};
 use holm::store::{Command, Reply, Store};
 use holm::{Node, ProposeOptions};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Waker};
 use std::time::Duration;
+use tokio::time::timeout;
 
 const TIME: Duration = Duration::from_secs(60);
 /// How long the holder may rely on a claim for [`TIME`], by its own clock: 9/11 of it, less 2 ms.
@@ -181,4 +184,64 @@ async fn all_members_place_a_key_alike_by_the_committed_configuration() {
     assert!(placements.windows(2).all(|pair| pair[0] == pair[1]), "{placements:?}");
     let owners = placements[0].order(b"host-1", Affinity::None);
     assert_eq!((owners.index.0, owners.order), (1, vec![1, 3, 2]));
+}
+
+/// Shorter than a third of [`TIME`], so a `keep` that only wakes for its renewal fails the test.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Polls a future once.
+fn is_ready(future: Pin<&mut impl Future>) -> bool {
+    future.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+}
+
+#[tokio::test]
+async fn keep_with_quorum_renews_the_claim() {
+    let three = Three::start().await;
+    let claim = three.node(1).claim("key", TIME).await.unwrap();
+    let mut keep = pin!(claim.keep());
+    for _ in 0..3 {
+        three.pass(30_000);
+        let renewed = async {
+            while claim.left() < TIME / 2 {
+                three.node(1).read(|_| ()).await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = &mut keep => panic!("the claim was lost"),
+            renewed = timeout(PATIENCE, renewed) => renewed.expect("a renewal"),
+        }
+    }
+    assert!(matches!(three.node(2).claim("key", TIME).await, Err(ClaimError::Taken { .. })));
+}
+
+#[tokio::test]
+async fn keep_with_renewal_in_flight_returns_at_expiry() {
+    let three = Three::start().await;
+    let claim = three.node(1).claim("key", TIME).await.unwrap();
+    three.node(2).shutdown().await;
+    three.node(3).shutdown().await;
+    three.pass(30_000);
+    let mut keep = pin!(claim.keep());
+    assert!(!is_ready(keep.as_mut()));
+    three.pass(USED_MS - 30_000);
+    assert!(is_ready(keep), "the first poll after the expiry");
+}
+
+#[tokio::test]
+async fn keep_after_node_stop_returns_and_ends_the_claim() {
+    let three = Three::start().await;
+    let claim = three.node(1).claim("key", TIME).await.unwrap();
+    let (kept, _) = tokio::join!(timeout(PATIENCE, claim.keep()), three.node(1).shutdown());
+    assert!(kept.is_ok() && !claim.still_mine());
+}
+
+#[tokio::test]
+async fn keep_after_release_of_a_clone_returns() {
+    let three = Three::start().await;
+    let claim = three.node(1).claim("key", TIME).await.unwrap();
+    let clone = claim.clone();
+    let keep = tokio::spawn(async move { clone.keep().await });
+    three.node(1).read(|_| ()).await.unwrap();
+    claim.release().await.unwrap();
+    assert!(keep.is_finished(), "before another member can claim the key");
 }

@@ -2,7 +2,7 @@
 //! before each answer, run fenced commands, and release or lose the claim. A holder runs on its
 //! member's machine, and is paused and killed with it. Invariants: two members never answer for one
 //! key at the same time; a fenced command of a former owner is refused (replicas compare tokens in
-//! `machine.rs`); and every claim ends.
+//! `machine.rs`); `Claim::keep` returns before another member holds the key; and every claim ends.
 
 use super::clients::{NodeClient, check_error};
 use super::configurations;
@@ -108,6 +108,9 @@ impl Holder {
             claims.held.retain(|(_, claim)| claim.still_mine());
             claims.held.push((self.key, claim.clone()));
         });
+        if self.random.one_in(3) {
+            self.work_while_kept(&claim).await;
+        }
         while self.should_continue() {
             self.pause(500, 25_000).await;
             if !self.answer(&claim) {
@@ -129,6 +132,21 @@ impl Holder {
             }
             // The log may or may not have ended the claim by now.
             self.run_fenced(claim.fence()).await;
+        }
+    }
+
+    /// Works for as long as `keep` has not returned, and never checks the claim itself.
+    async fn work_while_kept(&mut self, claim: &Claim<Register>) {
+        let work = async {
+            while self.should_continue() {
+                self.check_sole_owner(claim);
+                self.pause(500, 25_000).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = claim.keep() => happened("claims kept until they ended"),
+            () = work => {}
         }
     }
 
@@ -166,6 +184,11 @@ impl Holder {
             return false;
         }
         happened("answers in a claim's name");
+        self.check_sole_owner(claim);
+        true
+    }
+
+    fn check_sole_owner(&self, claim: &Claim<Register>) {
         let (key, token) = (self.key, claim.token());
         let other = with(|claims| {
             let others =
@@ -182,7 +205,6 @@ impl Holder {
             );
             broken(ONE_OWNER, says);
         }
-        true
     }
 
     async fn renew(&self, claim: &Claim<Register>) {

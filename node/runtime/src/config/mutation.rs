@@ -39,6 +39,8 @@ holm_raft_core::mutations! {
     ClaimHeldForEver,
     /// A claim's time counts from its answer instead of from before its request.
     ClaimCountedFromItsAnswer,
+    /// `Claim::keep` waits for a renewal in flight after the claim has expired.
+    KeepWaitsForRenewal,
     /// A fence that lets everything through.
     FenceLetsAll,
     /// "key seals before its entry is committed": the leader uses it once it is proposed.

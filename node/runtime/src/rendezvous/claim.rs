@@ -17,9 +17,13 @@ use crate::state::system;
 use crate::state::system::claims::{CLAIM_MS_MAX, CLAIMS_MAX, Command, Reply, is_key};
 use bytes::Bytes;
 use holm_raft_core::bug;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 /// The shortest time a key is claimed for.
@@ -33,6 +37,12 @@ const GRANTED: u64 = 11;
 const USED: u64 = 9;
 /// The rounding error of reading two clocks in whole milliseconds.
 const ROUNDED_MS: u64 = 2;
+
+/// The longest sleep in [`Claim::keep`]. Timers stop while the machine is suspended, but the clock
+/// of a claim does not.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause before [`Claim::keep`] retries a failed renewal.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A lease on a key: for a time, this member is the only one that holds it.
 ///
@@ -68,6 +78,8 @@ struct Validity {
     clock: Arc<dyn Clock>,
     /// By the clock, in milliseconds; or [`OVER`].
     until: AtomicU64,
+    /// Notified when the claim is released or lost.
+    ended: Notify,
 }
 
 /// The claim is over for good, even if the answer to an earlier renewal arrives later.
@@ -91,6 +103,32 @@ impl Validity {
 
     fn end(&self) {
         self.until.store(OVER, Ordering::Release);
+        self.ended.notify_waiters();
+    }
+
+    /// Waits until at most `margin` of the claim is left.
+    async fn until_left(&self, margin: Duration) {
+        loop {
+            // Created first, so that no notification is missed after the check.
+            let ended = self.ended.notified();
+            let wait = self.left().saturating_sub(margin);
+            if wait.is_zero() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = ended => {}
+                () = sleep(wait.min(CLOCK_CHECK_INTERVAL)) => {}
+            }
+        }
+    }
+
+    /// Waits until the claim is over. Every poll checks the clock, so that other work in the same
+    /// task does not continue after a suspension.
+    async fn expired(&self) {
+        let mut timer = pin!(self.until_left(Duration::ZERO));
+        poll_fn(|cx| if self.still_mine() { timer.as_mut().poll(cx) } else { Poll::Ready(()) })
+            .await;
     }
 
     fn left(&self) -> Duration {
@@ -168,7 +206,7 @@ impl<S: StateMachine> Node<S> {
         match reply {
             Reply::Granted { token } => {
                 let (clock, until) = (Arc::clone(&self.clock), AtomicU64::new(0));
-                let lease = Arc::new(Validity { clock, until });
+                let lease = Arc::new(Validity { clock, until, ended: Notify::new() });
                 lease.extend(asked, millis);
                 Ok(Claim { node: self.clone(), fence: Fence { key, token }, millis, lease })
             }
@@ -324,14 +362,26 @@ impl<S: StateMachine> Claim<S> {
         }
     }
 
-    /// Renews the claim at every third of its time, and returns once it is over. If the future is
-    /// dropped, the claim expires.
+    /// Renews the claim at every third of its time. Returns as soon as
+    /// [`still_mine`](Self::still_mine) is false, even while a renewal is in flight, and so before
+    /// the key can be granted to another member. If the node stops, this ends the claim and
+    /// returns. If the future is dropped, the claim expires.
     pub async fn keep(&self) {
+        bug!(KeepWaitsForRenewal => return self.renew_until_lost().await);
+        tokio::select! {
+            biased;
+            () = self.lease.expired() => {}
+            () = self.node.requests.closed() => self.lease.end(),
+            () = self.renew_until_lost() => {}
+        }
+    }
+
+    async fn renew_until_lost(&self) {
+        let margin = Duration::from_millis(usable(self.millis) - self.millis / 3);
         while self.still_mine() {
-            sleep(Duration::from_millis(self.millis / 3)).await;
-            // After other errors, try again until the claim is over.
-            if let Err(ClaimError::Lost) = self.renew().await {
-                return;
+            self.lease.until_left(margin).await;
+            if self.renew().await.is_err() {
+                sleep(RETRY_PAUSE).await;
             }
         }
     }
