@@ -24,6 +24,8 @@ mod draw;
 mod findings;
 pub mod happening;
 #[cfg(madsim)]
+mod idle_expiry;
+#[cfg(madsim)]
 mod incarnations;
 #[cfg(madsim)]
 mod joining;
@@ -74,6 +76,7 @@ pub use running::{replay, run, shrink};
 
 /// Events that a sweep must reach to pass, besides all words of schedules.
 pub(crate) const EXPECTED: &[&str] = &[
+    "TTLs that spanned leaders",
     "answers in a claim's name",
     "backups taken",
     "bits that flipped on a link",

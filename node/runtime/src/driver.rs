@@ -255,8 +255,8 @@ impl Driver {
         }
     }
 
-    /// Tells the core the time before a proposal, which may be later than the last tick, and
-    /// returns it.
+    /// Tells the core the time, and returns it. The last tick is too old for a proposal's log time,
+    /// and for the start of a leadership: the previous leader may have counted that interval too.
     fn read_clock(&mut self) -> u64 {
         let now = self.edges.clock.now();
         self.raft.handle(Event::Clock { now });
@@ -279,7 +279,7 @@ impl Driver {
         if self.wal.waits_for_room() {
             self.start_sync();
         }
-        self.propose_mark();
+        self.propose_mark(now);
         self.form()?;
         self.check_disk(now);
         self.tell_overview()?;

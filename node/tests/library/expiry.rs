@@ -1,10 +1,12 @@
 //! State that expires by log time: all members forget it at the same entry, without a wall clock
 //! and without a command.
 
+use crate::forward::Forward;
 use crate::local::open;
-use holm::{Config, Index, Node, Position, Start, StateMachine, Storage};
+use holm::{Config, Edges, Index, Node, Position, Start, StateMachine, Storage};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Users who are logged in, and when each login ends.
@@ -103,6 +105,30 @@ async fn a_restarted_member_sees_the_same_indexes_and_log_times_again() {
             node.status().wait_for(|status| status.snapshot > 0).await.unwrap();
         }
         before = Some(node.read(|logins| logins.history.clone()).await.unwrap());
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn ttl_on_idle_member_with_restarts_counts_every_leadership() {
+    let directory = tempfile::tempdir().unwrap();
+    // Three leaderships of 20 s. Each is shorter than the TTL and than the longest mark interval.
+    for (start, logins) in [(Start::Bootstrap, 1), (Start::Join, 1), (Start::Join, 0)] {
+        let mut config = Config::local_cluster(1).await.unwrap().remove(0);
+        (config.start, config.request_timeout) = (start, Duration::from_secs(60));
+        let (edges, clock) = Forward::install(Edges::in_directory(directory.path()).unwrap());
+        let node = Node::open_with(config, edges, Logins::default()).await.unwrap();
+        if start == Start::Bootstrap {
+            node.propose(("ada".into(), Duration::from_secs(59))).await.unwrap();
+        }
+        let before = node.read(|state| state.now).await.unwrap();
+        clock.by.store(20_000, Ordering::SeqCst);
+        let advanced = move |state: &Logins| {
+            (state.now >= before + Duration::from_secs(20)).then_some(state.ends.len())
+        };
+        let mut marked = node.watch(advanced).unwrap();
+        let left = tokio::time::timeout(Duration::from_secs(15), marked.next()).await;
+        assert_eq!(left.expect("the idle leader records log time"), Some(logins));
         node.shutdown().await;
     }
 }

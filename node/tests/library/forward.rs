@@ -11,6 +11,14 @@ pub(crate) struct Forward {
     pub(crate) by: AtomicU64,
 }
 
+impl Forward {
+    /// Replaces the clock of these edges.
+    pub(crate) fn install(edges: Edges) -> (Edges, Arc<Self>) {
+        let clock = Arc::new(Self { clock: edges.clock, by: AtomicU64::new(0) });
+        (Edges { clock: clock.clone(), ..edges }, clock)
+    }
+}
+
 impl Clock for Forward {
     fn now(&self) -> u64 {
         self.clock.now() + self.by.load(Ordering::SeqCst)
@@ -21,10 +29,8 @@ impl Clock for Forward {
 pub(crate) async fn open() -> (Vec<Node<Store>>, Vec<Arc<Forward>>) {
     let (mut nodes, mut clocks) = (Vec::new(), Vec::new());
     for config in Config::local_cluster(3).await.unwrap() {
-        let edges = Edges::in_memory();
-        let clock = Arc::new(Forward { clock: edges.clock, by: AtomicU64::new(0) });
-        clocks.push(Arc::clone(&clock));
-        let edges = Edges { clock, ..edges };
+        let (edges, clock) = Forward::install(Edges::in_memory());
+        clocks.push(clock);
         nodes.push(Node::open_with(config, edges, Store::default()).await.unwrap());
     }
     (nodes, clocks)

@@ -28,7 +28,7 @@ pub(super) struct Register {
 pub(super) type Latest = (u64, Duration);
 
 /// How long the latest command of a client is kept.
-const KEPT: Duration = Duration::from_secs(1);
+pub(super) const KEPT: Duration = Duration::from_secs(1);
 
 /// A change to a number, and who requested it.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,6 +5,7 @@ use super::claims;
 use super::clients::{NodeClient, Observed};
 use super::configurations;
 use super::findings::{self, any_broken, broken, happened, judge, record, with};
+use super::idle_expiry;
 use super::member::Member;
 use super::mirrors;
 use super::nemesis::Nemesis;
@@ -158,6 +159,7 @@ async fn scenario(plan: Arc<Plan>) -> Rc<Vec<Member>> {
         ));
     }
     let patience = Duration::from_micros(settings.patience);
+    let checks_idle_expiry = settings.beyond == 0 && settings.seed.is_multiple_of(4);
     let nemesis = Nemesis::new(plan, net, Rc::clone(&members), started);
     madsim::task::spawn_local(nemesis.clone().operate());
     nemesis.run().await;
@@ -175,6 +177,9 @@ async fn scenario(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     if !any_broken() {
         services::conclude(&members, &observed).await;
         conclude(&members, &observed).await;
+    }
+    if checks_idle_expiry && !any_broken() {
+        idle_expiry::check(&members).await;
     }
     claims::clear();
     members

@@ -41,6 +41,8 @@ holm_raft_core::mutations! {
     ClaimCountedFromItsAnswer,
     /// `Claim::keep` waits for a renewal in flight after the claim has expired.
     KeepWaitsForRenewal,
+    /// An idle leader records log time only once a minute, so each new leader restarts a TTL.
+    MarkOnlyOnceAMinute,
     /// A fence that lets everything through.
     FenceLetsAll,
     /// "key seals before its entry is committed": the leader uses it once it is proposed.

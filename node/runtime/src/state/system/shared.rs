@@ -16,9 +16,11 @@ use std::sync::{
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// On an idle cluster the leader proposes a mark this often, in milliseconds, if anything depends
-/// on log time. After a change of leader, log time is set back by this much at most.
+/// The longest interval between the marks of an idle leader while anything depends on log time, in
+/// milliseconds.
 pub(crate) const MARK_EVERY_MS: u64 = 60_000;
+/// The shortest such interval, in milliseconds.
+const MARK_INTERVAL_MS_MIN: u64 = 200;
 /// How many milliseconds after the newest entry log time may be estimated with the local clock. A
 /// leader that is alive has sent another entry by then.
 const BELIEVED_MS: u64 = MARK_EVERY_MS + 30_000;
@@ -164,7 +166,8 @@ impl Shared {
     }
 
     /// What the leader should propose now by itself: a change of the session keys, or a mark.
-    pub(crate) fn wanted(&self, entropy: &dyn Entropy) -> Option<Command> {
+    /// The member has been leader for `led_ms` milliseconds.
+    pub(crate) fn wanted(&self, entropy: &dyn Entropy, led_ms: u64) -> Option<Command> {
         let secrets = self.secrets();
         let key = secrets.and_then(|ring| {
             let wrapping = Wrapping { cluster: self.cluster(), ring: &ring };
@@ -175,7 +178,7 @@ impl Shared {
             let (index, time) = (self.look(|_, moment| moment.index), self.now());
             self.write().state.apply(key, index, time);
         });
-        key.map(Command::Key).or_else(|| self.wants_mark().then_some(Command::Mark))
+        key.map(Command::Key).or_else(|| self.wants_mark(led_ms).then_some(Command::Mark))
     }
 
     /// Reads the state after the newest entry that is applied. Changes wait until `look` returns.
@@ -206,14 +209,15 @@ impl Shared {
     }
 
     /// Whether the leader should propose a mark.
-    fn wants_mark(&self) -> bool {
+    fn wants_mark(&self, led_ms: u64) -> bool {
         let now = self.now();
         let outside = self.due_outside.load(Ordering::Relaxed);
         self.look(|state, last| {
-            let is_long_ago = now.0.saturating_sub(last.time.0) >= MARK_EVERY_MS;
+            let due = state.due().map_or(outside, |due| due.0.min(outside));
+            let interval = mark_interval(led_ms, due.saturating_sub(last.time.0));
+            let is_long_ago = now.0.saturating_sub(last.time.0) >= interval;
             let needs_time = state.needs_time() || outside < u64::MAX;
-            let is_due = outside <= now.0 || state.due().is_some_and(|due| due <= now);
-            is_due || (is_long_ago && needs_time)
+            due <= now.0 || (is_long_ago && needs_time)
         })
     }
 
@@ -278,6 +282,15 @@ impl Shared {
     }
 }
 
+/// The interval between the marks of an idle leader, in milliseconds. Log time since the last entry
+/// is lost with the leader, so the interval is a tenth of the leader's time in office or of the
+/// time until the next expiry, whichever is shorter. Frequent leader changes then delay an expiry
+/// by about a tenth, and a stable leader with distant expiries rarely writes.
+fn mark_interval(led_ms: u64, until_due_ms: u64) -> u64 {
+    bug!(MarkOnlyOnceAMinute => return MARK_EVERY_MS);
+    (led_ms.min(until_due_ms) / 10).clamp(MARK_INTERVAL_MS_MIN, MARK_EVERY_MS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -334,27 +347,30 @@ mod tests {
         let clock = Arc::new(ManualClock::default());
         let shared = Shared::new(Arc::<ManualClock>::clone(&clock), "harbour", Epoch::FIRST);
         clock.0.store(MARK_EVERY_MS * 3, Ordering::Relaxed);
-        assert!(!shared.wants_mark(), "there is nothing to forget");
+        assert!(!shared.wants_mark(u64::MAX), "there is nothing to forget");
         let issue = super::super::tickets::Command::Issue {
             name: super::super::tickets::Name([1; 32]),
             purpose: b"p".to_vec(),
             payload: Vec::new(),
-            ttl: MARK_EVERY_MS + 10,
+            ttl: MARK_EVERY_MS * 20,
             remembered: 0,
             void_after: 1,
         };
         shared.apply(Command::Ticket(issue), Index(1), LogTime(0));
-        assert!(!shared.wants_mark());
+        assert!(!shared.wants_mark(u64::MAX));
         clock.0.store(MARK_EVERY_MS * 4 - 1, Ordering::Relaxed);
-        assert!(!shared.wants_mark());
+        assert!(!shared.wants_mark(u64::MAX));
         clock.0.store(MARK_EVERY_MS * 4, Ordering::Relaxed);
-        assert!(shared.wants_mark(), "long ago");
+        assert!(shared.wants_mark(u64::MAX), "long ago");
         shared.apply(Command::Mark, Index(2), LogTime(MARK_EVERY_MS));
-        assert!(!shared.wants_mark());
+        assert!(!shared.wants_mark(u64::MAX));
+        shared.apply(Command::Mark, Index(3), LogTime(MARK_EVERY_MS * 20 - 10));
+        clock.0.store(MARK_EVERY_MS * 4 + 9, Ordering::Relaxed);
+        assert!(!shared.wants_mark(u64::MAX));
         clock.0.store(MARK_EVERY_MS * 4 + 10, Ordering::Relaxed);
-        assert!(shared.wants_mark(), "the ticket is due");
-        shared.apply(Command::Mark, Index(3), LogTime(MARK_EVERY_MS + 10));
-        assert!(!shared.wants_mark());
+        assert!(shared.wants_mark(u64::MAX), "the ticket is due");
+        shared.apply(Command::Mark, Index(4), LogTime(MARK_EVERY_MS * 20));
+        assert!(!shared.wants_mark(u64::MAX));
         assert_eq!(shared.look(|state, _| state.due()), None);
     }
 
@@ -364,10 +380,19 @@ mod tests {
         let shared = Shared::new(Arc::<ManualClock>::clone(&clock), "harbour", Epoch::FIRST);
         shared.set_due_outside(Some(Duration::from_micros(9_001)));
         clock.0.store(9, Ordering::Relaxed);
-        assert!(!shared.wants_mark(), "its log time would be too early");
+        assert!(!shared.wants_mark(u64::MAX), "its log time would be too early");
         clock.0.store(10, Ordering::Relaxed);
-        assert!(shared.wants_mark());
+        assert!(shared.wants_mark(u64::MAX));
         shared.set_due_outside(None);
-        assert!(!shared.wants_mark());
+        assert!(!shared.wants_mark(u64::MAX));
+    }
+
+    #[test]
+    fn mark_interval_new_leader_or_near_expiry_is_short() {
+        let hour = 3_600_000;
+        assert_eq!(mark_interval(0, hour), MARK_INTERVAL_MS_MIN);
+        assert_eq!(mark_interval(30_000, hour), 3_000);
+        assert_eq!(mark_interval(hour, 5_000), 500);
+        assert_eq!(mark_interval(hour, hour), MARK_EVERY_MS);
     }
 }
