@@ -10,7 +10,8 @@ use crate::types::{Boot, Entry, EntryId, EntryKind, HardState, Index, LogTime, M
 use alloc::vec::Vec;
 use core::fmt;
 
-/// A core's settings. All members share them, except `me`, `boot` and `seed`.
+/// A core's settings. Members may have different ones, but lease reads then need
+/// [`Raft::exchange_promises`](crate::Raft::exchange_promises).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
     /// This member.
@@ -44,7 +45,9 @@ pub struct Config {
     pub forwarded_requests_max: usize,
     /// Whether members ask before they campaign (thesis §9.6), so that a member that was cut off
     /// does not disturb the others when it returns. Needs `check_quorum`: otherwise a leader that
-    /// only a minority hears could keep the others from electing a new one for ever.
+    /// only a minority hears could keep the others from electing a new one forever. Without it
+    /// all members need the same election timeout: one with a stale log and a shorter timeout would
+    /// keep raising the term before any other campaigns.
     pub pre_vote: Switch,
     /// Whether a leader steps down after an election time-out without a majority, and members that
     /// hear a leader do not vote for another (thesis §6.2, §4.2.3).
@@ -119,11 +122,17 @@ impl Config {
         }
     }
 
-    /// The length of a lease in milliseconds (thesis §6.4.1). A voter keeps its leader for
+    /// For how many milliseconds of its own clock a voter keeps its leader. That is
     /// `election_ticks`, but two of these ticks may come at once right after the heartbeat: a late
-    /// one and the next. Assumes that the voter's clock is fast and the leader's slow.
+    /// one and the next.
+    pub(crate) const fn kept_millis(&self) -> u64 {
+        (self.election_ticks as u64).saturating_sub(2).saturating_mul(self.tick_millis)
+    }
+
+    /// The length of a lease in milliseconds, if the voters have the same settings (thesis §6.4.1).
+    /// Assumes that the voter's clock is fast and the leader's slow.
     pub(crate) const fn lease_millis(&self) -> u64 {
-        let kept = (self.election_ticks as u64).saturating_sub(2).saturating_mul(self.tick_millis);
+        let kept = self.kept_millis();
         let (slow, fast) = (1000 - self.clock_drift_permille, 1000 + self.clock_drift_permille);
         kept / fast * slow + kept % fast * slow / fast
     }

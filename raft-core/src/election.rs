@@ -43,7 +43,7 @@ enum Candidacy {
 impl Raft {
     /// An election time-out passed without a leader.
     pub(crate) fn time_out(&mut self) {
-        match self.core.candidacy() {
+        match if self.keeps_earlier_promise() { Candidacy::None } else { self.core.candidacy() } {
             Candidacy::None => {
                 // It can only forget that leader, so that callers learn of it.
                 if self.leader().is_some() {
@@ -208,7 +208,8 @@ impl Raft {
     fn keeps_its_leader(&self) -> bool {
         let config = &self.core.config;
         let heard = self.core.since_leader < config.election_ticks;
-        config.check_quorum.is_on() && (heard || matches!(self.role, Role::Leader(_)))
+        let keeps = config.check_quorum.is_on() && (heard || matches!(self.role, Role::Leader(_)));
+        keeps || self.keeps_earlier_promise()
     }
 }
 

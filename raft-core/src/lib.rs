@@ -45,7 +45,7 @@ extern crate self as holm_raft_core;
 #[cfg(any(test, feature = "fuzzing", feature = "mutations"))]
 extern crate std;
 
-// Twelve files hold the protocol. They follow the Raft paper (§: Ongaro and Ousterhout, extended
+// Thirteen files hold the protocol. They follow the Raft paper (§: Ongaro and Ousterhout, extended
 // version) and Ongaro's thesis:
 //
 // raft              §5.1, figure 2   state, terms, roles, who handles which message
@@ -59,6 +59,7 @@ extern crate std;
 // snapshot          §7               log compaction
 // install_snapshot  §7, figure 13    InstallSnapshot
 // requests          §8, thesis §6.4  commands, and linearizable reads by rounds and by leases
+// promise           thesis §6.4.1    leases among members with different settings
 // writes            thesis §10.2     what waits for the disk
 //
 // config, interface, message and types declare what a driver sees; ready collects the effects.
@@ -94,6 +95,7 @@ mod message;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
 mod mutation;
 mod progress;
+mod promise;
 pub mod quorum;
 mod raft;
 mod ready;

@@ -5,6 +5,7 @@
 use crate::configuration::Configuration;
 use crate::interface::Reason;
 use crate::mutation::bug;
+use crate::promise;
 use crate::raft::Core;
 use crate::snapshot::{Chunk, SnapshotId};
 use crate::types::{Boot, Entry, EntryId, EntryKind, Index, MemberId, RequestNumber, Term};
@@ -75,14 +76,15 @@ pub enum Body {
     },
     /// An empty `AppendEntries` (paper §5.2). Its answers also confirm reads (thesis §6.4).
     Heartbeat {
-        /// Numbers the leader's rounds within its term, from 1.
+        /// Numbers the leader's rounds within its term, from 1. The upper bits may request a
+        /// [promise](crate::Raft::exchange_promises); [`Body::round`] omits them.
         round: u64,
         /// The leader's commit index, clipped to what it knows the receiver holds.
         commit: Index,
     },
     /// The answer to a heartbeat.
     HeartbeatAck {
-        /// The round that is answered.
+        /// The round that is answered. The upper bits may hold a promise.
         round: u64,
     },
     /// The leader hands over: the receiver, whose log is complete, campaigns at once (thesis
@@ -173,8 +175,10 @@ impl fmt::Display for Body {
             Self::Appended { matched } => write!(f, "matched={matched}"),
             Self::Rejected { prev, hint } => write!(f, "prev={prev} hint={hint}"),
             Self::Committed { commit } => write!(f, "commit={commit}"),
-            Self::Heartbeat { round, commit } => write!(f, "round={round} commit={commit}"),
-            Self::HeartbeatAck { round } => write!(f, "round={round}"),
+            Self::Heartbeat { round, commit } => {
+                write!(f, "round={} commit={commit}", promise::number(*round))
+            }
+            Self::HeartbeatAck { round } => write!(f, "round={}", promise::number(*round)),
             Self::TimeoutNow => Ok(()),
             Self::Snapshot(chunk) => {
                 let (last, offset, end) = (chunk.meta.last, chunk.offset, chunk.end());
@@ -242,10 +246,11 @@ impl Core {
         let body = match message.body {
             Body::PreVote { .. } => Body::PreVoted(Ballot::Refused),
             Body::Vote { .. } => Body::Voted(Ballot::Refused),
-            Body::Heartbeat { round, .. } => Body::HeartbeatAck { round },
-            Body::Append { .. } | Body::Committed { .. } | Body::Snapshot(_) => {
-                Body::HeartbeatAck { round: 0 }
-            }
+            // Round 0, because the sender may lead this term too, and rounds restart in each term.
+            Body::Heartbeat { .. }
+            | Body::Append { .. }
+            | Body::Committed { .. }
+            | Body::Snapshot(_) => Body::HeartbeatAck { round: 0 },
             Body::Propose { boot, number, .. } => Body::Proposed { boot, number, appended: None },
             Body::Read { boot, number } => Body::ReadAt { boot, number, index: None },
             _ => {

@@ -166,6 +166,10 @@ mutations! {
     CommitAcknowledgedBeforeDurable,
     /// A lease runs from the latest round, and not from the one that was answered.
     LeaseFromTheLatestRound,
+    /// A lease lasts as long as the leader's own settings say, whatever the voters promised.
+    LeaseIgnoresPromises,
+    /// A voter that restarts with a shorter election timeout votes before its promise has expired.
+    PromiseShortenedByRestart,
     /// Answers of learners keep a leader in office.
     LearnersInCheckQuorum,
     /// Entries of a leader of an earlier term put off the next election.

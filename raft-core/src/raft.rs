@@ -70,6 +70,7 @@ pub(crate) struct Core {
     pub(crate) dedup: Option<BTreeMap<MemberId, Dedup>>,
     /// Empty unless this member leads.
     pub(crate) lease: Lease,
+    pub(crate) promise: Option<crate::promise::Promise>,
     pub(crate) rng: Rng,
     /// The clock, in milliseconds, as of the last event that told it.
     pub(crate) now: u64,
@@ -119,6 +120,7 @@ impl Raft {
             forwarded: Forwarded::default(),
             dedup: None,
             lease: Lease::default(),
+            promise: None,
             rng: Rng::new(config.seed),
             now: 0,
             elapsed: 0,
@@ -206,6 +208,7 @@ impl Raft {
         self.read_clock(now);
         self.core.elapsed = self.core.elapsed.saturating_add(1);
         self.core.since_leader = self.core.since_leader.saturating_add(1);
+        self.core.tick_promise();
         self.core.writes.tick();
         if matches!(self.role, Role::Leader(_)) {
             self.tick_leader();
@@ -284,7 +287,7 @@ impl Raft {
             (_, Body::Heartbeat { round, commit }) => {
                 self.heard(from);
                 if self.core.on_committed(commit) {
-                    self.core.answer(from, Body::HeartbeatAck { round });
+                    self.core.answer(from, self.core.heartbeat_ack(round));
                 }
             }
             (_, Body::Snapshot(chunk)) => {

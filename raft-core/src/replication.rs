@@ -130,10 +130,11 @@ impl Raft {
             bug!(ReadRoundReused => round -= 1);
             leader.reads.begin(round, committed);
         }
+        let round = self.core.request_promises(leader.round);
         for progress in leader.followers.values() {
             let mut commit = committed.min(progress.matched);
             bug!(HeartbeatCommitNotClipped => commit = committed);
-            self.core.answer(progress.member, Body::Heartbeat { round: leader.round, commit });
+            self.core.answer(progress.member, Body::Heartbeat { round, commit });
         }
         self.confirm_reads();
     }
@@ -182,6 +183,7 @@ impl Raft {
 
     pub(crate) fn on_heartbeat_ack(&mut self, from: MemberId, round: u64) {
         let Role::Leader(leader) = &self.role else { return };
+        let round = self.core.record_promise(from, round);
         if round > leader.round {
             self.core.dropped.impossible += 1;
             return;

@@ -11,6 +11,7 @@
 use crate::interface::Fate;
 use crate::message::Body;
 use crate::mutation::bug;
+use crate::promise::Promises;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
 use crate::types::{Boot, EntryId, EntryKind, Index, MemberId, RequestNumber};
@@ -259,7 +260,7 @@ impl ReadQueue {
 }
 
 /// The most unanswered rounds that a lease remembers; the oldest go first.
-const ROUNDS_MAX: usize = 64;
+pub(crate) const ROUNDS_MAX: usize = 64;
 
 /// For how long a leader may answer reads alone. A lease runs from the *sending* of a round that a
 /// majority answered, and is shorter than an election time-out: until then nobody who answered
@@ -272,6 +273,8 @@ pub(crate) struct Lease {
     confirmed: Option<u64>,
     /// A transfer began in this term: the next leader may take over at any time.
     ended: bool,
+    /// Further limits the lease, if members exchange promises.
+    pub(crate) promises: Promises,
 }
 
 impl Lease {
@@ -359,7 +362,7 @@ impl Raft {
         bug!(LeaseKeptOnStepDown => knows_commits |= self.leader() != Some(core.config.me));
         let holds = core.lease.holds(now, core.config.lease_millis());
         let valid = knows_commits && holds && core.config.check_quorum.is_on();
-        valid.then_some(core.log.committed())
+        (valid && core.quorum_has_promised(now)).then_some(core.log.committed())
     }
 }
 

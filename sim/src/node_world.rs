@@ -41,6 +41,8 @@ mod mutations;
 mod nemesis;
 #[cfg(madsim)]
 mod network;
+#[cfg(madsim)]
+mod own_settings;
 pub mod plan;
 #[cfg(madsim)]
 mod promises;
@@ -129,6 +131,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "snapshots installed",
     "snapshots taken",
     "starts on a disk that was damaged",
+    "starts with own settings",
     "tickets consumed",
     "tickets made",
     "tickets presented again",

@@ -52,7 +52,7 @@ pub struct Config {
     /// The length of a tick. Default: 10 ms.
     pub tick: Duration,
     /// The shortest election time-out, in ticks; each is random, between this and twice this.
-    /// Default: 15.
+    /// Members may have different values. Default: 15.
     pub election_ticks: u32,
     /// The time between two heartbeats, in ticks. Default: 3.
     pub heartbeat_ticks: u32,

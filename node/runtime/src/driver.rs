@@ -61,6 +61,7 @@ use crate::config::edges::Edges;
 use crate::config::measures::Measures;
 use crate::config::stop::Stop;
 use crate::state::applier::Report;
+use crate::storage::promise::PromiseRecord;
 
 use disk::{AfterSync, DiskEvent};
 use holm_raft_core::{Body, Boot, Event, MemberId, NodeId, Raft, Ready, WriteNumber};
@@ -86,6 +87,7 @@ pub(crate) struct Driver {
     pub(crate) wal: Wal,
     /// Notes for the next start how much of the log is committed.
     pub(crate) committed: CommitNotes,
+    pub(crate) promise: PromiseRecord,
     /// The newest entries of the log, in memory.
     pub(crate) tail: Tail,
     pub(crate) snapshots: SnapshotTraffic,
@@ -271,6 +273,7 @@ impl Driver {
         let now = self.edges.clock.now();
         self.hold_back_snapshots();
         self.raft.handle(Event::Tick { now });
+        self.promise.tick(&self.edges.disk, &self.raft);
         if self.ticks.is_multiple_of(64) {
             self.forget_abandoned(now);
             self.forget_calls(now);

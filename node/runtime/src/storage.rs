@@ -4,6 +4,7 @@ pub mod backup;
 pub mod index_jump;
 pub(crate) mod links;
 pub mod open;
+pub(crate) mod promise;
 pub mod recover;
 pub mod restore;
 pub(crate) mod tracked;

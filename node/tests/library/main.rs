@@ -14,6 +14,7 @@ mod embedding;
 mod expiry;
 mod forward;
 mod from_code;
+mod leases;
 mod local;
 mod measures;
 mod membership;

@@ -17,7 +17,9 @@ const HISTORIES: u64 = 3_000;
 
 /// Bugs that need time, restarts or promises to show, which the simulator watches more closely
 /// (`holm-sim mutants`).
-const LEFT_TO_THE_SIMULATOR: [Mutation; 15] = [
+const LEFT_TO_THE_SIMULATOR: [Mutation; 17] = [
+    Mutation::LeaseIgnoresPromises,
+    Mutation::PromiseShortenedByRestart,
     Mutation::StartOfTheNextTerm,
     Mutation::JointLeftBeforeItIsCommitted,
     Mutation::PreVoteByLength,

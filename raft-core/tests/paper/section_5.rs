@@ -18,7 +18,7 @@ fn every_request_of_an_older_term_is_rejected() {
         ("vote last=9@3", "voted term=5 refused"),
         ("pre-vote last=9@3", "pre-voted term=5 refused"),
         ("append prev=1@1 commit=0 2@4:a", "heartbeat-ack term=5 round=0"),
-        ("heartbeat round=3 commit=0", "heartbeat-ack term=5 round=3"),
+        ("heartbeat round=3 commit=0", "heartbeat-ack term=5 round=0"),
         ("snapshot last=3@3", "heartbeat-ack term=5 round=0"),
         ("propose boot=1 number=1 a", "proposed term=5 boot=1 number=1 refused"),
         ("read boot=1 number=1", "read-at term=5 boot=1 number=1 refused"),

@@ -27,7 +27,7 @@ pub struct Contact {
 pub enum MayCampaign {
     /// As soon as it has waited long enough.
     Yes,
-    /// Not while its disk is full.
+    /// Not while its disk is full, or while it keeps a promise from before its restart.
     No,
 }
 

@@ -1,10 +1,13 @@
 //! The promises that leases rely on (thesis §6.4.1). A leader that has begun a leadership transfer
 //! no longer reads by its lease. A member that has heard from its leader votes for no other for one
 //! election time-out, except in a transfer. A member that has just restarted, and may have heard
-//! from a leader before, grants no pre-vote for as long (thesis §4.2.3).
+//! from a leader before, grants no pre-vote for as long (thesis §4.2.3). A promise in a
+//! heartbeat response holds across restarts, and no lease outlasts the election of a later leader.
 
 use super::{Check, ensure};
-use holm_raft_core::{Ballot, Body, Cause, Glance, MemberId, Message, Term};
+use holm_raft_core::{
+    Ballot, Body, Cause, Event, Glance, MemberId, Message, Raft, RequestNumber, Term,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The promises so far.
@@ -16,6 +19,8 @@ pub struct Leases {
     successors: BTreeSet<(MemberId, Term)>,
     /// The leader that each member heard last.
     heard: BTreeMap<MemberId, Heard>,
+    /// When the promises that each member has stated expire, in simulated microseconds.
+    stated: BTreeMap<MemberId, u64>,
 }
 
 /// When a member last heard from its leader.
@@ -30,6 +35,8 @@ struct Heard {
 impl Leases {
     const HANDED_OVER: &str = "no lease after a hand-over";
     const PROMISE: &str = "promises outlive a restart";
+    const SUPERSEDED: &str = "no lease under a later leader";
+    const STATED: &str = "stated promises are kept";
     const LOYALTY: &str = "who hears a leader helps no other";
 
     /// A member has started; its ticks count from 0.
@@ -77,6 +84,41 @@ impl Leases {
         let free = since >= election_ticks || self.successors.contains(&(candidate, term));
         ensure(free.into(), Self::LOYALTY, || {
             format!("{me} votes for {candidate} {since} ticks after it heard {}", heard.leader)
+        })
+    }
+
+    /// Checks a message that is sent at `now`, in simulated microseconds, against the promises that
+    /// its sender has stated, also before a restart.
+    pub(crate) fn keeps_stated_promise(&mut self, message: &Message, now: u64) -> Check {
+        match message.body {
+            // The upper bits hold the promise in milliseconds; 0 and 1 mean none.
+            Body::HeartbeatAck { round } if round >> 48 > 1 => {
+                let expiry = self.stated.entry(message.from).or_default();
+                *expiry = (now + (round >> 48) * 1_000).max(*expiry);
+                Ok(())
+            }
+            Body::PreVote { .. } | Body::PreVoted(Ballot::Granted) => {
+                let expiry = self.stated.get(&message.from).copied().unwrap_or(0);
+                ensure((now >= expiry).into(), Self::STATED, || {
+                    format!("{} joins an election {} us too early", message.from, expiry - now)
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that a core would serve no read by lease at `now` of its clock, in milliseconds, when
+    /// a leader of `term` has been elected.
+    pub(crate) fn has_expired(raft: &Raft, now: u64, term: Term) -> Check {
+        let glance = raft.glance();
+        if glance.role != "leader" || glance.term >= term {
+            return Ok(());
+        }
+        let (mut copy, number) = (raft.clone(), RequestNumber(u64::MAX));
+        copy.handle(Event::ReadByLease { number, now });
+        let served = copy.ready().reads.iter().any(|(read, at)| *read == number && at.is_some());
+        ensure((!served).into(), Self::SUPERSEDED, || {
+            format!("term {term} has a leader while the lease of term {} is valid", glance.term)
         })
     }
 

@@ -45,7 +45,9 @@ impl Rounds {
 
     /// The same with the member's clock, in milliseconds, after the event's number.
     pub fn leaves(&mut self, message: &Message, moment: (u64, u64)) {
-        let Body::Heartbeat { round, .. } = message.body else { return };
+        let (Body::Heartbeat { .. }, Some(round)) = (&message.body, message.body.round()) else {
+            return;
+        };
         let leadership = self.leaders.entry(message.from).or_default();
         if leadership.term != message.term {
             *leadership = Leadership { term: message.term, ..Leadership::default() };
@@ -61,7 +63,9 @@ impl Rounds {
         if let Body::ReadAt { number, index: Some(_), .. } = message.body {
             self.told.insert((message.to, number));
         }
-        let Body::HeartbeatAck { round } = message.body else { return };
+        let (Body::HeartbeatAck { .. }, Some(round)) = (&message.body, message.body.round()) else {
+            return;
+        };
         let Some(leadership) = self.leaders.get_mut(&message.to) else { return };
         let round = usize::try_from(round).expect("rounds are counted from 1");
         if leadership.term == message.term && (1..leadership.begun.len()).contains(&round) {

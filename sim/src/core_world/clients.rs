@@ -284,7 +284,7 @@ impl Simulation {
             by_the_latest.or_else(|error| if has_input { by_the_last() } else { Err(error) })
         };
         let by_lease = || {
-            let lease = self.plan.settings.lease_millis();
+            let lease = self.members[at].own.settings.lease_millis();
             rounds.leased(leads, (current.clock, lease), configuration)
         };
         let kept = match current.kind {

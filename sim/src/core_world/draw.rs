@@ -50,6 +50,9 @@ impl Plan {
         let slowest = links.iter().map(|link| link.high).max().unwrap_or(0);
         let round_trips = 8 * slowest * (settings.members - 1) / settings.tick;
         settings.election_ticks = settings.election_ticks.max(round_trips);
+        if mode == Mode::Within && Random::new(seed, 11).one_in(3) {
+            settings.frozen_apart = Settings::PER_MEMBER;
+        }
         let mut happenings = faults(&settings, &islands, emphasis, random);
         happenings.extend(emphasis.stories(&settings, random));
         happenings.extend(operators(&settings, emphasis, random));

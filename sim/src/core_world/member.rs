@@ -1,6 +1,7 @@
 //! A member without async: `Member` has its identity, its disk and its running process. `running`
 //! connects core and log as the node's driver does, `starting` recovers from a crash.
 
+mod own_settings;
 mod power;
 mod running;
 mod starting;
@@ -19,6 +20,7 @@ use holm_raft_core::{
     RequestNumber,
 };
 use holm_wal::{Identity, Options, SimDisk, Wal};
+use own_settings::OwnSettings;
 pub(super) use power::Power;
 use power::PowerCuts;
 pub(super) use running::Running;
@@ -32,6 +34,7 @@ pub(super) type Job = Box<dyn FnOnce() + Send>;
 pub(super) struct Member {
     pub(super) me: MemberId,
     pub(super) boots: u64,
+    pub(super) own: OwnSettings,
     /// The number of the latest request of its process.
     requests: u64,
     pub(super) disk: SimDisk,
@@ -183,6 +186,7 @@ impl Member {
         let mut member = Self {
             me,
             boots: 0,
+            own: OwnSettings::default(),
             requests: 0,
             disk: SimDisk::new(seed, runner(&jobs)),
             jobs,
@@ -281,15 +285,24 @@ impl Member {
         }
     }
 
+    /// Gives the core a tick.
+    pub(super) fn tick(&mut self, now: u64) {
+        let Some(running) = &mut self.running else { return };
+        self.ticks += 1;
+        running.raft.handle(Event::Tick { now });
+        self.own.tick(&running.raft);
+    }
+
     /// Checks after a tick whether it has heard from others in time.
-    pub(super) fn check_contact(&mut self, election_ticks: u64) -> Check {
+    pub(super) fn check_contact(&mut self) -> Check {
         let Some(running) = self.running.as_ref().filter(|_| Contact::is_due(self.ticks)) else {
             return Ok(());
         };
         let glance = running.raft.glance();
         let configuration = running.raft.configuration_at(glance.last.index);
-        let may_campaign = if running.raft.is_full() { MayCampaign::No } else { MayCampaign::Yes };
-        let is_now = (self.me, self.ticks);
+        let abstains = running.raft.is_full() || running.raft.keeps_earlier_promise();
+        let may_campaign = if abstains { MayCampaign::No } else { MayCampaign::Yes };
+        let (is_now, election_ticks) = ((self.me, self.ticks), self.own.settings.election_ticks);
         self.contact.ticks(is_now, election_ticks, &glance, configuration, may_campaign)
     }
 

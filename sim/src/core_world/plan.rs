@@ -64,8 +64,9 @@ settings! {
     turn = 0 in 0..=1_000_000;
     /// The number of latest entries that are sent from memory; older ones are read from the log.
     recent_entries = 64 in 0..=1_000_000;
-    /// 1: members encode equal states to different bytes.
-    frozen_apart = 0 in 0..=1;
+    /// How members differ. 1: they encode equal states to different bytes; 2: each start of a
+    /// member also draws its own settings.
+    frozen_apart = 0 in 0..=2;
     /// The size of a segment of the log.
     segment_bytes = 16_384 in 2_048..=1_073_741_824;
     /// The core's `clock_drift_permille`, which clocks exceed only if `beyond` is 1.

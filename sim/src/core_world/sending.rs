@@ -3,7 +3,8 @@
 use super::network::Sent;
 use super::slab::Slab;
 use super::{Due, InTransit, Simulation, wire};
-use crate::checkers::completeness;
+use crate::checkers::leases::Leases;
+use crate::checkers::{Check, completeness};
 use crate::trace::What;
 use holm_raft_core::{Body, Event, Message};
 
@@ -22,8 +23,10 @@ impl Simulation {
         let clock = self.members[from].clock.millis(self.now);
         self.checkers.rounds.leaves(&message, (self.events, clock));
         self.members[from].sends(&message);
-        let (ticks, patience) = (self.members[from].ticks, self.plan.settings.election_ticks);
+        let sender = &self.members[from];
+        let (ticks, patience) = (sender.ticks, sender.own.settings.election_ticks);
         let lent = self.checkers.leases.sent(&message, ticks, patience);
+        let lent = lent.and_then(|()| self.check_leases(&message));
         if let Err(violation) = lent.and_then(|()| self.checkers.votes.sent(&message)) {
             self.broken(violation);
         }
@@ -109,5 +112,20 @@ impl Simulation {
             due,
             says: message.body.to_string(),
         });
+    }
+
+    /// Checks the sender's promises and, at a leader's first heartbeat, all earlier leases. Both
+    /// depend on clocks within the tolerated drift.
+    fn check_leases(&mut self, message: &Message) -> Check {
+        if self.plan.settings.beyond == 1 {
+            return Ok(());
+        }
+        if matches!(message.body, Body::Heartbeat { .. }) && message.body.round() == Some(1) {
+            for member in &self.members {
+                let Some(running) = &member.running else { continue };
+                Leases::has_expired(&running.raft, member.clock.millis(self.now), message.term)?;
+            }
+        }
+        self.checkers.leases.keeps_stated_promise(message, self.now)
     }
 }

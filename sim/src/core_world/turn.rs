@@ -23,9 +23,8 @@ impl Simulation {
         }
         let now = self.members[at].clock.millis(self.now);
         self.schedule_tick(at);
-        self.members[at].ticks += 1;
-        self.members[at].handle(Event::Tick { now });
-        if let Err(violation) = self.members[at].check_contact(self.plan.settings.election_ticks) {
+        self.members[at].tick(now);
+        if let Err(violation) = self.members[at].check_contact() {
             self.broken(violation);
         }
         // Most ticks change nothing.

@@ -416,6 +416,7 @@ impl MemberState {
             if let Some(topology) = &*self.joined_topology.lock().expect("nobody panicked") {
                 config.topology.clone_from(topology);
             }
+            super::own_settings::vary(&mut config, &common.plan.settings, || edges.entropy.draw());
             Node::open_with(config, edges.clone(), Register::default())
         };
         if !self.is_founder.load(Ordering::Relaxed) {

@@ -22,6 +22,7 @@ use crate::storage::links::{
 use crate::storage::open::{
     OpenError, OpenedStorage, core, is_formed, recovered, restore, restored, system_state,
 };
+use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::Tracked;
 use holm_raft_core::{Boot, Configuration, MemberId, Raft, WriteNumber};
 use holm_transport::{Stranger, Transport};
@@ -95,6 +96,7 @@ pub(super) async fn open(
     let boot = Boot(edges.entropy.draw());
     let mut raft = core(&config, member, boot, edges.entropy.draw(), &found)?;
     let committed = recall(&edges, &found, &mut raft);
+    let promise = PromiseRecord::open(&edges.disk, &mut raft)?;
     let measures = Arc::<Measures>::default();
     let (system, applying) = replicated(replica, (&config, &edges), &found, &raft, &measures)?;
     let ((transport, inbound), access) = match repaired {
@@ -108,9 +110,8 @@ pub(super) async fn open(
     let (requests, inbox) = mpsc::channel(config.inbox_requests_max);
     let (status, watched) = watch::channel(Status::default());
     let (placement, placed) = watch::channel(Placement::default());
-    let led = Arc::new(Notify::new());
-    let formation = Formation::new(config.start, raft.configuration());
     let driver = Driver {
+        formation: Formation::new(config.start, raft.configuration()),
         config,
         edges,
         me: member,
@@ -118,6 +119,7 @@ pub(super) async fn open(
         raft,
         wal: found.wal,
         committed,
+        promise,
         tail: Tail::default(),
         ready: holm_raft_core::Ready::default(),
         snapshots: SnapshotTraffic::new(found.snapshots, found.snapshot),
@@ -133,7 +135,6 @@ pub(super) async fn open(
         waiting: Waiting::default(),
         batching: Batching::default(),
         rpc: Rpc::default(),
-        formation,
         membership: PendingChanges::default(),
         overview: Default::default(),
         rollbacks: Rollbacks::default(),
@@ -141,14 +142,14 @@ pub(super) async fn open(
         removal_check: RemovalCheck::default(),
         placement,
         status,
-        led: Arc::clone(&led),
+        led: Arc::default(),
         measures: Arc::clone(&measures),
         ticks: 0,
         traced: Traced::default(),
         shutdown: None,
     };
     driver.publish(None);
-    let (me, status, placement) = (member, watched, placed);
+    let (me, status, placement, led) = (member, watched, placed, Arc::clone(&driver.led));
     let started =
         Started { me, stopped, measures, requests, status, placement, led, system, strangers };
     Ok((driver, started))

@@ -23,6 +23,8 @@ impl Member {
         checkers: &Checkers,
     ) -> Result<(), Stop> {
         self.boots += 1;
+        self.own.draw(settings, self.me.node, seed);
+        let settings = &self.own.settings.clone();
         let attached = self.disk.attach();
         self.limit_disk();
         let is_old = settings.is_version_2();
@@ -48,6 +50,7 @@ impl Member {
         let log = recovered.restored(&wal).map_err(|e| self.open_failed(e))?;
         let restored = Restored { snapshot: meta, receiving, ..log };
         let mut raft = Raft::new(self.config(settings, seed), restored).expect("good settings");
+        self.own.record_promise(&mut raft);
         let note = (!is_old).then(|| CommitNote::open(Arc::clone(&attached), wal.identity()));
         for last in note.iter().flat_map(CommitNote::found) {
             raft.recall_commit(*last);

@@ -1,0 +1,27 @@
+//! Settings that differ between members and between the starts of one member, as during a rolling
+//! change.
+
+use super::findings::happened;
+use super::plan::Settings;
+use crate::core_world::random::Random;
+use holm::Config;
+
+/// In a third of the runs, changes the settings of one start. The plan's election timeout is the
+/// shortest that fits the network, so timeouts only grow.
+pub(super) fn vary(config: &mut Config, plan: &Settings, seed: impl FnOnce() -> u64) {
+    if plan.beyond != 0 || !Random::new(plan.seed, 11).one_in(3) {
+        return;
+    }
+    happened("starts with own settings");
+    let mut random = Random::new(seed(), 12);
+    let (tick, election_ticks) = random.pick(&[(1, 1), (1, 1), (2, 1), (1, 5)]);
+    config.tick *= tick;
+    config.election_ticks *= election_ticks;
+    config.heartbeat_ticks =
+        random.pick(&[config.heartbeat_ticks, config.heartbeat_ticks.div_ceil(2)]);
+    config.idempotency_retention *= random.pick(&[1, 3]);
+    config.command_bytes_max *= random.pick(&[1, 2]);
+    config.segment_bytes += random.pick(&[512, 1_024, 4_096]);
+    config.snapshot_entries *= random.pick(&[1, 3]);
+    config.snapshot_chunk_bytes *= random.pick(&[1, 3]);
+}
