@@ -133,7 +133,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn check_written_with_records_in_the_wal_buffer_fails_until_hand_over() {
+    fn check_written_with_records_in_the_wal_buffer_fails_until_flushed() {
         // The log copies small records, and keeps a reference to large ones.
         for (count, size) in [(200, 128), (80, 16 << 10)] {
             let name = format!("holm-records-{size}-{}", std::process::id());
@@ -143,14 +143,14 @@ mod tests {
             let mut wal = Wal::create(disk, options, Identity::default()).unwrap();
             let records = Records::new(0, count, size);
             for (index, data) in (1..).zip(records.iter().cloned()) {
-                wal.hand_over().unwrap();
+                wal.flush().unwrap();
                 let id = EntryId::new(Term(1), Index(index));
                 let entries = [Entry { id, time: LogTime(0), kind: EntryKind::Command, data }];
                 wal.append(&Batch { entries: &entries, ..Batch::default() }).unwrap();
             }
             let error = records.check_written(count, &path).unwrap_err().to_string();
             assert_eq!(error, format!("1 of {count} records did not reach the kernel"));
-            wal.hand_over().unwrap();
+            wal.flush().unwrap();
             records.check_written(count, &path).unwrap();
             Records::new(1, count, size).check_written(count, &path).unwrap_err();
             drop(wal);

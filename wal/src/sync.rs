@@ -201,7 +201,7 @@ impl Wal {
     /// # Errors
     /// As for [`File::hand_over`].
     #[cfg(feature = "floors")]
-    pub fn hand_over(&self) -> io::Result<()> {
+    pub fn flush(&self) -> io::Result<()> {
         let durable = self.segments.partition_point(|segment| segment.end() <= self.durable_end);
         self.segments.range(durable..).try_for_each(|segment| segment.file.hand_over())
     }

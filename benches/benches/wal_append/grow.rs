@@ -41,7 +41,7 @@ pub(crate) fn grow(path: &Path, bytes: u64, plot: &Path) -> Result<()> {
             let start = Instant::now();
             for record in &records[..count] {
                 append(&mut wal, record)?;
-                wal.hand_over()?;
+                wal.flush()?;
             }
             appending += start.elapsed();
             costs.push(start.elapsed().as_secs_f64() * 1e9 / number(count as u64));

@@ -199,7 +199,7 @@ fn wal(path: &Path, records: &Records, method: Method) -> Result<Run> {
     measure(path, records, method, |first| {
         records[first..][..method.batch].iter().try_for_each(|record| append(&mut wal, record))?;
         match method.durability {
-            Durability::PageCache => wal.hand_over()?,
+            Durability::PageCache => wal.flush()?,
             Durability::Synced => _ = wal.sync()?,
         }
         Ok(())

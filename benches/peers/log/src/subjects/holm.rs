@@ -75,7 +75,7 @@ impl Log for Holm {
         }
         self.wal.append(&Batch { entries: &self.entries, ..Batch::default() })?;
         match durability {
-            Durability::Buffered => self.wal.hand_over()?,
+            Durability::Buffered => self.wal.flush()?,
             Durability::Durable => _ = self.wal.sync()?,
         }
         Ok(())
