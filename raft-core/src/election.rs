@@ -102,7 +102,7 @@ impl Raft {
     }
 
     pub(crate) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: EntryId) {
-        let own = self.core.log.last();
+        let own = self.core.last_acknowledged();
         let mut up_to_date = is_up_to_date(last, own);
         bug!(PreVoteByLength => up_to_date = last.index >= own.index);
         let granted = term > self.core.term
@@ -130,7 +130,7 @@ impl Raft {
         // Without a configuration the disk is empty, and an empty disk may have forgotten a vote.
         let mut formed = !core.configuration().is_empty();
         bug!(WipedDiskVotesAgain => formed = true);
-        if !(free && formed && is_up_to_date(last, core.log.last())) {
+        if !(free && formed && is_up_to_date(last, core.last_acknowledged())) {
             core.answer(from, Body::Voted(Ballot::Refused));
             return;
         }
@@ -222,7 +222,8 @@ fn is_up_to_date(last: EntryId, own: EntryId) -> bool {
 }
 
 impl Core {
-    /// Whether this member may ask for votes. Not while its disk is full.
+    /// Whether this member may ask for votes. Not while its disk is full, or its log lacks entries
+    /// that it may have acknowledged.
     ///
     /// A voter may. So may a member that a change removed or demoted, until that change is known to
     /// be committed: it may be the only one who can win, though its own vote does not count (thesis
@@ -236,7 +237,7 @@ impl Core {
     /// Removed members receive nothing, so they never hold entries that others lack.
     fn candidacy(&self) -> Candidacy {
         let (me, current) = (self.config.me, self.configuration());
-        if self.writes.is_full() {
+        if self.writes.is_full() || self.log.last() < self.last_acknowledged() {
             return Candidacy::None;
         }
         let mut possible = self.membership.possible(self.log.committed());

@@ -266,6 +266,10 @@ impl Core {
     /// `InstallSnapshot`, one chunk of it.
     pub(crate) fn on_snapshot(&mut self, leader: MemberId, chunk: Chunk) {
         let (id, last) = (chunk.id(), chunk.meta.last);
+        if self.contradicts_commit(last) {
+            self.diverge();
+            return;
+        }
         // A snapshot covers committed entries only. A log that holds its last entry needs nothing.
         if last.index > self.log.committed() && self.log.contains(last) {
             self.log.commit(last.index);

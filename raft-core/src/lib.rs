@@ -62,6 +62,9 @@ extern crate std;
 // promise           thesis §6.4.1    leases among members with different settings
 // writes            thesis §10.2     what waits for the disk
 //
+// Two more handle disks that break the paper's assumptions: repair (lost entries) and divergence (a
+// leader with another history).
+//
 // config, interface, message and types declare what a driver sees; ready collects the effects.
 
 /// Gives each variant its name, and lists the names: nobody has to keep a second list.
@@ -84,6 +87,7 @@ macro_rules! names {
 
 mod config;
 mod configuration;
+mod divergence;
 mod election;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
@@ -99,6 +103,7 @@ mod promise;
 pub mod quorum;
 mod raft;
 mod ready;
+mod repair;
 mod replication;
 mod requests;
 mod snapshot;

@@ -221,7 +221,7 @@ pub enum Ballot {
 
 /// No real term or index comes near this. Larger numbers are damaged or hostile, and refusing them
 /// keeps all sums far from an overflow.
-const NUMBER_MAX: u64 = 1 << 62;
+pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
 impl Core {
     /// Whether a message is for this member, possible, and, if it is an answer, from a member.

@@ -196,4 +196,8 @@ mutations! {
     HandedOverTooEarly,
     /// A configuration stays in force though its entry was dropped.
     ConfigurationOutlivesItsEntry,
+    /// A member that has lost entries votes and campaigns with the log that remains.
+    LostEntriesIgnoredInElections,
+    /// A leader keeps the acknowledgements of a follower that has lost the entries.
+    WithdrawalIgnored,
 }

@@ -67,6 +67,12 @@ impl Progress {
         }
     }
 
+    /// The follower has lost entries: probes again from `next`, as for an unknown follower.
+    pub(crate) fn restart(&mut self, next: Index) {
+        (self.matched, self.next, self.commit_sent) = (Index(0), next, Index(0));
+        self.state = ProgressState::Probe { asked: false };
+    }
+
     /// Whether the window allows another append.
     pub(crate) fn may_send(&self, window: InflightLimits) -> bool {
         match &self.state {

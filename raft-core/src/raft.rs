@@ -11,10 +11,11 @@ use crate::membership::Membership;
 use crate::message::{Ballot, Body, Message};
 use crate::mutation::bug;
 use crate::ready::Out;
+use crate::repair::{Repair, WITHDRAWN};
 use crate::replication::Leader;
 use crate::requests::{Dedup, Forwarded, Lease};
 use crate::snapshot::SnapshotId;
-use crate::types::{EntryId, HardState, MemberId, Term, WriteNumber};
+use crate::types::{EntryId, HardState, Index, MemberId, Term, WriteNumber};
 use crate::writes::Writes;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -60,6 +61,10 @@ pub(crate) struct Core {
     pub(crate) storing: Option<(SnapshotId, u64)>,
     /// A compaction that waits until no follower needs the entries.
     pub(crate) deferred: Option<LogStart>,
+    /// Present until a leader has replaced the entries that this log lost.
+    pub(crate) repair: Option<Repair>,
+    /// The commit index when a leader last contradicted this log.
+    pub(crate) diverged_at: Option<Index>,
     pub(crate) writes: Writes,
     pub(crate) out: Out,
     /// Whether a follower forwards proposals.
@@ -112,6 +117,8 @@ impl Raft {
             receiving: restored.receiving.map(|partial| Box::new(Receiving::restore(partial))),
             storing: None,
             deferred: None,
+            repair: None,
+            diverged_at: None,
             writes: Writes::restore(log.last().index),
             log,
             weights: Weights::restore(&restored.weights),
@@ -186,6 +193,7 @@ impl Raft {
             Event::Form(configuration) => self.core.form(configuration),
             Event::Compact(start) => self.compact(start),
         }
+        self.finish_repair();
         if cfg!(any(debug_assertions, feature = "fuzzing")) {
             self.check();
         }
@@ -289,6 +297,7 @@ impl Raft {
                 if self.core.on_committed(commit) {
                     self.core.answer(from, self.core.heartbeat_ack(round));
                 }
+                self.core.withdraw_acknowledgements(from);
             }
             (_, Body::Snapshot(chunk)) => {
                 self.heard(from);
@@ -296,6 +305,9 @@ impl Raft {
             }
 
             (Role::Leader(_), Body::Appended { matched }) => self.on_appended(from, matched),
+            (Role::Leader(_), Body::Rejected { prev: WITHDRAWN, hint }) => {
+                self.on_withdrawal(from, hint.index);
+            }
             (Role::Leader(_), Body::Rejected { prev, hint }) => self.on_rejected(from, prev, hint),
             (Role::Leader(_), Body::HeartbeatAck { round }) => self.on_heartbeat_ack(from, round),
             (Role::Leader(_), Body::Received { snapshot, stored }) => {

@@ -292,7 +292,7 @@ impl Core {
             return;
         }
         if self.contradicts(prev, &entries) {
-            self.dropped.impossible += 1;
+            self.diverge();
             return;
         }
         if self.has_no_room_for(&entries) {
@@ -304,24 +304,10 @@ impl Core {
         });
         self.append_new(entries);
         let matched = end.max(self.log.committed());
+        self.record_verified(matched, commit);
         self.log.commit(commit.min(matched).min(self.log.last().index));
         bug!(AckBeforeDurable => return self.answer(leader, Body::Appended { matched }));
         self.answer_durably(leader, Body::Appended { matched });
-    }
-
-    /// Whether no correct leader can have sent this: it gives a committed entry another term, or
-    /// its log time falls behind the end of this log.
-    fn contradicts(&self, prev: EntryId, entries: &[Entry]) -> bool {
-        let committed = self.log.committed();
-        let differs = |id: EntryId| {
-            let held = self.log.term(id.index);
-            id.index <= committed && held.is_some_and(|term| term != id.term)
-        };
-        let ids = core::iter::once(prev).chain(entries.iter().map(|entry| entry.id));
-        let older = |(before, entry): (EntryId, &Entry)| {
-            before == self.log.last() && entry.time < self.log.last_time()
-        };
-        ids.clone().any(differs) || ids.zip(entries).any(older)
     }
 
     /// Bounds the entries kept in memory while the disk is full. A leader with the same settings
@@ -378,6 +364,7 @@ impl Core {
     /// The leader says how far this log is committed, which is never beyond what this member has
     /// acknowledged. Returns whether that can be.
     pub(crate) fn on_committed(&mut self, commit: Index) -> bool {
+        let commit = commit.min(self.verified());
         let possible = commit <= self.log.last().index;
         if possible {
             self.log.commit(commit);

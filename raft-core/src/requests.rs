@@ -377,6 +377,7 @@ impl Core {
         let mut mine = boot == self.config.boot;
         bug!(AnswerToAnEarlierBoot => mine = true);
         if mine && self.forwarded.reads.remove(&number) {
+            let index = index.and_then(|index| self.checked_read_index(index));
             self.out.reads.push((number, index));
         } else {
             self.dropped.outdated += 1;

@@ -17,9 +17,11 @@ const HISTORIES: u64 = 3_000;
 
 /// Bugs that need time, restarts or promises to show, which the simulator watches more closely
 /// (`holm-sim mutants`).
-const LEFT_TO_THE_SIMULATOR: [Mutation; 17] = [
+const LEFT_TO_THE_SIMULATOR: [Mutation; 19] = [
     Mutation::LeaseIgnoresPromises,
     Mutation::PromiseShortenedByRestart,
+    Mutation::LostEntriesIgnoredInElections,
+    Mutation::WithdrawalIgnored,
     Mutation::StartOfTheNextTerm,
     Mutation::JointLeftBeforeItIsCommitted,
     Mutation::PreVoteByLength,

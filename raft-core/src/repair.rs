@@ -1,0 +1,111 @@
+//! The repair of a log that has lost durable entries to corruption.
+//!
+//! Raft's safety proof assumes that a member keeps what it has acknowledged. A member that has lost
+//! entries still knows its term, its vote, and the id of the last lost entry. Three rules restore
+//! the proof's assumptions (compare Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
+//! Storage", FAST 2018):
+//!
+//! 1. The member votes as if its log still ended in the last lost entry (§5.4.1), and does not
+//!    campaign while its log ends earlier.
+//! 2. The member commits only entries that a leader has verified since the restart. The loss may
+//!    include a truncation, so the remaining entries may differ from the acknowledged ones.
+//! 3. The member asks the leader to forget its earlier acknowledgements, so that ordinary
+//!    replication sends the lost entries again.
+
+use crate::message::{Body, NUMBER_MAX};
+use crate::mutation::bug;
+use crate::raft::{Core, Raft, Role};
+use crate::types::{EntryId, Index, MemberId, Term};
+
+/// As `prev` of a rejection: the follower withdraws every acknowledgement beyond the hint. No log
+/// has this index. A leader of version 0.1.1 or older only repeats its last append.
+pub(crate) const WITHDRAWN: Index = Index(NUMBER_MAX);
+
+/// A repair in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Repair {
+    /// The last entry that the log had before the corruption.
+    lost: EntryId,
+    /// The log matches a leader's log up to this index.
+    verified: Index,
+    /// The commit index in the first append since the restart. The repair lasts until the log has
+    /// reached it, because after a power cut `lost` may be earlier than the true end of the log.
+    leader_commit: Index,
+}
+
+impl Raft {
+    /// Tells a new core that its log ended in `last` before corruption removed entries from it. The
+    /// restored term and vote must be complete. Until a leader has replaced the entries, this
+    /// member does not campaign, and votes only for a candidate whose log is as up to date as
+    /// `last`.
+    ///
+    /// Call it at every start until an entry that is not older than `last` is committed here. It
+    /// has no effect after that, and for [`EntryId::ZERO`].
+    pub fn recall_loss(&mut self, last: EntryId) {
+        self.core.repair = Some(Repair { lost: last, verified: Index(0), leader_commit: Index(0) });
+        self.finish_repair();
+    }
+
+    /// Whether this member waits for a leader to replace lost entries: see
+    /// [`recall_loss`](Self::recall_loss).
+    #[must_use]
+    pub const fn is_repairing(&self) -> bool {
+        self.core.repair.is_some()
+    }
+
+    /// Ends the repair if the verified log is as up to date as the lost one, or this member leads.
+    pub(crate) fn finish_repair(&mut self) {
+        let Some(repair) = self.core.repair else { return };
+        let verified = self.core.verified();
+        let is_complete = self.core.log.id(verified).is_some_and(|id| id >= repair.lost)
+            && verified >= repair.leader_commit;
+        if is_complete || matches!(self.role, Role::Leader(_)) {
+            self.core.repair = None;
+        }
+    }
+
+    /// A follower holds only the entries up to `verified`, whatever it acknowledged before.
+    pub(crate) fn on_withdrawal(&mut self, from: MemberId, verified: Index) {
+        let next = self.core.log.last().index.next();
+        bug!(WithdrawalIgnored => return);
+        if let Some(progress) = self.progress(from).filter(|known| known.matched > verified) {
+            progress.restart(next);
+        }
+    }
+}
+
+impl Core {
+    /// The last entry that this member may have acknowledged, even if it is lost.
+    pub(crate) fn last_acknowledged(&self) -> EntryId {
+        bug!(LostEntriesIgnoredInElections => return self.log.last());
+        self.log.last().max(self.repair.map_or(EntryId::ZERO, |repair| repair.lost))
+    }
+
+    /// The highest index that a leader's commit index may commit without a consistency check.
+    pub(crate) fn verified(&self) -> Index {
+        let Some(repair) = self.repair else { return Index(u64::MAX) };
+        repair.verified.max(self.log.committed())
+    }
+
+    /// Records an accepted append: the log matches the leader's up to `matched`.
+    pub(crate) fn record_verified(&mut self, matched: Index, leader_commit: Index) {
+        let Some(repair) = &mut self.repair else { return };
+        // The append may have truncated entries that an earlier leader verified.
+        repair.verified = repair.verified.min(self.log.last().index).max(matched);
+        if repair.leader_commit == Index(0) {
+            repair.leader_commit = leader_commit;
+        }
+    }
+
+    /// Tells the leader how much of the log it may rely on. Sent for every heartbeat during a
+    /// repair, because the message may be lost, or overtaken by an old acknowledgement.
+    pub(crate) fn withdraw_acknowledgements(&mut self, leader: MemberId) {
+        if self.repair.is_some() {
+            let hint = EntryId::new(Term(0), self.verified());
+            self.answer(leader, Body::Rejected { prev: WITHDRAWN, hint });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
