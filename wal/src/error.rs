@@ -33,7 +33,8 @@ pub enum Error {
     /// Durable data are damaged. Nothing is cut off.
     #[error(
         "{segment} is damaged at byte {offset}, after entry {after}, in data that were durable: \
-         {reason}. Do not delete it; replace this member or restore its directory"
+         {reason}. Do not delete it; replace this member, restore a backup, or accept the loss of \
+         the later entries with a recovery"
     )]
     Damaged {
         /// The segment's file name.

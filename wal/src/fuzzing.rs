@@ -7,6 +7,8 @@ mod damage;
 mod model;
 #[cfg(test)]
 mod mutations;
+#[cfg(test)]
+mod salvage;
 
 use crate::append::Batch;
 use crate::disk::{Disk, memory::MemoryDisk};

@@ -102,7 +102,7 @@ fn compact(
 }
 
 /// Durably notes that the segments up to this one are dropped.
-fn note(disk: &dyn Disk, sequence: u32) -> Result<(), Error> {
+pub(crate) fn note(disk: &dyn Disk, sequence: u32) -> Result<(), Error> {
     let name = format!("given-up-{sequence:08x}.wal");
     match disk.create(&name, NOTE_BYTES) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {

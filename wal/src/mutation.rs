@@ -49,4 +49,6 @@ holm_raft_core::mutations! {
     SegmentWithoutTheVote,
     /// A sync leaves out the end of the segment before the current one.
     SyncForgetsTheSealed,
+    /// A log that ends before its sync point counts as intact, or as torn.
+    CommitNoteIgnored,
 }

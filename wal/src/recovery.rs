@@ -4,7 +4,8 @@
 //! found, and each says up to where the log was durable when it was written. If that is beyond the
 //! stop, durable bytes are damaged, and nothing is cut off. Otherwise nothing after the stop was
 //! ever acknowledged: it is a torn tail, which is zeroed durably before anything new is written, so
-//! that no later recovery takes it for records.
+//! that no later recovery takes it for records. No record proves the last sync, so the sync point
+//! in the commit note counts as proof too.
 
 use crate::disk::Disk;
 use crate::error::Error;
@@ -200,7 +201,7 @@ impl Replay {
 }
 
 /// Removes the spare files. Returns whether there were any.
-fn remove_spares(disk: &dyn Disk) -> Result<bool, Error> {
+pub(crate) fn remove_spares(disk: &dyn Disk) -> Result<bool, Error> {
     let mut names = disk.list().map_err(Error::io("listing", "the log's directory"))?;
     names.retain(|name| spare_number(name).is_some());
     for name in &names {

@@ -1,6 +1,7 @@
 //! Reads the segments without changing anything: `Replay`, with where and why reading stopped
 //! (`Cut`). `recovery`, `inspect` and `repair` use it.
 
+use crate::commit_note::Slots;
 use crate::disk::{Disk, File};
 use crate::error::Error;
 use crate::footer::Footer;
@@ -11,8 +12,10 @@ use crate::given_up::given_up;
 use crate::recovery::UNKNOWN;
 use crate::scan::Scanner;
 use crate::segment::{Segment, segment_name, segment_sequence};
+use crate::snapshots::snapshot_index;
 use crate::table::Table;
 use crate::wal::Options;
+use holm_raft_core::bug;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -75,6 +78,8 @@ impl Replay {
     /// the disk reports.
     pub(crate) fn of(disk: &dyn Disk, names: &[String], reading: Reading) -> Result<Self, Error> {
         let mut replay = Self { reading, ..Self::default() };
+        // Before the segments, because the log may be in use and grow meanwhile.
+        let slots = Slots::read(disk)?;
         let last = names.iter().rev().find_map(|name| segment_sequence(name));
         let noted = names.iter().filter(|name| given_up(name).is_some());
         replay.notes = noted.cloned().collect();
@@ -94,7 +99,37 @@ impl Replay {
             replay.read(disk, sequence)?;
         }
         replay.look_behind_the_last()?;
+        replay.compare_with_note(&slots, names);
         Ok(replay)
+    }
+
+    /// Notes a cut in durable data if the commit note proves that the log was longer.
+    fn compare_with_note(&mut self, slots: &Slots, names: &[String]) {
+        bug!(CommitNoteIgnored => return);
+        let (Some(identity), Some(table), Some(segment)) =
+            (&self.identity, &self.table, self.segments.back())
+        else {
+            return;
+        };
+        let (note, last, end) = (slots.newest(identity), table.last(), segment.end());
+        // Version 0.1.1 wrote no sync point. An entry may be committed by a snapshot that has not
+        // replaced the log yet, and a salvaged log is known to lack committed entries.
+        let snapshot = names.iter().filter_map(|name| snapshot_index(name)).max();
+        let lacks_committed = note.committed.index > last.index.max(snapshot.unwrap_or_default())
+            && note.committed > last.max(note.lost());
+        let synced = note.sync_point.unwrap_or_default().position;
+        let durable_end = if lacks_committed { synced.max(end + 1) } else { synced };
+        if durable_end > end {
+            self.durable_end = self.durable_end.max(durable_end);
+            self.cut.get_or_insert_with(|| Cut {
+                segment: segment.name(),
+                offset: segment.used,
+                position: end,
+                reason: "the log ends there, but it was longer",
+                missing: None,
+                is_torn: false,
+            });
+        }
     }
 
     fn read(&mut self, disk: &dyn Disk, sequence: u32) -> Result<(), Error> {

@@ -11,6 +11,7 @@ use crate::disk::{Disk, Job};
 use crate::error::Error;
 use crate::segment::is_full;
 pub use file::Snapshot;
+pub(crate) use file::snapshot_index;
 use file::{Unreadable, is_snapshot, is_unfinished, name_of};
 use holm_raft_core::{Chunk, EntryId, Index, Partial, SnapshotId, SnapshotMeta};
 use receive::{Receiving, Transfer, is_of_a_transfer};
@@ -41,6 +42,14 @@ struct Catalog {
     cleanup: Arc<Mutex<()>>,
 }
 
+/// Which snapshots are read at opening.
+#[derive(Clone, Copy)]
+enum Check {
+    /// From the newest to the first intact one, which must exist if there is any snapshot.
+    Newest,
+    All,
+}
+
 impl Snapshots {
     /// How many snapshots are kept: the newest, and the one before it in case the newest is
     /// damaged.
@@ -55,6 +64,24 @@ impl Snapshots {
     /// [`Error::SnapshotDamaged`] if there are snapshots but none is intact; [`Error::Version`] for
     /// one of another version; whatever the disk reports.
     pub fn open(disk: Arc<dyn Disk>) -> Result<(Self, Option<Snapshot>, Option<Partial>), Error> {
+        Self::open_by(disk, Check::Newest)
+    }
+
+    /// Like [`open`](Self::open), but checks the older snapshots too, and succeeds even if no
+    /// snapshot is intact. [`damaged`](Self::damaged) then names every corrupt one.
+    ///
+    /// # Errors
+    /// [`Error::Version`] for a snapshot of another version; whatever the disk reports.
+    pub fn open_checked(
+        disk: Arc<dyn Disk>,
+    ) -> Result<(Self, Option<Snapshot>, Option<Partial>), Error> {
+        Self::open_by(disk, Check::All)
+    }
+
+    fn open_by(
+        disk: Arc<dyn Disk>,
+        check: Check,
+    ) -> Result<(Self, Option<Snapshot>, Option<Partial>), Error> {
         let names = disk.list().map_err(Error::io("listing", "the snapshots' directory"))?;
         let ours =
             |name: &String| is_snapshot(name) || is_unfinished(name) || is_of_a_transfer(name);
@@ -65,6 +92,13 @@ impl Snapshots {
         }
         let mut damaged = Vec::new();
         let snapshot = newest_whole(&*disk, &names, &mut damaged)?;
+        match (check, &snapshot, damaged.first()) {
+            (Check::Newest, None, Some(name)) => {
+                return Err(Error::SnapshotDamaged { name: name.clone() });
+            }
+            (Check::All, Some(newest), _) => damaged.extend(corrupt_before(&*disk, &names, newest)),
+            _ => {}
+        }
         for name in names.iter().filter(|name| is_unfinished(name)) {
             disk.remove(name).map_err(Error::io("removing", name))?;
         }
@@ -84,6 +118,44 @@ impl Snapshots {
     #[must_use]
     pub fn damaged(&self) -> &[String] {
         &self.damaged
+    }
+
+    /// The last index of the newest corrupt snapshot that is still on the disk. Saving a snapshot up
+    /// to that index, or a later one, removes all corrupt ones.
+    #[must_use]
+    pub fn newest_corrupt(&self) -> Option<Index> {
+        lock(&self.shared).damaged.iter().filter_map(|name| snapshot_index(name)).max()
+    }
+
+    /// Removes all snapshots but the newest, durably. For a program that has replaced the history,
+    /// and must never fall back to the earlier one.
+    ///
+    /// # Errors
+    /// Whatever the disk reports.
+    pub fn remove_older(&self) -> Result<(), Error> {
+        let newest = lock(&self.shared).newest;
+        let names = self.disk.list().map_err(Error::io("listing", "the snapshots' directory"))?;
+        for name in names.iter().filter(|name| snapshot_index(name).is_some_and(|it| it < newest)) {
+            self.disk.remove(name).map_err(Error::io("removing", name))?;
+        }
+        self.disk.sync_directory().map_err(Error::io("syncing", "the snapshots' directory"))
+    }
+
+    /// A job for [`Disk::run`] that checks the data of an open snapshot again. It fails with
+    /// `InvalidData` if they are newly found corrupt: see [`newest_corrupt`](Self::newest_corrupt).
+    #[must_use = "nothing is checked until the job has run"]
+    pub fn verify_job(&self, snapshot: &Snapshot) -> Job {
+        let (shared, snapshot) = (Arc::clone(&self.shared), snapshot.clone());
+        Box::new(move || {
+            let is_intact = crc32fast::hash(&snapshot.data) == snapshot.id().checksum;
+            let (name, mut catalog) = (name_of(&snapshot.meta.last), lock(&shared));
+            if is_intact || catalog.damaged.contains(&name) {
+                return Ok(());
+            }
+            let error = io::Error::new(io::ErrorKind::InvalidData, format!("{name} is corrupt"));
+            catalog.damaged.push(name);
+            Err(error)
+        })
     }
 
     /// A job for [`Disk::run`] that saves the snapshot. When it has succeeded, the snapshot is
@@ -249,7 +321,9 @@ fn add(disk: &dyn Disk, shared: &Mutex<Catalog>, last: &EntryId) -> io::Result<(
     };
     let old = whole.len().saturating_sub(Snapshots::KEPT);
     // The other job may be removing the same files.
-    damaged.iter().chain(&whole[..old]).try_for_each(|name| remove_if_there(disk, name))
+    damaged.iter().chain(&whole[..old]).try_for_each(|name| remove_if_there(disk, name))?;
+    lock(shared).damaged.retain(|other| *other > name);
+    Ok(())
 }
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -273,10 +347,18 @@ fn newest_whole(
             Err(Unreadable::Damaged) => damaged.push(name.clone()),
         }
     }
-    match damaged.first() {
-        Some(name) => Err(Error::SnapshotDamaged { name: name.clone() }),
-        None => Ok(None),
-    }
+    Ok(None)
+}
+
+/// The names of the snapshots before this one that are corrupt or unreadable, newest first.
+fn corrupt_before(disk: &dyn Disk, names: &[String], newest: &Snapshot) -> Vec<String> {
+    let newest = name_of(&newest.meta.last);
+    let is_corrupt = |name: &&String| match disk.open(name) {
+        Ok(file) => matches!(file::read(&*file), Err(Unreadable::Damaged | Unreadable::Io(_))),
+        Err(_) => false,
+    };
+    let older = names.iter().rev().filter(|name| is_snapshot(name) && **name < newest);
+    older.filter(is_corrupt).cloned().collect()
 }
 
 /// Returns the snapshot with its data in the mapped file.

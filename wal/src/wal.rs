@@ -125,12 +125,7 @@ impl Wal {
         if Self::exists(&*disk)? {
             return Err(Error::Exists);
         }
-        match disk.remove(Self::UNFINISHED) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(Error::io("removing", Self::UNFINISHED)(error));
-            }
-            _ => {}
-        }
+        Self::remove_unfinished(&*disk)?;
         let file = make(&*disk, Self::UNFINISHED, options.segment_bytes)?;
         let state = Checkpoint::default();
         let header = Header { identity, sequence: 1, base: 0, behind: Behind::Zeroes };
@@ -141,6 +136,14 @@ impl Wal {
         disk.sync_directory().map_err(Error::io("syncing the directory of", &name))?;
         let table = Table::new(&state).expect("an empty state is no contradiction");
         Ok(Self::of(disk, options, identity, VecDeque::from([segment]), table, &[]))
+    }
+
+    /// Removes the file of a segment whose creation a crash has interrupted, if there is one.
+    pub(crate) fn remove_unfinished(disk: &dyn Disk) -> Result<(), Error> {
+        match disk.remove(Self::UNFINISHED) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(Error::io("removing", Self::UNFINISHED)),
+        }
     }
 
     /// From now on writes a footer file for each full segment, so that

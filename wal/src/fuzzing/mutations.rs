@@ -2,7 +2,7 @@
 //! must be reported. Without a bug nothing must be found.
 
 use super::crash::{Ended, live};
-use super::damage;
+use super::{damage, salvage};
 use crate::disk::sim::Lie;
 use crate::mutation::{self, Mutation};
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
@@ -43,6 +43,9 @@ fn hunt(mutation: Option<Mutation>, histories: u64) -> Found {
         }
         if let Err(error) = attempt(&|| damage::tell(seed).map(|()| Ended::Whole)) {
             return Found::By(format!("damage {seed}: {error}"));
+        }
+        if let Err(error) = attempt(&|| salvage::survives(seed).map(|()| Ended::Whole)) {
+            return Found::By(format!("salvage {seed}: {error}"));
         }
     }
     Found::Not { reached }

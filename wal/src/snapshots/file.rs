@@ -81,6 +81,12 @@ pub(super) fn is_snapshot(name: &str) -> bool {
     name.starts_with("snapshot-") && name.ends_with(".holm")
 }
 
+/// The index of the last entry that the snapshot with this file name covers.
+pub(crate) fn snapshot_index(name: &str) -> Option<Index> {
+    let digits = name.strip_prefix("snapshot-")?.get(..16).filter(|_| is_snapshot(name))?;
+    u64::from_str_radix(digits, 16).ok().map(Index)
+}
+
 pub(super) fn is_unfinished(name: &str) -> bool {
     name.starts_with("snapshot-") && name.ends_with(".holm.new")
 }
