@@ -55,7 +55,7 @@ use crate::cluster::members::IncarnationNumber;
 pub use crate::cluster::note::CallFailed;
 use crate::cluster::note::Overview;
 use crate::cluster::placement::Placement;
-use crate::cluster::status::Status;
+use crate::cluster::status::{Role, Status};
 use crate::config::Config;
 use crate::config::edges::Edges;
 use crate::config::measures::Measures;
@@ -97,7 +97,7 @@ pub(crate) struct Driver {
     pub(crate) transport: Transport,
     pub(crate) inbound: mpsc::Receiver<Inbound>,
     pub(crate) requests: mpsc::Receiver<DriverRequest>,
-    /// At most one sync, one save and one store are under way, so this holds at most three.
+    /// At most one job of each kind is in flight, so this holds at most four events.
     pub(crate) disk_events: (mpsc::UnboundedSender<DiskEvent>, mpsc::UnboundedReceiver<DiskEvent>),
     /// Messages that wait until a write is durable.
     pub(crate) held: VecDeque<AfterSync>,
@@ -351,11 +351,13 @@ impl Driver {
         let formed = !self.raft.configuration().is_empty();
         let role = match (stop, formed) {
             (Some(_), _) => "stopped",
+            _ if self.raft.has_diverged() => Role::Diverged.name(),
+            _ if self.raft.is_repairing() => Role::Repairing.name(),
             (None, false) => self.formation.name(),
             (None, true) => core.role,
         };
-        if core.role != self.status.borrow().role && formed {
-            tracing::info!(node = self.config.node, "{core}");
+        if role != self.status.borrow().role && formed {
+            self.log_role(role, &core);
         }
         let last = core.last.index.0;
         let leader = core.leader.map(|leader| leader.node.0);

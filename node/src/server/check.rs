@@ -4,7 +4,7 @@
 use super::file::ServeConfig;
 use super::serve::ServeError;
 use holm_runtime::config::edges::Edges;
-use holm_runtime::config::{Config, Start, Storage};
+use holm_runtime::config::{Start, Storage};
 use holm_runtime::state::store::Store;
 use holm_runtime::storage::open::{self, OpenError};
 use holm_wal::UnchangedDisk;
@@ -13,8 +13,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
-/// How often a damaged log is read before that is reported: a running member may have removed a
-/// segment that was just listed.
+/// How often a corrupt storage is read before that is reported: a running member may have removed a
+/// file that was just listed.
 const ATTEMPTS: usize = 3;
 
 /// Says whether a member with this configuration can start, and what is in its data directory.
@@ -41,18 +41,25 @@ pub(super) fn check(config: ServeConfig, start: Start) -> Result<String, ServeEr
         }
     };
     let mut attempts = 1;
-    let last = loop {
+    let checked = loop {
         match open::check(&config, &edges, Store::default()) {
-            Err(OpenError::Log(_)) if attempts < ATTEMPTS => attempts += 1,
-            result => break result.map_err(|error| start_error(error, &config))?,
+            Err(OpenError::Log(_) | OpenError::Corrupt(_)) if attempts < ATTEMPTS => attempts += 1,
+            Ok(found) if !found.corrupt_snapshots.is_empty() && attempts < ATTEMPTS => {
+                attempts += 1
+            }
+            result => break result.map_err(|error| ServeError::of(error, &config.storage))?,
         }
     };
-    let held = match last {
+    let held = match checked.last {
         Some(last) => format!("{held}, up to entry {last}"),
         None if config.storage == Storage::Memory => held,
         None => "it has no log yet".to_owned(),
     };
-    Ok(format!("member {node} of cluster {cluster} can start: its files are sound, and {held}\n"))
+    let files = match checked.corrupt_snapshots.join(", ") {
+        none if none.is_empty() => "its files are sound".to_owned(),
+        names => format!("a start replaces the corrupt {names}"),
+    };
+    Ok(format!("member {node} of cluster {cluster} can start: {files}, and {held}\n"))
 }
 
 /// Fails if this user may not make files in the folder, or not open the lock that is there.
@@ -72,16 +79,4 @@ fn check_permissions(folder: &Path, lock: &Path) -> io::Result<()> {
 #[cfg(windows)]
 fn check_permissions(_folder: &Path, _lock: &Path) -> io::Result<()> {
     Ok(())
-}
-
-/// The error of a start. Unlike this check, a start can repair damage from other members.
-fn start_error(error: OpenError, config: &Config) -> ServeError {
-    let is_damaged = matches!(error, OpenError::Log(holm_wal::Error::Damaged { .. }));
-    match ServeError::of(error, &config.storage) {
-        ServeError::Log(why) if is_damaged && config.topology.members.len() > 1 => {
-            let first = "a start first asks the other members for the damaged entries";
-            ServeError::Log(format!("{why}; {first}"))
-        }
-        error => error,
-    }
 }

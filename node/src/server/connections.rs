@@ -9,7 +9,7 @@ mod stream;
 mod tests;
 
 use super::descriptors;
-use super::http::{Caller, Direct, Gate};
+use super::http::{Caller, Direct, Gate, Repairing};
 use super::limits::counted;
 use crate::web::answer::Problem;
 use axum::http::StatusCode;
@@ -38,12 +38,19 @@ const CLOSING_BYTES_MAX: u64 = 64 * 1024;
 /// What all connections share.
 #[derive(Clone)]
 pub(super) struct HttpServer {
-    pub(super) http: Direct,
+    pub(super) http: Routes,
     pub(super) gate: Arc<Gate>,
     /// The TLS settings for new connections; `None` without TLS.
     pub(super) tls: Option<watch::Receiver<Arc<ServerConfig>>>,
     /// True once the member has to stop.
     pub(super) stop: watch::Receiver<bool>,
+}
+
+/// What answers the requests.
+#[derive(Clone)]
+pub(super) enum Routes {
+    Member(Direct),
+    Repairing(Repairing),
 }
 
 impl HttpServer {

@@ -22,6 +22,7 @@ mod once;
 mod openapi;
 pub(in crate::server) mod page;
 mod rendezvous;
+mod repairing;
 mod session_keys;
 mod shares;
 mod since;
@@ -36,6 +37,7 @@ pub use gate::{Gate, Guarded};
 use holm_runtime::node::Node;
 use holm_runtime::state::store::Store;
 pub(in crate::server) use host::KnownHosts;
+pub(in crate::server) use repairing::Repairing;
 
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};

@@ -1,11 +1,12 @@
 //! `holm serve`: [`serve`] runs one member until a signal stops it or it stops by itself.
 
-use super::connections::HttpServer;
+use super::connections::{HttpServer, Routes};
 use super::control::{Control, requests_max};
 use super::file::{HttpOptions, ServeConfig, Storage};
-use super::http::{Direct, Gate, Guarded};
+use super::http::{Direct, Gate, Guarded, Repairing};
 use super::member_thread::{MemberThread, ThreadLayout};
 use super::reload::Reload;
+use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::config::stop::Stop;
 use holm_runtime::config::{self, Config, Listen, Start};
@@ -13,6 +14,8 @@ use holm_runtime::node::Node;
 use holm_runtime::state::store::Store;
 use holm_runtime::storage::open::{JOIN_INSTEAD, OpenError};
 use rustix::io::Errno;
+use rustls::ServerConfig;
+use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -60,21 +63,22 @@ pub(super) async fn serve(
     let thread = thread.map_err(|error| ServeError::Start(format!("no thread: {error}")))?;
     let config = config.into_config(start);
     let requests_max = requests_max(config.tick * config.election_ticks.saturating_mul(2));
-    let opened = open(&thread, config, stop.clone()).await?;
+    let is_open = serving.tokens.is_empty() && serving.guarded == Guarded::No;
+    let gate = Gate::new(serving.tokens, serving.guarded, serving.limits);
+    let layout = http_options.thread_layout;
+    let gate = Arc::new(http_options.apply(gate, http_bound));
+    let tls = serving.tls.map(watch::Sender::new);
+    let interface = (&http, &gate, tls.as_ref().map(watch::Sender::subscribe));
+    let opened = open(&thread, config, interface, stop.clone()).await?;
     let Some(node) = opened else { return Ok(()) };
     match listen_at {
         Some(address) => tracing::info!("member {number} is listening for members on {address}"),
         None => tracing::info!("member {number} only dials: it does not listen for members"),
     }
     tracing::info!("member {number} is listening for HTTP on {scheme}://{http_at}");
-
-    let is_open = serving.tokens.is_empty() && serving.guarded == Guarded::No;
     if is_open && !http_here {
         tracing::warn!("HTTP needs no token here: everybody who can reach it may do everything");
     }
-    let gate = Gate::new(serving.tokens, serving.guarded, serving.limits);
-    let layout = http_options.thread_layout;
-    let gate = Arc::new(http_options.apply(gate, http_bound));
     if let Some(page) = page_at {
         node.system.has_page_at(page);
     }
@@ -83,7 +87,6 @@ pub(super) async fn serve(
         Some(options) => http_routes.behind_points(node.clone(), options).await,
         None => http_routes,
     };
-    let tls = serving.tls.map(watch::Sender::new);
     let reloading = Reload {
         node: &node,
         gate: Arc::clone(&gate),
@@ -93,7 +96,7 @@ pub(super) async fn serve(
     };
     let tls = tls.map(|tls| tls.subscribe());
     let ending = http_routes.clone();
-    let server = HttpServer { http: http_routes, gate, tls, stop: stop.clone() };
+    let server = HttpServer { http: Routes::Member(http_routes), gate, tls, stop: stop.clone() };
     let result = tokio::select! {
         served = serve_http(server, http, &thread, layout) => served,
         () = end_requests(stop, &ending, requests_max) => {
@@ -118,19 +121,42 @@ fn page_at(scheme: &str, http: &str, bound: SocketAddr, address: Option<&str>) -
     Some(format!("{scheme}://{host}:{}", bound.port()))
 }
 
-/// Opens the member, or returns nothing if it is told to stop meanwhile. A member with a damaged
-/// log waits here until the others have sent what is missing.
+/// The HTTP listener, the gate and the TLS settings.
+type Interface<'a> = (&'a TcpListener, &'a Arc<Gate>, Option<watch::Receiver<Arc<ServerConfig>>>);
+
+/// Opens the member, or returns nothing if it is told to stop meanwhile. A member with a corrupt
+/// log may wait here for its peers.
 async fn open(
     thread: &MemberThread,
     config: Config,
+    interface: Interface<'_>,
     mut stop: watch::Receiver<bool>,
 ) -> Result<Option<Node<Store>>, ServeError> {
     let storage = config.storage.clone();
+    let (progress, status) = watch::channel(Status::default());
     let node = tokio::select! {
-        node = thread.run(Node::open(config, Store::default())) => node,
+        node = thread.run(Node::open_reporting(config, Store::default(), progress)) => node,
         _ = stop.wait_for(|stop| *stop) => return Ok(None),
+        // This arm ends only if the member does not wait, or the listener can't be shared.
+        Some(never) = serve_during_repair(interface, status.clone()) => match never {},
     };
-    node.map(Some).map_err(|error| ServeError::of(error, &storage))
+    let refusal = status.borrow().stopped.clone().map(OpenError::Corrupt);
+    node.map(Some).map_err(|error| ServeError::of(refusal.unwrap_or(error), &storage))
+}
+
+/// Serves health and status once the member waits for a repair. Dropping the future closes the
+/// connections, so that their clients reconnect to the running member.
+async fn serve_during_repair(
+    (http, gate, tls): Interface<'_>,
+    mut status: watch::Receiver<Status>,
+) -> Option<Infallible> {
+    status.changed().await.ok()?;
+    let listener = socket2::SockRef::from(http).try_clone().ok()?;
+    let listener = TcpListener::from_std(listener.into()).ok()?;
+    let http = Routes::Repairing(Repairing { gate: Arc::clone(gate), status });
+    let (_serving, stop) = watch::channel(false);
+    HttpServer { http, gate: Arc::clone(gate), tls, stop }.serve(listener).await;
+    None
 }
 
 impl ServeError {
@@ -143,6 +169,9 @@ impl ServeError {
                     _ => "",
                 };
                 Self::Log(format!("data_dir {}: {error}{mend}", path.display()))
+            }
+            (OpenError::Corrupt(why), config::Storage::Disk(path)) => {
+                Self::Log(format!("data_dir {}: {why}", path.display()))
             }
             (OpenError::Storage(why), config::Storage::Disk(path)) => {
                 Self::Start(format!("data_dir {}: {}", path.display(), with_flags(why)))
@@ -214,8 +243,10 @@ async fn serve_http(
         server.serve(http).await;
         return Ok(());
     }
-    let http_routes = server.http.with_slow_runtime(Handle::current());
-    let server = HttpServer { http: http_routes, ..server };
+    let mut server = server;
+    if let Routes::Member(routes) = server.http {
+        server.http = Routes::Member(routes.with_slow_runtime(Handle::current()));
+    }
     let moved = async move {
         let http = TcpListener::from_std(http.into_std()?)?;
         server.serve(http).await;

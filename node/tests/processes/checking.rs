@@ -14,7 +14,7 @@ use std::time::Duration;
 const STUCK: Duration = Duration::from_secs(60);
 
 /// The exit code and the whole output.
-fn check(config: &Path, more: &[&str]) -> (Option<i32>, String) {
+pub(crate) fn check(config: &Path, more: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holm"));
     command.args(["serve", "--check", "--config"]).arg(config).args(more);
     let output = command.stdin(Stdio::null()).output().expect("it ran");

@@ -12,6 +12,7 @@ mod cluster;
 mod command_line;
 mod compaction;
 mod config_errors;
+mod corruption;
 mod couriers;
 mod full_disk;
 mod hanging_disk;

@@ -15,7 +15,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_holm");
 /// How long to wait for something that has to happen.
 const STUCK: Duration = Duration::from_secs(60);
 
-fn recover(cluster: &Cluster, id: u64, words: &[&str]) -> Output {
+pub(crate) fn recover(cluster: &Cluster, id: u64, words: &[&str]) -> Output {
     let config = cluster.folder().join(format!("node{id}")).join("holm.toml");
     let mut command = Command::new(PROGRAM);
     for (name, _) in std::env::vars_os() {
@@ -26,12 +26,12 @@ fn recover(cluster: &Cluster, id: u64, words: &[&str]) -> Output {
     command.arg("recover").arg("--config").arg(config).args(words).output().expect("it ran")
 }
 
-fn said(output: &Output) -> String {
+pub(crate) fn said(output: &Output) -> String {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     format!("{}{}", text(&output.stdout), text(&output.stderr))
 }
 
-async fn add(cluster: &Cluster, id: u64, by: i64) -> i64 {
+pub(crate) async fn add(cluster: &Cluster, id: u64, by: i64) -> i64 {
     let ask = Ask::add("hits", by, Some(holm::server::client::random_key()));
     let endpoint = [cluster.endpoint(id).clone()];
     let answer = cluster.client().ask_until_answered(&endpoint, &ask, STUCK).await.unwrap();

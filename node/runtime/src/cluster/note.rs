@@ -67,7 +67,8 @@ pub(crate) struct Overview {
 pub(crate) struct RepairOffer {
     /// Whether the member leads, and all these entries are committed.
     pub(crate) committed: bool,
-    /// The entry before them in that member's log.
+    /// The entry before them in that member's log. In an empty offer, the last entry of that log;
+    /// zero from version 0.1.1 and older.
     pub(crate) before: EntryId,
     pub(crate) entries: Vec<Entry>,
 }

@@ -44,7 +44,7 @@ pub struct Status {
     /// formed.
     pub epoch: Option<String>,
     /// The name of its [`role`](Self::role): `waiting`, `forming`, `follower`, `pre-candidate`,
-    /// `candidate`, `leader` or `stopped`.
+    /// `candidate`, `leader`, `repairing`, `diverged` or `stopped`.
     pub role: String,
     /// Its term.
     pub term: u64,
@@ -110,16 +110,22 @@ pub enum Role {
     Stopped,
     /// A role that this version does not know.
     Unknown,
+    /// Its log has lost entries to corruption, and it waits for its peers to replace them.
+    Repairing,
+    /// Its committed log contradicts the leader's, so it refuses linearizable reads and proposals.
+    Diverged,
 }
 
 impl Role {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::Waiting,
         Self::Forming,
         Self::Follower,
         Self::PreCandidate,
         Self::Candidate,
         Self::Leader,
+        Self::Repairing,
+        Self::Diverged,
         Self::Stopped,
     ];
 
@@ -133,6 +139,8 @@ impl Role {
             Self::PreCandidate => "pre-candidate",
             Self::Candidate => "candidate",
             Self::Leader => "leader",
+            Self::Repairing => "repairing",
+            Self::Diverged => "diverged",
             Self::Stopped => "stopped",
             Self::Unknown => "unknown",
         }

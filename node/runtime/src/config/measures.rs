@@ -84,6 +84,13 @@ impl Presented {
     }
 }
 
+/// The kind of file in which corruption was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Corrupt {
+    Log,
+    Snapshot,
+}
+
 /// The counters and histograms that the node records in.
 #[derive(Debug)]
 pub struct Measures {
@@ -93,6 +100,8 @@ pub struct Measures {
     snapshots_installed: AtomicU64,
     /// By [`Presented`].
     refused: [AtomicU64; Presented::ALL.len()],
+    /// By [`Corrupt`].
+    corruptions: [AtomicU64; 2],
     dropped: Mutex<Dropped>,
     turns: Histogram,
     turn_inputs: Histogram,
@@ -113,6 +122,7 @@ impl Default for Measures {
             proposals_failed: AtomicU64::new(0),
             snapshots_installed: AtomicU64::new(0),
             refused: Default::default(),
+            corruptions: Default::default(),
             dropped: Mutex::default(),
             turns: Histogram::of(&MICROS),
             turn_inputs: Histogram::of(&COUNTS),
@@ -137,6 +147,16 @@ impl Measures {
 
     pub(crate) fn refused(&self, presented: Presented) {
         self.refused[presented as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn found(&self, corrupt: Corrupt) {
+        self.corruptions[corrupt as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How often corruption was found, by the kind of file.
+    pub(crate) fn corruptions(&self) -> [(&'static str, u64); 2] {
+        [("log", Corrupt::Log), ("snapshot", Corrupt::Snapshot)]
+            .map(|(name, kind)| (name, self.corruptions[kind as usize].load(Ordering::Relaxed)))
     }
 
     /// Records a turn that ends now.

@@ -16,6 +16,7 @@ const NOTES_MAX: u8 = 2;
 pub(crate) enum DiskEvent {
     Synced(io::Result<()>),
     SnapshotSaved(io::Result<()>),
+    SnapshotVerified(io::Result<()>),
     ChunksStored(io::Result<()>),
 }
 
@@ -89,8 +90,8 @@ impl Driver {
     /// Starts a sync, if there is something to sync and none is under way. The same job notes the
     /// commit index, which saves waking another thread.
     pub(super) fn start_sync(&mut self) {
-        if let Some(job) = self.wal.begin_sync() {
-            let sync = self.measures.timed(Measures::syncs, job.into_job());
+        if let Some(job) = self.committed.note.begin_sync(&mut self.wal) {
+            let sync = self.measures.timed(Measures::syncs, job);
             let job = match self.commit_note() {
                 Some(note) => Box::new(move || note().and_then(|()| sync())),
                 None => sync,
@@ -128,6 +129,7 @@ impl Driver {
                 self.start_sync();
             }
             DiskEvent::SnapshotSaved(result) => self.snapshot_saved(result)?,
+            DiskEvent::SnapshotVerified(result) => self.snapshot_verified(result),
             DiskEvent::ChunksStored(result) => self.chunks_stored(result)?,
         }
         Ok(())

@@ -19,14 +19,14 @@ use crate::state::system;
 use crate::storage::links::{
     Links, addresses_of_file, members_of, peers, peers_of_file, transport_config,
 };
+use crate::storage::open::corruption::find_or_repair;
 use crate::storage::open::{
-    OpenError, OpenedStorage, core, is_formed, recovered, restore, restored, system_state,
+    OpenError, OpenedStorage, core, is_formed, restore, restored, system_state,
 };
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::Tracked;
-use holm_raft_core::{Boot, Configuration, MemberId, Raft, WriteNumber};
+use holm_raft_core::{Boot, Configuration, Index, MemberId, Raft, WriteNumber};
 use holm_transport::{Stranger, Transport};
-use holm_wal::CommitNote;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -63,14 +63,14 @@ pub(crate) type Make = Box<dyn FnOnce(Arc<system::Shared>) -> Box<dyn AnyReplica
 pub(crate) fn start(
     config: Config,
     edges: Edges,
-    forming: Forming,
+    opening: (Forming, watch::Sender<Status>),
     replica: Make,
 ) -> Pin<Box<dyn Future<Output = Result<Started, OpenError>> + Send>> {
     Box::pin(async move {
         let disk = Arc::new(Tracked::new(edges.disk));
         let (stopping, stopped) = watch::channel(None);
         let edges = Edges { disk: disk.clone(), ..edges };
-        match open(config, edges, forming, replica, stopped).await {
+        match open(config, edges, opening, replica, stopped).await {
             Ok((driver, started)) => {
                 super::task::spawn(driver, disk, stopping);
                 Ok(started)
@@ -86,18 +86,18 @@ pub(crate) fn start(
 pub(super) async fn open(
     mut config: Config,
     edges: Edges,
-    forming: Forming,
+    (forming, progress): (Forming, watch::Sender<Status>),
     replica: Make,
     stopped: watch::Receiver<Option<Stop>>,
 ) -> Result<(Driver, Started), OpenError> {
     config.check().map_err(OpenError::Config)?;
-    let (found, repaired) = find(&mut config, &edges, forming).await?;
+    let measures = Arc::<Measures>::default();
+    let (found, repaired) = find(&mut config, &edges, forming, (&measures, &progress)).await?;
     let member = found.wal.identity().member;
     let boot = Boot(edges.entropy.draw());
     let mut raft = core(&config, member, boot, edges.entropy.draw(), &found)?;
-    let committed = recall(&edges, &found, &mut raft);
+    found.note.recall(&mut raft);
     let promise = PromiseRecord::open(&edges.disk, &mut raft)?;
-    let measures = Arc::<Measures>::default();
     let (system, applying) = replicated(replica, (&config, &edges), &found, &raft, &measures)?;
     let ((transport, inbound), access) = match repaired {
         // The links that repaired the log go on, with the members of the file.
@@ -116,9 +116,9 @@ pub(super) async fn open(
         edges,
         me: member,
         boot,
+        committed: CommitNotes::new(found.note, raft.glance().committed),
         raft,
         wal: found.wal,
-        committed,
         promise,
         tail: Tail::default(),
         ready: holm_raft_core::Ready::default(),
@@ -160,24 +160,18 @@ async fn find(
     config: &mut Config,
     edges: &Edges,
     forming: Forming,
+    (measures, progress): (&Measures, &watch::Sender<Status>),
 ) -> Result<(OpenedStorage, Option<Links>), OpenError> {
     if forming == Forming::AsConfigured {
-        return recovered(config, edges).await;
+        return find_or_repair(config, edges, measures, progress).await;
     }
     // With `Bootstrap`, the storage of a formed cluster would be refused.
     config.start = Start::Join;
-    let (found, repaired) = recovered(config, edges).await?;
+    let (found, repaired) = find_or_repair(config, edges, measures, progress).await?;
     if !is_formed(&found)? {
         config.start = Start::Bootstrap;
     }
     Ok((found, repaired))
-}
-
-/// Tells the core which entries are known to be committed.
-fn recall(edges: &Edges, found: &OpenedStorage, raft: &mut Raft) -> CommitNotes {
-    let note = CommitNote::open(Arc::clone(&edges.disk), found.wal.identity());
-    note.found().iter().for_each(|last| raft.recall_commit(*last));
-    CommitNotes::new(note, raft.glance().committed)
 }
 
 /// The replicated state of the newest snapshot, and the task that applies the log to it.
@@ -189,10 +183,14 @@ fn replicated(
     measures: &Arc<Measures>,
 ) -> Result<(Arc<system::Shared>, Applying), OpenError> {
     let system = system_state(config, edges, raft.configuration());
-    system.starts_on(restored(found)?.last);
+    // Entries that are lost here may have been applied before the restart.
+    let lost_commit =
+        found.note.found().first().filter(|committed| **committed > raft.glance().last);
+    let lost_commit = lost_commit.map_or(Index(0), |committed| committed.index);
+    system.starts_on(restored(found)?.last.max(lost_commit));
     let mut replica = replica(Arc::clone(&system));
     let applied = restore(&mut *replica, found.snapshot.as_ref())?;
-    let reached = (applied, raft.glance().committed);
+    let reached = (applied, raft.glance().committed.max(lost_commit));
     let (clock, measures) = (Arc::clone(&edges.clock), Arc::clone(measures));
     Ok((system, Applying::start(replica, reached, clock, measures)))
 }

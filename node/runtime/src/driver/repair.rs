@@ -9,7 +9,8 @@ use std::ops::RangeInclusive;
 impl Driver {
     pub(super) fn on_repair_request(&self, from: MemberId, missing: RangeInclusive<Index>) {
         let first = *missing.start();
-        let offer = self.repair_offer(first, *missing.end()).unwrap_or_default();
+        let offer = self.repair_offer(first, *missing.end()).filter(|it| !it.entries.is_empty());
+        let offer = offer.unwrap_or(RepairOffer { before: self.wal.last(), ..Default::default() });
         tracing::info!(
             node = self.config.node,
             to = %from,

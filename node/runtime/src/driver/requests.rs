@@ -208,8 +208,10 @@ impl Driver {
             DriverRequest::Propose(proposal) if self.health.is_full() => {
                 proposal.reply.fail(Failed::DiskFull);
             }
-            // This member would be gone before it could answer.
-            DriverRequest::Propose(proposal) if self.shutdown.is_some() => {
+            // This member would be gone before it could answer, or would never apply the entry.
+            DriverRequest::Propose(proposal)
+                if self.shutdown.is_some() || self.raft.has_diverged() =>
+            {
                 proposal.reply.fail(Failed::Refused);
             }
             DriverRequest::Propose(proposal) => self.batching.proposals.push(proposal),

@@ -6,12 +6,14 @@
 //! that is committed is never truncated, so the member must still have it. Whenever a member
 //! reconnects, it is asked for its status: that is newer than what it is compared with, however the
 //! network delays or repeats messages. A torn tail was never acknowledged, and a wiped disk or
-//! a member in memory is another incarnation, so none of them counts as a rollback.
+//! a member in memory is another incarnation, so none of them counts as a rollback. Neither does a
+//! member that is repairing a corrupt log: it knows what it has lost, and votes accordingly.
 
 use super::Driver;
 use super::rpc::RpcCaller;
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::note::{Call, CallFailed, Overview};
+use crate::cluster::status::Role;
 use crate::config::stop::Stop;
 use bytes::Bytes;
 use holm_raft_core::{Ballot, Body, Configuration, Event, Index, MemberId, Message, NodeId};
@@ -75,7 +77,7 @@ struct StatusHead {
     incarnation: IncarnationNumber,
     _formed: bool,
     _epoch: Option<String>,
-    _role: String,
+    role: String,
     term: u64,
     _leader: Option<u64>,
     _commit: u64,
@@ -206,6 +208,22 @@ impl Driver {
         }
     }
 
+    /// Logs a change of the role in the status.
+    pub(super) fn log_role(&self, role: &str, core: &holm_raft_core::Status) {
+        let node = self.config.node;
+        tracing::info!(node, "{core}");
+        if role == Role::Diverged.name() {
+            tracing::error!(
+                node,
+                committed = core.committed.0,
+                "this member's committed log contradicts the leader's: a member that ran on an \
+                 older copy of its disk has helped to elect that leader. This member refuses \
+                 linearizable reads and writes. Take a backup from it if its data are needed, then \
+                 empty its storage and replace it (`holm members replace {node}`)"
+            );
+        }
+    }
+
     /// A member has reconnected: does it still have what it acknowledged?
     pub(super) fn check_rollback(&mut self, member: MemberId) {
         self.rollbacks.begin_check(member, self.ticks);
@@ -228,7 +246,8 @@ impl Driver {
         }
         self.rollbacks.learn(overview, members, glance.committed.0);
         let matched = overview.matched.get(&self.me.node).copied().unwrap_or(0);
-        let lacks_some = members.contains(self.me) && matched > glance.last.index.0;
+        let lacks_some =
+            members.contains(self.me) && matched > glance.last.index.0 && !self.raft.is_repairing();
         self.rollbacks.overviews = if lacks_some { self.rollbacks.overviews + 1 } else { 0 };
         if self.rollbacks.overviews < OVERVIEWS {
             return Ok(());
@@ -272,6 +291,11 @@ impl Driver {
 
     fn on_status(&mut self, member: MemberId, status: &[u8]) {
         match postcard::take_from_bytes::<StatusHead>(status) {
+            // It is asked again until the repair has ended.
+            Ok((status, _)) if status.role == Role::Repairing.name() => {
+                self.rollbacks.found.remove(&member);
+                self.rollbacks.begin_check(member, self.ticks + ASK_TICKS);
+            }
             Ok((status, _)) if status.incarnation.0 == member.incarnation.0 => {
                 let position = LowerBound { term: status.term, index: status.last };
                 if let Some(why) = self.rollbacks.compare(member, position, self.ticks) {
@@ -373,7 +397,7 @@ mod tests {
             (crate::config::edges::Edges::in_memory(), crate::state::store::Store::default());
         let make = |own| Box::new(Replica::new(state, own)) as Box<dyn AnyReplica>;
         let stopped = tokio::sync::watch::channel(None).1;
-        let forming = super::super::open::Forming::AsConfigured;
+        let forming = (super::super::open::Forming::AsConfigured, Default::default());
         let opened =
             super::super::open::open(config, edges, forming, Box::new(make), stopped).await;
         let (mut driver, _started) = opened.unwrap();

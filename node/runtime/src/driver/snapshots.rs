@@ -4,14 +4,14 @@
 
 use super::disk::DiskEvent;
 use super::{Driver, log_failed};
-use crate::config::measures::Measures;
+use crate::config::measures::{Corrupt, Measures};
 use crate::config::stop::Stop;
 use crate::state::applier::Copied;
 use crate::state::replica::plain_bytes;
 use crate::storage::run_job;
 use bytes::Bytes;
 use holm_raft_core::{
-    Body, Chunk, EntryId, Event, MemberId, Message, NodeId, SnapshotId, SnapshotMeta, Term,
+    Body, Chunk, EntryId, Event, Index, MemberId, Message, NodeId, SnapshotId, SnapshotMeta, Term,
 };
 use holm_wal::{Snapshot, Snapshots};
 use std::collections::BTreeMap;
@@ -34,6 +34,10 @@ pub(crate) struct SnapshotTraffic {
     pub(super) files: Snapshots,
     /// The newest durable one.
     pub(super) newest: Option<Snapshot>,
+    /// The last index of the newest corrupt one.
+    corrupt: Option<Index>,
+    /// Whether a job checks a snapshot that was sent: one at a time.
+    is_verifying: bool,
     taking: Take,
     /// None is taken before this tick, as the last one failed.
     not_before: u64,
@@ -98,7 +102,18 @@ impl SnapshotTraffic {
     pub(crate) fn new(files: Snapshots, newest: Option<Snapshot>) -> Self {
         let (incoming, outgoing) = (Vec::new(), BTreeMap::new());
         let (taking, store) = (Take::Idle, StoreJob::Idle);
-        Self { files, newest, taking, not_before: 0, incoming, store, outgoing }
+        let (corrupt, is_verifying) = (files.newest_corrupt(), false);
+        Self {
+            files,
+            newest,
+            corrupt,
+            is_verifying,
+            taking,
+            not_before: 0,
+            incoming,
+            store,
+            outgoing,
+        }
     }
 
     /// The index of the newest durable one; 0 if there is none.
@@ -109,7 +124,10 @@ impl SnapshotTraffic {
     /// The chunk that the core names, or one of the newest snapshot if the named one is gone.
     fn chunk(&mut self, to: NodeId, named: Option<SnapshotId>, offset: u64, max: u64) -> Chunk {
         let known = self.outgoing.get(&to);
-        if let Some(outgoing) = known.filter(|outgoing| Some(outgoing.snapshot.id()) == named) {
+        // A transfer that starts over takes the newest snapshot, since the old one may be corrupt.
+        let continues =
+            |outgoing: &&SentSnapshot| Some(outgoing.snapshot.id()) == named && offset > 0;
+        if let Some(outgoing) = known.filter(continues) {
             return outgoing.chunk(offset, max);
         }
         // Chunks of the snapshot before this one may still be queued.
@@ -125,8 +143,8 @@ impl SnapshotTraffic {
 }
 
 impl Driver {
-    /// Takes a snapshot when the settings ask for one, and the log has grown in proportion to the
-    /// last one.
+    /// Takes a snapshot when the settings ask for one and the log has grown in proportion to the
+    /// last one, or to replace a corrupt one.
     pub(super) fn take_snapshot(&mut self) -> Result<(), Stop> {
         let last = self.applying.sent;
         let since = last.0.saturating_sub(self.snapshots.index());
@@ -134,7 +152,8 @@ impl Driver {
         let enough = (since >= self.config.snapshot_entries
             || bytes >= self.config.snapshot_log_bytes)
             && newest.as_ref().is_none_or(|newest| bytes >= log_bytes_min(newest));
-        let due = since > 0 && enough && self.ticks >= self.snapshots.not_before;
+        let replaces = self.snapshots.corrupt.is_some_and(|corrupt| last >= corrupt);
+        let due = since > 0 && (enough || replaces) && self.ticks >= self.snapshots.not_before;
         if self.snapshots.taking != Take::Idle || !due {
             return Ok(());
         }
@@ -204,6 +223,7 @@ impl Driver {
         }
         result.map_err(|error| snapshot_failed(&error))?;
         let saved = self.snapshots.files.saved().expect("the job has saved it");
+        self.snapshots.corrupt = self.snapshots.files.newest_corrupt();
         if self.snapshots.index() >= saved.meta.last.index.0 {
             return Ok(());
         }
@@ -277,6 +297,7 @@ impl Driver {
         self.applying.restore(snapshot.clone());
         self.waiting.skipped(last);
         self.snapshots.newest = Some(snapshot);
+        self.snapshots.corrupt = self.snapshots.files.newest_corrupt();
         self.serve_reads();
         Ok(())
     }
@@ -293,8 +314,29 @@ impl Driver {
             let last = chunk.meta.last;
             tracing::info!(node = self.config.node, %to, %last, "offering a snapshot");
         }
+        if chunk.end() == chunk.length {
+            self.verify_sent_snapshot(to.node);
+        }
         let body = Body::Snapshot(chunk.into());
         self.send_message(Message { from: self.me, to, term, body });
+    }
+
+    /// Checks a snapshot that was sent completely. If its file has become corrupt, the follower
+    /// would refuse it again and again.
+    fn verify_sent_snapshot(&mut self, to: NodeId) {
+        if !std::mem::replace(&mut self.snapshots.is_verifying, true) {
+            let job = self.snapshots.files.verify_job(&self.snapshots.outgoing[&to].snapshot);
+            self.edges.disk.run(job, self.reports(DiskEvent::SnapshotVerified));
+        }
+    }
+
+    pub(super) fn snapshot_verified(&mut self, result: io::Result<()>) {
+        self.snapshots.is_verifying = false;
+        if let Err(error) = result {
+            tracing::error!(node = self.config.node, "{error}; a new snapshot will replace it");
+            self.measures.found(Corrupt::Snapshot);
+            self.snapshots.corrupt = self.snapshots.files.newest_corrupt();
+        }
     }
 
     /// Before each tick: keeps the core from sending a chunk again while its first copy is still

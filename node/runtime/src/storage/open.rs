@@ -1,11 +1,11 @@
 //! Opening a storage: a start recovers what it holds, or creates a new log.
 
 mod check;
+pub(crate) mod corruption;
 mod repair;
 
-pub use check::check;
+pub use check::{Checked, check};
 
-use super::links::Links;
 use crate::cluster::digest::digest;
 use crate::cluster::member_info::epoch_of;
 use crate::config::edges::Edges;
@@ -14,10 +14,13 @@ use crate::state::applier::AnyReplica;
 use crate::state::system;
 use holm_raft_core as raft;
 use holm_raft_core::{
-    Boot, Configuration, Incarnation, Index, MemberId, NodeId, Partial, Raft, Restored, bug,
+    Boot, Configuration, EntryId, Incarnation, Index, MemberId, NodeId, Partial, Raft, Restored,
+    bug,
 };
 use holm_transport as transport;
-use holm_wal::{Identity, Lasts, Options, Recovered, Snapshot, Snapshots, Wal};
+use holm_wal::{
+    CommitNote, Error, Identity, Lasts, Options, Recovered, Salvage, Snapshot, Snapshots, Wal,
+};
 use std::sync::Arc;
 
 /// Why a node could not be opened. Unless the message says otherwise, nothing was changed.
@@ -48,6 +51,9 @@ pub enum OpenError {
     /// The transport refused its settings.
     #[error(transparent)]
     Transport(#[from] transport::Error),
+    /// A check of the storage has found corruption. The message says what a start does about it.
+    #[error("{0}")]
+    Corrupt(String),
 }
 
 /// Advice for when a cluster can't be formed. The binary substitutes its own flag.
@@ -56,11 +62,20 @@ pub const JOIN_INSTEAD: &str = "open it with `Start::Join`";
 /// An opened storage.
 pub(crate) struct OpenedStorage {
     pub(crate) wal: Wal,
+    pub(crate) note: CommitNote,
     pub(crate) snapshots: Snapshots,
     pub(super) recovered: Option<Recovered>,
     pub(crate) snapshot: Option<Snapshot>,
     /// A partly received snapshot from a leader.
     receiving: Option<Partial>,
+}
+
+impl OpenedStorage {
+    /// The last entry of the log, and of the log before it was salvaged, if it still lacks entries.
+    pub(crate) fn loss(&self) -> Option<(EntryId, EntryId)> {
+        let snapshot = self.snapshot.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.meta.last);
+        Some((self.wal.last().max(snapshot), self.note.lost())).filter(|(kept, lost)| kept < lost)
+    }
 }
 
 /// The edges of a node with this storage.
@@ -71,22 +86,6 @@ pub fn edges(storage: &Storage) -> Result<Edges, OpenError> {
     match storage {
         Storage::Disk(path) => Ok(Edges::in_directory(path)?),
         Storage::Memory => Ok(Edges::in_memory()),
-    }
-}
-
-/// Opens the storage. If its log is damaged, repairs it first with the help of the other members,
-/// and returns the links to them for further use.
-pub(crate) async fn recovered(
-    config: &mut Config,
-    edges: &Edges,
-) -> Result<(OpenedStorage, Option<Links>), OpenError> {
-    match find(config, edges) {
-        // Nothing was changed yet. Only the repair reads the whole log.
-        Err(OpenError::Log(holm_wal::Error::Damaged { .. })) => {
-            let links = repair::repair(config, edges).await?;
-            Ok((find(config, edges)?, links))
-        }
-        found => Ok((found?, None)),
     }
 }
 
@@ -119,35 +118,56 @@ pub(crate) fn restore(
     Ok(meta.last.index)
 }
 
+/// Whether the storage has no log, and the commit note does not show that it had entries.
+pub(crate) fn is_empty(config: &Config, edges: &Edges) -> Result<bool, Error> {
+    if Wal::exists(&*edges.disk)? {
+        return Ok(false);
+    }
+    match Salvage::plan(&edges.disk, Options { segment_bytes: config.segment_bytes }, None) {
+        Ok(old) => Ok(old.lost().is_none() || !corruption::is_own(config, old.identity())),
+        Err(Error::Absent) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// Creates a log with a new incarnation in an empty storage.
+fn create(config: &Config, edges: &Edges, options: Options) -> Result<OpenedStorage, OpenError> {
+    let mut incarnation = Incarnation(edges.entropy.draw());
+    bug!(MemoryComesBackAsBefore =>
+        if edges.disk.lasts() == Lasts::AsLongAsTheProcess { incarnation.0 = config.node });
+    let member = MemberId::new(NodeId(config.node), incarnation);
+    let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
+    let mut wal = Wal::create(Arc::clone(&edges.disk), options, identity)?;
+    if config.verify_log == VerifyLog::Tail {
+        wal.keep_footers();
+    }
+    let (snapshots, snapshot, receiving) = Snapshots::open(Arc::clone(&edges.disk))?;
+    if snapshot.is_some() {
+        let what = "this storage holds a snapshot but no log; restore the log, or empty it";
+        return Err(OpenError::Storage(what.into()));
+    }
+    let note = CommitNote::of(&wal)?;
+    Ok(OpenedStorage { wal, note, snapshots, recovered: None, snapshot, receiving })
+}
+
 /// Opens the storage. If it is empty, creates a log with a new incarnation.
 pub(crate) fn find(config: &Config, edges: &Edges) -> Result<OpenedStorage, OpenError> {
     let options = Options { segment_bytes: config.segment_bytes };
     // The log files hold the hash of the name.
     let cluster = digest(config.cluster.as_bytes());
-    if !Wal::exists(&*edges.disk)? {
-        let mut incarnation = Incarnation(edges.entropy.draw());
-        bug!(MemoryComesBackAsBefore =>
-            if edges.disk.lasts() == Lasts::AsLongAsTheProcess { incarnation.0 = config.node });
-        let member = MemberId::new(NodeId(config.node), incarnation);
-        let identity = Identity { cluster, member };
-        let mut wal = Wal::create(Arc::clone(&edges.disk), options, identity)?;
-        if config.verify_log == VerifyLog::Tail {
-            wal.keep_footers();
-        }
-        let (snapshots, snapshot, receiving) = Snapshots::open(Arc::clone(&edges.disk))?;
-        if snapshot.is_some() {
-            let what = "this storage holds a snapshot but no log; restore the log, or empty it";
-            return Err(OpenError::Storage(what.into()));
-        }
-        return Ok(OpenedStorage { wal, snapshots, recovered: None, snapshot, receiving });
+    if is_empty(config, edges)? {
+        return create(config, edges, options);
     }
     let disk = Arc::clone(&edges.disk);
     let (wal, recovered) = match config.verify_log {
         VerifyLog::All => Wal::open(disk, options)?,
         VerifyLog::Tail => Wal::open_fast(disk, options)?,
     };
-    let (snapshots, snapshot, receiving) = Snapshots::open(Arc::clone(&edges.disk))?;
-    recovered.check_snapshot(snapshot.as_ref().map(|snapshot| &snapshot.meta))?;
+    let (snapshots, snapshot, receiving) = Snapshots::open_checked(Arc::clone(&edges.disk))?;
+    let corrupt =
+        snapshots.damaged().first().map(|name| Error::SnapshotDamaged { name: name.clone() });
+    let reaches_back = recovered.check_snapshot(snapshot.as_ref().map(|snapshot| &snapshot.meta));
+    reaches_back.map_err(|missing| corrupt.unwrap_or(missing))?;
     if recovered.identity.cluster != cluster {
         let what = format!(
             "this storage belongs to another cluster than {}; correct cluster, or choose another \
@@ -170,10 +190,11 @@ pub(crate) fn find(config: &Config, edges: &Edges) -> Result<OpenedStorage, Open
             node,
             segment = torn.segment,
             offset = torn.offset,
-            "cut off what a crash left behind the last whole record; it was never acknowledged"
+            "cut off a torn tail: a crash interrupted a write that is not known to be durable"
         );
     }
-    let found = OpenedStorage { wal, snapshots, recovered: Some(recovered), snapshot, receiving };
+    let (note, recovered) = (CommitNote::of(&wal)?, Some(recovered));
+    let found = OpenedStorage { wal, note, snapshots, recovered, snapshot, receiving };
     if config.start == Start::Bootstrap && is_formed(&found)? {
         let what = format!(
             "this storage holds member {node} of cluster {} already; {JOIN_INSTEAD}",
@@ -186,7 +207,8 @@ pub(crate) fn find(config: &Config, edges: &Edges) -> Result<OpenedStorage, Open
 
 /// Whether the storage belongs to a cluster.
 pub(crate) fn is_formed(found: &OpenedStorage) -> Result<bool, OpenError> {
-    Ok(!restored(found)?.configurations.is_empty() || found.snapshot.is_some())
+    let had_entries = found.snapshot.is_some() || found.note.lost() != EntryId::ZERO;
+    Ok(had_entries || !restored(found)?.configurations.is_empty())
 }
 
 /// The core, as it continues from this storage.

@@ -1,12 +1,15 @@
 //! Recovery after a majority of the voters is lost for good: [`Recovery`] makes one stopped member
 //! the only voter. All entries in its log are kept, committed or not. Entries that only the lost
-//! members had are lost, even if they were acknowledged.
+//! members had are lost, even if they were acknowledged. A recovery also accepts the loss of
+//! entries to corruption.
 //!
 //! This replaces the log by a snapshot, at a far higher index (`index_jump.rs`) and in a term in
 //! which nobody else can have led, and writes a file beside the log that says what was done. The
 //! snapshot's configuration has a new epoch, which each handshake checks, and random incarnations
 //! for the other members. So an old member that comes back is refused: it has to come back with an
 //! empty storage and be readmitted ([`Readmit`](crate::members::Change)).
+
+mod survivor;
 
 use crate::cluster::member_info::{MemberInfo, epoch_of, next_epoch};
 use crate::config::Config;
@@ -15,26 +18,29 @@ use crate::config::time::after;
 use crate::state::replica::epoch_start::EpochStart;
 use crate::storage::index_jump::next_index;
 use crate::storage::links::{addresses_of_file, peers, transport_config};
-use crate::storage::open::{OpenError, OpenedStorage, core, find};
+use crate::storage::open::OpenError;
+use crate::storage::open::corruption::describe_loss;
 use crate::storage::{append, save_epoch_start};
 use holm_raft_core::quorum::{Tally, tally};
 use holm_raft_core::{
-    Boot, Configuration, EntryId, HardState, Incarnation, Index, LogStart, Member, MemberId,
+    Configuration, EntryId, HardState, Incarnation, Index, LogStart, Member, MemberId,
     SnapshotMeta, Standing,
 };
 use holm_transport::{Epoch, Inbound, Transport};
-use holm_wal::{Batch, Disk, Snapshots, Wal};
+use holm_wal::{Batch, Disk};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::time::Duration;
+use survivor::{Files, Survivor};
 use tokio::time::sleep_until;
 
 /// A recovery that was checked, but has not changed anything yet.
 pub struct Recovery {
     edges: Edges,
-    wal: Wal,
-    snapshots: Snapshots,
+    files: Files,
+    /// The last entry that was durable, if corruption has removed it.
+    lost: Option<EntryId>,
     hard_state: HardState,
     /// The end of the old log, and the state there.
     end: LogStart,
@@ -164,9 +170,8 @@ impl Recovery {
         patience: Duration,
     ) -> Result<Self, RecoverError> {
         let node = config.node;
-        let Some((storage, configuration)) = open(&config, &edges)? else {
-            return Err(RecoverError::Empty { node });
-        };
+        let survivor = Survivor::read(&config, &edges)?.ok_or(RecoverError::Empty { node })?;
+        let Survivor { me, configuration, term, end, state, lost, files } = survivor;
         let known = || configuration.members().map(|(member, _)| member.id.node.0);
         if let Some(stranger) = members.iter().find(|id| !known().any(|known| known == **id)) {
             let known = Ids(known().collect());
@@ -175,12 +180,13 @@ impl Recovery {
         if !members.contains(&node) {
             return Err(RecoverError::WithoutItself { node });
         }
-        let me = storage.wal.identity().member;
-        let mut there = BTreeSet::from([me]);
+        // A member that has lost entries may be unable to elect a leader.
+        let own = lost.is_none().then_some(me);
+        let mut there = BTreeSet::from_iter(own);
         let quorum = |there: &BTreeSet<MemberId>| is_quorum(&configuration, there);
         if !quorum(&there) {
             let found = reachable(&mut config, &edges, me, &configuration, patience, |found| {
-                quorum(&found.iter().copied().chain([me]).collect())
+                quorum(&found.iter().copied().chain(own).collect())
             });
             there.extend(found.await?);
         }
@@ -190,9 +196,8 @@ impl Recovery {
         if quorum(&there) {
             return Err(RecoverError::Quorum { voters: Ids(voters), there: Ids(there_vote) });
         }
-        let (end, state) = final_state(&storage).map_err(OpenError::Log)?;
-        let (OpenedStorage { wal, snapshots, .. }, last) = (storage, end.id);
-        let term = wal.hard_state().term.max(last.term).next();
+        let last = end.id;
+        let term = term.max(last.term).next();
         let epoch = next_epoch(epoch_of(&configuration), edges.entropy.draw());
         let next =
             recovered_configuration(&configuration, (me, epoch), members, || edges.entropy.draw());
@@ -208,23 +213,19 @@ impl Recovery {
             drops: others().filter(|id| !members.contains(id)).collect(),
         };
         let hard_state = HardState { term, vote: Some(me) };
-        Ok(Self {
-            edges,
-            wal,
-            snapshots,
-            hard_state,
-            end,
-            state,
-            configuration: next,
-            me,
-            prospect,
-        })
+        Ok(Self { edges, files, lost, hard_state, end, state, configuration: next, me, prospect })
     }
 
     /// What the recovery will do, and what may be lost.
     #[must_use]
     pub const fn prospect(&self) -> &Prospect {
         &self.prospect
+    }
+
+    /// Says which entries the member has lost to corruption, if any. The recovery accepts that loss.
+    #[must_use]
+    pub fn corruption(&self) -> Option<String> {
+        self.lost.map(|lost| format!("The log is corrupt. {}.\n", describe_loss(self.end.id, lost)))
     }
 
     /// Carries out the recovery. On return everything is durable and the member can be started.
@@ -241,6 +242,7 @@ impl Recovery {
         let id = EntryId::new(self.hard_state.term, index.ok_or(RecoverError::IndexesExhausted)?);
         let name = format!("recovery-{:016x}-{:016x}.txt", id.index.0, id.term.0);
         let said = format!("{}Written: snapshot {id}, by member {}.\n", self.prospect, self.me);
+        let said = self.corruption().unwrap_or_default() + &said;
         let disk = &*self.edges.disk;
         note(disk, &name, said.as_bytes()).map_err(|source| {
             RecoverError::Write(holm_wal::Error::Io {
@@ -254,28 +256,18 @@ impl Recovery {
 
     /// The snapshot is the commit point: after a crash, a start prefers it to the older log.
     async fn replace_log(self, last: EntryId) -> Result<(), holm_wal::Error> {
-        let Self { edges, mut wal, snapshots, hard_state, end, state, configuration, .. } = self;
+        let Self { edges, files, hard_state, end, state, configuration, .. } = self;
         let disk = &edges.disk;
+        let (mut wal, snapshots) = files.open(disk)?;
         append(disk, &mut wal, &Batch { hard_state: Some(hard_state), ..Batch::default() }).await?;
         let meta =
             SnapshotMeta { last, time: end.time, configuration, configuration_index: last.index };
         let compact = Some(meta.log_start());
         save_epoch_start(disk, &snapshots, meta, state).await?;
-        append(disk, &mut wal, &Batch { compact, ..Batch::default() }).await
+        append(disk, &mut wal, &Batch { compact, ..Batch::default() }).await?;
+        // If the new snapshot becomes corrupt, an older one would bring back the old epoch.
+        snapshots.remove_older()
     }
-}
-
-/// The last entry in a storage, committed or not, and the state after it.
-fn final_state(storage: &OpenedStorage) -> Result<(LogStart, EpochStart), holm_wal::Error> {
-    let base = storage.snapshot.as_ref().map(|snapshot| (&snapshot.meta, &snapshot.data));
-    let start = base.map_or_else(LogStart::default, |(meta, _)| meta.log_start());
-    let (wal, mut entries) = (&storage.wal, Vec::new());
-    // After a crash during an installation, the log does not lead to the snapshot and is obsolete.
-    if wal.term(start.id.index) == Some(start.id.term) {
-        entries = wal.entries(start.id.index.next()..=wal.last().index, u64::MAX)?;
-    }
-    let end = entries.last().map_or(start, |entry| LogStart { id: entry.id, time: entry.time });
-    Ok((end, EpochStart::new(base, entries)))
 }
 
 /// Writes the recovery report, replacing that of an earlier attempt.
@@ -314,22 +306,6 @@ fn recovered_configuration(
 fn is_quorum(configuration: &Configuration, there: &BTreeSet<MemberId>) -> bool {
     let votes = configuration.voters().map(|voter| (voter.id.node, there.contains(&voter.id)));
     tally(configuration, &votes.collect()) == Tally::Won
-}
-
-/// Opens the log of a member that does not run, with the newest configuration in it, committed or
-/// not. Returns nothing if there is none.
-fn open(
-    config: &Config,
-    edges: &Edges,
-) -> Result<Option<(OpenedStorage, Configuration)>, OpenError> {
-    config.check().map_err(OpenError::Config)?;
-    if !Wal::exists(&*edges.disk)? {
-        return Ok(None);
-    }
-    let found = find(config, edges)?;
-    let member = found.wal.identity().member;
-    let configuration = core(config, member, Boot(0), 0, &found)?.configuration().clone();
-    Ok((!configuration.is_empty()).then_some((found, configuration)))
 }
 
 /// Connects to the other members, sends nothing, and returns which can be reached. Ends when these

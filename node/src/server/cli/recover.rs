@@ -38,6 +38,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let config = config.into_config(Start::Join);
     let edges = edges(&config.storage)?;
     let plan = Recovery::plan(config, edges.clone(), &args.members, args.wait).await?;
+    print(plan.corruption().unwrap_or_default().as_bytes())?;
     print(plan.prospect().to_string().as_bytes())?;
     warn_of_clock(plan.prospect().last, &edges);
     if !args.yes {

@@ -6,7 +6,7 @@ mod links;
 use super::client::request_json;
 use super::{ClientArgs, Failure, Output};
 use crate::server::client::{Ask, Endpoint};
-use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};
+use holm_runtime::cluster::status::{DiskState, MemberStatus, Role, Status};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -135,6 +135,17 @@ fn as_table(views: &[StatusView]) -> String {
     epochs(&mut text, &statuses);
     for status in statuses.values().filter(|status| status.disk.state != DiskState::Ok) {
         line(&mut text, &format!("member {}: disk {}", status.node, status.disk));
+    }
+    for status in statuses.values() {
+        let state = match status.role() {
+            Role::Repairing => "has lost entries to corruption, and waits for the other members",
+            Role::Diverged => {
+                "has diverged: its log contradicts the leader's, so it refuses reads and writes; \
+                 empty its data_dir and run `holm members replace` for it"
+            }
+            _ => continue,
+        };
+        links::wrapped(&mut text, &format!("member {} {state}", status.node));
     }
     for (who, status) in views {
         if let Err(error) = status {

@@ -3,7 +3,7 @@
 //! the same JSON as every other refusal.
 
 use super::stream::{Activity, TimedStream, Timeouts};
-use super::{HttpServer, close};
+use super::{HttpServer, Routes, close};
 use crate::server::http::Caller;
 use crate::server::limits::{HEAD_BYTES_MAX, HEADERS_MAX};
 use crate::web::answer::Problem;
@@ -67,7 +67,11 @@ impl HttpServer {
             shared.request_began();
             request.extensions_mut().insert(caller);
             let request: Request = request.map(Body::new);
-            let (mut answer, state) = (http.answer(request), Arc::clone(&shared));
+            let mut answer = match &http {
+                Routes::Member(http) => http.answer(request),
+                Routes::Repairing(http) => Box::pin(std::future::ready(http.answer(&request))),
+            };
+            let state = Arc::clone(&shared);
             poll_fn(move |cx| {
                 let answer = ready!(answer.as_mut().poll(cx));
                 let body = |inner| AnswerBody { inner, state: Arc::clone(&state) };

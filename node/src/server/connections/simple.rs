@@ -4,8 +4,8 @@
 //!
 //! Nothing is refused here. The first other request, and all after it, go to hyper unchanged.
 
-use super::HttpServer;
 use super::stream::TimedStream;
+use super::{HttpServer, Routes};
 use crate::server::http::Caller;
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
@@ -31,6 +31,7 @@ impl HttpServer {
         stream: &mut TimedStream<I>,
         caller: Caller,
     ) -> Option<Vec<u8>> {
+        let Routes::Member(http) = &self.http else { return Some(Vec::new()) };
         let (mut input, mut output) = (Vec::with_capacity(BYTES_MAX), Output::default());
         let mut request = Request::new(Body::empty());
         request.extensions_mut().insert(caller);
@@ -47,7 +48,7 @@ impl HttpServer {
             let Some((body, end)) = parse(&input, &mut request) else { return Some(input) };
             let response = {
                 // Pinned here, since `select!` would copy it.
-                let answering = pin!(self.http.answer_frequent(&mut request, body));
+                let answering = pin!(http.answer_frequent(&mut request, body));
                 let Some(answering) = answering.as_pin_mut() else { return Some(input) };
                 input.drain(..end);
                 stream.state.request_began();

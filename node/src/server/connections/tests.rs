@@ -30,6 +30,7 @@ impl Member {
         let node = Node::open(config, Store::default()).await.expect("it opens");
         let (gate, stop) = (Arc::new(gate), watch::Sender::new(false));
         let http = Direct::new(Arc::clone(&gate), node.clone());
+        let http = super::Routes::Member(http);
         Self { server: HttpServer { http, gate, tls: None, stop: stop.subscribe() }, node, stop }
     }
 

@@ -3,6 +3,7 @@
 
 use super::App;
 use super::input::Query;
+use super::observe::diverged;
 use super::since::Since;
 use super::waits::Wait;
 use crate::web::answer::{Problem, index_header, json_answer};
@@ -10,6 +11,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use base64ct::{Base64, Encoding};
+use holm_runtime::cluster::status::Role;
 use holm_runtime::courier::Refusal;
 use holm_runtime::node::reading::{Consistency, ReadOptions, Seen};
 use holm_runtime::state::store::Store;
@@ -83,6 +85,10 @@ pub(super) async fn changes(
     let query = Query::parse(query.as_deref(), &known)?;
     let (wanted, since) = (query.wanted()?, query.since()?);
     let ReadOptions { consistency, timeout } = query.read_options()?;
+    // Changes after `since` come from the local state, without a read index.
+    if consistency != Consistency::Local && app.node.status().borrow().role() == Role::Diverged {
+        return Err(diverged(app.node.number()));
+    }
     let (within, now) = (timeout.unwrap_or_else(|| app.node.request_timeout()), Instant::now());
     let confirm_at = now + within.saturating_sub(CONFIRM_MAX.min(within / 4));
     let (of, until, floor) = (query.of(), now + within, since.as_ref().map_or(0, |it| it.floor));

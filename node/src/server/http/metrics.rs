@@ -64,11 +64,13 @@ impl Metrics {
         measured: &Measured,
         answered: &Distribution,
         refused: &BTreeMap<&'static str, u64>,
+        corruptions: &[(&str, u64)],
         couriers: &[Summary],
     ) -> String {
         let mut text = Text::default();
         member::states(&mut text, status);
         member::work(&mut text, status, measured);
+        member::corruptions(&mut text, corruptions);
         member::durations(&mut text, measured, answered);
         peers::reached(&mut text, status, measured);
         peers::links(&mut text, status);

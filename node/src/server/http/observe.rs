@@ -11,6 +11,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use holm_runtime::cluster::status;
 use holm_runtime::node::Node;
 use holm_runtime::node::reading::{Consistency, ReadOptions};
 use serde_json::{Value, json};
@@ -23,6 +24,18 @@ const KNOWN: &[&str] = &["timeout_ms"];
 const CLUSTER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long the metrics wait for the state.
 const STATE_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Why a member that is repairing its log serves no request.
+pub(super) fn repairing(node: u64) -> Problem {
+    let hint = "ask another member; start all members, since one of them has the lost entries";
+    Problem::unavailable(format!("member {node} is repairing its corrupt log"), hint)
+}
+
+/// Why a member that has diverged serves no request.
+pub(super) fn diverged(node: u64) -> Problem {
+    let detail = format!("member {node} has diverged: its log contradicts the leader's");
+    Problem::unavailable(detail, "ask another member; empty this one's data_dir and replace it")
+}
 
 pub(super) async fn status(
     State(app): State<App>,
@@ -75,7 +88,11 @@ pub(super) async fn views(app: &App, within: Duration) -> Vec<Value> {
 
 pub(super) async fn live(RawQuery(query): RawQuery) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), KNOWN)?.timeout()?;
-    Ok(json_answer(StatusCode::OK, &json!({ "health": "live" })))
+    Ok(live_answer())
+}
+
+pub(super) fn live_answer() -> Response {
+    json_answer(StatusCode::OK, &json!({ "health": "live" }))
 }
 
 pub(super) async fn openapi(RawQuery(query): RawQuery) -> Result<Response, Problem> {
@@ -90,6 +107,8 @@ pub(super) async fn ready(
     Query::parse(query.as_deref(), KNOWN)?.timeout()?;
     let status = app.node.status().borrow().clone();
     match status.leader {
+        _ if status.role() == status::Role::Repairing => Err(repairing(status.node)),
+        _ if status.role() == status::Role::Diverged => Err(diverged(status.node)),
         Some(leader) => {
             let body = json!({ "health": "ready", "node": status.node, "role": status.role,
                 "leader": leader });
@@ -118,6 +137,7 @@ pub(super) async fn metrics(
     // The other metrics matter most when the state is busy or has stopped.
     let options = ReadOptions { consistency: Consistency::Local, timeout: Some(STATE_WAIT_MAX) };
     let couriers = couriers::summaries(&app, options).await.unwrap_or_default();
-    let text = app.metrics.text(&status, &measured, &answered, &app.gate.refused(), &couriers);
+    let (refused, corruptions) = (app.gate.refused(), app.node.corruptions());
+    let text = app.metrics.text(&status, &measured, &answered, &refused, &corruptions, &couriers);
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
 }

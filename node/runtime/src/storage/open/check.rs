@@ -1,5 +1,6 @@
 //! [`check`] does what a start does before it contacts other members.
 
+use super::corruption::{Diagnosis, describe_loss, is_corruption};
 use super::{OpenError, core, find, restore, restored, system_state};
 use crate::StateMachine;
 use crate::config::Config;
@@ -8,15 +9,34 @@ use crate::state::replica::Replica;
 use crate::storage::links::peers;
 use holm_raft_core::{Boot, Index};
 
-/// Reads the log and the newest snapshot as a start would, and returns the index of the last entry,
-/// if there is one.
+/// A storage on which a member can start.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Checked {
+    /// The index of the last entry, if there is one.
+    pub last: Option<Index>,
+    /// The file names of corrupt snapshots that the log or another snapshot makes unnecessary.
+    pub corrupt_snapshots: Vec<String>,
+}
+
+/// Reads the log and the snapshots as a start would.
+///
+/// # Errors
+/// [`OpenError::Corrupt`] if the log needs a repair, even if a start would do that.
 pub fn check<S: StateMachine>(
     config: &Config,
     edges: &Edges,
     state: S,
-) -> Result<Option<Index>, OpenError> {
+) -> Result<Checked, OpenError> {
     config.check().map_err(OpenError::Config)?;
-    let found = find(config, edges)?;
+    let found = match find(config, edges) {
+        Err(OpenError::Log(error)) if is_corruption(&error) => {
+            return Err(OpenError::Corrupt(
+                Diagnosis::of(config, edges, error)?.explanation(config),
+            ));
+        }
+        found => found?,
+    };
     let me = found.wal.identity().member;
     let raft = core(config, me, Boot(1), 1, &found)?;
     let configuration = raft.configuration();
@@ -25,5 +45,12 @@ pub fn check<S: StateMachine>(
     if configuration.contains(me) {
         peers(config, configuration)?;
     }
-    Ok(Some(restored(&found)?.last).filter(|last| last.0 > 0))
+    if let Some((kept, lost)) = found.loss() {
+        let loss = describe_loss(kept, lost);
+        return Err(OpenError::Corrupt(format!(
+            "the log was corrupt. {loss}; a leader replaces them"
+        )));
+    }
+    let last = Some(restored(&found)?.last).filter(|last| last.0 > 0);
+    Ok(Checked { last, corrupt_snapshots: found.snapshots.damaged().to_vec() })
 }

@@ -1,21 +1,18 @@
-//! Repairs a damaged log before the member starts. The member asks the others for the damaged
-//! entries. It takes only entries that are proved to be the same as its own were, or that the
-//! current leader says are committed. Until then it neither votes nor acknowledges anything. A log
-//! whose hard state may be damaged is not repaired: a member that may have forgotten its vote
-//! counts as one that lost its disk.
+//! Repairs corrupt entries in place before the member starts. The member asks its peers for them.
+//! It takes only entries that are proved to be the same as its own were, or that the current leader
+//! says are committed. Until then it neither votes nor acknowledges anything.
 
 use super::OpenError;
-use crate::cluster::digest::digest;
+use super::corruption::is_own;
 use crate::cluster::note::{Note, RepairOffer};
 use crate::config::Config;
 use crate::config::edges::Edges;
 use crate::storage::links::{Links, peers_of_file, transport_config};
 use holm_raft_core::{Entry, EntryId, Index, MemberId, NodeId};
 use holm_transport::{Epoch, Inbound, Transport};
-use holm_wal::{Disk, Error, Identity, Options, Proof, Repair, Snapshots, Wal};
+use holm_wal::{Disk, Error, Proof, Repair, Wal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 
@@ -24,63 +21,57 @@ const ASK_INTERVAL: Duration = Duration::from_millis(500);
 /// The most bytes of entries that are kept from one member.
 const OFFERED_BYTES_MAX: u64 = 256 << 20;
 
-/// Repairs a damaged log if other members may have the missing entries. This takes as long as they
-/// need: the member can't start without them.
-pub(super) async fn repair(config: &mut Config, edges: &Edges) -> Result<Option<Links>, OpenError> {
-    let cluster = digest(config.cluster.as_bytes());
-    let is_mine = |found: Identity| found.cluster == cluster && found.member.node.0 == config.node;
-    let mut damage = Wal::damage(&*edges.disk);
-    if give_up(config, edges, is_mine)? {
-        tracing::warn!(
-            node = config.node,
-            "the log was damaged where the newest snapshot has all that stood there; the log \
-             begins behind the snapshot now"
-        );
-        damage = Wal::damage(&*edges.disk);
-    }
-    // Opening the log reports all other errors.
-    let Ok(Some(damage)) = damage else { return Ok(None) };
-    let identity = damage.identity();
-    let others = peers_of_file(config);
-    if !is_mine(identity) || others.is_empty() {
-        return Ok(None);
-    }
-    let nodes: Vec<NodeId> = others.iter().map(|peer| peer.node).collect();
-    // The epoch can't be read from a damaged log. It is not needed, as each offer is proved.
-    let own = (identity.member, Epoch::NONE_YET);
-    let transport = transport_config(config, edges, own, others).await?;
-    let mut links = Transport::start(transport)?;
-    while let Some(damage) = Wal::damage(&*edges.disk)? {
-        let missing = damage.missing();
-        tracing::warn!(
-            node = config.node,
-            first = missing.start().0,
-            last = missing.end().0,
-            after = %damage.before(),
-            "the log is damaged; asking the others for these entries"
-        );
-        drop(damage);
-        fill(config.node, &nodes, missing, &mut links, &*edges.disk).await?;
-        tracing::warn!(node = config.node, "the damaged entries were replaced");
-    }
-    Ok(Some(links))
+/// Whether the peers have supplied the corrupt entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Repaired {
+    Yes,
+    /// A peer can't supply them, but can replace the whole rest of the log.
+    No,
 }
 
-/// Drops the damaged entries if the newest snapshot covers them. Other members may have compacted
-/// them away, so it is better not to need any.
-fn give_up(
-    config: &Config,
-    edges: &Edges,
-    is_mine: impl FnOnce(Identity) -> bool,
-) -> Result<bool, OpenError> {
-    let (_, snapshot, _) = Snapshots::open(Arc::clone(&edges.disk))?;
-    let Some(snapshot) = snapshot else { return Ok(false) };
-    let options = Options { segment_bytes: config.segment_bytes };
-    let start = snapshot.meta.log_start();
-    match Wal::give_up_damage(&edges.disk, options, start, is_mine) {
-        // Opening the log reports these errors.
-        Err(Error::Foreign { .. } | Error::Version { .. } | Error::Missing { .. }) => Ok(false),
-        result => Ok(result?),
+/// The links to the peers, once a repair has needed them.
+#[derive(Default)]
+pub(super) struct PeerRepair {
+    links: Option<Links>,
+}
+
+impl PeerRepair {
+    /// Whether the first corruption is confined to entries, and there are peers to ask.
+    pub(super) fn is_possible(config: &Config, edges: &Edges) -> bool {
+        let damage = Wal::damage(&*edges.disk).ok().flatten();
+        damage.is_some_and(|damage| is_own(config, damage.identity()))
+            && !peers_of_file(config).is_empty()
+    }
+
+    /// Replaces the first range of corrupt entries. Waits until a peer supplies them, or shows that
+    /// its log is as up to date as `last`, the last entry of this log, if that is known.
+    pub(super) async fn repair(
+        &mut self,
+        config: &mut Config,
+        edges: &Edges,
+        last: Option<EntryId>,
+    ) -> Result<Repaired, OpenError> {
+        let Some(damage) = Wal::damage(&*edges.disk)? else { return Ok(Repaired::Yes) };
+        let (member, missing) = (damage.identity().member, damage.missing());
+        drop(damage);
+        let peers = peers_of_file(config);
+        let nodes: Vec<NodeId> = peers.iter().map(|peer| peer.node).collect();
+        let links = match &mut self.links {
+            Some(links) => links,
+            None => {
+                // The epoch can't be read from a corrupt log. Each offer is proved without it.
+                let own = (member, Epoch::NONE_YET);
+                let transport = transport_config(config, edges, own, peers).await?;
+                self.links.insert(Transport::start(transport)?)
+            }
+        };
+        let (node, first, end) = (config.node, missing.start().0, missing.end().0);
+        tracing::warn!(node, first, last = end, "asking the other members for corrupt entries");
+        fill(node, &nodes, (missing, last), links, &*edges.disk).await
+    }
+
+    pub(super) fn into_links(self) -> Option<Links> {
+        self.links
     }
 }
 
@@ -92,14 +83,15 @@ struct Offered {
     bytes: u64,
 }
 
-/// Asks the other members until one has sent all missing entries and they are accepted.
+/// Asks the other members until one has sent all missing entries and they are accepted, or one
+/// that can't has a log that is as up to date as `last`.
 async fn fill(
     node: u64,
     nodes: &[NodeId],
-    missing: RangeInclusive<Index>,
+    (missing, last): (RangeInclusive<Index>, Option<EntryId>),
     (transport, inbound): &mut Links,
     disk: &dyn Disk,
-) -> Result<(), OpenError> {
+) -> Result<Repaired, OpenError> {
     let mut ticker = tokio::time::interval(ASK_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut offers: BTreeMap<MemberId, Offered> = BTreeMap::new();
@@ -123,6 +115,9 @@ async fn fill(
         let Some(Inbound::Note { from, note }) = arrived else { continue };
         // Other notes are for running members.
         let Ok(Note::RepairOffer(offer)) = Note::decode(note) else { continue };
+        if offer.entries.is_empty() && last.is_some_and(|last| offer.before >= last) {
+            return Ok(Repaired::No);
+        }
         if offer.entries.is_empty() && empty_handed.insert(from) {
             tracing::warn!(
                 node,
@@ -137,9 +132,13 @@ async fn fill(
         if take(&offered, disk)? {
             let entries = offered.entries.len();
             tracing::info!(node, %from, entries, "took the offered entries");
-            return Ok(());
+            return Ok(Repaired::Yes);
         }
         tracing::warn!(node, %from, "the offered entries are not proved to be the missing ones");
+        // Only a leader says that entries are committed.
+        if offered.committed && last.is_some() {
+            return Ok(Repaired::No);
+        }
     }
 }
 

@@ -91,6 +91,12 @@ pub(super) fn work(text: &mut Text, status: &Status, measured: &Measured) {
     }
 }
 
+/// Corruption since the member started, by the kind of file.
+pub(super) fn corruptions(text: &mut Text, counts: &[(&str, u64)]) {
+    text.family("holm_corruptions_total", "counter", "Corruption found in this member's files.");
+    counts.iter().for_each(|(file, count)| text.sample(&[("file", file)], count));
+}
+
 /// Histograms.
 pub(super) fn durations(text: &mut Text, measured: &Measured, answered: &Distribution) {
     let durations = [

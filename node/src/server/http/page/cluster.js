@@ -80,11 +80,12 @@ export function drawCluster(svg, members, links) {
     const { node, island, isDown, leads, status, behind } = member;
     const disk = status && status.disk.state !== "ok" ? `disk ${status.disk.state}` : "";
     const late = behind > 1000 ? `${behind} behind` : "";
+    const isFaulty = ["repairing", "diverged"].includes(status?.role);
     const role = leads ? `leads, term ${status?.term ?? "?"}` : status?.role === "follower" ? "" : status?.role;
-    const below = member.says ?? (isDown ? "does not answer" : disk || late || role || "");
+    const below = member.says ?? (isDown ? "does not answer" : disk || (isFaulty ? role : late || role) || "");
     const calm = leads ? "leader" : ["candidate", "pre-candidate"].includes(status?.role) ? "candidate" : "";
     return {
-      node, island, below, trouble: isDown || disk || late, state: isDown ? "down" : calm,
+      node, island, below, trouble: isDown || disk || late || isFaulty, state: isDown ? "down" : calm,
       title: `Member ${node}: ${isDown ? "does not answer" : status.role}`,
     };
   });

@@ -68,6 +68,7 @@ async fn what_goes_past_the_router_is_answered_and_counted_as_the_router_does() 
             &app.node.answer_times(),
             &app.gate.refused(),
             &[],
+            &[],
         );
         let lines = text.lines().filter(|line| line.starts_with("holm_http_") && !timed(line));
         lines.map(str::to_owned).collect()

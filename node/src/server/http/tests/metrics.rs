@@ -210,7 +210,8 @@ fn scraped() -> String {
         "held_keys": 3, "held_revision": 9, "packed_at_ms": 1, "given_revision": 0, "answered": 0,
         "open_requests": 2, "unconfirmed_answers": 1 });
     let couriers = [serde_json::from_value(courier).expect("a summary")];
-    metrics.text(&status(), &measured, &measured.turns, &Gate::default().refused(), &couriers)
+    let (refused, corruptions) = (Gate::default().refused(), [("log", 1)]);
+    metrics.text(&status(), &measured, &measured.turns, &refused, &corruptions, &couriers)
 }
 
 #[test]
