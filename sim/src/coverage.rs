@@ -84,6 +84,8 @@ impl World {
                 "disk counted as lost",
                 "joint configuration",
                 "led without a vote",
+                "log salvaged with a loss",
+                "log salvaged without a loss",
                 "power cut in a mixed batch",
                 "relayed",
                 "stranger made a voter",

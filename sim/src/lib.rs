@@ -19,6 +19,7 @@ extern crate madsim_tokio as tokio;
 mod check;
 pub mod checkers;
 pub mod core_world;
+mod corruption;
 mod coverage;
 pub mod node_world;
 mod outcome;

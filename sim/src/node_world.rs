@@ -19,6 +19,8 @@ mod clock;
 mod configurations;
 #[cfg(madsim)]
 pub mod couriers;
+#[cfg(madsim)]
+mod divergence;
 mod draw;
 #[cfg(madsim)]
 mod findings;

@@ -71,7 +71,7 @@ impl UpToDate {
             return Ok(());
         }
         let Some(last) = self.candidates.get(&(message.term, message.to)) else { return Ok(()) };
-        let own = log.last();
+        let own = log.last_acknowledged();
         ensure((*last >= own).into(), Self::NAME, || {
             format!("{} holds {own} and votes for {}, who holds {last}", message.from, message.to)
         })

@@ -50,6 +50,8 @@ pub struct Shadow {
     attempted: Option<Box<Pending>>,
     /// Durable state.
     pub acked: Acked,
+    /// The last entry that the log had before it was corrupted, until the log is as up to date.
+    pub(crate) lost: EntryId,
 }
 
 /// An unfinished write.
@@ -85,6 +87,12 @@ impl Shadow {
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.entries.back().map_or(self.start, |(entry, _)| entry.id)
+    }
+
+    /// The last entry that the member may have acknowledged, even if it is lost.
+    pub(crate) fn last_acknowledged(&self) -> EntryId {
+        let is_replaced = self.pending.iter().any(|write| write.after.last >= self.lost);
+        if is_replaced { self.last() } else { self.last().max(self.lost) }
     }
 
     /// The log's last entry, and the hash up to it.
@@ -281,6 +289,9 @@ impl Shadow {
             && pending.number <= number
         {
             self.acked = pending.after;
+            if self.acked.last >= self.lost {
+                self.lost = EntryId::ZERO;
+            }
             self.pending.pop_front();
         }
     }

@@ -7,8 +7,16 @@ use super::happening::{Class, Happening};
 use super::plan::{Plan, Settings};
 use super::random::Random;
 use super::topology::{self, Given};
+use crate::corruption;
 use crate::schedule::Mode;
 use emphasis::Emphasis;
+
+/// The happenings that corruption scenarios consist of.
+const CORRUPTION: [fn(u64, u64) -> Happening; 3] = [
+    |member, lasting| Happening::Isolate { member, lasting },
+    |member, lasting| Happening::Rot { member, lasting },
+    |member, lasting| Happening::Kill { member, lasting },
+];
 
 impl Plan {
     /// The plan of this seed.
@@ -57,6 +65,10 @@ impl Plan {
         happenings.extend(emphasis.stories(&settings, random));
         happenings.extend(operators(&settings, emphasis, random));
         happenings.extend(clients(&settings, emphasis, random));
+        if mode == Mode::Within && !emphasis.is_undisturbed(&settings) {
+            let run = (seed, settings.voters, settings.faults_end);
+            happenings.extend(corruption::scenarios(run, CORRUPTION));
+        }
         if let Some(faults) = &wishes.faults {
             let is_wished = |class: Class| !class.is_fault() || faults.contains(&class);
             happenings.retain(|(_, happening)| is_wished(happening.class()));

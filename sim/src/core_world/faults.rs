@@ -48,6 +48,7 @@ impl Simulation {
         let runs = self.members[member].is_up();
         match happening {
             Happening::Wipe { .. } => runs && self.can_do_without(member),
+            Happening::Rot { lasting: 0, .. } if !self.members[member].keeps_power() => false,
             // A member whose disk may be damaged counts as gone until the disk is checked.
             Happening::Rot { .. } | Happening::Misdirect { .. } => {
                 let known = self.configuration.1.contains(self.members[member].me);
@@ -122,6 +123,7 @@ impl Simulation {
             Happening::FailRead { member } => self.members[index(member)].disk.fail_reads(1),
             Happening::Fill { member, .. } => self.fill_disk(index(member)),
             Happening::Stall { member, .. } => self.stall_disk(index(member)),
+            Happening::Rot { member, lasting: 0 } => self.corrupt_log(index(member)),
             Happening::Rot { member, .. } => self.flip_bit(index(member)),
             Happening::Misdirect { member, .. } => {
                 self.members[index(member)].doubt(SYNCS_AFTER_MISDIRECTED);
@@ -384,6 +386,13 @@ impl Simulation {
         let size = |name: &String| disk.open(name).map_or(0, |file| file.len());
         let used: u64 = disk.list().unwrap_or_default().iter().map(size).sum();
         self.members[at].disk.set_capacity(used);
+    }
+
+    /// Kills a process, corrupts the newest segment of its log, and starts it again.
+    fn corrupt_log(&mut self, at: usize) {
+        self.switch_off(at, Crash::Kill);
+        self.members[at].corrupt_log(self.chance.at(at, self.now));
+        self.schedule_after(1_000, Due::Start(at));
     }
 
     /// Flips a bit in a full segment or a snapshot. It is checked after later batches prove that

@@ -4,6 +4,7 @@
 mod own_settings;
 mod power;
 mod running;
+mod salvaging;
 mod starting;
 
 use super::guest::{GuestApplied, GuestFactory};
@@ -46,6 +47,10 @@ pub(super) struct Member {
     pub(super) doubtful: bool,
     /// Whether its disk was ever damaged.
     was_damaged: bool,
+    /// Whether the corruption of its log must be repairable, and whether the log was rebuilt. Both
+    /// hold until its next start.
+    must_salvage: bool,
+    is_salvaged: bool,
     /// The number of syncs after which the damage can be told from a torn write.
     proven_after: u64,
     /// Whether inputs wait for its next turn.
@@ -194,6 +199,8 @@ impl Member {
             shadow: Shadow::default(),
             doubtful: false,
             was_damaged: false,
+            must_salvage: false,
+            is_salvaged: false,
             proven_after: 0,
             has_input: false,
             power_cuts: None,
@@ -225,7 +232,7 @@ impl Member {
         self.disk = SimDisk::new(seed, runner(&self.jobs));
         self.shadow = Shadow::default();
         (self.doubtful, self.unrepaired, self.proven_after) = (false, 0, 0);
-        self.lost_power = false;
+        (self.lost_power, self.must_salvage, self.is_salvaged) = (false, false, false);
         self.format(settings);
     }
 
@@ -300,7 +307,8 @@ impl Member {
         };
         let glance = running.raft.glance();
         let configuration = running.raft.configuration_at(glance.last.index);
-        let abstains = running.raft.is_full() || running.raft.keeps_earlier_promise();
+        let raft = &running.raft;
+        let abstains = raft.is_full() || raft.keeps_earlier_promise() || raft.is_repairing();
         let may_campaign = if abstains { MayCampaign::No } else { MayCampaign::Yes };
         let (is_now, election_ticks) = ((self.me, self.ticks), self.own.settings.election_ticks);
         self.contact.ticks(is_now, election_ticks, &glance, configuration, may_campaign)

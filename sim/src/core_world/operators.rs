@@ -113,6 +113,7 @@ impl Simulation {
         (0..self.members.len()).any(|at| {
             let member = &self.members[at];
             let whole = !member.doubtful && member.shadow.acked.last != EntryId::ZERO;
+            let whole = whole && member.shadow.lost == EntryId::ZERO;
             member.me == id && whole && self.component[at] == main && self.kept_down != Some(at)
         })
     }
@@ -207,7 +208,18 @@ impl Simulation {
             self.trace.say(self.now, || What::Note { says });
             return Ok("damage given up");
         }
-        self.repair_from_others(at).map(|()| "damage repaired")
+        let salvage = match self.members[at].plan_salvage(&settings)? {
+            Some(salvage) if salvage.lost().is_none() => salvage,
+            salvage => match (self.repair_from_others(at), salvage) {
+                (Err(Stop::Lost(_)), Some(salvage)) => salvage,
+                (repaired, _) => return repaired.map(|()| "damage repaired"),
+            },
+        };
+        let (kept, lost) = (salvage.kept(), salvage.lost());
+        let says = format!("{} rebuilds its log up to {kept}", at + 1);
+        self.trace.say(self.now, || What::Note { says });
+        self.members[at].salvage(salvage)?;
+        Ok(if lost.is_some() { "log salvaged with a loss" } else { "log salvaged without a loss" })
     }
 
     /// Repairs a damaged log from the entries of other members.

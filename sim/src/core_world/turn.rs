@@ -379,8 +379,11 @@ impl Simulation {
         self.record_down(at);
         if matches!(stop, Stop::Damaged(_)) {
             self.coverage.other("damage found");
+            // The commits that counted this member's acknowledgements were correct.
+            self.lost_disks.push((self.members[at].me, self.members[at].shadow.clone()));
             match self.repair_log(at) {
                 Ok(name) => self.coverage.other(name),
+                Err(Stop::Broken(violation)) => return self.broken(violation),
                 Err(again) => stop = again,
             }
         }

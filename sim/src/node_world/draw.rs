@@ -7,7 +7,15 @@ use super::happening::{Class, Happening};
 use super::plan::{Directed, Place, Plan, Quality, Settings};
 use super::topologies::Shape;
 use crate::core_world::random::Random;
+use crate::corruption;
 use crate::schedule::Mode;
+
+/// The happenings that corruption scenarios consist of.
+const CORRUPTION: [fn(u64, u64) -> Happening; 3] = [
+    |member, lasting| Happening::Isolate { member, lasting },
+    |member, lasting| Happening::Rot { member, lasting },
+    |member, lasting| Happening::Kill { member, lasting },
+];
 
 impl Plan {
     /// The plan of this seed.
@@ -40,6 +48,8 @@ impl Plan {
         plan.happenings.extend(clients(&plan, mode, random));
         if mode == Mode::Within {
             plan.happenings.extend(services::requests(&plan));
+            let run = (seed, plan.founders(), plan.settings.faults_end);
+            plan.happenings.extend(corruption::scenarios(run, CORRUPTION));
         }
         plan.happenings.sort();
         plan

@@ -17,6 +17,8 @@ pub(super) struct Findings {
     pub(super) coverage: Coverage,
     /// The first broken invariant.
     pub(super) violation: Option<Violation>,
+    /// Whether broken invariants are ignored, because the run has left the fault model on purpose.
+    pub(super) is_suspended: bool,
     /// The trace, if it is recorded.
     pub(super) trace: Trace,
     /// The leader of each term.
@@ -101,7 +103,7 @@ pub(super) fn times(name: &'static str) -> u64 {
 pub(super) fn judge(check: Check) {
     let Err(violation) = check else { return };
     FINDINGS.with_borrow_mut(|found| {
-        if found.violation.is_none() {
+        if found.violation.is_none() && !found.is_suspended {
             let Violation { checker, says } = violation.clone();
             found.trace.say(now(), || What::Violation { checker, says });
             found.violation = Some(violation);

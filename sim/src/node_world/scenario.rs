@@ -4,6 +4,7 @@
 use super::claims;
 use super::clients::{NodeClient, Observed};
 use super::configurations;
+use super::divergence;
 use super::findings::{self, any_broken, broken, happened, judge, record, with};
 use super::idle_expiry;
 use super::member::Member;
@@ -128,6 +129,7 @@ async fn scenario(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     record_beginning(&plan);
     let settings = &plan.settings;
     let sealed = settings.sealed == 1;
+    let checks_divergence = settings.beyond == 0 && settings.seed % 8 == 1;
     let links = if sealed { Links::Sealed } else { Links::Insecure };
     happened(if sealed { "links sealed" } else { "links insecure" });
     if let Some(shape) = Shape::numbered(settings.shape) {
@@ -182,6 +184,9 @@ async fn scenario(plan: Arc<Plan>) -> Rc<Vec<Member>> {
         idle_expiry::check(&members).await;
     }
     claims::clear();
+    if checks_divergence && !any_broken() {
+        divergence::check(&members).await;
+    }
     members
 }
 

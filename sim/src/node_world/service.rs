@@ -8,7 +8,7 @@ use super::member::MemberState;
 use super::promises;
 use super::trace::record_down;
 use holm::members::StorageKind;
-use holm::{OpenError, Stop};
+use holm::{OpenError, Role, Stop};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,7 +28,11 @@ pub(super) async fn serve(state: Arc<MemberState>) {
         match state.open(edges).await {
             Ok(opened) => {
                 let found = opened.status().borrow().clone();
-                state.check_durable(found.last);
+                if found.role() == Role::Repairing {
+                    happened("starts with a log to repair");
+                } else {
+                    state.check_durable(found.last);
+                }
                 promises::check_restart(state.node, found.term);
                 if state.storage == StorageKind::Memory {
                     incarnations::record_start(state.node, found.incarnation.0);

@@ -16,7 +16,7 @@ use holm_raft_core::{
     Body, Chunk, Configuration, Entry, EntryId, EntryKind, Event, Index, MemberId, Message, NodeId,
     Outbound, Persist, Raft, Ready, RequestNumber, WriteNumber,
 };
-use holm_wal::{Batch, CommitNote, Disk, Done, Error, Snapshot, Snapshots, Wal};
+use holm_wal::{Batch, CommitNote, Disk, Done, Error, Snapshot, Snapshots, SyncJob, Wal};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -233,9 +233,12 @@ impl Running {
     /// Starts a sync, if one is needed and none is in progress. Also saves the commit note, as the
     /// node's driver does.
     fn sync(&mut self) {
-        let Some(sync) = self.wal.begin_sync() else { return };
+        let job = match &self.note {
+            Some(note) => note.begin_sync(&mut self.wal),
+            None => self.wal.begin_sync().map(SyncJob::into_job),
+        };
+        let Some(mut job) = job else { return };
         self.syncing = WriteNumber(self.writes);
-        let mut job = sync.into_job();
         if let Some(note) = &self.note
             && let Some(term) = self.wal.term(self.applied)
             && let Some(write) = note.job(EntryId::new(term, self.applied))

@@ -43,24 +43,24 @@ impl Member {
         let (wal, recovered) = open().map_err(|error| self.open_failed(error))?;
         durable::recovers(self.me, &first, &Opened::from(&recovered))?;
         let (snapshots, newest, receiving) =
-            Snapshots::open(Arc::clone(&attached)).map_err(|e| self.open_failed(e))?;
+            Snapshots::open_checked(Arc::clone(&attached)).map_err(|e| self.open_failed(e))?;
         let meta = newest.as_ref().map(|snapshot| snapshot.meta.clone());
         recovered.check_snapshot(meta.as_ref()).map_err(|e| self.open_failed(e))?;
+        let note = (!is_old).then(|| CommitNote::of(&wal)).transpose();
+        let note = note.map_err(|error| self.open_failed(error))?;
         self.check_recovered(&wal, &recovered, first.tail, newest.as_ref(), checkers)?;
         let log = recovered.restored(&wal).map_err(|e| self.open_failed(e))?;
         let restored = Restored { snapshot: meta, receiving, ..log };
         let mut raft = Raft::new(self.config(settings, seed), restored).expect("good settings");
         self.own.record_promise(&mut raft);
-        let note = (!is_old).then(|| CommitNote::open(Arc::clone(&attached), wal.identity()));
-        for last in note.iter().flat_map(CommitNote::found) {
-            raft.recall_commit(*last);
-        }
+        note.iter().for_each(|note| note.recall(&mut raft));
         let guests = self.guests.clone();
         let me = self.me;
         let parts = RunningParts { me, raft, wal, attached, snapshots, newest, guests, note };
         self.running = Some(Box::new(Running::new(parts, settings, &checkers.committed)?));
         (self.ticks, self.lost_power) = (0, false);
         self.contact = Contact::default();
+        (self.must_salvage, self.is_salvaged) = (false, false);
         (self.doubtful, self.unrepaired, self.proven_after) = (false, 0, 0);
         Ok(())
     }
@@ -95,8 +95,9 @@ impl Member {
     ) -> Result<(), Stop> {
         let start = recovered.start.id;
         let mut found = Shadow::default();
-        let chain =
-            self.shadow.chain(start.index).or_else(|| checkers.committed.chain(start.index));
+        found.lost = self.shadow.lost;
+        let own = self.shadow.chain(start.index).filter(|_| !self.is_salvaged);
+        let chain = own.or_else(|| checkers.committed.chain(start.index));
         let chain = chain.unwrap_or_default();
         found.restore(start, chain, recovered.hard_state);
         for index in (start.index.0 + 1..=recovered.last.index.0).map(Index) {
@@ -112,7 +113,9 @@ impl Member {
                 self.me, recovered.last_time
             )
         })?;
-        durable::finds(self.me, &self.shadow, &found)?;
+        if !self.is_salvaged {
+            durable::finds(self.me, &self.shadow, &found)?;
+        }
         if !self.doubtful {
             let crash = if self.lost_power { Crash::PowerCut } else { Crash::Kill };
             durable::was_written(self.me, &self.shadow, &found, (crash, tail))?;
@@ -140,7 +143,10 @@ impl Member {
                 });
                 Stop::Broken(broken.expect_err("it does not hold"))
             }
-            Error::Damaged { .. } => Stop::Damaged(says),
+            Error::Damaged { .. }
+            | Error::Missing { .. }
+            | Error::Absent
+            | Error::SnapshotMissing { .. } => Stop::Damaged(says),
             _ => Stop::Lost(says),
         }
     }
@@ -153,14 +159,17 @@ impl Member {
         checkers: &Checkers,
     ) -> Result<bool, Stop> {
         let disk = self.disk.attach();
-        let opened = Snapshots::open(Arc::clone(&disk));
+        let opened = Snapshots::open_checked(Arc::clone(&disk));
         let (_, newest, _) = opened.map_err(|error| self.open_failed(error))?;
         let Some(newest) = newest else { return Ok(false) };
         let start = newest.meta.log_start();
         let me = self.me;
         let is_mine = |identity: Identity| identity.member == me;
         let given_up = Wal::give_up_damage(&disk, options(settings), start, is_mine);
-        let given_up = given_up.map_err(|error| self.open_failed(error))?;
+        let given_up = match given_up {
+            Err(Error::Missing { .. }) => false,
+            given_up => given_up.map_err(|error| self.open_failed(error))?,
+        };
         // Jobs of the old process are void.
         self.jobs.lock().expect("nobody panicked").clear();
         let last = self.shadow.entry(start.id.index).map(|entry| entry.id);
@@ -177,10 +186,13 @@ impl Member {
     /// them, the entry before them, and its leader's commit index.
     pub(in crate::core_world) fn repair(&mut self, offers: &[Offer<'_>]) -> Result<(), Stop> {
         let disk = self.disk.attach();
-        let damage = |error: Error| Stop::Lost(error.to_string());
+        let damage = |error: Error| match error {
+            Error::Io { .. } => Stop::of_disk(&error),
+            _ => Stop::Lost(error.to_string()),
+        };
         let Some(missing) = Wal::damage(&*disk).map_err(damage)?.map(|damage| damage.missing())
         else {
-            return Ok(());
+            return Err(Stop::Lost("the log does not reach back to an intact snapshot".to_owned()));
         };
         for offer in offers {
             let Some(before) = offer.id(missing.start().prev()) else { continue };

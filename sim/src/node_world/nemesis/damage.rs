@@ -4,11 +4,13 @@
 //! which disks fail on a majority, they affect any member.
 
 use super::Nemesis;
+use crate::corruption::corrupt_newest_segment;
 use crate::node_world::configurations;
-use crate::node_world::findings::{any_broken, happened};
+use crate::node_world::findings::{any_broken, broken, happened};
 use crate::node_world::happening::Happening;
 use crate::node_world::member::Member;
 use crate::node_world::trace::syncs;
+use holm::Role;
 use holm_wal::Lie;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -19,6 +21,8 @@ use tokio::time::{Instant, sleep};
 const SYNCS_UNTIL_PROVEN: u64 = 6;
 /// The longest time to wait for these syncs, and for the repair of a damaged log.
 const PATIENCE: Duration = Duration::from_secs(8);
+/// The longest time for a repair that must succeed, while other faults come and go.
+const REPAIR_MAX: Duration = Duration::from_secs(30);
 /// The setting `beyond` with which disks fail on a majority at once.
 const BEYOND_DISKS: u64 = 2;
 /// The interval between checks.
@@ -57,6 +61,7 @@ impl Nemesis {
                     self.replace_disk(member, what).await;
                 }
             }
+            Happening::Rot { lasting: 0, .. } => self.corrupt_log(n, what, member).await,
             _ => self.damage_and_restart(n, what, member).await,
         }
         self.record_end(n, what);
@@ -91,14 +96,32 @@ impl Nemesis {
         self.restart_damaged(member, what).await;
     }
 
-    /// Starts a member on its damaged disk. If its log can't be repaired, the disk is replaced.
-    async fn restart_damaged(&self, member: &Member, what: &Happening) {
+    /// Kills a member and corrupts the newest segment of its log. The member must repair itself.
+    async fn corrupt_log(&self, n: u64, what: &Happening, member: &Member) {
+        self.record_begin(n, what);
+        self.record_loss(member);
+        member.kill();
+        corrupt_newest_segment(&member.disk(), &mut self.random.borrow_mut());
+        let is_repaired = self.start_and_repair(member, REPAIR_MAX).await;
+        if !is_repaired && configurations::newest().member(member.node).is_some() {
+            broken("liveness", format!("member {} does not repair its corrupt log", member.node));
+        }
+    }
+
+    /// Starts a member, and waits until its log is repaired. Returns whether it is.
+    async fn start_and_repair(&self, member: &Member, within: Duration) -> bool {
         member.start_again();
-        let until = Instant::now() + PATIENCE;
-        while member.running().is_none() && Instant::now() < until && !any_broken() {
+        let until = Instant::now() + within;
+        let is_repaired = || member.status().is_some_and(|it| it.role() != Role::Repairing);
+        while !is_repaired() && Instant::now() < until && !any_broken() {
             sleep(INTERVAL).await;
         }
-        if member.running().is_none() {
+        is_repaired()
+    }
+
+    /// Starts a member on its damaged disk. If its log can't be repaired, the disk is replaced.
+    async fn restart_damaged(&self, member: &Member, what: &Happening) {
+        if !self.start_and_repair(member, PATIENCE).await {
             happened("disks beyond repair");
             return self.replace_disk(member, what).await;
         }
