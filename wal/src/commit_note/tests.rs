@@ -1,9 +1,9 @@
-//! Tests of the commit index in the note. `tests/salvage.rs` tests the sync point.
+//! Tests of the note's format and its commit index. `fuzzing/salvage.rs` tests the sync point.
 
 use super::slots::{COMMIT_BYTES, NAME};
 use super::*;
 use crate::disk::sim::SimDisk;
-use holm_raft_core::{Index, Term};
+use holm_raft_core::{HardState, Incarnation, Index, MemberId, NodeId, Term};
 
 fn id(index: u64) -> EntryId {
     EntryId::new(Term(3), Index(index))
@@ -67,4 +67,20 @@ fn one_job_is_under_way_at_a_time_and_one_that_is_dropped_ends() {
     disk.set_capacity(0);
     note.job(id(3)).expect("the last was dropped")().expect("it always succeeds");
     assert_eq!(found(&disk), []);
+}
+
+#[test]
+fn slot_of_version_1_has_the_documented_bytes() {
+    let golden = [
+        "484f4c4d434f4d4d01000000fc7c11ff09000000000000000300000000000000484f4c4d53594e43",
+        "01000000a91e65b80707070707070707070707070707070701000000000000000200000000000000",
+        "00100000000000000300000000000000010000000000000001000000000000000200000000000000",
+        "0a00000000000000030000000000000006000000000000000200000000000000",
+    ];
+    let member = MemberId::new(NodeId(1), Incarnation(2));
+    let hard_state = HardState { term: Term(3), vote: Some(member) };
+    let lost = EntryId::new(Term(2), Index(6));
+    let sync_point = Some(SyncPoint { position: 4096, hard_state, last: id(10), lost });
+    let slot = Note { committed: id(9), sync_point }.encode(&Identity { cluster: [7; 16], member });
+    assert_eq!(slot.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), golden.concat());
 }
