@@ -41,7 +41,7 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
     files.sync_directory()
 }
 
-/// Draws scenarios in which a corrupt log may have had the only reachable copy of committed entries:
+/// Draws scenarios in which a corrupt log may have the only reachable copy of committed entries:
 /// one member misses entries, and then the log of a second is corrupted while a third is killed.
 /// A third of the seeds have some. The functions make a world's happenings from a member and a
 /// duration.

@@ -124,7 +124,7 @@ impl CommitNote {
 
     /// Like [`Wal::begin_sync`], but the job also notes the sync point once the sync has succeeded,
     /// and so before anything is acknowledged.
-    #[must_use = "nothing is durable until the job has run and its outcome was given to finish_sync"]
+    #[must_use = "nothing is durable until finish_sync has the outcome of the job"]
     pub fn begin_sync(&self, wal: &mut Wal) -> Option<Job> {
         let sync = wal.begin_sync()?.into_job();
         let (point, shared) = (self.sync_point(wal), Arc::clone(&self.shared));

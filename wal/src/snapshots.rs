@@ -120,8 +120,8 @@ impl Snapshots {
         &self.damaged
     }
 
-    /// The last index of the newest corrupt snapshot that is still on the disk. Saving a snapshot up
-    /// to that index, or a later one, removes all corrupt ones.
+    /// The last index of the newest corrupt snapshot that is still on the disk. Saving a snapshot
+    /// up to that index, or a later one, removes all corrupt ones.
     #[must_use]
     pub fn newest_corrupt(&self) -> Option<Index> {
         lock(&self.shared).damaged.iter().filter_map(|name| snapshot_index(name)).max()

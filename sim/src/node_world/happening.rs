@@ -67,8 +67,8 @@ happenings! {
 
     /// The disk's next read reports an error.
     Disk "fail-read" FailRead { member, lasting }
-    /// Flips a bit; after a while the process is restarted and finds it. With `lasting=0`, kills the
-    /// process, and flips a bit in the newest segment, zeroes its end, truncates it or deletes it.
+    /// Flips a bit; after a while the process is restarted and finds it. With `lasting=0`, kills
+    /// the process, and flips a bit in the newest segment, zeroes its end, truncates or deletes it.
     Disk "rot" Rot { member, lasting }
     /// Writes a sector to the wrong place; after a while the process is restarted.
     Disk "misdirect" Misdirect { member, lasting }

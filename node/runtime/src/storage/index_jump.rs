@@ -8,8 +8,8 @@
 use holm_raft_core::{Index, bug};
 use std::time::Duration;
 
-/// Added to the clock, so that even a clock at 1970 leaves a range for a cluster's first epoch. Also
-/// the minimum jump if the clock is unusable.
+/// Added to the clock, so that even a clock at 1970 leaves a range for a cluster's first epoch.
+/// Also the minimum jump if the clock is unusable.
 const STEP: u64 = 1 << 40;
 /// A clock beyond this, in the year 2112, is wrong. Following it would use up the numbers.
 const CLOCK_MAX: u64 = 1 << 52;

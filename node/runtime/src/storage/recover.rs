@@ -222,7 +222,7 @@ impl Recovery {
         &self.prospect
     }
 
-    /// Says which entries the member has lost to corruption, if any. The recovery accepts that loss.
+    /// Says which entries the member has lost to corruption, if any. Recovery accepts the loss.
     #[must_use]
     pub fn corruption(&self) -> Option<String> {
         self.lost.map(|lost| format!("The log is corrupt. {}.\n", describe_loss(self.end.id, lost)))
