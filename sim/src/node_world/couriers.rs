@@ -100,7 +100,9 @@ async fn story(sides: &[Side; 2], random: &mut Random) -> Check {
             24..36 => carry(&mut sticks[at], (side, other), random).await?,
             36..39 => side.back_up().await,
             39..41 if side.can_roll_back => side.take_image().await?,
-            41..43 if has_disasters => side.roll_back().await?,
+            41..43 if has_disasters => {
+                roll_back((side, other), &mut sticks[1 - at], random).await?
+            }
             43 if has_disasters => side.disaster(random).await?,
             _ => {}
         }
@@ -111,6 +113,34 @@ async fn story(sides: &[Side; 2], random: &mut Random) -> Check {
     }
     rules::settled(&sides[0], &sides[1])?;
     rules::settled(&sides[1], &sides[0])
+}
+
+/// Rolls a side back. In half of the cases the other side has just served a request that the
+/// rollback loses, and its answer arrives after that number was reused.
+async fn roll_back(
+    (side, other): (&Side, &Side),
+    sticks_of_other: &mut Vec<Stick>,
+    random: &mut Random,
+) -> Check {
+    if side.image.borrow().is_none() || random.one_in(2) {
+        return side.roll_back().await;
+    }
+    side.ask(random).await?;
+    carry_well(side, other, random).await?;
+    let last_number = || side.known().asked.keys().last().copied();
+    let (number, revision) = (last_number(), side.known().store.revision());
+    side.roll_back().await?;
+    while last_number() < number {
+        side.ask(random).await?;
+    }
+    // A restore since the copy may have moved the revision out of reach.
+    for _ in 0..20 {
+        if side.known().store.revision() < revision {
+            side.write_life().await?;
+        }
+    }
+    sticks_of_other.push(Stick::pack(other, Extent::Whole, random).await?);
+    carry(sticks_of_other, (other, side), random).await
 }
 
 /// Loses, damages or delivers a random stick.
