@@ -130,6 +130,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "sessions sealed",
     "sessions through others",
     "silences confirmed",
+    "sleepers among new members",
     "snapshots installed",
     "snapshots taken",
     "starts on a disk that was damaged",

@@ -229,7 +229,7 @@ impl Snapshots {
             let mut transfer = transfer.store(&*disk, &chunks)?;
             // A newer snapshot may have been saved meanwhile.
             let mut catalog = lock(&shared);
-            if let Some(outdated) = transfer.give_up_if_outdated(catalog.newest) {
+            if let Some(outdated) = transfer.abort_if_outdated(catalog.newest) {
                 drop(catalog);
                 outdated.remove(&*disk)?;
                 catalog = lock(&shared);
@@ -392,13 +392,13 @@ fn save_by(
     Ok(saved)
 }
 
-/// Gives up the transfer, and removes its files, if the newest snapshot covers it.
+/// Aborts the transfer, and removes its files, if the newest snapshot covers it.
 fn remove_outdated_transfer(disk: &dyn Disk, shared: &Mutex<Catalog>) -> io::Result<()> {
     let cleanup = Arc::clone(&lock(shared).cleanup);
     let _cleanup = lock(&cleanup);
     let mut catalog = lock(shared);
     let newest = catalog.newest;
-    let outdated = catalog.transfer.give_up_if_outdated(newest);
+    let outdated = catalog.transfer.abort_if_outdated(newest);
     drop(catalog);
     outdated.map_or(Ok(()), |outdated| outdated.remove(disk))
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod cluster_id;
 pub mod digest;
+pub(crate) mod endorsement;
 pub mod error;
 mod hash;
 pub(crate) mod join_protocol;

@@ -234,6 +234,7 @@ impl Driver {
             Input::Report(Some(report)) => self.on_report(report),
             Input::Report(None) => Err(self.applying.ended()),
             Input::Abandoned => Err(Stop::Shutdown),
+            Input::Inbound(Inbound::Message(message)) if self.defers_log(&message) => Ok(()),
             Input::Inbound(Inbound::Message(message)) => {
                 if let Body::Propose { .. } | Body::Voted(_) | Body::TimeoutNow = message.body {
                     self.read_clock();
@@ -287,7 +288,7 @@ impl Driver {
         self.check_disk(now);
         self.tell_overview()?;
         self.check_rollbacks();
-        self.follow_configuration();
+        self.follow_configuration()?;
         self.check_removal()?;
         self.readmit_memory_members();
         self.publish(None);

@@ -1,6 +1,7 @@
 //! Opens, repairs, recovers and restores a stopped member's storage, and defines the backup format.
 
 pub mod backup;
+pub(crate) mod endorsements;
 pub mod index_jump;
 pub(crate) mod links;
 pub mod open;

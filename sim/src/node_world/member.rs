@@ -1,6 +1,8 @@
 //! A member of the simulated cluster: `Member` is its machine, on which one process runs after
 //! another.
 
+mod identity;
+
 use super::clock::Skewed;
 use super::findings::happened;
 use super::joining::Invitation;
@@ -55,6 +57,8 @@ pub(super) struct MemberState {
     pub(super) invitation: Mutex<Option<Invitation>>,
     /// The topology it received when it joined.
     pub(super) joined_topology: Mutex<Option<Topology>>,
+    /// Its keys, if they have replaced those in the topology.
+    new_pair: Mutex<Option<KeyPair>>,
     /// Its latest incarnation; 0 if its disk is empty.
     pub(super) incarnation: AtomicU64,
     /// It is being removed, so its node may stop for that reason.
@@ -113,6 +117,7 @@ impl Member {
             },
             invitation: Mutex::default(),
             joined_topology: Mutex::default(),
+            new_pair: Mutex::default(),
             incarnation: AtomicU64::new(0),
             is_leaving: AtomicBool::new(false),
             is_founder: AtomicBool::new(node <= common.plan.founders()),
@@ -404,6 +409,7 @@ impl MemberState {
         let mut config = self.common.config(self.node, Start::Join);
         config.topology.members.retain(|member| member.id == self.node);
         config.topology.links.clear();
+        self.use_new_key(&mut config);
         let own = config.topology.members[0].island.clone();
         config.topology.islands.retain(|island| island.name == own);
         config
@@ -413,6 +419,7 @@ impl MemberState {
         let Self { node, common, .. } = self;
         let open = |start| {
             let mut config = common.config(*node, start);
+            self.use_new_key(&mut config);
             if let Some(topology) = &*self.joined_topology.lock().expect("nobody panicked") {
                 config.topology.clone_from(topology);
             }

@@ -7,6 +7,7 @@ mod joining;
 mod links;
 mod machines;
 mod operators;
+mod sleepers;
 
 use super::findings::{any_broken, record, takes_effect};
 use super::happening::{Class, Happening};

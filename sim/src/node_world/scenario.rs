@@ -186,6 +186,8 @@ async fn scenario(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     claims::clear();
     if checks_divergence && !any_broken() {
         divergence::check(&members).await;
+    } else {
+        nemesis.sleep_through_replacements().await;
     }
     members
 }

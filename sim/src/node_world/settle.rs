@@ -170,7 +170,7 @@ impl Nemesis {
     }
 }
 
-async fn serves_read(member: &Member) -> bool {
+pub(super) async fn serves_read(member: &Member) -> bool {
     let Some(node) = member.running() else { return false };
     node.read_within(Duration::from_secs(1), |_| ()).await.is_ok()
 }

@@ -115,9 +115,9 @@ impl Transfer {
         }
     }
 
-    /// Gives up the transfer if there is a snapshot up to `newest` and that is not older. Returns
+    /// Aborts the transfer if there is a snapshot up to `newest` and that is not older. Returns
     /// the transfer's files, which the caller must remove.
-    pub(super) fn give_up_if_outdated(&mut self, newest: Index) -> Option<Receiving> {
+    pub(super) fn abort_if_outdated(&mut self, newest: Index) -> Option<Receiving> {
         match std::mem::replace(self, Self::None) {
             Self::UnderWay(receiving) if receiving.partial.meta.last.index <= newest => {
                 let id = receiving.partial.id();

@@ -108,7 +108,7 @@ fn catalog_during_any_disk_operation_is_not_locked() {
     // Outdated transfers are removed by a save and by a store.
     store(5).expect("stored");
     snapshots.save_job(&snapshot(7, 300))().expect("saved");
-    store(6).expect("given up");
+    store(6).expect("aborted");
     let kept = [4, 7].map(|index| file_name("snapshot", &snapshot(index, 300)));
     assert_eq!(disk.list().expect("listed"), kept);
 }

@@ -1,6 +1,7 @@
-//! Requests from a node that has no member link: to join with a ticket, or to check that it is
-//! still a member. Requests and answers are a version byte, then postcard.
+//! Requests from a node that has no member link: to join with a ticket, to check that it is still a
+//! member, or to introduce itself. Requests and answers are a version byte, then postcard.
 
+use crate::cluster::endorsement::Credential;
 use crate::cluster::topology::Link;
 use holm_raft_core::{Incarnation, MemberId, NodeId};
 use holm_transport::Epoch;
@@ -24,6 +25,8 @@ pub(crate) enum Question {
     /// `Join`, from a node that supports this store extension. Versions 0.1.0 and 0.1.1 refuse it
     /// with [`OTHER_VERSION`].
     JoinWithExtension { ticket: String, info: Vec<u8>, extension: u8 },
+    /// The sender is a member that the receiver's log may not know yet.
+    Credential(Credential),
 }
 
 /// A member's answer to a node that is not a member.
@@ -35,6 +38,8 @@ pub(crate) enum JoinAnswer {
     /// It may try again.
     Later(String),
     Occupant(Occupant),
+    /// The answering member's own credential.
+    Credential(Credential),
 }
 
 /// The reply to an admitted node.

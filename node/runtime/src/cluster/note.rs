@@ -15,9 +15,12 @@
 //! 17  answer               │ boot │ number │ 0 u8 │ answer, or 1: not served, 2: busy
 //! 18  call for the status  │ boot │ number
 //! 19  call ended           │ boot │ number
+//! 32  chain request        │ the recipients' ids (postcard)
+//! 33  chain                │ Chain (postcard)
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
+use crate::cluster::endorsement::Chain;
 use crate::cluster::members::{LeaderAnswer, LeaderRequest, StorageKind};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
@@ -25,7 +28,7 @@ use holm_raft_core::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 /// A message outside of Raft.
@@ -44,6 +47,10 @@ pub(crate) enum Note {
     RepairOffer(RepairOffer),
     /// "This configuration is committed, at this index."
     Members(Index, Configuration),
+    /// "Endorse me to the members with these ids."
+    ChainRequest(BTreeSet<u64>),
+    /// The response, for one of these members.
+    Chain(Chain),
     /// "Answer this."
     Call(CallNumber, Call),
     Answer(CallNumber, RpcAnswer),
@@ -152,6 +159,8 @@ impl Note {
                 note.put_u64_le(index.0);
                 note.put_slice(&configuration.encode());
             }
+            Self::ChainRequest(wanted) => return with_kind(32, wanted),
+            Self::Chain(chain) => return with_kind(33, chain),
             Self::Call(number, Call::Leader(request)) => return postcard(8, *number, request),
             Self::Answer(number, RpcAnswer::Leader(answer)) => return postcard(9, *number, answer),
             Self::Call(number, Call::Service(question)) => {
@@ -204,6 +213,8 @@ impl Note {
             }),
             18 => CallNumber::take(&mut note).map(|call| Self::Call(call, Call::Status)),
             19 => CallNumber::take(&mut note).map(Self::CallEnded),
+            32 => postcard::from_bytes(&note).ok().map(Self::ChainRequest),
+            33 => postcard::from_bytes(&note).ok().map(Self::Chain),
             _ => return Err(NoteError::Unknown),
         };
         decoded.ok_or(NoteError::Malformed)
@@ -307,8 +318,11 @@ fn members(mut note: Bytes) -> Option<(Index, Configuration)> {
 }
 
 fn postcard(kind: u8, CallNumber { boot, number }: CallNumber, what: &impl Serialize) -> Bytes {
-    let encoded = postcard::to_extend(&(boot.0, number, what), vec![kind]);
-    encoded.expect("made of numbers and strings").into()
+    with_kind(kind, &(boot.0, number, what))
+}
+
+fn with_kind(kind: u8, what: &impl Serialize) -> Bytes {
+    postcard::to_extend(what, vec![kind]).expect("made of numbers and strings").into()
 }
 
 fn from_postcard<T: DeserializeOwned>(note: &[u8]) -> Option<(CallNumber, T)> {

@@ -23,6 +23,14 @@ holm_raft_core::mutations! {
     MemoryLeftOutside,
     /// A member treats any configuration without it as its removal, even one from before it joined.
     OlderRosterBelieved,
+    /// A member with an old log admits no member by its endorsements.
+    EndorsementsIgnored,
+    /// A member passes on only its own endorsement, without the chain that leads to itself.
+    EndorsementsNotChained,
+    /// Endorsements are lost at a restart.
+    EndorsementsNotSaved,
+    /// A member with an old log admits no member by an updated topology file.
+    TopologyFileIgnored,
     /// A join ticket can be reused.
     TicketAdmitsTwice,
     /// "ticket consumed twice"

@@ -15,6 +15,8 @@ impl Driver {
             Ok(Note::FormedWithoutYou) => self.on_formed_without_this(from)?,
             Ok(Note::Overview(overview)) => self.on_overview(from, overview)?,
             Ok(Note::Members(index, members)) => self.on_members(from, index, members)?,
+            Ok(Note::ChainRequest(wanted)) => self.on_chain_request(from, &wanted),
+            Ok(Note::Chain(chain)) => self.on_chain(chain),
             Ok(Note::RepairRequest(missing)) => self.on_repair_request(from, missing),
             // It is for a member that has not started yet (`storage/open/repair.rs`).
             Ok(Note::RepairOffer(_)) => {}

@@ -3,6 +3,7 @@
 
 use super::rpc::RpcCaller;
 use super::{CallId, Driver, IncomingCall};
+use crate::cluster::endorsement::Credential;
 use crate::cluster::error::Error;
 use crate::cluster::members::{LeaderAnswer, LeaderRequest, Members};
 use crate::cluster::note::{Call, CallFailed};
@@ -15,7 +16,7 @@ use crate::state::envelope::{Body, Envelope, Once};
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::{Configuration, EntryId, Event, Fate, Index, MemberId, NodeId, bug};
 use holm_raft_core::{RequestNumber, Term};
-use holm_transport::KeyRing;
+use holm_transport::{KeyRing, PublicKey};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -50,6 +51,13 @@ pub(crate) enum DriverRequest {
     /// This member's id, and the configuration that is committed here, with its index.
     Committed {
         reply: oneshot::Sender<(MemberId, Index, Configuration)>,
+    },
+    /// A caller with this proved key presents a credential, and asks for this member's.
+    Introduce {
+        from: NodeId,
+        key: Option<PublicKey>,
+        credential: Box<Credential>,
+        reply: oneshot::Sender<Option<Credential>>,
     },
     /// A change of the members or of the leader. It is passed on to the leader.
     Membership {
@@ -251,6 +259,9 @@ impl Driver {
             DriverRequest::Committed { reply } => {
                 let (index, members) = self.raft.configuration_at(self.raft.glance().committed);
                 let _ = reply.send((self.me, index, members.clone()));
+            }
+            DriverRequest::Introduce { from, key, credential, reply } => {
+                let _ = reply.send(self.on_introduction(from, key, &credential));
             }
             DriverRequest::Membership { request, until, reply } => {
                 self.ask_leader(request, until, reply);

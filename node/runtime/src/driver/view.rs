@@ -187,7 +187,7 @@ impl Driver {
     }
 
     /// How far all logs are: as this leader knows, or as the present leader said last.
-    fn overview(&self, core: &raft::Status) -> Option<Overview> {
+    pub(super) fn overview(&self, core: &raft::Status) -> Option<Overview> {
         if core.role == "leader" {
             return Some(overview_of_leader(core));
         }

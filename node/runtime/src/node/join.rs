@@ -203,7 +203,9 @@ pub async fn join(
             Ok(None) => format!("{address} runs another version of holm"),
             Ok(Some(JoinAnswer::Refused(why))) => return Err(JoinError::Refused { why }),
             Ok(Some(JoinAnswer::Later(why))) => why,
-            Ok(Some(JoinAnswer::Occupant(_))) => format!("{address} answered another question"),
+            Ok(Some(JoinAnswer::Occupant(_) | JoinAnswer::Credential(_))) => {
+                format!("{address} answered another question")
+            }
             Ok(Some(JoinAnswer::Admitted(known))) => {
                 config.topology = topology(known, address)?;
                 return Ok(());

@@ -97,6 +97,14 @@ pub(crate) fn addresses_of_file(config: &Config) -> BTreeMap<NodeId, String> {
     others.filter_map(|peer| Some((peer.node, peer.address?))).collect()
 }
 
+/// How to reach a member that no known configuration names.
+pub(crate) fn peer_of(config: &Config, member: Member) -> Peer {
+    let mut topology = config.topology.clone();
+    topology.members.retain(|own| own.id == config.node);
+    topology.members.push(member);
+    peers_of(config, &topology).pop().expect("it is another member")
+}
+
 fn peers_of(config: &Config, topology: &Topology) -> Vec<Peer> {
     let others = topology.members.iter().filter(|member| member.id != config.node);
     let peer = |member: &Member| Peer {

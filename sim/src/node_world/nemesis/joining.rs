@@ -59,7 +59,7 @@ impl Nemesis {
         member.process_busy.set(false);
     }
 
-    async fn invite(&self, node: u64, addresses: Vec<String>) -> Option<Invitation> {
+    pub(super) async fn invite(&self, node: u64, addresses: Vec<String>) -> Option<Invitation> {
         if addresses.is_empty() {
             return None;
         }
@@ -73,7 +73,7 @@ impl Nemesis {
         }
     }
 
-    async fn join_by_ticket(&self, member: &Member, invitation: Invitation) {
+    pub(super) async fn join_by_ticket(&self, member: &Member, invitation: Invitation) {
         member.wipe();
         member.set_invitation(Some(invitation.clone()));
         member.start_again();

@@ -1,5 +1,7 @@
 //! Members whose logs have different configurations, made by hand: who may connect to whom.
 
+mod introductions;
+
 use super::{PeerAccess, Vouched};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::status::Status;
@@ -49,6 +51,10 @@ fn pair(node: u64) -> KeyPair {
     KeyPair::generate(&mut |bytes| bytes.fill(byte))
 }
 
+fn ring() -> KeyRing {
+    KeyRing::of(Secret::generate(&mut |bytes| bytes.fill(7)))
+}
+
 /// The configuration of the first members of the topology, with these standings.
 fn configuration(topology: &Topology, standings: &[Standing]) -> Configuration {
     let member = |(node, standing): (u64, &Standing)| {
@@ -83,16 +89,30 @@ impl Plan {
     /// Opens a member whose log has an entry for each of these configurations, and whose file names
     /// the first `named` members.
     async fn open(&mut self, node: u64, named: usize, log: &[Configuration]) -> Node<Nothing> {
-        let edges = Edges::in_memory();
-        let cluster = crate::cluster::digest::digest(CLUSTER.as_bytes());
-        let identity = Identity { cluster, member: member(node) };
+        self.open_on(Edges::in_memory(), node, named, log).await
+    }
+
+    fn config(&mut self, node: u64, named: usize) -> Config {
         let mut topology = self.topology.clone();
         topology.members.truncate(named);
-        let ring = KeyRing::of(Secret::generate(&mut |bytes| bytes.fill(7)));
-        let security = Security::Sealed { pair: pair(node), ring };
+        let security = Security::Sealed { pair: pair(node), ring: ring() };
         let mut config = Config::new(CLUSTER, node, topology, security);
         let listener = self.listeners[usize::try_from(node).unwrap() - 1].take().unwrap();
-        config.listen = Some(Listen::Bound(Box::new(listener)));
+        let listens = self.topology.member(node).is_some_and(|own| own.address.is_some());
+        config.listen = listens.then(|| Listen::Bound(Box::new(listener)));
+        config
+    }
+
+    async fn open_on(
+        &mut self,
+        edges: Edges,
+        node: u64,
+        named: usize,
+        log: &[Configuration],
+    ) -> Node<Nothing> {
+        let cluster = crate::cluster::digest::digest(CLUSTER.as_bytes());
+        let identity = Identity { cluster, member: member(node) };
+        let config = self.config(node, named);
         let options = Options { segment_bytes: config.segment_bytes };
         let mut wal = Wal::create(Arc::clone(&edges.disk), options, identity).unwrap();
         let entry = |(index, configuration): (u64, &Configuration)| Entry {

@@ -1,5 +1,5 @@
 //! The join server: `answer_strangers` answers nodes that are not members. It admits those with a
-//! ticket, and tells others whether they are still members.
+//! ticket, tells others whether they are still members, and exchanges credentials.
 //!
 //! To admit a node, the server first consumes the ticket through the log in the node's name, then
 //! adds the member. If a crash comes in between, the node asks again and gets the same answer. Then
@@ -8,6 +8,7 @@
 use super::{PURPOSE, removal_check};
 use crate::StateMachine;
 use crate::cluster::digest;
+use crate::cluster::endorsement::Credential;
 use crate::cluster::join_protocol::{
     Admission, JoinAnswer, OTHER_VERSION, Question, decode, encode,
 };
@@ -15,13 +16,14 @@ use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::{Change, IncarnationNumber, Members, NewMember, NotChanged, Votes};
 use crate::cluster::status::Extension;
 use crate::cluster::topology::Link;
+use crate::driver::DriverRequest;
 use crate::node::reading::{Consistency, ReadOptions};
 use crate::node::{Node, WeakNode};
 use crate::state::system::tickets::Why;
 use holm_raft_core::Index;
 use holm_transport::Stranger;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// Runs as long as the member does.
 pub(crate) async fn answer_strangers<S: StateMachine>(
@@ -44,12 +46,26 @@ pub(crate) async fn answer_strangers<S: StateMachine>(
                     admit(&node, &stranger, &ticket, (&info, extension), &links).await
                 }
                 Some(Question::Occupant) => removal_check::answer(&node, &stranger).await,
+                Some(Question::Credential(shown)) => introduce(&node, &stranger, shown).await,
                 None => JoinAnswer::Refused(OTHER_VERSION.into()),
             };
             // A stranger that has given up will ask again.
             let _ = stranger.reply.send(encode(&said).into());
         });
     }
+}
+
+/// Passes a member's credential to the driver, and answers with this member's own.
+async fn introduce<S: StateMachine>(
+    node: &Node<S>,
+    stranger: &Stranger,
+    credential: Credential,
+) -> JoinAnswer {
+    let (from, key, (reply, own)) = (stranger.from.node, stranger.key, oneshot::channel());
+    // If this fails, `reply` is dropped.
+    let _ = node.ask(DriverRequest::Introduce { from, key, credential: credential.into(), reply });
+    let later = || JoinAnswer::Later("this member does not know the sender".into());
+    own.await.ok().flatten().map_or_else(later, JoinAnswer::Credential)
 }
 
 /// Consumes the ticket, and adds the node to the cluster or lets it replace the member with its id.
