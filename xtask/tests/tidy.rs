@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The crates of the workspace, and those that each may depend on outside tests.
-const ARROWS: [(&str, &[&str]); 8] = [
+const ARROWS: [(&str, &[&str]); 9] = [
     ("raft-core", &[]),
     ("wal", &["holm-raft-core"]),
     ("transport", &["holm-raft-core"]),
     ("node/runtime", &["holm-raft-core", "holm-transport", "holm-wal"]),
-    ("node", &["holm-raft-core", "holm-runtime", "holm-transport", "holm-wal"]),
+    ("node/version", &[]),
+    ("node", &["holm-raft-core", "holm-runtime", "holm-transport", "holm-version", "holm-wal"]),
     ("sim", &["holm", "holm-raft-core", "holm-transport", "holm-wal"]),
     ("benches", &["holm", "holm-raft-core", "holm-transport", "holm-wal"]),
     ("xtask", &[]),

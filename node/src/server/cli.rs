@@ -23,7 +23,7 @@ use super::client::Endpoint;
 use super::member_thread::ThreadLayout;
 use super::{bench, demo};
 use access::ClientArgs;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use holm_runtime::cluster::topology::{MEMBER_PORT, with_port};
 use out::Out;
 use serde::Serialize;
@@ -61,7 +61,16 @@ impl Failure {
 /// Runs the command line of this process and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    match run(Cli::parse().command) {
+    main_with_version(env!("CARGO_PKG_VERSION"))
+}
+
+/// Like [`main`], with the text that `--version` prints after the name.
+#[doc(hidden)]
+#[must_use]
+pub fn main_with_version(version: &'static str) -> ExitCode {
+    let mut command = Cli::command().version(version);
+    let parsed = Cli::from_arg_matches(&command.get_matches_mut());
+    match run(parsed.unwrap_or_else(|error| error.format(&mut command).exit()).command) {
         Ok(code) => code,
         Err(Failure { code, why }) => {
             eprintln!("holm: {why}");
@@ -389,7 +398,6 @@ fn member_address(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(line.split_whitespace())

@@ -102,6 +102,14 @@ fn every_command_says_what_it_does_how_and_gives_examples() {
 }
 
 #[test]
+fn version_flag_prints_the_version_and_in_a_checkout_the_commit() {
+    let printed = text(&run(&["--version"]).stdout);
+    let rest = printed.strip_prefix(concat!("holm ", env!("CARGO_PKG_VERSION"))).expect(&printed);
+    let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(".git").exists();
+    assert!(rest.starts_with(" (") || (rest == "\n" && !is_checkout), "{printed}");
+}
+
+#[test]
 fn exit_codes_are_what_the_documents_say_and_each_error_is_one_line_with_a_mend() {
     let folder = tempfile::tempdir().expect("a folder");
     let config = folder.path().join("holm.toml");

@@ -9,5 +9,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    holm::server::cli::main()
+    holm::server::cli::main_with_version(holm_version::version!())
 }

@@ -374,7 +374,11 @@ fn the_dashboard_shows_each_series_in_its_unit() {
 fn what_falls_at_a_restart_is_a_gauge_and_is_served_under_the_names_of_before() {
     let text = scraped();
     for line in [
-        "holm_info{cluster=\"c\\\"1\\\\\\n\",node=\"1\",version=\"0.1.0\"} 1",
+        concat!(
+            "holm_info{cluster=\"c\\\"1\\\\\\n\",node=\"1\",version=\"",
+            env!("CARGO_PKG_VERSION"),
+            "\"} 1"
+        ),
         "holm_term 3",
         "holm_trails_entries{node=\"2\"} 5",
         "# TYPE holm_commit_index gauge",
