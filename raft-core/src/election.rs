@@ -107,7 +107,7 @@ impl Raft {
         bug!(PreVoteByLength => up_to_date = last.index >= own.index);
         let granted = term > self.core.term
             && !self.keeps_its_leader()
-            && !self.core.configuration().is_empty()
+            && self.core.knows_its_vote()
             && up_to_date;
         let (term, ballot) =
             if granted { (term, Ballot::Granted) } else { (self.core.term, Ballot::Refused) };
@@ -127,8 +127,7 @@ impl Raft {
         };
         bug!(DoubleVote => free |= self.core.vote.is_some());
         let core = &mut self.core;
-        // Without a configuration the disk is empty, and an empty disk may have forgotten a vote.
-        let mut formed = !core.configuration().is_empty();
+        let mut formed = core.knows_its_vote();
         bug!(WipedDiskVotesAgain => formed = true);
         if !(free && formed && is_up_to_date(last, core.last_acknowledged())) {
             core.answer(from, Body::Voted(Ballot::Refused));
@@ -248,6 +247,12 @@ impl Core {
         let long = self.config.election_ticks.saturating_mul(STAND_IN_TIMEOUTS);
         let waited = self.config.check_quorum.is_on() && self.since_leader >= long;
         if current.contains(me) && waited { Candidacy::StandIn } else { Candidacy::None }
+    }
+
+    /// Without a configuration the disk is empty, and an empty disk may have forgotten a vote. A
+    /// log under repair has kept its vote, even if it has lost every entry.
+    fn knows_its_vote(&self) -> bool {
+        !self.configuration().is_empty() || self.repair.is_some()
     }
 
     fn other_voters(&self) -> Vec<MemberId> {

@@ -137,7 +137,8 @@ impl CommitNote {
 
     fn sync_point(&self, wal: &Wal) -> SyncPoint {
         let (position, hard_state, last) = (wal.end(), wal.hard_state(), wal.last());
-        SyncPoint { position, hard_state, last, lost: self.lost }
+        let configuration = wal.table.configurations().last().unwrap_or_default();
+        SyncPoint { position, hard_state, last, lost: self.lost, configuration }
     }
 
     /// Writes this sync point into both slots, durably.

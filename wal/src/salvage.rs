@@ -13,7 +13,7 @@ use crate::given_up;
 use crate::recovery::remove_spares;
 use crate::segment::{Segment, make};
 use crate::wal::{Options, Wal};
-use holm_raft_core::{Entry, EntryId, HardState, LogStart};
+use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart};
 use remains::Remains;
 use std::sync::Arc;
 use survey::{StoredEntry, Survey};
@@ -42,6 +42,8 @@ pub struct Salvage {
     /// The last entry that the old log had.
     last: EntryId,
     configuration: Option<Entry>,
+    /// The index of the last configuration entry, according to the sync point.
+    noted_configuration: Index,
     /// The position up to which the old log was durable.
     durable: u64,
     /// A position beyond the end of the old log.
@@ -68,7 +70,8 @@ impl Salvage {
         let start = snapshot.unwrap_or_default();
         let remains = Remains::of(&records, start.id, noted)?;
         let end = records.iter().map(|record| record.end).max().unwrap_or(0);
-        let base = end.max(noted.sync_point.unwrap_or_default().position) + ALIGN as u64;
+        let point = noted.sync_point.unwrap_or_default();
+        let base = end.max(point.position) + ALIGN as u64;
         let configuration = remains.configuration.map(|entry| survey.entry(&entry)).transpose()?;
         let Remains { mut kept, hard_state, last, durable, .. } = remains;
         let mut bytes = overhead_bytes(&options);
@@ -89,6 +92,7 @@ impl Salvage {
             hard_state,
             last,
             configuration,
+            noted_configuration: point.configuration,
             durable,
             base,
         })
@@ -132,6 +136,15 @@ impl Salvage {
         self.configuration.as_ref()
     }
 
+    /// Whether a change of the members is lost, so that [`configuration`](Self::configuration) and
+    /// the snapshot may not name all members.
+    #[must_use]
+    pub fn has_lost_membership_change(&self) -> bool {
+        // Entry 1 forms the cluster.
+        let known = self.configuration.as_ref().map_or(Index(1), |entry| entry.id.index);
+        self.noted_configuration > known.max(self.start.id.index)
+    }
+
     /// Writes the new log and drops the old one. Durable on return. After a crash before that, the
     /// log is still corrupt, and salvaging it again has the same result.
     ///
@@ -142,8 +155,8 @@ impl Salvage {
         // First, because the new log has no other trace of the loss. After a loss the position is
         // beyond the old log, so that the old log can't be opened with an outdated term.
         let position = if self.lost().is_some() { self.base } else { self.durable };
-        let Self { hard_state, last, .. } = self;
-        self.note.persist(SyncPoint { position, hard_state, last, lost: last })?;
+        let Self { hard_state, last, noted_configuration: configuration, .. } = self;
+        self.note.persist(SyncPoint { position, hard_state, last, lost: last, configuration })?;
         remove_spares(disk)?;
         let name = self.write_segment()?;
         disk.rename(Wal::UNFINISHED, &name).map_err(Error::io("naming", &name))?;

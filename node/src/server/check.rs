@@ -4,7 +4,7 @@
 use super::file::ServeConfig;
 use super::serve::ServeError;
 use holm_runtime::config::edges::Edges;
-use holm_runtime::config::{Start, Storage};
+use holm_runtime::config::{Config, Start, Storage, VerifyLog};
 use holm_runtime::state::store::Store;
 use holm_runtime::storage::open::{self, OpenError};
 use holm_wal::UnchangedDisk;
@@ -20,7 +20,8 @@ const ATTEMPTS: usize = 3;
 /// Says whether a member with this configuration can start, and what is in its data directory.
 pub(super) fn check(config: ServeConfig, start: Start) -> Result<String, ServeError> {
     let (node, cluster) = (config.node, config.cluster.clone());
-    let config = config.into_config(start);
+    // A start may read less, but then stops later at the corruption that it has skipped.
+    let config = Config { verify_log: VerifyLog::All, ..config.into_config(start) };
     let mut edges = Edges::in_memory();
     let held = match &config.storage {
         Storage::Memory => "it keeps nothing on disk".to_owned(),

@@ -76,6 +76,18 @@ fn vote_after_loss_requires_the_lost_entries() {
 }
 
 #[test]
+fn vote_after_loss_of_every_entry_needs_no_configuration() {
+    for (lost, ballot) in [(EntryId::ZERO, Ballot::Refused), (id(2, 8), Ballot::Granted)] {
+        let hard_state = HardState { term: Term(2), vote: None };
+        let restored = Restored { hard_state, ..Restored::default() };
+        let mut raft = Raft::new(Config::new(ME, Boot(1), 1), restored).unwrap();
+        raft.recall_loss(lost);
+        let vote = Body::Vote { last: id(2, 8), cause: Cause::Transfer };
+        assert_eq!(receive(&mut raft, 3, vote), [Body::Voted(ballot)]);
+    }
+}
+
+#[test]
 fn campaign_after_loss_requires_the_lost_entries() {
     for (lost, campaigns) in [(id(2, 6), false), (id(2, 5), true)] {
         let mut raft = member();

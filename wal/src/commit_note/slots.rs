@@ -20,7 +20,7 @@ const VERSION: u32 = 1;
 /// Magic, version and checksum.
 const PREFIX_BYTES: usize = 16;
 pub(super) const COMMIT_BYTES: usize = 32;
-const SYNC_BYTES: usize = 120;
+const SYNC_BYTES: usize = 128;
 /// No segment has this number, so a slot is never taken for a record.
 const SEQUENCE: u32 = 0;
 
@@ -33,6 +33,8 @@ pub(crate) struct SyncPoint {
     pub(crate) last: EntryId,
     /// The last entry that the log had when it was last salvaged.
     pub(crate) lost: EntryId,
+    /// The index of the last configuration entry in the log; 0 if there is none.
+    pub(crate) configuration: Index,
 }
 
 /// The content of a slot.
@@ -144,12 +146,13 @@ fn decode_commit(slot: &[u8], identity: &Identity) -> Option<EntryId> {
 }
 
 fn encode_sync_point(point: &SyncPoint, identity: &Identity) -> Vec<u8> {
-    let SyncPoint { position, hard_state: HardState { term, vote }, last, lost } = *point;
+    let SyncPoint { position, hard_state: HardState { term, vote }, last, lost, configuration } =
+        *point;
     let (member, candidate) = (identity.member, vote.unwrap_or_default());
     let words: [&[u64]; 3] = [
         &[member.node.0, member.incarnation.0, position],
         &[term.0, u64::from(vote.is_some()), candidate.node.0, candidate.incarnation.0],
-        &[last.index.0, last.term.0, lost.index.0, lost.term.0],
+        &[last.index.0, last.term.0, lost.index.0, lost.term.0, configuration.0],
     ];
     record(SYNC_MAGIC, 0, &identity.cluster, &words.concat())
 }
@@ -162,7 +165,8 @@ fn decode_sync_point(slot: &[u8]) -> Option<(Identity, SyncPoint)> {
     let (has_vote, candidate) = (rest.get_u64_le() == 1, take_member(&mut rest));
     let hard_state = HardState { term, vote: has_vote.then_some(candidate) };
     let (last, lost) = (take_id(&mut rest), take_id(&mut rest));
-    let point = SyncPoint { position, hard_state, last, lost };
+    let configuration = Index(rest.get_u64_le());
+    let point = SyncPoint { position, hard_state, last, lost, configuration };
     (encode_sync_point(&point, &identity) == bytes).then_some((identity, point))
 }
 

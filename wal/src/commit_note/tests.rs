@@ -73,14 +73,15 @@ fn one_job_is_under_way_at_a_time_and_one_that_is_dropped_ends() {
 fn slot_of_version_1_has_the_documented_bytes() {
     let golden = [
         "484f4c4d434f4d4d01000000fc7c11ff09000000000000000300000000000000484f4c4d53594e43",
-        "01000000a91e65b80707070707070707070707070707070701000000000000000200000000000000",
+        "010000000517afd70707070707070707070707070707070701000000000000000200000000000000",
         "00100000000000000300000000000000010000000000000001000000000000000200000000000000",
-        "0a00000000000000030000000000000006000000000000000200000000000000",
+        "0a000000000000000300000000000000060000000000000002000000000000000500000000000000",
     ];
     let member = MemberId::new(NodeId(1), Incarnation(2));
     let hard_state = HardState { term: Term(3), vote: Some(member) };
     let lost = EntryId::new(Term(2), Index(6));
-    let sync_point = Some(SyncPoint { position: 4096, hard_state, last: id(10), lost });
+    let sync_point =
+        Some(SyncPoint { position: 4096, hard_state, last: id(10), lost, configuration: Index(5) });
     let slot = Note { committed: id(9), sync_point }.encode(&Identity { cluster: [7; 16], member });
     assert_eq!(slot.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), golden.concat());
 }

@@ -164,3 +164,26 @@ fn corrupt_log_after_salvage_keeps_its_vote_and_records_every_loss() {
         survives(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
+
+#[test]
+fn salvage_without_the_last_configuration_reports_a_lost_membership_change() {
+    for (corrupt_index, is_lost) in [(2, false), (3, true), (4, false)] {
+        let disk = SimDisk::new(1, SimDisk::at_once());
+        let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default()).unwrap();
+        for index in 1..=4 {
+            let kind = if index % 2 == 1 { EntryKind::Configuration } else { EntryKind::Noop };
+            let (id, data) = (EntryId::new(Term(0), Index(index)), bytes::Bytes::new());
+            let entries = [Entry { id, time: LogTime(0), kind, data }];
+            wal.append(&Batch { entries: &entries, ..Batch::default() }).unwrap();
+        }
+        wal.sync().unwrap();
+        CommitNote::of(&wal).unwrap();
+        disk.flip(
+            "segment-00000001.wal",
+            BEGIN_BYTES + (corrupt_index - 1) * crate::format::ENTRY_BYTES,
+            1,
+        );
+        let salvage = Salvage::plan(&disk.attach(), OPTIONS, None).unwrap();
+        assert_eq!(salvage.has_lost_membership_change(), is_lost, "entry {corrupt_index}");
+    }
+}

@@ -12,9 +12,9 @@
 mod survivor;
 
 use crate::cluster::member_info::{MemberInfo, epoch_of, next_epoch};
-use crate::config::Config;
 use crate::config::edges::Edges;
 use crate::config::time::after;
+use crate::config::{Config, VerifyLog};
 use crate::state::replica::epoch_start::EpochStart;
 use crate::storage::index_jump::next_index;
 use crate::storage::links::{addresses_of_file, peers, transport_config};
@@ -170,6 +170,8 @@ impl Recovery {
         patience: Duration,
     ) -> Result<Self, RecoverError> {
         let node = config.node;
+        // Every entry is read anyway, and corruption must show before that.
+        config.verify_log = VerifyLog::All;
         let survivor = Survivor::read(&config, &edges)?.ok_or(RecoverError::Empty { node })?;
         let Survivor { me, configuration, term, end, state, lost, files } = survivor;
         let known = || configuration.members().map(|(member, _)| member.id.node.0);
@@ -225,7 +227,11 @@ impl Recovery {
     /// Says which entries the member has lost to corruption, if any. Recovery accepts the loss.
     #[must_use]
     pub fn corruption(&self) -> Option<String> {
-        self.lost.map(|lost| format!("The log is corrupt. {}.\n", describe_loss(self.end.id, lost)))
+        let loss = describe_loss(self.end.id, self.lost?);
+        Some(format!(
+            "The log is corrupt. {loss}. If another member has them, even one that they added to \
+             the cluster, start or replace this member instead of recovering from it.\n"
+        ))
     }
 
     /// Carries out the recovery. On return everything is durable and the member can be started.

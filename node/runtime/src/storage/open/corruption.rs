@@ -118,6 +118,9 @@ impl Diagnosis {
 
     /// Whether the cluster has no other member.
     fn is_alone(&self, config: &Config) -> bool {
+        if self.salvage.as_ref().is_some_and(Salvage::has_lost_membership_change) {
+            return false;
+        }
         if self.configuration.is_empty() {
             return config.topology.members.iter().all(|member| member.id == config.node);
         }
