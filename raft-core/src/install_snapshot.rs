@@ -317,7 +317,11 @@ impl Core {
         bug!(TransferResumedByEntryAlone => receiving.id = chunk.id());
         receiving.term = self.term;
         let (snapshot, stored) = (receiving.id, receiving.kept());
-        let taken = receiving.take(chunk, self.config.snapshot_inflight_bytes_max);
+        // A leader with larger chunks has a larger window. Each chunk that is dropped here would
+        // cost a timeout.
+        let scale = (chunk.data.len() as u64).div_ceil(self.config.snapshot_chunk_bytes).max(1);
+        let inflight_max = self.config.snapshot_inflight_bytes_max.saturating_mul(scale);
+        let taken = receiving.take(chunk, inflight_max);
         bug!(StoredBeforeDurable => receiving.stored = Some(receiving.taken));
         if receiving.is_whole() {
             self.install_received(leader);
