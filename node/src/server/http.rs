@@ -20,6 +20,7 @@ pub(in crate::server) mod page;
 mod quotas;
 mod rendezvous;
 mod session_keys;
+mod transactions;
 
 use crate::rendezvous::http::ClaimCache;
 #[doc(hidden)]
@@ -95,7 +96,7 @@ fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
     vec![
         ("/v1/counters", get(counters::list)),
         ("/v1/counters/{name}", get(counters::read).post(counters::add)),
-        ("/v1/kv", get(changes::changes).post(keys::apply)),
+        ("/v1/kv", get(changes::changes).post(transactions::apply)),
         ("/v1/kv/{key}", get(keys::read).put(keys::put).delete(keys::delete)),
         ("/v1/couriers", get(couriers::list)),
         ("/v1/couriers/{name}", put(couriers::add).delete(couriers::remove)),

@@ -5,7 +5,7 @@
 use super::{propose_and_respond, read_epoch};
 use crate::server::http::counters::unexpected_reply;
 use crate::server::http::input::{self, BodyInput, PathInput, Query, TTL_MS_MAX};
-use crate::server::http::{App, KEY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX, keys};
+use crate::server::http::{App, KEY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX, transactions};
 use crate::web::response::{Problem, json_response};
 use axum::body::{Body, HttpBody};
 use axum::extract::{RawQuery, State};
@@ -178,7 +178,7 @@ fn is_within_limits(chunk: &Chunk) -> bool {
         Chunk::Requests(requests) => requests.iter().all(|(_, (_, request))| match request {
             Request::Write(write) => fits(&write.key, write.value.as_ref(), write.ttl_ms),
             Request::Change(Change { expect, put, delete }) => {
-                expect.len() + put.len() + delete.len() <= keys::KEYS_MAX
+                expect.len() + put.len() + delete.len() <= transactions::KEYS_MAX
                     && put.iter().all(|(key, put)| fits(key, Some(&put.value), put.ttl_ms))
             }
             // Reject any other kind of request, because its size can't be checked here.
