@@ -23,13 +23,16 @@ pub use crate::web::access;
 mod bench;
 mod connections;
 mod demo;
+mod encoding;
 mod log;
 mod member_thread;
 mod progress;
 mod serve;
 mod setup;
 mod signals;
+mod terminal;
 mod tls;
+mod units;
 
 /// The default port of the HTTP API.
 #[doc(hidden)]

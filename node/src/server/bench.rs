@@ -42,9 +42,14 @@ pub(super) struct BenchArgs {
         long,
         value_name = "S",
         default_value_t = 5,
-        value_parser = clap::value_parser!(u64).range(1..=3600)
+        value_parser = parse_round_s
     )]
     seconds: u64,
+}
+
+fn parse_round_s(text: &str) -> Result<u64, String> {
+    let range = Duration::from_secs(1)..=Duration::from_secs(3600);
+    super::units::parse_duration(text, range).map(|duration| duration.as_secs())
 }
 
 /// The measurements of one benchmark round.

@@ -6,17 +6,20 @@ mod client;
 mod completions;
 mod courier;
 mod init;
+mod input;
 mod inspect;
 mod join;
 mod keygen;
 mod keys;
 mod kv;
 mod members;
+mod output;
 mod recover;
 mod rendezvous;
 mod serve;
 mod status;
 mod token;
+mod usage;
 
 use super::client::Endpoint;
 use super::member_thread::ThreadLayout;
@@ -24,13 +27,11 @@ use super::{bench, demo};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::ClientArgs;
 use holm_runtime::cluster::topology::{MEMBER_PORT, with_port};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use serde::Serialize;
+pub(super) use output::print;
+use output::{StdoutWriter, print_error, print_output, print_raw, table_cell};
 use std::fmt::Display;
 use std::future::Future;
-use std::io::{self, ErrorKind, Stdout, Write};
 use std::process::ExitCode;
-use std::time::Duration;
 use tokio::runtime::Runtime;
 
 /// The exit code of a command that failed or was rejected.
@@ -68,11 +69,18 @@ pub fn main() -> ExitCode {
 #[must_use]
 pub fn main_with_version(version: &'static str) -> ExitCode {
     let mut command = Cli::command().version(version);
-    let parsed = Cli::from_arg_matches(&command.get_matches_mut());
-    match run(parsed.unwrap_or_else(|error| error.format(&mut command).exit()).command) {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let parsed = command.try_get_matches_from_mut(&arguments).and_then(|matches| {
+        Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+    });
+    let cli = match parsed {
+        Ok(cli) => cli,
+        Err(error) => return usage::report(error, &arguments),
+    };
+    match run(cli.command) {
         Ok(code) => code,
         Err(Failure { code, message }) => {
-            eprintln!("holm: {message}");
+            print_error(&message);
             ExitCode::from(code)
         }
     }
@@ -356,110 +364,15 @@ fn build_runtime(layout: ThreadLayout) -> Result<Runtime, String> {
     })
 }
 
-/// Prints `value` as JSON, or prints the human-readable `text`, depending on `output`.
-fn print_output(
-    output: Output,
-    value: &impl Serialize,
-    text: impl FnOnce() -> String,
-) -> Result<(), Failure> {
-    let text = match output {
-        Output::Json => serde_json::to_string_pretty(value)? + "\n",
-        Output::Table => text(),
-    };
-    print(text.as_bytes())
-}
-
-/// Prints to standard output. A closed pipe is not an error.
-pub(super) fn print(bytes: &[u8]) -> Result<(), Failure> {
-    let mut out = StdoutWriter::new();
-    let result = out.write_all(bytes).and_then(|()| out.flush());
-    result.map_err(|error| format!("can't write to standard output: {error}").into())
-}
-
-/// Prepares text for a table cell: replaces control characters and truncates to 60 characters.
-fn table_cell(text: &str) -> String {
-    const LENGTH_MAX: usize = 60;
-    let text = text.replace(char::is_control, "\u{fffd}");
-    match text.char_indices().nth(LENGTH_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
-    }
-}
-
-/// Parses a duration such as `5`, `5s` or `500ms`, between 1 ms and one hour.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    // Each unit is paired with its length in milliseconds. A bare number means seconds.
-    let millis = parse_with_unit(text, &[("ms", 1), ("s", 1000), ("", 1000)], 3_600_000);
-    let invalid = || "expected a duration from 1ms to 3600s, such as 10s or 500ms".to_owned();
-    millis.map(Duration::from_millis).ok_or_else(invalid)
-}
-
-/// Parses a number followed by one of `units`, and multiplies the number by that unit's factor.
-/// Returns `None` unless the result is in `1..=max`.
-fn parse_with_unit(text: &str, units: &[(&str, u64)], max: u64) -> Option<u64> {
-    let parse_unit = |(unit, factor): &(&str, u64)| {
-        text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(*factor)
-    };
-    units.iter().find_map(parse_unit).filter(|number| (1..=max).contains(number))
-}
-
 /// Parses a member's peer address, and adds the default port if the address has none.
 fn parse_member_address(text: &str) -> Result<String, String> {
     with_port(text, MEMBER_PORT)
 }
 
-/// A writer for standard output that discards its data once the reader has closed the pipe, as
-/// `| head` does.
-enum StdoutWriter {
-    Open(Stdout),
-    Closed,
-}
-
-impl StdoutWriter {
-    fn new() -> Self {
-        Self::Open(io::stdout())
-    }
-
-    /// Returns false if standard output is a pipe whose read end has been closed.
-    fn has_reader() -> bool {
-        let stdout = io::stdout();
-        let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
-        // `poll` reports errors even if no events are requested.
-        let poll_result = poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
-        poll_result.is_err() || !fds[0].revents().contains(PollFlags::ERR)
-    }
-
-    /// Runs `write` on standard output. If the pipe is closed, returns `Ok(result_if_closed)`
-    /// instead of an error.
-    fn unless_closed<T>(
-        &mut self,
-        result_if_closed: T,
-        write: impl FnOnce(&mut Stdout) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let Self::Open(stdout) = self else { return Ok(result_if_closed) };
-        match write(stdout) {
-            Err(error) if error.kind() == ErrorKind::BrokenPipe => {
-                *self = Self::Closed;
-                Ok(result_if_closed)
-            }
-            result => result,
-        }
-    }
-}
-
-impl Write for StdoutWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.unless_closed(bytes.len(), |stdout| stdout.write(bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.unless_closed((), Write::flush)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(line.split_whitespace())

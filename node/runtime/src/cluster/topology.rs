@@ -300,13 +300,24 @@ impl Topology {
 pub fn with_port(text: &str, port: u16) -> Result<String, String> {
     // An environment variable that was read from a file may end with a newline.
     let text = text.trim();
+    // A resolver would read a port as an IPv4 address. `0` is a common spelling of `0.0.0.0`.
+    if let Ok(port @ 1..) = text.parse::<u16>() {
+        return Err(format!("`{text}` has no host; write host:port, such as 127.0.0.1:{port}"));
+    }
+    if text.contains('@') {
+        // The message omits the text, which may include a password.
+        return Err("an address can't include credentials; write host:port".to_owned());
+    }
+    if text.contains("://") {
+        return Err(format!("`{text}` is a URL; write host:port, such as 10.0.0.1:{port}"));
+    }
     let (host, explicit_port) = match text.rsplit_once(':') {
         // A trailing `]` means that the last colon is inside a bracketed IPv6 address.
         Some((host, digits)) if !text.ends_with(']') => (host, Some(digits)),
         _ => (text, None),
     };
     let is_invalid =
-        |c: char| c.is_whitespace() || c.is_control() || ['/', '@', '?', '#'].contains(&c);
+        |c: char| c.is_whitespace() || c.is_control() || ['/', '?', '#'].contains(&c);
     let is_bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;
     if host.contains([':', '[', ']']) && !is_bracketed {
         return Err(format!("`{text}` is ambiguous; write an IPv6 address as [::1]:{port}"));
@@ -730,11 +741,15 @@ mod tests {
             ("10.1.2.3:80", "10.1.2.3:80"),
             ("[::1]", "[::1]:7600"),
             ("[::1]:9", "[::1]:9"),
+            ("0", "0:7600"),
         ] {
             assert_eq!(with_port(text, MEMBER_PORT).as_deref(), Ok(expected));
         }
-        for text in ["", ":80", "::1", "a:b", "a:70000", "http://a:80", "a b:1", "[]:1"] {
+        for text in ["", ":80", "::1", "a:b", "a:70000", "a b:1", "[]:1"] {
             assert!(with_port(text, MEMBER_PORT).is_err(), "{text}");
+        }
+        for (text, cause) in [("7680", "such as 127.0.0.1:7680"), ("http://a:80", "is a URL")] {
+            assert!(with_port(text, MEMBER_PORT).is_err_and(|error| error.contains(cause)));
         }
     }
 }

@@ -6,11 +6,11 @@ use crate::config::security::Security;
 use crate::config::text;
 use holm_transport::{KeyPair, KeyRing, PrivateKey};
 use std::fs::File;
-use std::io::{ErrorKind, Read};
+use std::io::ErrorKind;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// The maximum number of bytes that are read from a file of secrets or keys.
+/// The maximum size of a file of secrets or keys, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const KEY_FILE_HINT: &str = "specify a file that `holm init` or `holm keygen` has written";
@@ -98,12 +98,11 @@ pub fn read_private_file(
         };
         FileError::new(name, problem, hint)
     };
-    let mut file = File::open(path).map_err(read_error)?;
+    let file = File::open(path).map_err(read_error)?;
     // Check the open handle, because the path may refer to a different file by now.
     #[cfg(unix)]
     check_private(name, path, &file.metadata().map_err(read_error)?)?;
-    let mut bytes = Zeroizing::new(Vec::new());
-    Read::by_ref(&mut file).take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(read_error)?;
+    let bytes = Zeroizing::new(text::read_at_most(&file, FILE_BYTES_MAX).map_err(read_error)?);
     match text::decode(&bytes) {
         Ok(text) => Ok(Zeroizing::new(text.to_owned())),
         Err((_, problem)) => {

@@ -167,18 +167,23 @@ fn read_error(path: &Path, error: &io::Error) -> String {
 
 /// Runs `holm inspect backup`: verifies the backup file and prints a summary.
 pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
-    let path = &args.file;
+    print(summary(&verify(&args.file, |_| ())?).as_bytes())
+}
+
+/// Reads and verifies a backup, and passes its bytes to `on_chunk`. Any other file is refused after
+/// its first bytes.
+fn verify(path: &Path, mut on_chunk: impl FnMut(&[u8])) -> Result<BackupHeader, String> {
     let invalid = |error: BackupError| format!("{}: {error}", path.display());
     let mut file = File::open(path).map_err(|error| read_error(path, &error))?;
-    let (mut check, mut chunk) = (BackupVerifier::new(), vec![0; CHUNK_BYTES]);
+    let (mut verifier, mut chunk) = (BackupVerifier::new(), vec![0; CHUNK_BYTES]);
     loop {
         let count = file.read(&mut chunk).map_err(|error| read_error(path, &error))?;
         if count == 0 {
-            break;
+            return verifier.finish().map_err(invalid);
         }
-        check.update(&chunk[..count]).map_err(invalid)?;
+        verifier.update(&chunk[..count]).map_err(invalid)?;
+        on_chunk(&chunk[..count]);
     }
-    print(summary(&check.finish().map_err(invalid)?).as_bytes())
 }
 
 /// Prints a warning to standard error if the wall clock is evidently wrong. A restore or recovery
@@ -201,7 +206,8 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         // here.
         members.push(config.into_config(Start::Join));
     }
-    let file = std::fs::read(&args.file).map_err(|error| read_error(&args.file, &error))?;
+    let mut file = Vec::new();
+    verify(&args.file, |chunk| file.extend_from_slice(chunk))?;
     let backup = Backup::read(file.into());
     let backup = backup.map_err(|error| format!("{}: {error}", args.file.display()))?;
     if let Some(config) = members.iter().find(|config| config.storage == Storage::Memory) {

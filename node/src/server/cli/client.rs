@@ -1,15 +1,14 @@
 //! The connection flags ([`ClientArgs`]) and request helpers shared by all commands that call the
 //! HTTP API, and `holm counter`.
 
-use super::status::align_columns;
-use super::{
-    Consistency, CounterAction, Endpoint, Failure, Output, parse_duration, print, table_cell,
-};
+use super::{Consistency, CounterAction, Endpoint, Failure, Output, print, table_cell};
 use crate::server::client::{
     Access, Client, ClientRequest, ClientResponse, Sent, percent_encode, random_key,
 };
 use crate::server::file::secrets;
+use crate::server::terminal::align_columns;
 use crate::server::tls;
+use crate::server::units::parse_timeout;
 use crate::web::access::Token;
 use axum::http::{Method, StatusCode};
 use clap::Args;
@@ -171,7 +170,7 @@ pub(super) struct ClientArgs {
         long,
         global = true,
         value_name = "TIME",
-        value_parser = parse_duration,
+        value_parser = parse_timeout,
         default_value = "10s"
     )]
     pub(super) timeout: Duration,

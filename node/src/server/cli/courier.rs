@@ -8,11 +8,11 @@ mod import;
 pub(super) mod inspect;
 
 use super::client::{NOT_HOLM_ERROR, consistency_query, fetch_json, send_request};
-use super::status::align_columns;
 use super::{ClientArgs, Consistency, Failure, Output, print, print_output, table_cell};
 use crate::server::client::{ClientRequest, percent_encode};
 use crate::server::file::secrets;
 use crate::server::http::couriers::bundle_age;
+use crate::server::terminal::align_columns;
 use axum::http::{Method, StatusCode};
 use clap::{Args, Subcommand};
 use holm_runtime::courier::{Manifest, Policy, Summary};

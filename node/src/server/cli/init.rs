@@ -3,6 +3,7 @@
 use super::{Failure, print};
 use crate::server::file::{check_cluster_name, read};
 use crate::server::setup::Setup;
+use crate::server::terminal::{escape, shell_path};
 use clap::{ArgGroup, Args};
 use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Topology, with_port};
 use std::fmt::Write as _;
@@ -113,17 +114,16 @@ fn check_dir(dir: &Path) -> Result<(), FileError> {
 /// Returns the instructions for starting the new cluster, which `holm init` prints.
 fn next_steps(setup: &Setup, dir: &Path, cluster: &str) -> String {
     let ids = || setup.topology().members.iter().map(|member| member.id);
-    let (dir_name, count) = (dir.display(), ids().count());
+    let (dir_name, count) = (dir.to_string_lossy(), ids().count());
+    let dir_name = escape(&dir_name);
     let mut text = format!(
         "Created cluster {cluster} in {dir_name}: the topology and, for each of the {count} \
          members, a\nconfiguration file, a private key and the shared secret.\n\nTo form the \
          cluster, start each member with --bootstrap the first time, and without it later:\n"
     );
     for id in ids() {
-        let config = Setup::config_path(dir, id);
-        let config = config.display();
-        writeln!(text, "    holm serve --bootstrap --config {config}")
-            .expect("writing to a String can't fail");
+        let command = serve_command("--bootstrap ", &Setup::config_path(dir, id));
+        writeln!(text, "    {command}").expect("writing to a String can't fail");
     }
     text.push_str(
         "To run a member on another machine, copy topology.toml and the member's directory \
@@ -131,6 +131,15 @@ fn next_steps(setup: &Setup, dir: &Path, cluster: &str) -> String {
          channel. Then delete\nthe member's directory here.\n",
     );
     text
+}
+
+/// Returns the command that starts a member, or a description if `config` can't be quoted. `flags`
+/// is empty or ends with a space.
+pub(super) fn serve_command(flags: &str, config: &Path) -> String {
+    match shell_path(config) {
+        Some(word) => format!("holm serve {flags}--config {word}"),
+        None => "(no command is shown: the path contains unprintable characters)".to_owned(),
+    }
 }
 
 /// Parses a peer address, adding the default port if needed. Rejects port 0.

@@ -1,13 +1,15 @@
 //! `holm join`: joins a cluster with a ticket, and writes the files that `holm serve` needs. After
 //! an interrupted attempt, running the command again reuses the existing files.
 
-use super::{Failure, parse_duration, parse_member_address, print};
+use super::init::serve_command;
+use super::{Failure, parse_member_address, print};
 use crate::server::HTTP_PORT;
 use crate::server::file::secrets;
 use crate::server::setup::{
     ENCRYPTED_LINKS_TOML, ListenAddresses, config_text, create_private_directory, key_text,
     sync_directory, topology_text, write_private_file,
 };
+use crate::server::units::parse_timeout;
 use clap::Args;
 use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
 use holm_runtime::config::environment::Environment;
@@ -69,7 +71,7 @@ pub(super) struct JoinArgs {
     #[arg(long)]
     memory: bool,
     /// Time limit including retries, such as 10s or 500ms
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s")]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "30s")]
     timeout: Duration,
 }
 
@@ -81,7 +83,7 @@ fn parse_http_address(text: &str) -> Result<String, String> {
 /// configuration files.
 pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let config_path = args.dir.join("holm.toml");
-    let start_hint = format!("start it: holm serve --config {}", config_path.display());
+    let start_hint = format!("start it: {}", serve_command("", &config_path));
     if config_path.exists() {
         let message = format!(
             "{} already exists: this member has already joined; {start_hint}",

@@ -4,14 +4,14 @@ mod listing;
 mod watch;
 
 use super::client::{NOT_HOLM_ERROR, consistency_query, send_request};
-use super::{ClientArgs, Consistency, Failure, Output, parse_with_unit, print};
+use super::{ClientArgs, Consistency, Failure, Output, print, print_raw};
 use crate::server::client::{ClientRequest, ClientResponse, percent_encode};
+use crate::server::units::{TTL_MAX, parse_duration};
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use clap::Subcommand;
 use listing::list;
 use std::ffi::OsStr;
-use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use watch::watch;
@@ -137,12 +137,7 @@ pub(super) async fn run(
             if *revision {
                 return print_revision(&response);
             }
-            print(&response.body)?;
-            // Append a newline only on a terminal, so that piped output is exactly the value.
-            if std::io::stdout().is_terminal() && !response.body.ends_with(b"\n") {
-                print(b"\n")?;
-            }
-            Ok(())
+            print_raw(&response.body)
         }
         KvAction::List { prefix, output, consistency } => {
             list(client_args, courier, prefix, *output, *consistency).await
@@ -186,10 +181,7 @@ fn read_value(argument: &OsStr) -> Result<Bytes, Failure> {
     if argument != "-" {
         return Ok(Bytes::copy_from_slice(argument.as_bytes()));
     }
-    let mut value = Vec::new();
-    let result = std::io::stdin().read_to_end(&mut value);
-    result.map_err(|error| format!("can't read standard input: {error}"))?;
-    Ok(value.into())
+    Ok(super::input::read_limited("-".as_ref(), crate::server::http::VALUE_BYTES_MAX)?.into())
 }
 
 /// Prints the revision from a response. If the write was instead queued for export to an air-gapped
@@ -205,8 +197,6 @@ fn print_revision(response: &ClientResponse) -> Result<(), Failure> {
 
 /// Parses a TTL such as `500ms`, `30s`, `2h` or `7d` into milliseconds, up to 400 days.
 fn parse_ttl_ms(text: &str) -> Result<u64, String> {
-    const DAY: u64 = 86_400_000;
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", DAY)];
-    let invalid = || "expected a duration from 1ms to 400d, such as 30s or 2h".to_owned();
-    parse_with_unit(text, &units, 400 * DAY).ok_or_else(invalid)
+    let ttl = parse_duration(text, std::time::Duration::from_millis(1)..=TTL_MAX)?;
+    Ok(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
 }

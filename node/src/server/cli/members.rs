@@ -1,13 +1,16 @@
 //! `holm members` and `holm transfer`: list and change the membership, and transfer leadership.
 
 use super::client::fetch_json;
-use super::{ClientArgs, Failure, Output, parse_member_address, parse_with_unit, print_output};
+use super::{ClientArgs, Failure, Output, parse_member_address, print_output};
 use crate::server::client::ClientRequest;
+use crate::server::terminal::align_columns;
+use crate::server::units::{TTL_MAX, parse_duration};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use holm_runtime::cluster::members::{IncarnationNumber, Member, Members};
 use holm_transport::PublicKey;
 use serde_json::{Value, json};
+use std::time::Duration;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -158,9 +161,7 @@ pub(super) struct TransferArgs {
 
 /// Parses a ticket lifetime such as `90s`, `30m`, `2h` or `7d` into seconds, up to 400 days.
 fn parse_ttl_s(text: &str) -> Result<u64, String> {
-    let seconds =
-        parse_with_unit(text, &[("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)], 400 * 86_400);
-    seconds.ok_or_else(|| "expected a duration from 1s to 400d, such as 30m, 2h or 7d".to_owned())
+    parse_duration(text, Duration::from_secs(1)..=TTL_MAX).map(|ttl| ttl.as_secs())
 }
 
 /// Runs a `holm members` command.
@@ -341,6 +342,6 @@ fn table(members: &Members) -> String {
     };
     let header = COLUMNS.map(str::to_owned).to_vec();
     let rows: Vec<_> = [header].into_iter().chain(members.members.iter().map(row)).collect();
-    let lines = super::status::align_columns(&rows).join("\n");
+    let lines = align_columns(&rows).join("\n");
     format!("the membership was set at index {}\n{lines}\n", members.index)
 }

@@ -1,8 +1,9 @@
 //! `holm recover`: rebuilds a cluster from one surviving member after a permanent loss of quorum.
 
 use super::backup::warn_if_clock_unreliable;
-use super::{Failure, parse_duration, print};
+use super::{Failure, print};
 use crate::server::file::{Overrides, ServeConfig};
+use crate::server::units::parse_timeout;
 use clap::Args;
 use holm_runtime::config::Start;
 use holm_runtime::storage::open::system_environment;
@@ -26,7 +27,7 @@ pub(super) struct RecoverArgs {
     #[arg(long, value_name = "ID,ID", value_delimiter = ',', required = true)]
     members: Vec<u64>,
     /// Time to spend checking that no quorum is reachable
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "5s")]
     wait: Duration,
     /// Do not ask for confirmation
     #[arg(long)]

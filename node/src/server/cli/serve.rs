@@ -70,7 +70,7 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     let exit_code = match run_member(args, &log) {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure { code, message: reason }) => {
-            log.add(format!("holm: {reason}\n").as_bytes());
+            log.add(super::output::error_line(&reason).as_bytes());
             ExitCode::from(code)
         }
     };

@@ -7,6 +7,7 @@ mod links;
 use super::client::fetch_json;
 use super::{ClientArgs, Failure, Output};
 use crate::server::client::{ClientRequest, Endpoint};
+use crate::server::terminal::align_columns;
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Role, Status};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -254,19 +255,6 @@ fn row(
         number(member.and_then(|member| member.trails)),
         address.unwrap_or(UNKNOWN).to_owned(),
     ]
-}
-
-/// Pads the cells of each row so that the columns line up, and returns one string per row.
-pub(super) fn align_columns(rows: &[Vec<String>]) -> Vec<String> {
-    let columns = rows.first().map_or(0, Vec::len);
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
-    let cells = |row: &Vec<String>| {
-        let padded: Vec<String> =
-            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-        padded.join("  ").trim_end().to_owned()
-    };
-    rows.iter().map(cells).collect()
 }
 
 fn append_line(text: &mut String, content: &str) {

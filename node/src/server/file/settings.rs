@@ -4,6 +4,7 @@ use super::Memory;
 use super::serving::{FileToken, Off};
 use crate::server::limits;
 use crate::server::member_thread::ThreadLayout;
+use crate::server::units;
 use clap::Args;
 use holm_runtime::cluster::topology::{FileError, Island, Link, Member};
 use holm_runtime::config::{Config, VerifyLog};
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 /// ```text
 /// /// Help text of the flag
 /// #[arg(further clap options)]
+/// #[serde(further serde options)]
 /// name: Type = default in bounds, pub BOUNDS;
 /// ```
 ///
@@ -31,6 +33,7 @@ macro_rules! settings {
                 $(
                     $(#[doc = $help:literal])+
                     $(#[arg($($arg:tt)*)])?
+                    $(#[serde($($serde:tt)*)])?
                     $name:ident: $type:ty
                     $(= $default:literal in $bounds:expr $(, pub $BOUNDS:ident)?)?;
                 )*
@@ -44,7 +47,7 @@ macro_rules! settings {
         #[derive(Default, Deserialize)]
         #[serde(default, deny_unknown_fields)]
         pub(super) struct Settings {
-            $($(pub(super) $name: $type,)*)*
+            $($($(#[serde($($serde)*)])? pub(super) $name: $type,)*)*
             $(pub(super) $key: $value,)*
         }
 
@@ -139,37 +142,47 @@ settings! {
         #[arg(value_name = "FILE")]
         key: Option<PathBuf>;
         /// Election timeout, in milliseconds
-        #[arg(value_name = "MS")]
+        #[arg(value_name = "MS", value_parser = units::parse_ms)]
+        #[serde(deserialize_with = "units::deserialize_ms")]
         election_timeout_ms: Option<u64> = 150 in 10..=600_000, pub ELECTION_TIMEOUT_MS;
         /// Heartbeat interval, in milliseconds
-        #[arg(value_name = "MS")]
+        #[arg(value_name = "MS", value_parser = units::parse_ms)]
+        #[serde(deserialize_with = "units::deserialize_ms")]
         heartbeat_ms: Option<u64> = 30 in 1..=300_000, pub HEARTBEAT_MS;
         /// Default request timeout, in milliseconds
-        #[arg(value_name = "MS")]
+        #[arg(value_name = "MS", value_parser = units::parse_ms)]
+        #[serde(deserialize_with = "units::deserialize_ms")]
         request_timeout_ms: Option<u64> = 5_000 in 1..=60_000, pub REQUEST_TIMEOUT_MS;
         /// Retention of idempotency keys, in seconds
-        #[arg(value_name = "S")]
+        #[arg(value_name = "S", value_parser = units::parse_s)]
+        #[serde(deserialize_with = "units::deserialize_s")]
         idempotency_retention_s: Option<u64> = 600 in 1..=2_592_000, pub IDEMPOTENCY_RETENTION_S;
         /// Take a snapshot and compact the log after this many entries
         #[arg(value_name = "N")]
         snapshot_entries: Option<u64> = 50_000 in 1..=1_000_000_000, pub SNAPSHOT_ENTRIES;
         /// Take a snapshot after this many bytes of entries, if reached first
-        #[arg(value_name = "BYTES")]
+        #[arg(value_name = "BYTES", value_parser = units::parse_size)]
+        #[serde(deserialize_with = "units::deserialize_size")]
         snapshot_log_bytes: Option<u64> = 67_108_864 in 4_096..=1 << 40, pub SNAPSHOT_LOG_BYTES;
         /// Rate limit for sending snapshots, per member [default: no limit]
-        #[arg(value_name = "BYTES")]
+        #[arg(value_name = "BYTES", value_parser = units::parse_size)]
+        #[serde(deserialize_with = "units::deserialize_size")]
         snapshot_bytes_per_second: Option<u64> = "no limit" in Config::BYTES_PER_SECOND;
         /// Rate limit for relaying, per pair of other members
-        #[arg(value_name = "BYTES")]
+        #[arg(value_name = "BYTES", value_parser = units::parse_size)]
+        #[serde(deserialize_with = "units::deserialize_size")]
         relay_bytes_per_second: Option<u64> = 16_777_216 in Config::BYTES_PER_SECOND;
         /// Size of the relay queue, per pair of other members
-        #[arg(value_name = "BYTES")]
+        #[arg(value_name = "BYTES", value_parser = units::parse_buffer_size)]
+        #[serde(deserialize_with = "units::deserialize_buffer_size")]
         relay_queue_bytes: Option<usize> = 4_194_304 in Config::RELAY_QUEUE_BYTES;
         /// Maximum frame size on peer links; must be the same on all members
-        #[arg(value_name = "BYTES")]
+        #[arg(value_name = "BYTES", value_parser = units::parse_buffer_size)]
+        #[serde(deserialize_with = "units::deserialize_buffer_size")]
         frame_bytes_max: Option<usize> = 131_072 in Config::FRAME_BYTES;
         /// Size of a log segment
-        #[arg(value_name = "BYTES")]
+        #[arg(value_name = "BYTES", value_parser = units::parse_size)]
+        #[serde(deserialize_with = "units::deserialize_size")]
         segment_bytes: Option<u64> = 67_108_864 in 8 << 20..=1 << 30, pub SEGMENT_BYTES;
         /// Verify the whole log at startup, or only its tail
         #[arg(value_name = "all|tail", hide_possible_values = true)]
@@ -198,10 +211,12 @@ settings! {
         #[arg(value_name = "N")]
         http_requests_per_second: Option<u32> = 10_000 in limits::REQUESTS_PER_SECOND;
         /// Timeout for the request line and headers, in milliseconds
-        #[arg(value_name = "MS")]
+        #[arg(value_name = "MS", value_parser = units::parse_ms)]
+        #[serde(deserialize_with = "units::deserialize_ms")]
         http_header_timeout_ms: Option<u64> = 10_000 in limits::TIMEOUT_MS;
         /// Timeout for the request body, in milliseconds
-        #[arg(value_name = "MS")]
+        #[arg(value_name = "MS", value_parser = units::parse_ms)]
+        #[serde(deserialize_with = "units::deserialize_ms")]
         http_body_timeout_ms: Option<u64> = 30_000 in limits::TIMEOUT_MS;
         /// Give each member the host name app-ID.DOMAIN, and route requests by host
         #[arg(value_name = "DOMAIN")]
@@ -215,7 +230,8 @@ settings! {
     /// released programs construct field by field.
     pub(in crate::server) struct HttpOverrides {
         /// Timeout for idle HTTP connections, in milliseconds
-        #[arg(value_name = "MS")]
+        #[arg(value_name = "MS", value_parser = units::parse_ms)]
+        #[serde(deserialize_with = "units::deserialize_ms")]
         http_idle_timeout_ms: Option<u64> = 75_000 in limits::TIMEOUT_MS;
         /// Whether HTTP shares the member's thread; auto shares it on one or two cores
         #[arg(value_name = "auto|shared|separate", hide_possible_values = true)]

@@ -4,6 +4,7 @@
 use super::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
 use super::input::{self, BodyInput, Query};
 use super::{App, conditions};
+use crate::server::encoding;
 use crate::session::TicketError;
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
@@ -98,7 +99,7 @@ pub(super) async fn change(
         timeout: query.timeout()?,
     };
     let body = input::read_body(body)?;
-    let change: ChangeBody = serde_json::from_slice(&body).map_err(|error| {
+    let change: ChangeBody = encoding::from_json(&body).map_err(|error| {
         let hint = "send one change as JSON, such as {\"change\":\"promote\",\"node\":4}";
         Problem::bad_request(format!("the body is not a valid membership change: {error}"), hint)
     })?;

@@ -5,11 +5,12 @@ use super::{
     KeyArgs, courier_path, format_contents, format_revisions, pluralize, postcard_request,
 };
 use crate::server::cli::client::{check_status, send_request};
-use crate::server::cli::{ClientArgs, Failure, parse_with_unit, print};
+use crate::server::cli::{ClientArgs, Failure, print};
 use crate::server::client::ClientRequest;
 use crate::server::http::couriers::bundles::decode_frame;
 use crate::server::progress::Spinner;
 use crate::server::signals::until_interrupted;
+use crate::server::units::parse_size;
 use bytes::BytesMut;
 use holm_runtime::courier::{Directory, PART_BYTES_MIN, Writer, WrittenBundle};
 use std::path::PathBuf;
@@ -25,7 +26,7 @@ pub(in crate::server::cli) struct ExportArgs {
     #[arg(long)]
     whole: bool,
     /// Split the bundle into files of at most this size, such as 5000000, 20MB or 4MiB
-    #[arg(long, value_name = "N", value_parser = parse_size)]
+    #[arg(long, value_name = "N", value_parser = parse_part_size)]
     part_bytes: Option<u64>,
     #[command(flatten)]
     key: KeyArgs,
@@ -111,12 +112,8 @@ async fn write_bundle(
     Err(last_error.into())
 }
 
-/// Parses a file size with an optional decimal or binary unit, such as `20MB` or `4MiB`.
-fn parse_size(text: &str) -> Result<u64, String> {
-    let decimal = [("", 1), ("kb", 1_000), ("mb", 1_000_000), ("gb", 1_000_000_000)];
-    let binary = [("b", 1), ("kib", 1 << 10), ("mib", 1 << 20), ("gib", 1 << 30)];
-    let bytes = parse_with_unit(&text.to_lowercase(), &[decimal, binary].concat(), u64::MAX);
-    let invalid =
-        || format!("expected at least {PART_BYTES_MIN} bytes, such as 5000000, 20MB or 4MiB");
-    bytes.filter(|bytes| *bytes >= PART_BYTES_MIN).ok_or_else(invalid)
+/// Parses the maximum size of one file of a bundle.
+fn parse_part_size(text: &str) -> Result<u64, String> {
+    let bytes = Some(parse_size(text)?).filter(|bytes| *bytes >= PART_BYTES_MIN);
+    bytes.ok_or_else(|| format!("expected at least {PART_BYTES_MIN} bytes"))
 }

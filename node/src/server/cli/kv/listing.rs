@@ -2,9 +2,9 @@
 
 use super::with_courier;
 use crate::server::cli::client::{consistency_query, fetch_json};
-use crate::server::cli::status::align_columns;
 use crate::server::cli::{ClientArgs, Consistency, Failure, Output, print, table_cell};
 use crate::server::client::{ClientRequest, percent_encode};
+use crate::server::terminal::align_columns;
 use base64ct::{Base64, Encoding};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -186,9 +186,9 @@ mod tests {
             change("ntp", 831, None),
         ];
         let text = format_changes(keys.iter(), Output::Table).ok().expect("text");
-        let long = "x".repeat(60);
+        let long = "x".repeat(70);
         let expected = format!(
-            "dns   812  10.0.0.2\nlong  9    {long}…\ntwo   13   (3 bytes)\nntp   831  (removed)\n"
+            "dns   812  10.0.0.2\nlong  9    {long}\ntwo   13   (3 bytes)\nntp   831  (removed)\n"
         );
         assert_eq!(text, expected);
         let json = format_changes(keys[3..].iter(), Output::Json).ok().expect("JSON");
