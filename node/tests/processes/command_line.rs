@@ -500,6 +500,49 @@ fn help_is_coloured_only_on_terminal() {
     assert!(!piped(&args).0.contains(ESCAPE));
 }
 
+#[tokio::test]
+async fn control_characters_are_escaped() {
+    let cluster = Cluster::start(Path::new(PROGRAM), 1, "", WAIT_TIMEOUT).await.expect("a cluster");
+    let endpoint = cluster.endpoints()[0].to_string();
+    let at = ["--endpoint", endpoint.as_str()];
+    let (name, escaped) = ("a\x1b[2J\n\u{9b}\u{202e}", r"a\u001b[2J\n\u009b\u202e");
+    let value = format!("\x1b[2J{}", "x".repeat(100));
+    for args in [
+        &["members", "update", "1", "--island", name][..],
+        &["kv", "put", name, &value],
+        &["kv", "put", "long", &value[4..]],
+        &["counter", "add", name],
+    ] {
+        assert!(run(&[args, &at].concat()).status.success(), "{args:?}");
+    }
+    for args in [
+        &["status"][..],
+        &["members", "list"],
+        &["members", "list", "-o", "json"],
+        &["kv", "list"],
+        &["kv", "list", "-o", "json"],
+        &["counter", "list"],
+        &["kv", "get", &format!("{name} is missing")],
+    ] {
+        let (out, error) = piped(&[args, &at].concat());
+        assert!(out.contains(escaped) || error.contains(escaped), "{args:?}: {out} {error}");
+    }
+    // Only a terminal gets an escaped value, and shortened cells.
+    let get = [&["kv", "get", name][..], &at].concat();
+    let list = [&["kv", "list", "long"][..], &at].concat();
+    assert_eq!(piped(&get).0, value);
+    assert!(PtyProcess::start(&get, false).read_to_end().starts_with(r"\u001b[2Jxx"));
+    assert!(piped(&list).0.contains(&value[4..]));
+    assert!(PtyProcess::start(&list, false).read_to_end().contains("x…"));
+}
+
+#[test]
+fn errors_hide_misplaced_token() {
+    let token = format!("holm-token-{}", "0123abcd".repeat(8));
+    let (_, error) = piped(&["status", "--token-file", &token]);
+    assert!(error.contains("holm-token-… cannot be read"), "{error}");
+}
+
 #[test]
 fn log_is_coloured_only_on_terminal() {
     let temp_dir = tempfile::tempdir().expect("a folder");

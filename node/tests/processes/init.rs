@@ -89,6 +89,12 @@ fn init_writes_valid_private_files() {
 }
 
 #[test]
+fn init_quotes_printed_commands() {
+    let out = run_ok(temp_dir().path(), "init --members 1 --dir R&D");
+    assert!(out.contains("holm serve --bootstrap --config 'R&D/node1/holm.toml'\n"), "{out}");
+}
+
+#[test]
 fn init_requires_empty_directory() {
     let root = temp_dir();
     fs::create_dir(root.path().join("new")).expect("made");

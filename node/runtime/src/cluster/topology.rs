@@ -316,8 +316,7 @@ pub fn with_port(text: &str, port: u16) -> Result<String, String> {
         Some((host, digits)) if !text.ends_with(']') => (host, Some(digits)),
         _ => (text, None),
     };
-    let is_invalid =
-        |c: char| c.is_whitespace() || c.is_control() || ['/', '?', '#'].contains(&c);
+    let is_invalid = |c: char| c.is_whitespace() || c.is_control() || ['/', '?', '#'].contains(&c);
     let is_bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;
     if host.contains([':', '[', ']']) && !is_bracketed {
         return Err(format!("`{text}` is ambiguous; write an IPv6 address as [::1]:{port}"));

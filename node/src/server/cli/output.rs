@@ -58,11 +58,9 @@ pub(super) fn print_error(message: &str) {
 
 /// Escapes `text` for a table cell, and shortens it if standard output is a terminal.
 pub(super) fn table_cell(text: &str) -> String {
-    // Unit tests give the same result on a terminal.
-    let is_terminal = !cfg!(test) && io::stdout().is_terminal();
     let text = escape(text);
     match text.char_indices().nth(CELL_CHARS_MAX) {
-        Some((end, _)) if is_terminal => format!("{}…", &text[..end]),
+        Some((end, _)) if io::stdout().is_terminal() => format!("{}…", &text[..end]),
         _ => text.into_owned(),
     }
 }

@@ -357,6 +357,22 @@ mod tests {
     }
 
     #[test]
+    fn settings_accept_units() {
+        let parse = |text: &str, flag: &str| {
+            let command = Overrides::augment_args(clap::Command::new("serve"));
+            let matches = command.get_matches_from(["serve", "--request-timeout-ms", flag]);
+            let overrides = clap::FromArgMatches::from_arg_matches(&matches).unwrap();
+            Settings::parse(text, Path::new(""), &overrides, &HttpOverrides::default())
+        };
+        let text = "heartbeat_ms = 20\nsegment_bytes = '8 MiB'\nidempotency_retention_s = '1h'";
+        let read = parse(text, "1.5s").unwrap();
+        assert_eq!((read.heartbeat_ms, read.request_timeout_ms), (Some(20), Some(1500)));
+        assert_eq!((read.segment_bytes, read.idempotency_retention_s), (Some(8 << 20), Some(3600)));
+        let error = parse("\nsegment_bytes = '5s'", "1").err().expect("not a size");
+        assert_eq!((error.line, error.key.as_str()), (Some(2), "segment_bytes"));
+    }
+
+    #[test]
     fn table_defaults_match_actual_defaults() {
         for (name, default, _) in numbers() {
             // The default rate limit exempts loopback clients, but an explicit value does not, so
