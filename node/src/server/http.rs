@@ -18,8 +18,10 @@ mod monitoring;
 mod openapi;
 mod origin;
 pub(in crate::server) mod page;
+mod permissions;
 mod quotas;
 mod rendezvous;
+mod selection;
 mod session_keys;
 mod transactions;
 
@@ -45,7 +47,7 @@ use input::Query;
 use metrics::HttpMetrics;
 pub(in crate::server) use monitoring::RepairRoutes;
 use openapi::document;
-pub(in crate::server) use origin::KnownHosts;
+pub(in crate::server) use origin::{KnownHosts, WebOrigin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

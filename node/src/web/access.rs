@@ -1,6 +1,13 @@
 //! Authentication and authorization for HTTP. A client presents a bearer [`Token`], and the token's
 //! [`Role`] determines the permitted operations. Members store only hashes of tokens.
+//!
+//! A member's configuration file can also limit a token to key prefixes, or give it the role
+//! `courier`.
 
+mod grant;
+
+pub(crate) use grant::{Grant, InvalidGrant, TokenRole};
+use holm_runtime::cluster::digest;
 use orion::hazardous::hash::blake2::blake2b::Hasher;
 use orion::util::secure_cmp;
 use std::fmt;
@@ -63,39 +70,57 @@ pub struct KnownToken {
 
 /// The tokens that a member accepts. If the list is empty, every client has the admin role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tokens(Vec<KnownToken>);
+pub struct Tokens(Vec<TokenEntry>);
 
-/// The client's role and connection, which a member sends along with a forwarded request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Like [`KnownToken`], but with any permissions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TokenEntry {
+    pub(crate) name: String,
+    pub(crate) grant: Grant,
+    pub(crate) hash: TokenHash,
+}
+
+/// The client's permissions and connection, which a member sends along with a forwarded request.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ForwardedClient {
-    /// The client's role on the member that received the request.
-    pub(crate) role: Role,
+    /// The client's permissions on the member that received the request.
+    pub(crate) grant: Grant,
     /// The id of the client's connection, unique in the cluster, or 0 if unknown.
     pub(crate) connection: u64,
 }
 
 impl ForwardedClient {
-    /// Parses the text `ROLE CONNECTION`.
+    /// Parses the text `ROLE CONNECTION`. For a restricted grant, a space and the JSON array
+    /// `[PREFIXES, COURIERS]` follow.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (role, connection) = text.split_once(' ')?;
-        Some(Self { role: role.parse().ok()?, connection: connection.parse().ok()? })
+        let mut fields = text.splitn(3, ' ');
+        let role = clap::ValueEnum::from_str(fields.next()?, false).ok()?;
+        let connection = fields.next()?.parse().ok()?;
+        let limits = fields.next().map_or(Ok((None, None)), serde_json::from_str);
+        let (prefixes, couriers) = limits.ok()?;
+        Some(Self { grant: Grant::new(role, prefixes, couriers).ok()?, connection })
     }
 }
 
-/// The reason why a request is denied.
+impl fmt::Display for ForwardedClient {
+    /// Writes the text that [`Self::parse`] reads.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { grant, connection } = self;
+        write!(f, "{} {connection}", grant.role())?;
+        if grant.is_restricted() {
+            write!(f, " {}", serde_json::json!([grant.prefixes(), grant.couriers()]))?;
+        }
+        Ok(())
+    }
+}
+
+/// The reason why a request is not authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Denied {
     /// The request has no token.
     Missing,
     /// The request's token is unknown.
     Unknown,
-    /// The token's role is insufficient.
-    Role {
-        /// The token's role.
-        actual: Role,
-        /// The role that the operation requires.
-        required: Role,
-    },
 }
 
 impl Token {
@@ -172,6 +197,12 @@ impl Tokens {
     /// If there are more than [`TOKENS_MAX`] tokens, a name is invalid, or a name or hash occurs
     /// twice.
     pub fn new(tokens: Vec<KnownToken>) -> Result<Self, String> {
+        let entry = |KnownToken { name, role, hash }| TokenEntry { name, grant: role.into(), hash };
+        Self::from_entries(tokens.into_iter().map(entry).collect())
+    }
+
+    /// Like [`Self::new`], for tokens with any permissions.
+    pub(crate) fn from_entries(tokens: Vec<TokenEntry>) -> Result<Self, String> {
         if tokens.len() > TOKENS_MAX {
             return Err(format!(
                 "there are {} tokens, and at most {TOKENS_MAX} are allowed",
@@ -197,28 +228,21 @@ impl Tokens {
         self.0.is_empty()
     }
 
-    /// Returns the role of the token in an `Authorization` header, or the admin role if no tokens
-    /// are configured. The lookup takes the same time for known and unknown tokens.
-    pub(crate) fn role(&self, authorization: Option<&[u8]>) -> Result<Role, Denied> {
+    /// Returns the permissions of the token in an `Authorization` header, or the admin role if no
+    /// tokens are configured. The lookup takes the same time for known and unknown tokens.
+    pub(crate) fn grant(&self, authorization: Option<&[u8]>) -> Result<Grant, Denied> {
         if self.is_empty() {
-            return Ok(Role::Admin);
+            return Ok(Role::Admin.into());
         }
         let authorization = authorization.ok_or(Denied::Missing)?;
         let hash = parse_bearer(authorization).map(TokenHash::of).ok_or(Denied::Unknown)?;
         let mut actual = None;
         for accepted in &self.0 {
             if secure_cmp(&accepted.hash.0, &hash.0).is_ok() {
-                actual = Some(accepted.role);
+                actual = Some(&accepted.grant);
             }
         }
-        actual.ok_or(Denied::Unknown)
-    }
-}
-
-impl Role {
-    /// Checks that this role includes the role `required`.
-    pub(crate) fn require(self, required: Self) -> Result<(), Denied> {
-        if self < required { Err(Denied::Role { actual: self, required }) } else { Ok(()) }
+        actual.cloned().ok_or(Denied::Unknown)
     }
 }
 
@@ -241,6 +265,13 @@ impl FromStr for Role {
             .find(|role| role.to_string() == text)
             .ok_or_else(|| format!("`{text}` is not a role; choose read, write or admin"))
     }
+}
+
+/// Derives an idempotency key that only the token in an `Authorization` header can use from the
+/// client's `key`. The result is the same on every member.
+pub(crate) fn private_idempotency_key(authorization: &[u8], key: &[u8]) -> String {
+    let token = parse_bearer(authorization).unwrap_or_default();
+    encode_hex(&digest::hash_parts(&[b"holm private key", token, key])).as_str().to_owned()
 }
 
 /// Extracts the token from a header value of the form `Bearer TOKEN`.
@@ -288,29 +319,28 @@ mod tests {
         let tokens = Tokens::new(tokens).expect("valid tokens");
         let admit = |token: &Token, role| {
             let authorization = format!("bearer {}", token.reveal());
-            tokens.role(Some(authorization.as_bytes())).and_then(|actual| actual.require(role))
+            tokens.grant(Some(authorization.as_bytes())).map(|grant| grant.role().includes(role))
         };
-        assert_eq!(admit(&reader, Role::Read), Ok(()));
-        assert_eq!(admit(&writer, Role::Read), Ok(()));
-        assert_eq!(admit(&writer, Role::Write), Ok(()));
-        let insufficient = |actual, required| Err(Denied::Role { actual, required });
-        assert_eq!(admit(&reader, Role::Write), insufficient(Role::Read, Role::Write));
-        assert_eq!(admit(&writer, Role::Admin), insufficient(Role::Write, Role::Admin));
+        assert_eq!(admit(&reader, Role::Read), Ok(true));
+        assert_eq!(admit(&writer, Role::Read), Ok(true));
+        assert_eq!(admit(&writer, Role::Write), Ok(true));
+        assert_eq!(admit(&reader, Role::Write), Ok(false));
+        assert_eq!(admit(&writer, Role::Admin), Ok(false));
         assert_eq!(admit(&other, Role::Read), Err(Denied::Unknown));
-        assert_eq!(tokens.role(None), Err(Denied::Missing));
-        assert_eq!(Tokens::default().role(None), Ok(Role::Admin));
+        assert_eq!(tokens.grant(None), Err(Denied::Missing));
+        assert_eq!(Tokens::default().grant(None), Ok(Role::Admin.into()));
         let digits = &reader.reveal()["holm-token-".len()..];
         let hash = reader.hash().to_string();
         for authorization in ["", "Bearer", "Bearer ", "Basic eDp5", reader.reveal(), digits, &hash]
         {
             assert_eq!(
-                tokens.role(Some(authorization.as_bytes())),
+                tokens.grant(Some(authorization.as_bytes())),
                 Err(Denied::Unknown),
                 "{authorization}"
             );
         }
         let hashed = format!("Bearer {hash}");
-        let denied = tokens.role(Some(hashed.as_bytes()));
+        let denied = tokens.grant(Some(hashed.as_bytes()));
         assert_eq!(denied, Err(Denied::Unknown), "a hash is not accepted as a token");
     }
 

@@ -7,6 +7,7 @@
 mod limits;
 pub(crate) mod member;
 mod reload;
+mod restricted;
 mod tls;
 
 use axum::http::{Method, StatusCode};

@@ -10,7 +10,7 @@ use crate::web::response::Problem;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::header::{LOCATION, RETRY_AFTER, UPGRADE};
-use axum::http::{HeaderName, HeaderValue, Request, StatusCode, request};
+use axum::http::{HeaderName, HeaderValue, Method, Request, StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holm_runtime::StateMachine;
@@ -413,9 +413,8 @@ impl<S: StateMachine> PointsInner<S> {
         body: Bytes,
     ) -> Result<Response, ForwardError> {
         let request = ForwardedRequest::new(key, (&parts.method, &parts.uri, &parts.headers), body)
-            .with_client(parts.extensions.get());
-        let call_result =
-            self.node.call(member, wire::encode(&request), self.options.timeout).await;
+            .encode_for(parts.extensions.get());
+        let call_result = self.node.call(member, request, self.options.timeout).await;
         let reject = |response: Response| {
             Err(ForwardError::ServeError(ServeError::Refused(response.into())))
         };
@@ -472,6 +471,7 @@ impl<S: StateMachine> PointsInner<S> {
     ) -> ForwardedResponse {
         let request =
             request.and_then(|request| Ok((request.key.clone(), request.into_request()?)));
+        let is_head = request.as_ref().is_ok_and(|(_, request)| request.method() == Method::HEAD);
         let response = match request {
             Ok((key, mut request)) => {
                 request.headers_mut().insert(FORWARDED_BY, HeaderValue::from(from));
@@ -495,6 +495,9 @@ impl<S: StateMachine> PointsInner<S> {
             }
         };
         let (parts, body) = response.into_parts();
+        if is_head {
+            return ForwardedResponse::served_head(parts.status, &parts.headers);
+        }
         match to_bytes(body, self.options.body_bytes_max).await {
             Ok(body) => ForwardedResponse::served(parts.status, &parts.headers, body),
             Err(_) => {

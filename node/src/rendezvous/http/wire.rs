@@ -1,6 +1,9 @@
 //! The wire format of forwarded HTTP requests ([`ForwardedRequest`]) and their responses
 //! ([`ForwardedResponse`]): a version byte followed by postcard. Hop-by-hop headers (RFC 9110,
 //! section 7.6.1) are not forwarded.
+//!
+//! Versions 1 and 2 have the same layout. Version 2 marks the request of a client with a restricted
+//! token. Holm 0.1.0 and 0.1.1 reject that version, and so can't ignore the token's limits.
 
 use crate::web::access::ForwardedClient;
 use axum::body::Body;
@@ -11,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
+const RESTRICTED_VERSION: u8 = 2;
 /// The header in which the forwarding member passes the client's verified role and connection id
 /// ([`ForwardedClient`]). Clients cannot forge the header, because members drop a client's `proxy-`
 /// headers when forwarding. Older members treat the header as an ordinary header.
@@ -62,13 +66,13 @@ impl ForwardedRequest {
         Self { key, method, target, headers: end_to_end_headers(headers), body }
     }
 
-    /// Adds the client's role and connection id, which the forwarding member has verified.
-    pub(super) fn with_client(mut self, client: Option<&ForwardedClient>) -> Self {
-        if let Some(ForwardedClient { role, connection }) = client {
-            let text = format!("{role} {connection}");
-            self.headers.push((CLIENT_HEADER.to_owned(), text.into()));
-        }
-        self
+    /// Encodes the request with the client's permissions and connection id, which the forwarding
+    /// member has verified.
+    pub(super) fn encode_for(mut self, client: Option<&ForwardedClient>) -> Bytes {
+        let header = |client: &ForwardedClient| (CLIENT_HEADER.into(), client.to_string().into());
+        self.headers.extend(client.map(header));
+        let is_restricted = client.is_some_and(|client| client.grant.is_restricted());
+        encode_as(if is_restricted { RESTRICTED_VERSION } else { VERSION }, &self)
     }
 
     /// Returns whether the request's method is safe, meaning read-only (RFC 9110, section 9.2.1).
@@ -77,16 +81,17 @@ impl ForwardedRequest {
     }
 
     /// Converts the message to an HTTP request. Rejects a target that includes a scheme or a host.
-    pub(super) fn into_request(self) -> Result<Request<Body>, Malformed> {
+    pub(super) fn into_request(mut self) -> Result<Request<Body>, Malformed> {
         let uri: Uri = self.target.parse().map_err(|_| Malformed)?;
         let is_path = uri.scheme().is_none() && uri.authority().is_none();
         let method = Method::from_bytes(self.method.as_bytes()).map_err(|_| Malformed)?;
         let mut request = Request::new(Body::from(self.body));
-        *request.headers_mut() = to_header_map(self.headers)?;
-        if let Some(client) = request.headers_mut().remove(CLIENT_HEADER) {
-            let client = client.to_str().ok().and_then(ForwardedClient::parse).ok_or(Malformed)?;
-            request.extensions_mut().insert(client);
+        // A prefix may contain bytes that a header value can't, so take this header out first.
+        for (_, client) in self.headers.extract_if(.., |(name, _)| name == CLIENT_HEADER) {
+            let client = str::from_utf8(&client).ok().and_then(ForwardedClient::parse);
+            request.extensions_mut().insert(client.ok_or(Malformed)?);
         }
+        *request.headers_mut() = to_header_map(self.headers)?;
         (*request.method_mut(), *request.uri_mut()) = (method, uri);
         if is_path { Ok(request) } else { Err(Malformed) }
     }
@@ -95,6 +100,14 @@ impl ForwardedRequest {
 impl ForwardedResponse {
     pub(super) fn served(status: StatusCode, headers: &HeaderMap, body: Bytes) -> Self {
         Self::Served { status: status.as_u16(), headers: end_to_end_headers(headers), body }
+    }
+
+    /// Like [`Self::served`], for the response to `HEAD`. Keeps `Content-Length`, which the
+    /// forwarding member can't derive from the body.
+    pub(super) fn served_head(status: StatusCode, headers: &HeaderMap) -> Self {
+        let length = headers.get(CONTENT_LENGTH).map(|length| owned((&CONTENT_LENGTH, length)));
+        let headers = end_to_end_headers(headers).into_iter().chain(length).collect();
+        Self::Served { status: status.as_u16(), headers, body: Bytes::new() }
     }
 }
 
@@ -111,7 +124,11 @@ pub(super) fn build_response(
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_extend(message, vec![VERSION])
+    encode_as(VERSION, message)
+}
+
+fn encode_as(version: u8, message: &impl Serialize) -> Bytes {
+    postcard::to_extend(message, vec![version])
         .expect("names and bytes are always encodable")
         .into()
 }
@@ -119,7 +136,7 @@ pub(super) fn encode(message: &impl Serialize) -> Bytes {
 /// Decodes a message: the version byte, followed by postcard without trailing bytes.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
     match bytes.split_first() {
-        Some((&VERSION, rest)) => match postcard::take_from_bytes(rest) {
+        Some((&(VERSION | RESTRICTED_VERSION), rest)) => match postcard::take_from_bytes(rest) {
             Ok((message, [])) => Ok(message),
             _ => Err(Malformed),
         },
@@ -142,10 +159,11 @@ fn end_to_end_headers(headers: &HeaderMap) -> Headers {
             || name.as_str().starts_with("proxy-")
             || name.as_str() == "keep-alive"
     };
-    let owned = |(name, value): (&HeaderName, &HeaderValue)| {
-        (name.as_str().to_owned(), Bytes::copy_from_slice(value.as_bytes()))
-    };
     headers.iter().filter(|(name, _)| !is_hop_by_hop(name)).map(owned).collect()
+}
+
+fn owned((name, value): (&HeaderName, &HeaderValue)) -> (String, Bytes) {
+    (name.as_str().to_owned(), Bytes::copy_from_slice(value.as_bytes()))
 }
 
 /// Converts the headers of a forwarded message into a `HeaderMap`. Fails on an invalid name or
@@ -195,6 +213,7 @@ pub(super) fn fuzz(data: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::web::access::{Grant, Role, TokenRole};
 
     fn request(headers: &[(&str, &str)]) -> ForwardedRequest {
         let mut map = HeaderMap::new();
@@ -248,6 +267,22 @@ mod tests {
     }
 
     #[test]
+    fn restricted_client_needs_version_2() {
+        let prefixes = Some(vec!["a \u{7f}\n".to_owned()]);
+        for (grant, version, header) in [
+            (Ok(Role::Write.into()), 1, "write 7"),
+            (Grant::new(TokenRole::Read, prefixes, None), 2, "read 7 [[\"a \u{7f}\\n\"],null]"),
+            (Grant::new(TokenRole::Courier, None, None), 2, "courier 7 [null,null]"),
+        ] {
+            let client = ForwardedClient { grant: grant.unwrap(), connection: 7 };
+            let bytes = request(&[]).encode_for(Some(&client));
+            let decoded: ForwardedRequest = decode(&bytes).unwrap();
+            assert_eq!((bytes[0], &decoded.headers[0].1[..]), (version, header.as_bytes()));
+            assert_eq!(decoded.into_request().unwrap().extensions().get(), Some(&client));
+        }
+    }
+
+    #[test]
     fn malformed_message_is_rejected() {
         let bytes = encode(&request(&[("x", "y")]));
         for length in 0..bytes.len() {
@@ -258,7 +293,7 @@ mod tests {
             );
         }
         let mut other = bytes.to_vec();
-        other[0] = 2;
+        other[0] = 3;
         assert_eq!(decode::<ForwardedRequest>(&other), Err(Malformed));
         for (name, value) in [("a b", "c"), ("a", "b\nc")] {
             let headers = vec![(name.to_owned(), Bytes::from_static(value.as_bytes()))];

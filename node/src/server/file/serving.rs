@@ -6,12 +6,13 @@
 use super::ServeConfig;
 use super::settings::Settings;
 use crate::rendezvous::http::{Hosts, Options, Redirect};
-use crate::server::http::{Gate, Guarded, KnownHosts};
+use crate::server::http::{Gate, Guarded, KnownHosts, WebOrigin};
 use crate::server::limits::Limits;
 use crate::server::member_thread::ThreadLayout;
 use crate::server::tls;
-use crate::web::access::{KnownToken, Role, TokenHash, Tokens};
+use crate::web::access::{Grant, InvalidGrant, TokenEntry, TokenHash, TokenRole, Tokens};
 use holm_runtime::cluster::topology::FileError;
+use holm_runtime::courier::CHUNK_BYTES_MAX;
 use rustls::ServerConfig;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
@@ -45,7 +46,9 @@ pub(super) enum Off {
 #[serde(deny_unknown_fields)]
 pub(super) struct FileToken {
     name: String,
-    role: Role,
+    role: TokenRole,
+    prefixes: Option<Vec<String>>,
+    couriers: Option<Vec<String>>,
     hash: String,
 }
 
@@ -58,6 +61,7 @@ impl Settings {
     pub(super) fn read_serving(&self, http: &str) -> Result<Serving, FileError> {
         let (cert, key, ca) = (&self.tls_cert, &self.tls_key, &self.tls_client_ca);
         let tokens = parse_tokens(&self.tokens)?;
+        self.origins()?;
         self.check_access(&tokens, http)?;
         self.check_encryption(&tokens, http)?;
         let tls = match (cert, key) {
@@ -121,6 +125,19 @@ impl Settings {
         }
     }
 
+    /// Parses `http_origins`.
+    fn origins(&self) -> Result<Vec<WebOrigin>, FileError> {
+        let parse = |text: &String| {
+            WebOrigin::parse(text).ok_or_else(|| {
+                let problem = format!("`{}` is not an origin", text.escape_debug());
+                let hint = "use a scheme, a host and optionally a port, without a path, such as \
+                            https://holm.example.com";
+                FileError::new("http_origins", problem, hint)
+            })
+        };
+        self.http_origins.iter().map(parse).collect()
+    }
+
     /// Returns the HTTP limits, with defaults for those that are not set.
     fn limits(&self) -> Limits {
         let default = Limits::default();
@@ -145,10 +162,14 @@ fn parse_tokens(tokens: &[FileToken]) -> Result<Tokens, FileError> {
             let key = format!("tokens {}: hash", token.name.escape_debug());
             FileError::new(key, problem, "use the holm-hash-… value printed by `holm token new`")
         })?;
-        Ok(KnownToken { name: token.name.clone(), role: token.role, hash })
+        let grant = Grant::new(token.role, token.prefixes.clone(), token.couriers.clone());
+        let grant = grant.map_err(|InvalidGrant { problem, hint }| {
+            FileError::new(format!("tokens {}", token.name.escape_debug()), problem, hint)
+        })?;
+        Ok(TokenEntry { name: token.name.clone(), grant, hash })
     };
     let entries = tokens.iter().map(parse_token).collect::<Result<_, _>>()?;
-    Tokens::new(entries).map_err(|problem| {
+    Tokens::from_entries(entries).map_err(|problem| {
         let hint =
             "give each token a unique name of 1 to 64 visible ASCII characters, and a unique hash";
         FileError::new("tokens", problem, hint)
@@ -186,7 +207,9 @@ impl Settings {
         let redirect = self.hosts_redirect.as_deref().map(parse_redirect).transpose()?;
         // Routing acquires no claim (exclusive lease) on the key. The data is replicated, so it is
         // harmless if two members briefly serve the same key.
-        Ok(Some(Options { hosts: Some(hosts), redirect, claim: None, ..Options::default() }))
+        let options = Options { hosts: Some(hosts), redirect, claim: None, ..Options::default() };
+        // The limit fits a chunk of a bundle, and a listing with the largest value in base64.
+        Ok(Some(Options { body_bytes_max: CHUNK_BYTES_MAX, ..options }))
     }
 }
 
@@ -212,14 +235,15 @@ fn parse_redirect(text: &str) -> Result<Redirect, FileError> {
 #[derive(Debug)]
 pub(in crate::server) struct HttpOptions {
     idle_timeout: Option<Duration>,
-    /// The host names that requests may use. `None` with `auth = "off"`, which allows any host.
-    known_hosts: Option<KnownHosts>,
+    known_hosts: KnownHosts,
+    /// Set by `auth = "off"`: a request without an `Origin` header may use any host name.
+    allows_any_host: bool,
     pub(in crate::server) thread_layout: ThreadLayout,
 }
 
 impl HttpOptions {
     /// Collects the options. The allowed host names are those of the HTTP address, the member's
-    /// peer address and `hosts_domain`.
+    /// peer address, `hosts_domain` and `http_origins`.
     pub(super) fn from_settings(settings: &Settings, config: &ServeConfig) -> Self {
         let member = config.topology.member(config.node);
         let addresses = [Some(&config.http), member.and_then(|member| member.address.as_ref())];
@@ -231,11 +255,13 @@ impl HttpOptions {
             // `points` holds the routing options, which include the host names under
             // `hosts_domain`.
             hosts: config.serving.points.as_ref().and_then(|points| points.hosts.clone()),
+            // `read_serving` has rejected invalid origins.
+            origins: settings.origins().unwrap_or_default(),
         };
         Self {
             idle_timeout: settings.http_idle_timeout_ms.map(Duration::from_millis),
-            // `auth` can only be set to "off", which allows any host.
-            known_hosts: settings.auth.is_none().then_some(known_hosts),
+            known_hosts,
+            allows_any_host: settings.auth == Some(Off::Off),
             thread_layout: settings.thread_layout.unwrap_or_default(),
         }
     }
@@ -246,12 +272,10 @@ impl HttpOptions {
     pub(in crate::server) fn apply(self, gate: Gate, address: Option<SocketAddr>) -> Gate {
         // The fold calls `with_idle_timeout` only if the timeout is set.
         let gate = self.idle_timeout.into_iter().fold(gate, Gate::with_idle_timeout);
-        match (address, self.known_hosts) {
-            (Some(address), Some(known_hosts)) if address.ip().is_loopback() => {
-                gate.require_known_hosts(known_hosts)
-            }
-            (_, Some(known_hosts)) => gate.with_known_hosts(known_hosts),
-            _ => gate,
+        if !self.allows_any_host && address.is_some_and(|address| address.ip().is_loopback()) {
+            gate.require_known_hosts(self.known_hosts)
+        } else {
+            gate.with_known_hosts(self.known_hosts)
         }
     }
 }

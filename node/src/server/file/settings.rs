@@ -242,6 +242,7 @@ settings! {
         insecure: bool;
         auth: Option<Off>;
         tls: Option<Off>;
+        http_origins: Vec<String>;
         tokens: Vec<FileToken>;
         islands: Vec<Island>;
         members: Vec<Member>;

@@ -5,8 +5,10 @@ use super::App;
 use super::input::Query;
 use super::long_polls::LongPoll;
 use super::monitoring::diverged_error;
+use super::selection::Selection;
+use crate::web::access::Grant;
 use crate::web::response::{Problem, index_header, json_response};
-use axum::extract::{RawQuery, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use base64ct::{Base64, Base64UrlUnpadded, Encoding};
@@ -15,7 +17,7 @@ use holm_runtime::courier::CourierError;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::read::{Consistency, ReadOptions, ReadResult};
 use holm_runtime::store::Store;
-use holm_runtime::store::page::{Cursor, KeyFilter, Page, PageEntry};
+use holm_runtime::store::page::{Cursor, Page, PageEntry};
 use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
@@ -49,7 +51,7 @@ struct KeyJson {
 
 /// The parameters of one attempt to serve a request.
 struct ChangesQuery {
-    filter: KeyFilter,
+    selection: Selection,
     consistency: Consistency,
     deadline: Instant,
     /// The time at which to stop long-polling and perform the final confirming read.
@@ -93,10 +95,12 @@ type PageRead = ReadResult<Option<Page>>;
 pub(super) async fn changes(
     State(app): State<App>,
     RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let allowed_params = ["prefix", "key", "since", "of", "consistency", "at_least", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
-    let (filter, since) = (query.key_filter()?, query.since()?);
+    let selection = Selection::new(&grant, query.key_filter()?)?;
+    let since = query.since()?.and_then(|since| selection.import_cursor(since));
     let ReadOptions { consistency, timeout } = query.read_options()?;
     // Changes after a cursor are read from local state without ReadIndex. A member whose log has
     // diverged from the leader's would serve wrong data, so reject the request here.
@@ -121,9 +125,9 @@ pub(super) async fn changes(
             }
             _ => consistency,
         };
-        let (filter, courier) = (filter.clone(), courier.clone());
+        let (selection, courier) = (selection.clone(), courier.clone());
         let mut attempt_query = ChangesQuery {
-            filter,
+            selection,
             consistency,
             deadline,
             final_read_at,
@@ -234,7 +238,7 @@ impl ChangesQuery {
         // Register for wake-ups only if the cursor is complete, meaning that the client has seen
         // all changes up to its revision. A client that is still paging through the keys needs an
         // immediate response, even an empty one.
-        let register = || app.waits.register(&app.node, self.filter.clone());
+        let register = || app.waits.register(&app.node, self.selection.filters.clone());
         let watcher = cursor.is_complete().then(register).transpose()?;
         // While polling, read local state. `From` is already a local read, with a minimum index.
         let local_consistency = match self.consistency {
@@ -310,7 +314,7 @@ impl ChangesQuery {
     ) -> Result<PageRead, AttemptError> {
         let mut reset = false;
         loop {
-            let (filter, start) = (self.filter.clone(), cursor.take());
+            let (filters, start) = (self.selection.filters.clone(), cursor.take());
             let (courier, generation) = (self.courier.clone(), self.generation);
             // `page.reset` means that the listing has restarted, so the revision of the client's
             // previous page is no longer a lower bound.
@@ -321,7 +325,7 @@ impl ChangesQuery {
                 let keys = store.keys_of(courier.as_deref()).ok()?;
                 let is_same_generation =
                     courier_generation(store, courier.as_deref()) == Ok(generation);
-                is_same_generation.then(|| keys.page_from(&filter, start.as_ref(), min_revision))
+                is_same_generation.then(|| keys.page_from(&filters, start.as_ref(), min_revision))
             };
             let read_result = app.node.read_with(self.options(consistency), read).await;
             let ReadResult { value, index } =
@@ -346,8 +350,8 @@ impl ChangesQuery {
         let Page { reset, keys, more, next, revision } = value.expect("a page");
         // Epoch 0 stands for a member that belongs to no cluster yet.
         let (epoch, generation) = (self.epoch.unwrap_or(0), self.generation);
-        let since =
-            SinceCursor { epoch, generation, position: next, min_revision: revision }.to_string();
+        let since = SinceCursor { epoch, generation, position: next, min_revision: revision };
+        let since = self.selection.export_cursor(since, &keys).to_string();
         let keys = keys.into_iter().map(KeyJson::from).collect();
         let body = ChangesJson { revision, since, reset, more, keys };
         let mut response = json_response(StatusCode::OK, &body);

@@ -3,12 +3,14 @@
 use super::idempotency::{IdempotencyKey, resolve_key};
 use super::input::{self, BodyInput, PathInput, Query};
 use super::{App, NAME_BYTES_MAX, conditions};
+use crate::web::access::Grant;
 use crate::web::response::{Problem, index_header, json_response};
-use axum::extract::{RawQuery, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use holm_runtime::handle::ProposeOptions;
-use holm_runtime::store::{Command, Reply};
+use holm_runtime::store::page::PAGE_KEYS_MAX;
+use holm_runtime::store::{Command, Reply, Store};
 use serde::Serialize;
 use serde_json::json;
 
@@ -61,13 +63,14 @@ pub(super) async fn add(
 pub(super) async fn list(
     State(app): State<App>,
     RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let allowed_params = ["prefix", "after", "consistency", "at_least", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
-    let (prefix, after) = (query.prefix()?.to_owned(), query.after().map(String::from));
+    let (prefixes, after) = (grant.narrow(query.prefix()?)?, query.after().map(String::from));
     let read_result = app
         .node
-        .read_with(query.read_options()?, move |store| store.counters(&prefix, after.as_deref()));
+        .read_with(query.read_options()?, move |store| page(store, &prefixes, after.as_deref()));
     let read_result = read_result.await.map_err(|error| Problem::from_read_error(&error))?;
     let (counters, more) = read_result.value;
     let counter = |(name, value): (String, i64)| json!({ "name": name, "value": value });
@@ -76,6 +79,21 @@ pub(super) async fn list(
         json_response(StatusCode::OK, &json!({ "counters": counters, "more": more }));
     response.headers_mut().extend([index_header(read_result.index)]);
     Ok(response)
+}
+
+/// Returns the page of counters after `after` under the sorted, disjoint `prefixes`, and whether
+/// more counters follow.
+fn page(store: &Store, prefixes: &[String], after: Option<&str>) -> (Vec<(String, i64)>, bool) {
+    let mut page = Vec::new();
+    for prefix in prefixes {
+        let (counters, more) = store.counters(prefix, after);
+        page.extend(counters);
+        if more || page.len() > PAGE_KEYS_MAX {
+            page.truncate(PAGE_KEYS_MAX);
+            return (page, true);
+        }
+    }
+    (page, false)
 }
 
 /// Handles `GET /v1/counters/{name}`: returns the counter's value.

@@ -11,9 +11,10 @@ use super::counters::unexpected_reply;
 use super::idempotency::{IdempotencyKey, resolve_key};
 use super::input::{self, BodyInput, PathInput, Query};
 use super::{App, NAME_BYTES_MAX, conditions};
+use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Extension, Path, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use holm_runtime::courier::{CourierError, Outcome, Step, StepReply, Summary};
@@ -34,9 +35,12 @@ pub(in crate::server) const MAYBE_OLDER: &str = "maybe older";
 pub(super) async fn list(
     State(app): State<App>,
     RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
-    Ok(json_response(StatusCode::OK, &json!({ "couriers": read_summaries(&app, options).await? })))
+    let mut couriers = read_summaries(&app, options).await?;
+    couriers.retain(|courier| grant.allows_courier(&courier.name));
+    Ok(json_response(StatusCode::OK, &json!({ "couriers": couriers })))
 }
 
 /// Reads a summary of each courier, the file-based link to an air-gapped remote cluster.
@@ -217,6 +221,7 @@ pub(super) async fn get_response(
     State(app): State<App>,
     path: Result<Path<(String, u64)>, PathRejection>,
     RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let hint = "use the request number returned by the write";
     let Path((name, number)) =
@@ -228,6 +233,7 @@ pub(super) async fn get_response(
     match read_result.map_err(|error| Problem::from_read_error(&error))?.value? {
         Outcome::Open => Ok(pending_response(number)),
         Outcome::Answered(response) => {
+            grant.check_remote_reply(&response)?;
             let (status, body) = match to_http_result(response) {
                 Ok(body) => (StatusCode::OK, body),
                 Err(problem) => (problem.status(), json!(problem)),

@@ -4,17 +4,19 @@
 //! If members have their own host names, requests for another member are forwarded.
 
 use super::quotas::check_key_quota;
-use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, counters, keys, page};
+use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, counters, input, keys, page};
 use crate::rendezvous::http::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
 use crate::server::member_thread::run_on;
 use crate::web::access::{ForwardedClient, Role};
+use crate::web::response::Problem;
 use axum::Router;
 use axum::body::{Bytes, HttpBody};
-use axum::extract::{FromRequest, Path, RawQuery, Request, State};
+use axum::extract::{DefaultBodyLimit, FromRequest, Path, RawQuery, Request, State};
 use axum::http::Method;
 use axum::http::header::AUTHORIZATION;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::handle::Node;
 use holm_runtime::store::Store;
 use percent_encoding::percent_decode_str;
@@ -88,7 +90,7 @@ pub(super) async fn assign_legacy_role(mut request: Request, next: Next) -> Resp
         let has_token = request.headers().contains_key(AUTHORIZATION);
         let role = if has_token { Role::Read } else { Role::Admin };
         // Connection id 0 means that the client's connection is unknown.
-        request.extensions_mut().insert(ForwardedClient { role, connection: 0 });
+        request.extensions_mut().insert(ForwardedClient { grant: role.into(), connection: 0 });
     }
     next.run(request).await
 }
@@ -169,35 +171,42 @@ impl Dispatcher {
         })
     }
 
-    /// Forwards a request to another member. This member only authenticates the client, and the
-    /// target member checks that the client's role is sufficient.
-    async fn forward(self, forwarder: Points<Store>, mut request: Request) -> Response {
+    /// Forwards a request to another member, and records the response in the metrics.
+    async fn forward(self, forwarder: Points<Store>, request: Request) -> Response {
         let (method, started) = (request.method().clone(), Instant::now());
-        // Without a route (`None`), the check requires only the lowest role, read.
-        let mut response = match self.app.gate.check(&request, None) {
-            Ok(role) => {
-                let caller = request.extensions().get::<ClientInfo>();
-                // Connection id 0 means that the client's connection is unknown.
-                let connection = caller.map_or(0, |caller| caller.connection);
-                request.extensions_mut().insert(ForwardedClient { role, connection });
-                // `check_key_quota` rejects a write if the cluster's idempotency table has no space
-                // for this client's key.
-                match check_key_quota(&self.app, &request).await {
-                    Some(rejection) => rejection,
-                    None => {
-                        // The body counts against the shared memory budget until the response is
-                        // ready.
-                        let (request, _reservation) = self.app.gate.limit_body(request);
-                        let Ok(response) = self.run_slow(forwarder.oneshot(request)).await;
-                        response
-                    }
-                }
-            }
-            Err(problem) => problem.into_response(),
-        };
+        let mut response = self.try_forward(forwarder, request).await.into_response();
         // In the metrics, all forwarded requests share the route label `handed over`.
         self.app.record_response("handed over", &method, &mut response, started.elapsed());
         response
+    }
+
+    /// Authenticates the client, reads the body and forwards the request. The target member checks
+    /// the client's permissions.
+    async fn try_forward(
+        &self,
+        forwarder: Points<Store>,
+        mut request: Request,
+    ) -> Result<Response, Problem> {
+        let grant = self.app.gate.admit(&mut request, None)?;
+        // Connection id 0 means that the client's connection is unknown.
+        let connection = request.extensions().get::<ClientInfo>().map_or(0, |info| info.connection);
+        request.extensions_mut().insert(ForwardedClient { grant, connection });
+        // Reject a write if the cluster's idempotency table has no space for this client's key.
+        if let Some(rejection) = check_key_quota(&self.app, &request).await {
+            return Ok(rejection);
+        }
+        // The body counts against the shared memory budget until the response is ready.
+        let (request, _reservation) = self.app.gate.limit_body(request);
+        // Read the body as the target's router would, so that the limits give the same errors.
+        let (parts, body) = request.into_parts();
+        let is_chunk = parts.uri.path() == "/v1/bundles/pieces";
+        let mut body = Request::new(body);
+        DefaultBodyLimit::max(if is_chunk { CHUNK_BYTES_MAX } else { VALUE_BYTES_MAX })
+            .apply(&mut body);
+        let body = input::read_body(Bytes::from_request(body, &()).await)?;
+        let request = Request::from_parts(parts, body.into());
+        let Ok(response) = self.run_slow(forwarder.oneshot(request)).await;
+        Ok(response)
     }
 
     /// Serves a request on this member, directly if the request type allows it and through the
@@ -245,7 +254,7 @@ async fn handle_fast_route(
 ) -> Response {
     let (method, started) = (request.method().clone(), Instant::now());
     let mut response = 'answer: {
-        if let Err(problem) = app.gate.check(request, Some(fast_route.route())) {
+        if let Err(problem) = app.gate.admit(request, Some(fast_route.route())) {
             break 'answer problem.into_response();
         }
         // Reject a write if the cluster's idempotency table has no space for this client's key.

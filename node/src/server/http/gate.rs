@@ -1,18 +1,22 @@
 //! Access control and limits for HTTP requests. Before a handler runs, [`Gate`] checks the client's
-//! request rate, the `Host` and `Origin` headers, and the role of the token. The gate also limits
+//! request rate, the `Host` and `Origin` headers, and the token's permissions. The gate also limits
 //! the time and memory that request bodies may use.
 
-use super::App;
 use super::body::{BodyBudget, BodyReservation};
+use super::idempotency::IdempotencyKey;
 use super::openapi::document;
-use super::origin::{KnownHosts, check_host_header, is_same_origin};
+use super::origin::{KnownHosts, check_host_header};
+use super::permissions::authorize;
 use super::quotas::check_key_quota;
+use super::{App, IDEMPOTENCY_HEADER};
 use crate::server::limits::{IDLE_TIMEOUT, KEY_NAMES, Limits, NAMES, RateLimiter};
-use crate::web::access::{Denied, ForwardedClient, RequiredAccess, Role, Tokens};
+use crate::web::access::{
+    Denied, ForwardedClient, Grant, RequiredAccess, Role, Tokens, private_idempotency_key,
+};
 use crate::web::response::Problem;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::StatusCode;
-use axum::http::header::{AUTHORIZATION, ORIGIN};
+use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use std::collections::BTreeMap;
@@ -120,9 +124,32 @@ impl Gate {
         limit_names.map(|name| (name, rejections.get(name).copied().unwrap_or_default())).collect()
     }
 
+    /// Like [`Self::check`], and gives a token with prefixes its own namespace of idempotency keys.
+    /// Such a token can then neither replay the responses of other tokens, nor occupy their keys.
+    pub(super) fn admit(
+        &self,
+        request: &mut Request,
+        path: Option<&str>,
+    ) -> Result<Grant, Problem> {
+        let grant = self.check(request, path)?;
+        if grant.prefixes().is_some()
+            // A forwarding member that knows the token's prefixes has replaced the key already.
+            && forwarded_grant(request).is_none_or(|grant| !grant.is_restricted())
+            // The handler rejects a malformed key.
+            && let Ok(Some(key)) = IdempotencyKey::from_headers(request.headers())
+            && let Some(token) = request.headers().get(AUTHORIZATION)
+        {
+            let key = private_idempotency_key(token.as_bytes(), &key.into_bare());
+            let key = key.try_into().expect("hexadecimal digits");
+            request.headers_mut().insert(IDEMPOTENCY_HEADER, key);
+        }
+        Ok(grant)
+    }
+
     /// Checks a request's rate limit, `Host` header, token and origin, and returns the client's
-    /// role. `path` is the pattern of the matched route, if any.
-    pub(super) fn check(&self, request: &Request, path: Option<&str>) -> Result<Role, Problem> {
+    /// permissions. `path` is the pattern of the matched route. Without a route, the client is only
+    /// authenticated.
+    pub(super) fn check(&self, request: &Request, path: Option<&str>) -> Result<Grant, Problem> {
         // Only a request that comes directly from a client connection has a `ClientInfo`.
         if let Some(ClientInfo { address, .. }) = request.extensions().get() {
             if !self.rate_limiter.try_acquire(&self.limits, *address, Instant::now()) {
@@ -133,43 +160,41 @@ impl Gate {
         let RequiredAccess::Role(required_role) = document().required_role(path, request.method())
         else {
             // The route is public, so no token is needed.
-            return Ok(Role::Read);
+            return Ok(Role::Read.into());
         };
-        let token = request.headers().get(AUTHORIZATION).map(|value| value.as_bytes());
-        let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
-        let client_role = match request.extensions().get() {
-            // The forwarding member has already checked the token and the origin.
-            Some(ForwardedClient { role, .. }) if tokens.is_empty() => *role,
-            _ => {
-                let client_role = tokens.role(token).map_err(Problem::denied)?;
-                // The member requires neither tokens nor client certificates (`Guarded::No`).
-                if tokens.is_empty() && self.guarded == Guarded::No {
-                    self.check_origin(request)?;
-                }
-                client_role
-            }
-        };
-        client_role.require(required_role).map_err(Problem::denied)?;
-        Ok(client_role)
+        let grant = self.authenticate(request)?;
+        if let Some(route) = path {
+            authorize(&grant, request, (route, required_role))?;
+        }
+        Ok(grant)
     }
 
-    /// Rejects cross-origin browser requests and DNS rebinding. On a member without access tokens,
-    /// any website opened in a browser on this machine could otherwise control the cluster. The
-    /// host name is checked if the request has an `Origin` header or, on a loopback listener, for
-    /// every direct request.
-    fn check_origin(&self, request: &Request) -> Result<(), Problem> {
-        let origin = request.headers().get(ORIGIN);
-        if origin.is_some_and(|origin| !is_same_origin(request, origin)) {
-            return Err(Problem::cross_origin());
+    /// Returns the permissions of the request's client. Without tokens, rejects cross-origin
+    /// browser requests and DNS rebinding, through which any website could control the cluster.
+    fn authenticate(&self, request: &Request) -> Result<Grant, Problem> {
+        let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
+        let forwarded = forwarded_grant(request);
+        if let Some(grant) = forwarded.filter(|_| tokens.is_empty()) {
+            // The forwarding member has already checked the token and the origin.
+            return Ok(grant.clone());
         }
-        // `requires_known_host` is set on a loopback listener, and only a direct (not forwarded)
-        // request has a `ClientInfo`.
-        if origin.is_some()
-            || self.requires_known_host && request.extensions().get::<ClientInfo>().is_some()
-        {
-            return self.known_hosts.check(request);
+        let token = request.headers().get(AUTHORIZATION).map(|value| value.as_bytes());
+        let grant = tokens.grant(token).map_err(Problem::unauthorized)?;
+        if forwarded.is_some_and(|forwarded| forwarded.is_restricted() && *forwarded != grant) {
+            let detail = "the token has different limits on the forwarding member and on this one";
+            let hint = "give the token the same entry in [[tokens]] on all members, and reload";
+            return Err(Problem::unavailable(detail, hint));
         }
-        Ok(())
+        // The member requires neither tokens nor client certificates (`Guarded::No`).
+        if tokens.is_empty() && self.guarded == Guarded::No {
+            self.known_hosts.check_origin(request.headers())?;
+            // `requires_known_host` is set on a loopback listener, and only a direct (not
+            // forwarded) request has a `ClientInfo`.
+            if self.requires_known_host && request.extensions().get::<ClientInfo>().is_some() {
+                self.known_hosts.check_host(request)?;
+            }
+        }
+        Ok(grant)
     }
 
     /// Applies the timeout and memory budget to the request's body. The caller must keep the
@@ -179,15 +204,20 @@ impl Gate {
     }
 }
 
+/// Returns the client's permissions on the forwarding member, if the request was forwarded.
+fn forwarded_grant(request: &Request) -> Option<&Grant> {
+    request.extensions().get::<ForwardedClient>().map(|client| &client.grant)
+}
+
 /// Middleware that runs the access checks and body limits before passing a request to its handler.
 pub(super) async fn gate_middleware(
     State(app): State<App>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let path = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
-    match app.gate.check(&request, path) {
-        Ok(role) => drop(request.extensions_mut().insert(role)),
+    let matched = request.extensions().get::<MatchedPath>().cloned();
+    match app.gate.admit(&mut request, matched.as_ref().map(MatchedPath::as_str)) {
+        Ok(grant) => drop(request.extensions_mut().insert(grant)),
         Err(problem) => return problem.into_response(),
     }
     // Reject a write if the cluster's idempotency table has no space for this client's key.
@@ -200,27 +230,16 @@ pub(super) async fn gate_middleware(
 }
 
 impl Problem {
-    /// Builds the 401 response for a missing or unknown token, or the 403 response for an
-    /// insufficient role.
-    fn denied(denied: Denied) -> Self {
-        let unauthorized = |detail: &str| {
-            let hint = "send `Authorization: Bearer TOKEN` (on the command line: --token-file); \
-                        `holm token new` generates a token and the entry for [[tokens]] in the \
-                        member's configuration";
-            Self::new(StatusCode::UNAUTHORIZED, "unauthorized", detail, hint)
+    /// Builds the 401 response for a missing or unknown token.
+    fn unauthorized(denied: Denied) -> Self {
+        let detail = match denied {
+            Denied::Missing => "the request has no token",
+            Denied::Unknown => "this member does not know the token",
         };
-        match denied {
-            Denied::Missing => unauthorized("the request has no token"),
-            Denied::Unknown => unauthorized("this member does not know the token"),
-            Denied::Role { actual: client_role, required: required_role } => Self::new(
-                StatusCode::FORBIDDEN,
-                "forbidden",
-                format!(
-                    "the token's role is {client_role}, but this request requires {required_role}"
-                ),
-                format!("use a token with the role {required_role}"),
-            ),
-        }
+        let hint = "send `Authorization: Bearer TOKEN` (on the command line: --token-file); \
+                    `holm token new` generates a token and the entry for [[tokens]] in the \
+                    member's configuration";
+        Self::new(StatusCode::UNAUTHORIZED, "unauthorized", detail, hint)
     }
 
     fn rate_limited() -> Self {

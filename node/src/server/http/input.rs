@@ -273,7 +273,7 @@ fn parse_at_least(text: &str) -> Result<Index, Problem> {
 
 /// Decodes a query string component: `+` becomes a space, and percent escapes must form valid
 /// UTF-8.
-fn decode_component(text: &str) -> Result<String, Problem> {
+pub(super) fn decode_component(text: &str) -> Result<String, Problem> {
     let spaced = text.replace('+', " ");
     match percent_decode_str(&spaced).decode_utf8() {
         Ok(decoded) => Ok(decoded.into_owned()),

@@ -34,7 +34,7 @@ struct Registry {
 }
 
 struct Waiter {
-    filter: KeyFilter,
+    filters: Arc<[KeyFilter]>,
     /// Stores a wake-up until the request next waits.
     notify: Notify,
     /// Whether the request has been woken since it last started to read changes.
@@ -50,12 +50,12 @@ pub(super) struct LongPoll {
 
 impl LongPolls {
     /// Registers a request, which is then woken by every later change to a key that matches
-    /// `filter`. Starts the watcher task if needed. Fails with 503 during shutdown or if too many
-    /// requests are waiting.
+    /// one of `filters`. Starts the watcher task if needed. Fails with 503 during shutdown or if
+    /// too many requests are waiting.
     pub(super) fn register(
         self: &Arc<Self>,
         node: &Node<Store>,
-        filter: KeyFilter,
+        filters: Arc<[KeyFilter]>,
     ) -> Result<LongPoll, Problem> {
         let mut registry = self.lock();
         if registry.is_shutting_down {
@@ -92,9 +92,7 @@ impl LongPolls {
         registry.last_id += 1;
         registry.count += 1;
         let id = registry.last_id;
-        let waiter = Arc::new(Waiter::new(filter));
-        let text = waiter.filter_text().to_owned();
-        registry.requests.entry(text).or_default().insert(id, Arc::clone(&waiter));
+        let waiter = registry.insert(id, filters);
         Ok(LongPoll { long_polls: Arc::clone(self), id, waiter })
     }
 
@@ -134,6 +132,15 @@ impl LongPolls {
 }
 
 impl Registry {
+    /// Adds a request under each of its watched keys and prefixes.
+    fn insert(&mut self, id: u64, filters: Arc<[KeyFilter]>) -> Arc<Waiter> {
+        let waiter = Arc::new(Waiter::new(filters));
+        for text in waiter.filter_texts() {
+            self.requests.entry(text.to_owned()).or_default().insert(id, Arc::clone(&waiter));
+        }
+        waiter
+    }
+
     fn wake_all(&self) {
         self.requests.values().flat_map(BTreeMap::values).for_each(|waiter| waiter.wake());
     }
@@ -146,7 +153,7 @@ impl Registry {
             self.requests.range::<str, _>((Unbounded, end)).next_back()
         {
             if key.starts_with(text.as_str()) {
-                let matching = waiters.values().filter(|waiter| waiter.filter.matches(key));
+                let matching = waiters.values().filter(|waiter| waiter.matches(key));
                 matching.for_each(|waiter| waiter.wake());
                 end = Excluded(text.as_str());
             } else {
@@ -161,8 +168,8 @@ impl Registry {
 }
 
 impl Waiter {
-    fn new(filter: KeyFilter) -> Self {
-        Self { filter, notify: Notify::new(), changed: AtomicBool::new(false) }
+    fn new(filters: Arc<[KeyFilter]>) -> Self {
+        Self { filters, notify: Notify::new(), changed: AtomicBool::new(false) }
     }
 
     /// Marks the request as changed and wakes it. The registry's lock must be held.
@@ -171,10 +178,12 @@ impl Waiter {
         self.notify.notify_one();
     }
 
-    fn filter_text(&self) -> &str {
-        match &self.filter {
-            KeyFilter::Key(text) | KeyFilter::Prefix(text) => text,
-        }
+    fn matches(&self, key: &str) -> bool {
+        self.filters.iter().any(|filter| filter.matches(key))
+    }
+
+    fn filter_texts(&self) -> impl Iterator<Item = &str> {
+        self.filters.iter().map(|(KeyFilter::Key(text) | KeyFilter::Prefix(text))| text.as_str())
     }
 }
 
@@ -205,12 +214,13 @@ impl LongPoll {
 impl Drop for LongPoll {
     fn drop(&mut self) {
         let mut registry = self.long_polls.lock();
-        let text = self.waiter.filter_text();
         registry.count -= 1;
-        if let Some(waiters) = registry.requests.get_mut(text) {
-            waiters.remove(&self.id);
-            if waiters.is_empty() {
-                registry.requests.remove(text);
+        for text in self.waiter.filter_texts() {
+            if let Some(waiters) = registry.requests.get_mut(text) {
+                waiters.remove(&self.id);
+                if waiters.is_empty() {
+                    registry.requests.remove(text);
+                }
             }
         }
     }
@@ -231,14 +241,15 @@ mod tests {
         let filter = prefixes.map(|text| KeyFilter::Prefix(text.into())).into_iter();
         let keys = ["a", "a/b", "äß"].map(|text| KeyFilter::Key(text.into()));
         for (id, filter) in (0..).zip(filter.chain(keys)) {
-            let waiter = Arc::new(Waiter::new(filter));
-            registry.requests.entry(waiter.filter_text().into()).or_default().insert(id, waiter);
+            registry.insert(id, [filter].into());
         }
+        registry.insert(99, ["a/b", "c"].map(|text| KeyFilter::Prefix(text.into())).into());
         for key in ["a", "a/b", "a/b/x", "a/c", "ab", "b/", "c", "äß/", "äß", "å", "z", "ÿ"] {
             registry.wake(key);
-            for (id, waiter) in registry.requests.values().flatten() {
+            let waiters: BTreeMap<_, _> = registry.requests.values().flatten().collect();
+            for (id, waiter) in waiters {
                 let woken = waiter.changed.swap(false, Ordering::Relaxed);
-                assert_eq!(woken, waiter.filter.matches(key), "{key} and {id}");
+                assert_eq!(woken, waiter.matches(key), "{key} and {id}");
             }
         }
     }

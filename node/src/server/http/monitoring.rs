@@ -6,7 +6,7 @@
 use super::input::Query;
 use super::openapi::document;
 use super::{App, Gate, couriers};
-use crate::web::access::Role;
+use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::Extension;
 use axum::extract::{RawQuery, Request, State};
@@ -51,20 +51,24 @@ pub(super) async fn status(
 }
 
 /// Handles `GET /v1/cluster`: returns each member's status and web page URL, or an error for
-/// members that do not respond. Also returns the client's role, which the web page needs.
+/// members that do not respond. Also returns the client's role and prefixes, for the web page.
 pub(super) async fn cluster(
     State(app): State<App>,
     RawQuery(query): RawQuery,
-    Extension(role): Extension<Role>,
+    Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     // Wait for at most half of the client's timeout, so that the response arrives in time even if a
     // member is down.
     let wait = timeout.map_or(CLUSTER_TIMEOUT, |timeout| (timeout / 2).min(CLUSTER_TIMEOUT));
-    let (own_id, members) = (app.node.id(), collect_member_views(&app, wait).await);
-    // `asked` is the id of the member that served this request.
-    let body = json!({ "asked": own_id, "role": role.to_string(), "members": members });
-    Ok(json_response(StatusCode::OK, &body))
+    Ok(cluster_response(app.node.id(), &grant, &collect_member_views(&app, wait).await))
+}
+
+/// Builds the response to `GET /v1/cluster`, as served by the member `own_id`.
+fn cluster_response(own_id: u64, grant: &Grant, members: &[Value]) -> Response {
+    let body = json!({ "asked": own_id, "role": grant.role(), "prefixes": grant.prefixes(),
+        "members": members });
+    json_response(StatusCode::OK, &body)
 }
 
 /// Requests the status and web page URL of all members concurrently. Returns one JSON object per
@@ -181,8 +185,8 @@ impl RepairRoutes {
         let route = ["/health/live", "/health/ready", "/v1/status", "/v1/cluster"];
         let is_get = matches!(*request.method(), Method::GET | Method::HEAD);
         let route = route.into_iter().find(|route| is_get && *route == path);
-        let role = match self.gate.check(request, route) {
-            Ok(role) => role.to_string(),
+        let grant = match self.gate.check(request, route) {
+            Ok(grant) => grant,
             Err(problem) => return problem.into_response(),
         };
         let status = self.status.borrow();
@@ -191,9 +195,7 @@ impl RepairRoutes {
             Some("/v1/status") => json_response(StatusCode::OK, &*status),
             Some("/v1/cluster") => {
                 let members = [json!({ "node": status.node, "status": *status, "page": null })];
-                // `asked` is the id of the member that served this request.
-                let cluster = json!({ "asked": status.node, "role": role, "members": members });
-                json_response(StatusCode::OK, &cluster)
+                cluster_response(status.node, &grant, &members)
             }
             _ => repairing_error(status.node).into_response(),
         }

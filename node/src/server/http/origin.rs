@@ -5,13 +5,20 @@
 //! machine, the browser treats requests to the member as same-origin, and sends reads without an
 //! `Origin` header. Those requests still carry the site's domain in `Host`, so [`KnownHosts`]
 //! accepts only known host names.
+//!
+//! The `Origin` check is a defence against cross-site request forgery. A proxy may replace `Host`,
+//! so a comparison of the two headers is only one of three proofs that a request is same-origin.
 
 use crate::rendezvous::http::Hosts;
 use crate::web::response::Problem;
 use axum::extract::Request;
-use axum::http::header::HOST;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Version};
+use axum::http::header::{HOST, ORIGIN};
+use axum::http::{HeaderMap, Version};
 use std::net::Ipv6Addr;
+
+/// A header that the member's web page sends. A page of another origin can send it only after a
+/// CORS preflight request, which no member approves.
+const PAGE_HEADER: &str = "holm-page";
 
 /// The host names under which clients may reach a member that has no tokens.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +27,33 @@ pub(in crate::server) struct KnownHosts {
     pub(in crate::server) configured: Vec<String>,
     /// The per-member host names, if `hosts_domain` is set.
     pub(in crate::server) hosts: Option<Hosts>,
+    /// The setting `http_origins`: the origins under which a proxy serves the web page.
+    pub(in crate::server) origins: Vec<WebOrigin>,
+}
+
+/// The origin of a web page (RFC 6454), in lower case and without a default port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::server) struct WebOrigin {
+    scheme: &'static str,
+    host: String,
+    port: Option<u16>,
+}
+
+impl WebOrigin {
+    /// Parses `SCHEME://HOST[:PORT]`, optionally followed by a slash.
+    pub(in crate::server) fn parse(text: &str) -> Option<Self> {
+        let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+        let (scheme, default_port, authority) = match text.split_once("://")? {
+            ("http", authority) => ("http", 80, authority),
+            ("https", authority) => ("https", 443, authority),
+            _ => return None,
+        };
+        let is_name = |host: &&str| !host.is_empty() && !host.contains(['*', ',']);
+        let host = parse_host_name(authority.as_bytes()).filter(is_name)?;
+        let port = authority[host.len()..].strip_prefix(':').map(str::parse).transpose().ok()?;
+        let port = port.filter(|port| *port != default_port);
+        Some(Self { scheme, host: host.to_owned(), port })
+    }
 }
 
 impl KnownHosts {
@@ -36,11 +70,12 @@ impl KnownHosts {
         is_address
             || top_level.eq_ignore_ascii_case("localhost")
             || self.configured.iter().any(|name| name.eq_ignore_ascii_case(host))
+            || self.origins.iter().any(|origin| origin.host.eq_ignore_ascii_case(host))
             || self.hosts.as_ref().is_some_and(|hosts| hosts.contains(host))
     }
 
     /// Rejects a request whose URI or `Host` header names an unknown host.
-    pub(super) fn check(&self, request: &Request) -> Result<(), Problem> {
+    pub(super) fn check_host(&self, request: &Request) -> Result<(), Problem> {
         let header_host =
             request.headers().get(HOST).and_then(|host| parse_host_name(host.as_bytes()));
         match request.uri().host().or(header_host) {
@@ -48,15 +83,29 @@ impl KnownHosts {
             _ => Ok(()),
         }
     }
+
+    /// Rejects a request with an `Origin` header, unless the origin is configured, or the request
+    /// is same-origin and the origin's host is safe from DNS rebinding.
+    pub(super) fn check_origin(&self, headers: &HeaderMap) -> Result<(), Problem> {
+        let Some(text) = headers.get(ORIGIN) else { return Ok(()) };
+        let text = String::from_utf8_lossy(text.as_bytes());
+        match WebOrigin::parse(&text) {
+            Some(origin) if self.origins.contains(&origin) => Ok(()),
+            Some(origin) if is_same_origin(headers, &text) && self.is_allowed(&origin.host) => {
+                Ok(())
+            }
+            _ => Err(Problem::unknown_origin(&text)),
+        }
+    }
 }
 
-/// Returns whether the `Origin` header names the same host and port as the request's `Host` header.
-pub(super) fn is_same_origin(request: &Request, origin: &HeaderValue) -> bool {
-    let origin = origin.as_bytes();
-    let origin_host = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
-    let host = request.headers().get(HOST).map(HeaderValue::as_bytes);
-    origin_host
-        .is_some_and(|origin_host| host.is_some_and(|host| host.eq_ignore_ascii_case(origin_host)))
+/// Returns whether a browser sent the request to the `origin` of the requesting page. Scripts can't
+/// set `Sec-Fetch-Site`, but browsers send that header only over HTTPS and to loopback hosts.
+fn is_same_origin(headers: &HeaderMap, origin: &str) -> bool {
+    let authority = origin.split_once("://").map_or("", |(_, authority)| authority).as_bytes();
+    headers.get(HOST).is_some_and(|host| host.as_bytes().eq_ignore_ascii_case(authority))
+        || headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin")
+        || headers.contains_key(PAGE_HEADER)
 }
 
 /// Checks that an HTTP/1.1 request has exactly one valid `Host` (RFC 9112, section 3.2).
@@ -92,21 +141,30 @@ fn parse_host_name(host: &[u8]) -> Option<&str> {
 }
 
 impl Problem {
-    pub(super) fn cross_origin() -> Self {
-        let detail = "cross-origin requests from a web page are not allowed, because this member \
-                      has no tokens";
-        let hint = "use another client, or configure [[tokens]]";
-        Self::new(StatusCode::FORBIDDEN, "forbidden", detail, hint)
+    /// Builds the 403 response for a request from a web page that is not known to be the member's.
+    fn unknown_origin(origin: &str) -> Self {
+        let detail = format!(
+            "this member has no tokens, and the request comes from a web page at `{origin}`, which \
+             is not one of its origins"
+        );
+        let hint = "if that is your proxy, add its URL to http_origins in the member's \
+                    configuration, and let it pass on Host (nginx: proxy_set_header Host \
+                    $http_host); or configure [[tokens]]";
+        Self::forbidden(detail, hint)
     }
 
     /// Builds the 403 response for a request that fails the DNS rebinding check.
-    pub(super) fn unknown_host(host: &str) -> Self {
+    fn unknown_host(host: &str) -> Self {
         let detail = format!(
             "this member has no tokens, and `{host}` is not one of its hosts: the request could \
              come from a web page"
         );
-        let hint = "use localhost or an IP address; or configure [[tokens]], or set auth = \"off\"";
-        Self::new(StatusCode::FORBIDDEN, "forbidden", detail, hint)
+        let hint = format!(
+            "use localhost or an IP address; or, if that is your proxy, add its URL to the \
+             member's configuration, as in http_origins = [\"https://{host}\"]; or configure \
+             [[tokens]], or set auth = \"off\""
+        );
+        Self::forbidden(detail, hint)
     }
 }
 
@@ -117,7 +175,7 @@ mod tests {
     #[test]
     fn only_registrable_names_must_be_known() {
         let hosts = Hosts::new("connect.example").ok();
-        let names = KnownHosts { configured: vec!["holm.example".into()], hosts };
+        let names = KnownHosts { configured: vec!["holm.example".into()], hosts, origins: vec![] };
         for host in [
             "",
             "a",
@@ -148,6 +206,39 @@ mod tests {
             assert!(!names.is_allowed(host), "{host}");
         }
         assert!(!KnownHosts::default().is_allowed("holm.example"));
+    }
+
+    #[test]
+    fn origin_behind_proxy_needs_proof() {
+        let origins = vec![WebOrigin::parse("HTTPS://Holm.Example:443/").expect("an origin")];
+        let known_hosts = KnownHosts { origins, ..KnownHosts::default() };
+        let (page, none) = ((PAGE_HEADER, "1"), ("accept", "*/*"));
+        let site = |value| ("sec-fetch-site", value);
+        for (origin, (name, value), is_allowed) in [
+            ("http://localhost:8080", site("same-origin"), true),
+            ("http://10.0.0.5:8080", page, true),
+            ("https://holm.example", none, true),
+            ("http://localhost:8080", site("same-site"), false),
+            ("http://localhost:8080", none, false),
+            ("http://holm.example", none, false),
+            ("https://holm.example:8443", site("same-site"), false),
+            ("null", page, false),
+            // DNS rebinding: the page is same-origin, but under the attacker's domain.
+            ("https://evil.example", site("same-origin"), false),
+            ("http://evil.example:8080", page, false),
+        ] {
+            // The values of `Host` from nginx, by default and with `$host`.
+            for host in ["127.0.0.1:7680", "localhost"] {
+                let headers = [("host", host), ("origin", origin), (name, value)];
+                let headers = headers.map(|(k, v)| (k.parse().unwrap(), v.parse().unwrap()));
+                let result = known_hosts.check_origin(&HeaderMap::from_iter(headers));
+                assert_eq!(result.is_ok(), is_allowed, "{origin} {name}: {value} to {host}");
+            }
+        }
+        assert!(known_hosts.is_allowed("holm.example"));
+        for text in ["holm.example", "https://a/holm", "https://*.a", "ftp://a", "http://a:70000"] {
+            assert_eq!(WebOrigin::parse(text), None, "{text}");
+        }
     }
 
     #[test]

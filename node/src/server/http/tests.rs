@@ -11,6 +11,7 @@ mod keys;
 mod members;
 mod metrics;
 mod openapi;
+mod permissions;
 mod session_keys;
 
 use super::*;

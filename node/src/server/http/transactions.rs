@@ -5,6 +5,7 @@ use super::input::{self, BodyInput, Query, TTL_MS_MAX};
 use super::keys::write_response;
 use super::quotas::Reservation;
 use super::{App, ClientInfo, KEY_BYTES_MAX, conditions, couriers};
+use crate::web::access::Grant;
 use crate::web::response::Problem;
 use axum::extract::{Extension, RawQuery, State};
 use axum::http::HeaderMap;
@@ -60,6 +61,7 @@ struct UniqueMap<T>(BTreeMap<String, T>);
 pub(super) async fn apply(
     State(app): State<App>,
     RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
     caller: Option<Extension<ClientInfo>>,
     headers: HeaderMap,
     body: BodyInput,
@@ -70,6 +72,7 @@ pub(super) async fn apply(
         (query.fence()?, query.timeout()?, IdempotencyKey::from_headers(&headers)?);
     conditions::reject_conditional_headers(&headers)?;
     let change = parse_change(&input::read_body(body)?)?;
+    grant.check_names(change.expect.keys().chain(change.put.keys()).chain(&change.delete))?;
     if let Some(name) = query.courier() {
         return couriers::enqueue(&app, name, Request::Change(change), (&query, &headers)).await;
     }

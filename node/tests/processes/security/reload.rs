@@ -9,12 +9,12 @@ use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const RELOADED: &str = "tokens and certificates for HTTP were reloaded";
-const NOT_RELOADED: &str =
+pub(super) const RELOADED: &str = "tokens and certificates for HTTP were reloaded";
+pub(super) const NOT_RELOADED: &str =
     "tokens and certificates for HTTP were not reloaded, the previous ones stay in effect: ";
 
 /// Sends SIGHUP and waits until the member logs `message` once more.
-async fn reload(member: &Member, message: &str) {
+pub(super) async fn reload(member: &Member, message: &str) {
     let count = |log: &str| log.matches(message).count();
     let (start, before) = (Instant::now(), count(&member.log()));
     member.send_sighup();

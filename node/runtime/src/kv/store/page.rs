@@ -114,6 +114,12 @@ impl KeyFilter {
     }
 }
 
+/// Returns whether one of the sorted, disjoint `filters` selects `key`.
+fn selects(filters: &[KeyFilter], key: &str) -> bool {
+    let end = filters.partition_point(|filter| filter.lowest_key() <= key);
+    filters[..end].last().is_some_and(|filter| filter.matches(key))
+}
+
 impl Cursor {
     /// Returns whether the reader's copy equals the store at one revision, so that the reader can
     /// wait for the next change.
@@ -146,9 +152,23 @@ impl dyn TableView<Versioned> {
     /// member has not reached the cursor's revision yet.
     #[must_use]
     pub fn page(&self, filter: &KeyFilter, cursor: Option<&Cursor>) -> Option<Page> {
+        self.page_from(std::slice::from_ref(filter), cursor, 0)
+    }
+
+    /// Like `page`, but for the keys of several sorted, disjoint `filters`, and for a reader whose
+    /// previous page may have come from another member. `min_revision` is the store revision at
+    /// which that page was read. Returns `None` if this member has not reached that revision,
+    /// because a page from an older state could make the reader miss keys.
+    #[must_use]
+    pub fn page_from(
+        &self,
+        filters: &[KeyFilter],
+        cursor: Option<&Cursor>,
+        min_revision: u64,
+    ) -> Option<Page> {
         let (revision, evicted_up_to) = (self.revision(), self.evicted_up_to());
         let cursor = match cursor {
-            Some(cursor) if cursor.revision() > revision => return None,
+            Some(cursor) if cursor.revision().max(min_revision) > revision => return None,
             // Tombstones (records of removed keys) up to `evicted_up_to` may be gone, including
             // some of that revision itself. A cursor that is partway through such a revision could
             // miss removals, so the listing starts over.
@@ -156,48 +176,34 @@ impl dyn TableView<Versioned> {
             cursor => cursor.filter(|cursor| cursor.revision() >= evicted_up_to),
         };
         Some(match cursor {
-            None => Page { reset: true, ..self.list(filter, revision, None) },
-            Some(Cursor::Listed { revision, key }) => self.list(filter, *revision, Some(key)),
+            None => Page { reset: true, ..self.list(filters, revision, None) },
+            Some(Cursor::Listed { revision, key }) => self.list(filters, *revision, Some(key)),
             Some(start_cursor @ Cursor::Seen { revision, key }) => {
                 // Resume after `key` within the cursor's revision, or else at the first change of
                 // the next revision.
                 let after =
                     key.as_deref().map_or((revision + 1, None), |key| (*revision, Some(key)));
-                self.list_changes(filter, after, PageBuilder::default(), start_cursor.clone())
+                self.list_changes(filters, after, PageBuilder::default(), start_cursor.clone())
             }
         })
     }
 
-    /// Like `page`, but for a reader whose previous page may have come from another member.
-    /// `min_revision` is the store revision at which that page was read. Returns `None` if this
-    /// member has not reached that revision, because a page from an older state could make the
-    /// reader miss keys.
-    #[must_use]
-    pub fn page_from(
-        &self,
-        filter: &KeyFilter,
-        cursor: Option<&Cursor>,
-        min_revision: u64,
-    ) -> Option<Page> {
-        if cursor.is_some() && self.revision() < min_revision {
-            return None;
-        }
-        self.page(filter, cursor)
-    }
-
     /// Lists the selected keys after the key `after`, in key order. If the page has space left,
     /// continues with the changes after `since`, the revision at which the listing began.
-    fn list(&self, filter: &KeyFilter, since: u64, after: Option<&str>) -> Page {
-        let first = after.map_or(Included(filter.lowest_key()), Excluded);
-        let mut rows = self.rows(first).take_while(|(key, ..)| filter.matches(key));
+    fn list(&self, filters: &[KeyFilter], since: u64, after: Option<&str>) -> Page {
+        let mut rows = filters.iter().flat_map(|filter| {
+            let lowest = filter.lowest_key();
+            let first = after.filter(|after| *after >= lowest).map_or(Included(lowest), Excluded);
+            self.rows(first).take_while(move |(key, ..)| filter.matches(key))
+        });
         let mut page = PageBuilder::default();
         // Add rows until `add` refuses one because the page is full.
         let is_full =
             rows.any(|(key, key_revision, value)| !page.add(key, key_revision, Some(value)));
-        // The cursor resumes after the last listed key. If no key was listed at all, the lowest key
-        // of the filter stands in.
-        let last = page.entries.last().map(|entry| entry.key.as_str()).or(after);
-        let key = last.unwrap_or(filter.lowest_key()).to_owned();
+        // The cursor resumes after the last listed key. A page without keys is never full, so the
+        // default is not used.
+        let last = page.entries.last().map(|entry| entry.key.as_str());
+        let key = last.unwrap_or_default().to_owned();
         let listed_cursor = Cursor::Listed { revision: since, key };
         if is_full {
             let revision = self.revision();
@@ -209,7 +215,7 @@ impl dyn TableView<Versioned> {
                 revision,
             };
         }
-        self.list_changes(filter, (since + 1, None), page, listed_cursor)
+        self.list_changes(filters, (since + 1, None), page, listed_cursor)
     }
 
     /// Adds the selected changes after the position `after` (a revision and a key) to `page`, until
@@ -217,7 +223,7 @@ impl dyn TableView<Versioned> {
     /// next cursor if the page is full before the first change.
     fn list_changes(
         &self,
-        filter: &KeyFilter,
+        filters: &[KeyFilter],
         after: (u64, Option<&str>),
         mut page: PageBuilder,
         start_cursor: Cursor,
@@ -227,7 +233,7 @@ impl dyn TableView<Versioned> {
         for (count, (key_revision, key)) in self.changes_after(after.0, after.1).enumerate() {
             // `add` appends the change to the page, or returns `false` if the page is full.
             if count == CHANGES_MAX
-                || filter.matches(key) && !page.add(key, key_revision, self.value(key))
+                || selects(filters, key) && !page.add(key, key_revision, self.value(key))
             {
                 let cursor_at =
                     |(revision, key): (u64, &str)| Cursor::Seen { revision, key: Some(key.into()) };
@@ -338,7 +344,7 @@ mod tests {
         /// Like `fetch`, but returns `None` if the store is behind the reader.
         fn try_fetch(&mut self, store: &Store) -> Option<bool> {
             let page = store.keys_of(None).unwrap().page_from(
-                &self.filter,
+                std::slice::from_ref(&self.filter),
                 self.cursor.as_ref(),
                 self.min_revision,
             )?;

@@ -6,14 +6,17 @@ use super::{propose_and_respond, read_epoch};
 use crate::server::http::counters::unexpected_reply;
 use crate::server::http::input::{self, BodyInput, PathInput, Query, TTL_MS_MAX};
 use crate::server::http::{App, KEY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX, transactions};
+use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::body::{Body, HttpBody};
-use axum::extract::{RawQuery, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf, Bytes, BytesMut};
-use holm_runtime::courier::{CHUNK_BYTES_MAX, Contents, CourierError, History, Step, StepReply};
+use holm_runtime::courier::{
+    CHUNK_BYTES_MAX, Contents, CourierError, History, Manifest, Step, StepReply,
+};
 use holm_runtime::state::codec;
 use holm_runtime::store::remote::{Chunk, Delivery, RemoteReply, Request};
 use holm_runtime::store::{Change, Key, Store, Versioned};
@@ -111,11 +114,14 @@ async fn contents_with_checkpoint(
 pub(in crate::server::http) async fn record_full_export(
     State(app): State<App>,
     RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let node = app.node_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
+    let manifest: Manifest = decode_body(&input::read_body(body)?)?;
+    grant.check_remote_cluster(&node, manifest.to).await?;
     // `Step::Packed` is the command that records the export. `None`: no idempotency key.
-    propose_and_respond(&node, &Step::Packed(decode_body(&input::read_body(body)?)?), None).await
+    propose_and_respond(&node, &Step::Packed(manifest), None).await
 }
 
 /// Handles `POST /v1/bundles/pieces`: validates one chunk of a bundle from an air-gapped remote
@@ -124,6 +130,7 @@ pub(in crate::server::http) async fn record_full_export(
 pub(in crate::server::http) async fn import(
     State(app): State<App>,
     RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let node = app.node_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
@@ -134,6 +141,7 @@ pub(in crate::server::http) async fn import(
             Ok((delivery, [])) => (delivery, ImportChecks::default()),
             _ => decode_body(&body)?,
         };
+    grant.check_remote_cluster(&node, delivery.from).await?;
     // `piece` is the chunk.
     if !is_within_limits(&delivery.piece) {
         let detail =

@@ -16,13 +16,13 @@ fn terms(gives: &str) -> String {
 
 /// Opens a cluster with a courier `other` that exports the prefix `out` and accepts writes to the
 /// prefix `in`.
-async fn side() -> Dispatcher {
+pub(super) async fn side() -> Dispatcher {
     let side = leader_api().await;
     assert_eq!(send(&side, "PUT", COURIER, terms("out")).await.status, 200);
     side
 }
 
-async fn export_chunks(from: &Dispatcher) -> Vec<Chunk> {
+pub(super) async fn export_chunks(from: &Dispatcher) -> Vec<Chunk> {
     let response = send(from, "GET", "/v1/couriers/other/bundle", "").await;
     let mut buffer = BytesMut::from(&response.body[..]);
     std::iter::from_fn(|| bundles::decode_frame(&mut buffer).expect("pieces")).collect()
@@ -34,7 +34,7 @@ async fn deliver(to: &Dispatcher, number: u64, chunk: Chunk) -> TestResponse {
     send(to, "POST", "/v1/bundles/pieces", postcard::to_stdvec(&delivery).expect("plain")).await
 }
 
-async fn transfer_bundle(from: &Dispatcher, to: &Dispatcher) {
+pub(super) async fn transfer_bundle(from: &Dispatcher, to: &Dispatcher) {
     for (number, chunk) in (0..).zip(export_chunks(from).await) {
         let response = deliver(to, number, chunk).await;
         assert_eq!(response.status, 200, "{}", response.json());

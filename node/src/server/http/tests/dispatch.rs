@@ -167,7 +167,7 @@ async fn only_same_origin_page_may_write() {
         request.extensions_mut().insert(caller);
         send_request(&router, request).await.status
     };
-    let names = || KnownHosts { configured: vec!["north.example".into()], hosts: None };
+    let names = || KnownHosts { configured: vec!["north.example".into()], ..Default::default() };
     for configure in [Gate::with_known_hosts, Gate::require_known_hosts] {
         for (host, origin, expected) in [
             ("localhost:7680", "http://localhost:7680", 200),
@@ -209,7 +209,7 @@ async fn forwarded_role_applies_without_tokens() {
         let request = request.header("origin", "https://ours.example").header(FORWARDED_BY, "1");
         let mut request = request.body(Body::empty()).expect("sound");
         if let Some(role) = role {
-            request.extensions_mut().insert(ForwardedClient { role, connection: 1 });
+            request.extensions_mut().insert(ForwardedClient { grant: role.into(), connection: 1 });
         }
         let Ok(response) = router.clone().oneshot(request).await;
         response.status().as_u16()
@@ -227,6 +227,6 @@ async fn local_tokens_override_forwarded_role() {
     let entry = KnownToken { name: "a".into(), role: Role::Read, hash: token.hash() };
     let router = loopback_api(Tokens::new(vec![entry]).expect("sound")).await;
     let mut request = Request::builder().method("PUT").uri("/v1/kv/k").body(Body::empty()).unwrap();
-    request.extensions_mut().insert(ForwardedClient { role: Role::Admin, connection: 1 });
+    request.extensions_mut().insert(ForwardedClient { grant: Role::Admin.into(), connection: 1 });
     assert_eq!(send_request(&router, request).await.status, 401);
 }
