@@ -10,6 +10,7 @@ pub(crate) mod deadline;
 pub(crate) mod extension;
 mod internals;
 pub mod join;
+mod keys;
 pub(crate) mod membership;
 pub mod read;
 pub(crate) mod tickets;

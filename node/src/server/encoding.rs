@@ -8,7 +8,19 @@ use std::borrow::Cow;
 /// Parses a JSON document in any of the supported encodings.
 pub(super) fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let text = to_utf8(bytes).map_err(|problem| format!("the JSON {problem}"))?;
-    serde_json::from_str(&text).map_err(|error| error.to_string())
+    serde_json::from_str(&text).map_err(|error| without_value(&error.to_string()))
+}
+
+/// Removes the value, which may be a secret, from a message such as `invalid type: string "…",
+/// expected an object`.
+fn without_value(message: &str) -> String {
+    match message.rsplit_once(", expected ") {
+        Some((found, expected)) if found.starts_with("invalid type: ") => {
+            let found = found.split(['"', '`']).next().unwrap_or_default().trim_end();
+            format!("{found}, expected {expected}")
+        }
+        _ => message.to_owned(),
+    }
 }
 
 /// Returns the text of a JSON document, without a byte order mark.

@@ -42,6 +42,7 @@ pub(in crate::server) use gate::ClientInfo;
 pub use gate::{Gate, Guarded};
 use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::handle::Node;
+use holm_runtime::handle::read::{ReadOptions, ReadResult};
 use holm_runtime::store::Store;
 use input::Query;
 use metrics::HttpMetrics;
@@ -50,6 +51,7 @@ use openapi::document;
 pub(in crate::server) use origin::{KnownHosts, WebOrigin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+pub(in crate::server) use transactions::KEYS_MAX as CHANGED_KEYS_MAX;
 
 /// The maximum length of a counter name, in bytes after percent-decoding.
 #[doc(hidden)]
@@ -100,8 +102,8 @@ fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
     vec![
         ("/v1/counters", get(counters::list)),
         ("/v1/counters/{name}", get(counters::read).post(counters::add)),
-        ("/v1/kv", get(changes::changes).post(transactions::apply)),
-        ("/v1/kv/{key}", get(keys::read).put(keys::put).delete(keys::delete)),
+        ("/v1/kv", get(changes::changes).post(transactions::apply).delete(transactions::delete)),
+        ("/v1/kv/{key}", get(keys::read).put(keys::put).patch(keys::renew).delete(keys::delete)),
         ("/v1/couriers", get(couriers::list)),
         ("/v1/couriers/{name}", put(couriers::add).delete(couriers::remove)),
         ("/v1/couriers/{name}/requests/{number}", get(couriers::get_response)),
@@ -135,6 +137,26 @@ fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
     ]
 }
 
+/// The routes whose last parameter is the rest of the path, so that names may contain slashes. Each
+/// route is paired with its pattern in the router.
+const WILDCARD_ROUTES: [(&str, &str); 4] = [
+    ("/v1/kv/{key}", "/v1/kv/{*key}"),
+    ("/v1/counters/{name}", "/v1/counters/{*name}"),
+    ("/v1/claims/{key}", "/v1/claims/{*key}"),
+    ("/v1/rendezvous/{key}", "/v1/rendezvous/{*key}"),
+];
+
+/// Returns the router's pattern for a route of [`route_table`].
+fn router_pattern(route: &str) -> &str {
+    WILDCARD_ROUTES.iter().find(|(label, _)| *label == route).map_or(route, |(_, pattern)| pattern)
+}
+
+/// Returns the matched route as the metrics and the OpenAPI document spell it.
+fn route_label(matched: &MatchedPath) -> &str {
+    let route = matched.as_str();
+    WILDCARD_ROUTES.iter().find(|(_, pattern)| *pattern == route).map_or(route, |(label, _)| label)
+}
+
 impl Context {
     /// Creates the state that all handlers share. `shares` holds the clients' quotas for
     /// idempotency keys, `waits` the long polls, `history` the samples for the web page's charts,
@@ -154,6 +176,21 @@ impl Context {
             || Arc::clone(&self.node),
             |time| Arc::new(self.node.with_request_timeout(time)),
         )
+    }
+
+    /// Reads the store with a client's read options.
+    async fn read<R: Send + 'static>(
+        &self,
+        options: ReadOptions,
+        read: impl FnOnce(&Store) -> R + Send + 'static,
+    ) -> Result<ReadResult<R>, Problem> {
+        let result = self.node.read_with(options, read).await;
+        result.map_err(|error| Problem::from_read_error_at(&error, options.consistency))
+    }
+
+    /// Returns the remaining TTL, in milliseconds, of a key that expires at the log time `expiry`.
+    fn ttl_ms(&self, expiry: Duration) -> u64 {
+        u64::try_from(self.node.time_until(expiry).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Records a response in the metrics, and adds `Cache-Control: no-store` unless the header
@@ -180,7 +217,7 @@ impl Context {
 fn build_router(app: App) -> Router {
     route_table()
         .into_iter()
-        .fold(Router::new(), |router, (path, route)| router.route(path, route))
+        .fold(Router::new(), |router, (path, route)| router.route(router_pattern(path), route))
         .fallback(unknown_route)
         .method_not_allowed_fallback(method_not_allowed)
         .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
@@ -195,24 +232,27 @@ async fn metrics_middleware(State(app): State<App>, request: Request, next: Next
     let method = request.method().clone();
     let started = Instant::now();
     let mut response = next.run(request).await;
-    let route = matched.as_ref().map_or("unknown", MatchedPath::as_str);
+    let route = matched.as_ref().map_or("unknown", route_label);
     app.record_response(route, &method, &mut response, started.elapsed());
     response
 }
 
 async fn unknown_route(request: Request) -> Problem {
-    Problem::new(
-        StatusCode::NOT_FOUND,
-        "no such route",
-        format!("no route matches {}", request.uri().path()),
-        "GET /openapi.json lists the routes; encode a / inside a name as %2F",
-    )
+    let path = request.uri().path();
+    let lacks_name =
+        |(route, _): &(&str, &str)| route.split_once('{').is_some_and(|(start, _)| start == path);
+    let (detail, hint) = if WILDCARD_ROUTES.iter().any(lacks_name) {
+        (format!("the name after {path} is empty"), "specify a name of at least one byte")
+    } else {
+        (format!("no route matches {path}"), "GET /openapi.json lists the routes")
+    };
+    Problem::new(StatusCode::NOT_FOUND, "no such route", detail, hint)
 }
 
 /// Builds the 405 response, with a hint that lists the route's methods from the OpenAPI document.
 async fn method_not_allowed(matched: Option<MatchedPath>, request: Request) -> Problem {
     let (method, path) = (request.method(), request.uri().path());
-    let methods = document().methods(matched.as_ref().map(MatchedPath::as_str));
+    let methods = document().methods(matched.as_ref().map(route_label));
     let detail = format!("{method} is not allowed for {path}");
     let hint = format!("use {}", methods.as_deref().unwrap_or("GET"));
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", detail, hint)
@@ -225,7 +265,8 @@ mod tests;
 async fn backup(State(app): State<App>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
     let backup = app.node.backup(options).await;
-    let backup = backup.map_err(|error| Problem::from_read_error(&error))?;
+    let backup =
+        backup.map_err(|error| Problem::from_read_error_at(&error, options.consistency))?;
     let content_type = (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     Ok(([content_type, index_header(backup.index())], backup.file().clone()).into_response())
 }

@@ -6,6 +6,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_raft_core::Index;
 use holm_runtime::cluster::error::Error;
+use holm_runtime::handle::read::Consistency;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -17,6 +18,8 @@ pub const RETRY_AFTER_S: u64 = 1;
 pub const INDEX_HEADER: &str = "holm-index";
 /// The header that carries a key's revision.
 pub const REVISION_HEADER: &str = "holm-revision";
+/// The header with a key's remaining TTL, in milliseconds.
+const TTL_HEADER: &str = "holm-ttl-ms";
 
 /// An HTTP error response. The JSON body has the fields `error` (the kind), `detail` and `hint`,
 /// and further fields for some kinds.
@@ -152,7 +155,13 @@ impl Problem {
 
     pub(crate) fn no_such_key(key: &str) -> Self {
         let detail = format!("there is no key `{key}`");
-        Self::new(StatusCode::NOT_FOUND, "no such key", detail, "write it first, with PUT")
+        let hint = if key.ends_with('/') {
+            "to list or delete the keys that start with this name, use /v1/kv?prefix=, \
+             `holm kv list` or `holm kv delete --prefix`"
+        } else {
+            "write it first, with PUT"
+        };
+        Self::new(StatusCode::NOT_FOUND, "no such key", detail, hint)
     }
 
     /// Converts the error of a write. If the member stopped during the write, the write may still
@@ -176,6 +185,23 @@ impl Problem {
                 Self::unavailable(error.detail(), "try again, or read ?consistency=local")
             }
             _ => Self::from_error(error),
+        }
+    }
+
+    /// Converts the error of a read at a client's consistency level. A read of this member's state
+    /// contacts no leader, so its timeout does not indicate a lost quorum.
+    pub(crate) fn from_read_error_at(error: &Error, consistency: Consistency) -> Self {
+        match (error, consistency) {
+            (Error::Unavailable { waited }, Consistency::From(index)) => Self::unavailable(
+                format!("this member has not reached index {} within {waited:?}", index.0),
+                "check that at_least is an index from this cluster, then try again or use another \
+                 member",
+            ),
+            (Error::Unavailable { waited }, Consistency::Local) => Self::unavailable(
+                format!("this member could not read its own state within {waited:?}"),
+                "it may still be applying its log: try again, or use another member",
+            ),
+            _ => Self::from_read_error(error),
         }
     }
 
@@ -288,6 +314,10 @@ pub(crate) fn index_header(index: Index) -> (HeaderName, HeaderValue) {
 
 pub(crate) fn revision_header(revision: u64) -> (HeaderName, HeaderValue) {
     (const { HeaderName::from_static(REVISION_HEADER) }, HeaderValue::from(revision))
+}
+
+pub(crate) fn ttl_header(ttl_ms: u64) -> (HeaderName, HeaderValue) {
+    (const { HeaderName::from_static(TTL_HEADER) }, HeaderValue::from(ttl_ms))
 }
 
 /// Returns the `ETag` header for a key's revision (RFC 9110, section 8.8.3).

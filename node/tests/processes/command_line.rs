@@ -176,12 +176,13 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 58] = [
+const FAILURES: [(&str, i32); 65] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
     ("completions tcsh", 2),
     ("counter add n", 1),
+    ("counter add n --key é", 1),
     ("counter get n", 1),
     ("counter list", 1),
     ("courier add plant --key nonsense", 2),
@@ -214,9 +215,15 @@ const FAILURES: [(&str, i32); 58] = [
     ("keys rotate", 1),
     ("kv apply DIR/nothing", 1),
     ("kv delete k", 1),
+    ("kv delete --prefix ", 2),
+    ("kv export", 1),
+    ("kv get ", 1),
     ("kv get k", 1),
+    ("kv import DIR/there", 1),
+    ("kv import DIR/nothing", 1),
     ("kv list", 1),
     ("kv put k v", 1),
+    ("kv renew k --ttl 5s", 1),
     ("kv watch", 1),
     ("members add 4 --incarnation 3fa2c1d05b7e9148", 1),
     ("members add 4 --incarnation 3fa2", 2),

@@ -17,6 +17,7 @@ mod disk_faults;
 mod hosts;
 mod init;
 mod islands;
+mod keys;
 mod members;
 mod page;
 mod polling;

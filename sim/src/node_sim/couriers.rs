@@ -8,6 +8,7 @@
 //! entry.
 
 mod bundles;
+mod edits;
 mod rules;
 mod side;
 
@@ -26,6 +27,8 @@ use tracing::subscriber::NoSubscriber;
 
 /// The coverage events that a sweep must reach in order to pass.
 pub const EXPECTED: &[&str] = &[
+    "TTLs kept",
+    "TTLs renewed",
     "bundles altered",
     "bundles cut",
     "bundles forged",
@@ -40,6 +43,7 @@ pub const EXPECTED: &[&str] = &[
     "couriers removed and added",
     "expects that matched",
     "power cuts amid a take",
+    "prefixes deleted",
     "recoveries",
     "requests refused one way",
     "requests retried after a restore",
@@ -98,7 +102,9 @@ async fn run_scenario(sides: &[Side; 2], random: &mut Random) -> Check {
         let index = random.pick(&[0, 1]);
         let (side, other) = (&sides[index], &sides[1 - index]);
         match random.below(44) {
-            0..10 => side.write(random).await?,
+            0..7 => side.write(random).await?,
+            7..9 => edits::transact(side, random).await?,
+            9 => edits::renew(side, random).await?,
             10..17 => side.queue_request(random).await?,
             17..24 => {
                 let extent = if random.one_in(4) { Extent::Full } else { Extent::Incremental };

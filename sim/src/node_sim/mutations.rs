@@ -22,7 +22,8 @@ pub enum Bug {
 
 impl Bug {
     /// Runs a seed with this mutation enabled. Returns the outcome, and how often the mutated code
-    /// was executed. Courier mutations run the courier simulation.
+    /// was executed. Courier and store mutations run the courier simulation, whose clusters
+    /// replicate the built-in store.
     #[must_use]
     pub fn run(self, seed: u64) -> (Outcome, u64) {
         let reached = Arc::new(AtomicU64::new(0));
@@ -38,7 +39,9 @@ impl Bug {
             counter.store(reached, Ordering::Relaxed);
         };
         let outcome = match self {
-            Self::Node(bug) if format!("{bug:?}").starts_with("Courier") => {
+            Self::Node(bug)
+                if ["Courier", "Store"].iter().any(|area| format!("{bug:?}").starts_with(area)) =>
+            {
                 super::couriers::run_wrapped(seed, Tracing::Off, with_mutation)
             }
             _ => replay_wrapped(Plan::generate(seed, Mode::Within), Tracing::Off, with_mutation),

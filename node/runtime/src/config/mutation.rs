@@ -80,6 +80,12 @@ holm_raft_core::mutations! {
     IndexNotRebuilt,
     /// A watcher treats silence from its member as proof that nothing has changed.
     NoConfirmation,
+    /// A prefix deletion leaves no tombstones.
+    StoreHidesPrefixDeletion,
+    /// A renewal writes the key under a new revision.
+    StoreRenewalRewritesKey,
+    /// A write with `keep_ttl` makes the key permanent.
+    StoreIgnoresKeepTtl,
     /// Courier rule 1: snapshots omit the couriers' state.
     CourierNotInSnapshots,
     /// Courier rule 2: changes outside the exported prefixes are exported.

@@ -167,7 +167,11 @@ impl Node<Store> {
 
     /// Returns the deduplication mode of a proposal: by the idempotency key `key`, bound to a
     /// fingerprint of `fingerprint_input`, or none if there is no key.
-    fn dedup_for_key(&self, key: Option<Bytes>, fingerprint_input: &[u8]) -> Result<Dedup, Error> {
+    pub(super) fn dedup_for_key(
+        &self,
+        key: Option<Bytes>,
+        fingerprint_input: &[u8],
+    ) -> Result<Dedup, Error> {
         key.map_or(Ok(Dedup::None), |key| {
             self.idempotency_key(key, fingerprint_input).map(Dedup::Keyed)
         })
@@ -177,7 +181,7 @@ impl Node<Store> {
     /// release), and decodes the reply. `supported` is the newest extension that all members
     /// support. If `supported` is the newest extension in this build and the store has not been
     /// upgraded to it, the same log entry also upgrades the store.
-    async fn propose_extension<R: DeserializeOwned>(
+    pub(super) async fn propose_extension<R: DeserializeOwned>(
         &self,
         supported: Extension,
         mut command: Vec<u8>,

@@ -1,12 +1,15 @@
 //! The key-value store that the `holm` binary replicates: [`Store`], with its [`Command`]s and
 //! their [`Reply`]s.
 
+pub(crate) mod edit;
 mod keyspace;
 #[doc(hidden)]
 pub mod page;
 pub mod remote;
 mod stored;
 pub(crate) mod upgrade;
+
+pub use edit::{Renewal, RenewalReply, Transaction, TransactionReply};
 
 use crate::cluster::status::Extension;
 use crate::collections::table::TableView;
@@ -35,7 +38,8 @@ pub type Key = SmolStr;
 /// compare-and-swap. After a restore or recovery, revisions jump ahead.
 ///
 /// A [`Command`] changes one key or counter. A [`Change`] changes several keys atomically, and can
-/// give keys a TTL. The store also holds the cluster's couriers.
+/// give keys a TTL. A [`Transaction`] can also delete keys by prefix, and a [`Renewal`] restarts a
+/// TTL. The store also holds the cluster's couriers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Store {
     counters: Tree<Key, i64>,
@@ -277,6 +281,7 @@ impl StateMachine for Store {
         check_encoded: |_| Ok(()),
         apply_encoded: Self::apply_encoded,
         prefetch_encoded: |store, commands| store.prefetch_encoded(commands),
+        is_slow: edit::is_transaction,
         is_extension: Self::is_extension,
         apply_extension: Self::apply_extension,
         required_extension: |store| store.extension() as u8,
@@ -307,8 +312,8 @@ impl Store {
     }
 
     /// Applies an extension command, that is, a command outside the `Command` enum. The first
-    /// byte selects a multi-key change, a courier step or an upgrade. Returns the encoded reply, or
-    /// an error if the command cannot be decoded.
+    /// byte selects a multi-key change, a courier step, an upgrade or an edit. Returns the encoded
+    /// reply, or an error if the command cannot be decoded.
     pub(crate) fn apply_extension(
         &mut self,
         command: &[u8],
@@ -322,6 +327,7 @@ impl Store {
             // `to` is the feature level to upgrade to, and `rest` is an optional command to apply
             // afterwards.
             [upgrade::TAG, to, rest @ ..] => self.upgrade(*to, rest, index),
+            [edit::TAG, rest @ ..] => self.apply_edit(rest),
             _ => Err("unknown command from a later version".to_owned()),
         }
     }

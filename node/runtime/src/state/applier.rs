@@ -195,6 +195,7 @@ impl<S: StateMachine> Applier<S> {
                 // Either the state machine expects slow work, or a command will first remove many
                 // expired entries from the retry cache.
                 self.replica.state.may_block(Position::of(batch.to, batch.time))
+                    || batch.commands.iter().any(|command| Replica::<S>::is_slow(&command.envelope))
                     || modes.any(|mode| self.replica.expires_many_replies(mode, batch.time))
             }
             Work::Read(_) | Work::Watch(..) => false,

@@ -190,6 +190,8 @@ pub struct Hooks<S: StateMachine + ?Sized> {
     pub(crate) apply_encoded: fn(&mut S, &[u8]) -> postcard::Result<S::Reply>,
     /// Announces the next commands, so that the state machine can prefetch their memory.
     pub(crate) prefetch_encoded: fn(&S, &mut dyn Iterator<Item = &[u8]>),
+    /// Returns whether an encoded command may take long enough to delay a heartbeat.
+    pub(crate) is_slow: fn(&[u8]) -> bool,
     /// Returns whether an encoded command is an extension.
     pub(crate) is_extension: fn(&[u8]) -> bool,
     /// Applies the extension at a log index.
@@ -209,6 +211,7 @@ impl<S: StateMachine + ?Sized> Hooks<S> {
             postcard::from_bytes(command).map(|command| state.apply(command))
         },
         prefetch_encoded: |_, _| (),
+        is_slow: |_| false,
         is_extension: |_| false,
         apply_extension: |_, _, _| Err("this state machine has no extensions".to_owned()),
         required_extension: |_| 0,

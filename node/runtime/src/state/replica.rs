@@ -234,6 +234,14 @@ impl<S: StateMachine> Replica<S> {
         std::mem::swap(&mut *self.system.retries(), &mut copy);
     }
 
+    /// Returns whether the state machine expects this command to be slow.
+    pub(crate) fn is_slow(envelope: &Envelope) -> bool {
+        match &envelope.body {
+            Body::Command(command) | Body::Fenced(_, command) => (S::HOLM_HOOKS.is_slow)(command),
+            Body::System(_) => false,
+        }
+    }
+
     /// Lets the state machine prefetch the memory for its upcoming commands.
     pub(crate) fn prefetch<'a>(&self, envelopes: impl Iterator<Item = &'a Envelope>) {
         let mut commands = envelopes.filter_map(|envelope| match &envelope.body {

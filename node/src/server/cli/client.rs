@@ -42,6 +42,7 @@ pub(super) async fn counter(
 ) -> Result<(), Failure> {
     let request = match action {
         CounterAction::Add { name, by, key } => {
+            key.as_deref().map_or(Ok(()), check_idempotency_key)?;
             ClientRequest::add(name, *by, Some(key.clone().unwrap_or_else(random_key)))
         }
         CounterAction::Get { name, consistency } => ClientRequest::get(format!(
@@ -53,6 +54,13 @@ pub(super) async fn counter(
     };
     let value = send_request(client_args, &request).await?.counter().ok_or(NOT_HOLM_ERROR)?;
     print(format!("{value}\n").as_bytes())
+}
+
+/// Rejects a key that can't be sent in an `Idempotency-Key` header. The server checks its length.
+fn check_idempotency_key(key: &str) -> Result<(), &'static str> {
+    let key = key.trim_matches([' ', '\t']);
+    let is_valid = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_graphic());
+    is_valid.then_some(()).ok_or("--key is invalid; use 1 to 128 visible ASCII characters")
 }
 
 /// One page of the response to `GET /v1/counters`.

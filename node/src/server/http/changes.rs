@@ -19,6 +19,7 @@ use holm_runtime::handle::read::{Consistency, ReadOptions, ReadResult};
 use holm_runtime::store::Store;
 use holm_runtime::store::page::{Cursor, Page, PageEntry};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -45,6 +46,9 @@ struct KeyJson {
     revision: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
+    /// The remaining TTL, unless the key is permanent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     removed: bool,
 }
@@ -84,7 +88,10 @@ impl From<Problem> for AttemptError {
 
 /// A page of keys and the log index at which it was read. The page is `None` if this member is
 /// behind the client's cursor.
-type PageRead = ReadResult<Option<Page>>;
+type PageRead = ReadResult<Option<(Page, Expiries)>>;
+
+/// The expiry times of the keys on a page that have a TTL, in log time.
+type Expiries = BTreeMap<String, Duration>;
 
 /// Handles `GET /v1/kv`: lists keys, or long-polls for the changes after the client's cursor
 /// `since`. With `of`, serves the keys imported from a remote cluster.
@@ -181,8 +188,7 @@ impl ChangesQuery {
     async fn read_generation(&self, app: &App) -> Result<u64, Problem> {
         let Some(courier) = self.courier.clone() else { return Ok(0) };
         let read = move |store: &Store| courier_generation(store, Some(&courier));
-        let read_result = app.node.read_with(self.options(self.consistency), read).await;
-        Ok(read_result.map_err(|error| Problem::from_read_error(&error))?.value?)
+        Ok(app.read(self.options(self.consistency), read).await?.value?)
     }
 
     /// Serves the request from the client's cursor `since`, long-polling if nothing has changed.
@@ -215,7 +221,7 @@ impl ChangesQuery {
         }
         let mut cursor = since.position;
         match self.wait_for_changes(app, &mut cursor).await? {
-            Some(read_result) => Ok(self.page_response(read_result)),
+            Some(read_result) => Ok(self.page_response(app, read_result)),
             None => self.read_and_respond(app, Some(cursor)).await,
         }
     }
@@ -254,7 +260,7 @@ impl ChangesQuery {
         loop {
             watcher.iter().for_each(LongPoll::clear_changed);
             let read_result = self.read_page(app, consistency, Some(cursor.clone())).await?;
-            match &read_result.value {
+            match read_result.value.as_ref().map(|(page, _)| page) {
                 // `page.reset` means that the listing must restart.
                 Some(page) if page.reset => return Ok(None),
                 Some(page) if !page.keys.is_empty() => return Ok(Some(read_result)),
@@ -292,12 +298,12 @@ impl ChangesQuery {
     ) -> Result<Response, AttemptError> {
         let read_result = self.read_page(app, self.consistency, cursor).await?;
         if read_result.value.is_some() {
-            return Ok(self.page_response(read_result));
+            return Ok(self.page_response(app, read_result));
         }
         if self.reads_through_leader() {
             // Even the leader is behind the cursor, so the cursor is from another cluster. Restart
             // the listing.
-            return Ok(self.page_response(self.read_page(app, self.consistency, None).await?));
+            return Ok(self.page_response(app, self.read_page(app, self.consistency, None).await?));
         }
         Err(member_behind_error().into())
     }
@@ -325,15 +331,15 @@ impl ChangesQuery {
                 let keys = store.keys_of(courier.as_deref()).ok()?;
                 let is_same_generation =
                     courier_generation(store, courier.as_deref()) == Ok(generation);
-                is_same_generation.then(|| keys.page_from(&filters, start.as_ref(), min_revision))
+                let page = is_same_generation
+                    .then(|| keys.page_from(&filters, start.as_ref(), min_revision))?;
+                Some(page.map(|page| with_expiries(store, courier.as_deref(), page)))
             };
-            let read_result = app.node.read_with(self.options(consistency), read).await;
-            let ReadResult { value, index } =
-                read_result.map_err(|error| Problem::from_read_error(&error))?;
+            let ReadResult { value, index } = app.read(self.options(consistency), read).await?;
             // `history()` returns the cluster's current epoch.
             let is_same_epoch = app.node.system().history() == self.epoch;
             let mut value = value.filter(|_| is_same_epoch).ok_or(AttemptError::HistoryChanged)?;
-            if let Some(page) = &mut value {
+            if let Some((page, _)) = &mut value {
                 reset |= page.reset;
                 page.reset = reset;
                 if page.keys.is_empty() && page.more {
@@ -346,13 +352,18 @@ impl ChangesQuery {
     }
 
     /// Builds the JSON response for a page, including the cursor for the client's next request.
-    fn page_response(&self, ReadResult { value, index }: PageRead) -> Response {
-        let Page { reset, keys, more, next, revision } = value.expect("a page");
+    fn page_response(&self, app: &App, ReadResult { value, index }: PageRead) -> Response {
+        let (Page { reset, keys, more, next, revision }, expiries) = value.expect("a page");
         // Epoch 0 stands for a member that belongs to no cluster yet.
         let (epoch, generation) = (self.epoch.unwrap_or(0), self.generation);
         let since = SinceCursor { epoch, generation, position: next, min_revision: revision };
         let since = self.selection.export_cursor(since, &keys).to_string();
-        let keys = keys.into_iter().map(KeyJson::from).collect();
+        let to_json = |PageEntry { key, revision, value }| {
+            let value = value.map(|value| Base64::encode_string(&value));
+            let ttl_ms = expiries.get(&key).map(|expiry| app.ttl_ms(*expiry));
+            KeyJson { key, revision, removed: value.is_none(), value, ttl_ms }
+        };
+        let keys = keys.into_iter().map(to_json).collect();
         let body = ChangesJson { revision, since, reset, more, keys };
         let mut response = json_response(StatusCode::OK, &body);
         response.headers_mut().extend([index_header(index)]);
@@ -360,11 +371,12 @@ impl ChangesQuery {
     }
 }
 
-impl From<PageEntry> for KeyJson {
-    fn from(PageEntry { key, revision, value }: PageEntry) -> Self {
-        let value = value.map(|value| Base64::encode_string(&value));
-        Self { key, revision, removed: value.is_none(), value }
-    }
+/// Pairs a page with the expiry times of its keys. Keys that a courier has imported never expire.
+fn with_expiries(store: &Store, courier: Option<&str>, page: Page) -> (Page, Expiries) {
+    let own_keys = page.keys.iter().filter(|_| courier.is_none()).map(|entry| &entry.key);
+    let expiries = own_keys.filter_map(|key| store.expires_at(key).map(|at| (key.clone(), at)));
+    let expiries = expiries.collect();
+    (page, expiries)
 }
 
 const VERSION: char = 'a';

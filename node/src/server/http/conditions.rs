@@ -96,7 +96,7 @@ pub(super) fn reject_conditional_headers(headers: &HeaderMap) -> Result<(), Prob
 fn parse_header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Problem> {
     let mut merged = None;
     for line in headers.get_all(name) {
-        let parsed = line.to_str().ok().and_then(|text| parse_tag_list(name, text.trim()));
+        let parsed = line.to_str().ok().and_then(|text| parse_tag_list(name, text));
         merged = match (merged, parsed) {
             (None, Some(tags)) => Some(tags),
             (Some(Tags::Revisions(before)), Some(Tags::Revisions(more))) => {
@@ -112,14 +112,16 @@ fn parse_header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, 
     Ok(merged)
 }
 
-/// Parses one header value: `*`, or a comma-separated list of entity tags. Returns `None` if the
-/// value is malformed.
+/// Parses one header value: `*`, or a comma-separated list of entity tags. Empty list elements are
+/// ignored (RFC 9110, section 5.6.1.2). Returns `None` if the value is malformed.
 fn parse_tag_list(name: &HeaderName, text: &str) -> Option<Tags> {
-    if text == "*" {
+    const SEPARATORS: [char; 3] = [',', ' ', '\t'];
+    let mut rest = text.trim_matches(SEPARATORS);
+    if rest == "*" {
         return Some(Tags::Any);
     }
-    let (mut revisions, mut rest) = (Vec::new(), text);
-    loop {
+    let mut revisions = Vec::new();
+    while !rest.is_empty() {
         let weak = rest.strip_prefix("W/");
         let (tag, remainder) = weak.unwrap_or(rest).strip_prefix('"')?.split_once('"')?;
         // Only the canonical spelling of a revision matches, without sign or leading zeros. Weak
@@ -127,11 +129,11 @@ fn parse_tag_list(name: &HeaderName, text: &str) -> Option<Tags> {
         let revision = tag.parse().ok().filter(|revision: &u64| revision.to_string() == tag);
         revisions.extend(revision.filter(|_| weak.is_none() || name != IF_MATCH));
         rest = remainder.trim_start();
-        if rest.is_empty() {
-            return Some(Tags::Revisions(revisions));
+        if !rest.is_empty() {
+            rest = rest.strip_prefix(',')?.trim_start_matches(SEPARATORS);
         }
-        rest = rest.strip_prefix(',')?.trim_start();
     }
+    Some(Tags::Revisions(revisions))
 }
 
 #[cfg(test)]
@@ -157,6 +159,9 @@ mod tests {
             (&["\"7\", \"8\""], &[], [false, true, true]),
             (&["\"7\"", "\"8\""], &[], [false, true, true]),
             (&["\"other, \", \"07\",\"+7\""], &[], [false, false, false]),
+            (&[", \"7\" ,\t, \"8\","], &[], [false, true, true]),
+            (&["\"7\"", ""], &[], [false, true, false]),
+            (&[","], &[], [false, false, false]),
             (&["\"0\""], &[], [false, false, false]),
             (&[], &["*"], [true, false, false]),
             (&[], &["W/\"7\""], [true, false, true]),
@@ -176,7 +181,7 @@ mod tests {
 
     #[test]
     fn malformed_entity_tags_are_rejected() {
-        for text in ["", "7", "\"7", "\"7\" \"8\"", "\"7\",", "*, \"7\"", "w/\"7\""] {
+        for text in ["7", "\"7", "\"7\" \"8\"", "\"7\",8", "*, \"7\"", "w/\"7\""] {
             assert!(parse(&[text], &[]).is_err(), "{text}");
             assert!(parse(&[], &[text]).is_err(), "{text}");
         }

@@ -68,10 +68,9 @@ pub(super) async fn list(
     let allowed_params = ["prefix", "after", "consistency", "at_least", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     let (prefixes, after) = (grant.narrow(query.prefix()?)?, query.after().map(String::from));
-    let read_result = app
-        .node
-        .read_with(query.read_options()?, move |store| page(store, &prefixes, after.as_deref()));
-    let read_result = read_result.await.map_err(|error| Problem::from_read_error(&error))?;
+    let options = query.read_options()?;
+    let read_result =
+        app.read(options, move |store| page(store, &prefixes, after.as_deref())).await?;
     let (counters, more) = read_result.value;
     let counter = |(name, value): (String, i64)| json!({ "name": name, "value": value });
     let counters: Vec<_> = counters.into_iter().map(counter).collect();
@@ -104,8 +103,7 @@ pub(super) async fn read(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
-    let read_result = app.node.read_with(options, move |store| store.counter(&name)).await;
-    let read_result = read_result.map_err(|error| Problem::from_read_error(&error))?;
+    let read_result = app.read(options, move |store| store.counter(&name)).await?;
     let mut response = json_response(StatusCode::OK, &json!({ "value": read_result.value }));
     response.headers_mut().extend([index_header(read_result.index)]);
     Ok(response)

@@ -50,10 +50,7 @@ pub(super) async fn read_summaries(
 ) -> Result<Vec<Summary>, Problem> {
     // The epoch identifies this cluster's history, and changes with each recovery or restore.
     let epoch = app.node.system().epoch();
-    let read_result = app.node.read_with(options, move |store| store.couriers().list(epoch)).await;
-    read_result
-        .map(|read_result| read_result.value)
-        .map_err(|error| Problem::from_read_error(&error))
+    Ok(app.read(options, move |store| store.couriers().list(epoch)).await?.value)
 }
 
 /// Returns the time since a bundle was exported, or zero if the sender's clock is ahead.
@@ -229,8 +226,7 @@ pub(super) async fn get_response(
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
     let read =
         move |store: &Store| store.couriers().get(&name).map(|courier| courier.outcome(number));
-    let read_result = app.node.read_with(options, read).await;
-    match read_result.map_err(|error| Problem::from_read_error(&error))?.value? {
+    match app.read(options, read).await?.value? {
         Outcome::Open => Ok(pending_response(number)),
         Outcome::Answered(response) => {
             grant.check_remote_reply(&response)?;

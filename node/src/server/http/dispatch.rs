@@ -63,12 +63,11 @@ impl FastRoute {
             (&Method::POST, _, Some("/v1/counters/")) => (Self::AddToCounter, &path[13..]),
             _ => return None,
         };
-        let is_single_segment = !name.is_empty() && !name.contains('/');
         let fits_limit = request.body().size_hint().exact().is_some_and(|bytes| {
             usize::try_from(bytes).is_ok_and(|bytes| bytes <= VALUE_BYTES_MAX)
         });
         let name = percent_decode_str(name).decode_utf8().ok()?;
-        (is_single_segment && fits_limit).then(|| (fast_route, name.into_owned()))
+        (!name.is_empty() && fits_limit).then(|| (fast_route, name.into_owned()))
     }
 
     /// Returns the route pattern, as used in metrics and the OpenAPI document.
@@ -274,7 +273,7 @@ async fn handle_fast_route(
             buffered_body => (Ok(buffered_body.unwrap_or_default()), None),
         };
         match fast_route {
-            FastRoute::ReadKey => keys::read(state, path, query, headers).await,
+            FastRoute::ReadKey => keys::read(state, path, query, Method::GET, headers).await,
             FastRoute::ReadCounter => counters::read(state, path, query).await,
             FastRoute::PutKey => keys::put(state, path, query, headers, body).await,
             FastRoute::AddToCounter => counters::add(state, path, query, headers, body).await,

@@ -216,7 +216,7 @@ pub(super) async fn gate_middleware(
     next: Next,
 ) -> Response {
     let matched = request.extensions().get::<MatchedPath>().cloned();
-    match app.gate.admit(&mut request, matched.as_ref().map(MatchedPath::as_str)) {
+    match app.gate.admit(&mut request, matched.as_ref().map(super::route_label)) {
         Ok(grant) => drop(request.extensions_mut().insert(grant)),
         Err(problem) => return problem.into_response(),
     }

@@ -49,6 +49,14 @@ impl Query {
         Ok(Self(params))
     }
 
+    /// Like [`parse`](Self::parse), but ignores unknown parameters. Links to the web page often
+    /// carry parameters that other sites have added.
+    pub(super) fn parse_known(raw: Option<&str>, known_params: &[&str]) -> Result<Self, Problem> {
+        let is_known = |pair: &&str| known_params.contains(&pair.split('=').next().unwrap_or(""));
+        let pairs: Vec<_> = raw.unwrap_or("").split('&').filter(is_known).collect();
+        Self::parse(Some(&pairs.join("&")), known_params)
+    }
+
     /// Returns a canonical text of all parameters except `timeout_ms`, used to recognize a retry of
     /// the same request.
     pub(super) fn fingerprint(&self) -> String {
@@ -128,6 +136,15 @@ impl Query {
     /// Returns the optional `of` parameter, the name of a courier.
     pub(super) fn courier(&self) -> Option<String> {
         self.0.get("of").cloned()
+    }
+
+    /// Rejects the `of` parameter for an `operation` that bundles can't carry.
+    pub(super) fn reject_courier(&self, operation: &str) -> Result<(), Problem> {
+        if self.courier().is_none() {
+            return Ok(());
+        }
+        let detail = format!("{operation} can't be sent to a remote cluster");
+        Err(Problem::bad_request(detail, "couriers carry only writes and deletions of named keys"))
     }
 
     /// Parses a boolean parameter, which defaults to `false`.

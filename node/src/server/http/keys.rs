@@ -1,4 +1,4 @@
-//! The handlers of `/v1/kv/{key}`, which read, write and delete one key.
+//! The handlers of `/v1/kv/{key}`, which read, write, renew and delete one key.
 
 use super::conditions::Conditions;
 use super::counters::unexpected_reply;
@@ -6,10 +6,12 @@ use super::idempotency::{IdempotencyKey, resolve_key};
 use super::input::{self, BodyInput, PathInput, Query};
 use super::{App, KEY_BYTES_MAX, couriers};
 use crate::rendezvous::{ClaimError, Fence};
-use crate::web::response::{Problem, etag, index_header, json_response, revision_header};
+use crate::web::response::{
+    Problem, etag, index_header, json_response, revision_header, ttl_header,
+};
 use axum::extract::{RawQuery, State};
-use axum::http::header::{CONTENT_RANGE, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holm_runtime::Applied;
@@ -17,17 +19,18 @@ use holm_runtime::cluster::digest;
 use holm_runtime::cluster::error::Error;
 use holm_runtime::handle::{Node, ProposeOptions};
 use holm_runtime::store::remote::{Request, Write};
-use holm_runtime::store::{Command, Reply, Store};
+use holm_runtime::store::{Command, Put, Renewal, RenewalReply, Reply, Store, Transaction};
 use serde::Serialize;
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
-/// Handles `GET /v1/kv/{key}`: returns the value with its revision as the ETag, honouring
-/// `If-Match` and `If-None-Match`.
+/// Handles `GET /v1/kv/{key}`: returns the value with its remaining TTL and with its revision as
+/// the ETag, honouring `If-Match` and `If-None-Match`.
 pub(super) async fn read(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
+    method: Method,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, KEY_BYTES_MAX)?;
@@ -35,23 +38,37 @@ pub(super) async fn read(
     let (options, courier) = (query.read_options()?, query.courier());
     let conditions = Conditions::from_headers(&headers)?;
     let key_name = key.clone();
-    let read_result = app.node.read_with(options, move |store| {
+    let read_result = app.read(options, move |store| {
+        // Couriers carry only permanent keys.
+        let expiry = courier.is_none().then(|| store.expires_at(&key_name)).flatten();
         // With `of=NAME`, read the keys imported from the air-gapped remote cluster `NAME`.
-        store.keys_of(courier.as_deref()).map(|keys| keys.value(&key_name).map(Cow::into_owned))
+        store
+            .keys_of(courier.as_deref())
+            .map(|keys| (keys.value(&key_name).map(Cow::into_owned), expiry))
     });
-    let read_result = read_result.await.map_err(|error| Problem::from_read_error(&error))?;
-    let entry = read_result.value?.ok_or_else(|| Problem::no_such_key(&key))?;
+    let read_result = read_result.await?;
+    let (entry, expiry) = read_result.value?;
+    let entry = entry.ok_or_else(|| Problem::no_such_key(&key))?;
     let revision = entry.revision;
     if !conditions.if_match(revision) {
         return Err(Problem::condition_failed(revision));
     }
-    let version_headers =
-        [etag(revision), revision_header(revision), index_header(read_result.index)];
-    if !conditions.if_none_match(revision) {
-        return Ok((StatusCode::NOT_MODIFIED, version_headers).into_response());
-    }
-    let content_type = [(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"))];
-    Ok((content_type, version_headers, entry.value).into_response())
+    let mut response = if conditions.if_none_match(revision) {
+        let content_type = [(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"))];
+        (content_type, entry.value).into_response()
+    } else if method == Method::HEAD {
+        // The router would add the length of the empty body, but only the value's length is allowed
+        // (RFC 9110, section 8.6).
+        let length = [(CONTENT_LENGTH, HeaderValue::from(entry.value.len()))];
+        (StatusCode::NOT_MODIFIED, length).into_response()
+    } else {
+        StatusCode::NOT_MODIFIED.into_response()
+    };
+    let headers = response.headers_mut();
+    headers.extend([etag(revision), revision_header(revision), index_header(read_result.index)]);
+    // A renewal keeps the ETag, so a 304 response carries the TTL too.
+    headers.extend(expiry.map(|expiry| ttl_header(app.ttl_ms(expiry))));
+    Ok(response)
 }
 
 /// Handles `PUT /v1/kv/{key}`: writes the value. With `of=NAME`, queues the write for the
@@ -64,7 +81,7 @@ pub(super) async fn put(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, KEY_BYTES_MAX)?;
-    let allowed_params = ["expect", "claim", "token", "ttl_ms", "of", "timeout_ms"];
+    let allowed_params = ["expect", "claim", "token", "ttl_ms", "keep_ttl", "of", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     let (write_options, ttl_ms) = (WriteOptions::from_request(&query, &headers)?, query.ttl_ms()?);
     if headers.contains_key(CONTENT_RANGE) {
@@ -73,21 +90,56 @@ pub(super) async fn put(
     }
     let value = input::read_body(body)?;
     let put = |expect| Write { key: key.clone(), value: Some(value.clone()), ttl_ms, expect };
+    let keeps_ttl = query.flag("keep_ttl")?;
+    if keeps_ttl {
+        query.reject_courier("keep_ttl")?;
+        if ttl_ms.is_some() {
+            let detail = "both ttl_ms and keep_ttl are given";
+            return Err(Problem::bad_request(detail, "specify only one of them"));
+        }
+    }
     if let Some(name) = query.courier() {
         let request = Request::Write(put(write_options.expect));
         return Box::pin(couriers::enqueue(&app, name, request, (&query, &headers))).await;
     }
     // Free the headers' memory before waiting for the commit.
     drop(headers);
-    let applied = write_options.propose(&app, put).await?;
+    let kind = if keeps_ttl { KeyWrite::KeepTtl } else { KeyWrite::Plain };
+    let applied = write_options.propose(&app, |expect| kind(put(expect))).await?;
     match applied.reply {
-        Reply::Put { revision } => {
-            let mut response = write_response(revision, &applied);
-            response.headers_mut().extend([etag(revision)]);
-            Ok(response)
-        }
+        Reply::Put { revision } => Ok(put_response(revision, &applied)),
         Reply::Conflict { revision } => Err(write_options.precondition_error(revision)),
         reply => Err(unexpected_reply(&reply)),
+    }
+}
+
+/// Handles `PATCH /v1/kv/{key}`: restarts the key's TTL, and keeps its value and revision.
+pub(super) async fn renew(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let key = input::path_name(path, KEY_BYTES_MAX)?;
+    let allowed_params = ["ttl_ms", "expect", "claim", "token", "of", "timeout_ms"];
+    let query = Query::parse(query.as_deref(), &allowed_params)?;
+    query.reject_courier("a renewal")?;
+    let write_options = WriteOptions::from_request(&query, &headers)?;
+    let hint = "PATCH only renews a TTL: specify ttl_ms and no body, or write a value with PUT";
+    if !input::read_body(body)?.is_empty() {
+        return Err(Problem::bad_request("this request takes no body", hint));
+    }
+    let ttl_ms = query.ttl_ms()?.ok_or_else(|| Problem::bad_request("ttl_ms is missing", hint))?;
+    let renewal = |expect| {
+        let mut renewal = Renewal::new(key.clone(), ttl_ms);
+        renewal.expect = expect;
+        KeyWrite::Renewal(renewal)
+    };
+    let applied = write_options.propose(&app, renewal).await?;
+    match applied.reply {
+        Reply::Put { revision } => Ok(put_response(revision, &applied)),
+        reply => Err(write_options.rejection(&key, &reply)),
     }
 }
 
@@ -109,16 +161,10 @@ pub(super) async fn delete(
         let request = Request::Write(delete(write_options.expect));
         return Box::pin(couriers::enqueue(&app, name, request, (&query, &headers))).await;
     }
-    let applied = write_options.propose(&app, delete).await?;
+    let applied = write_options.propose(&app, |expect| KeyWrite::Plain(delete(expect))).await?;
     match applied.reply {
-        Reply::Deleted { revision } => Ok(write_response(revision, &applied)),
-        // A missing key is a 404 even with conditional headers (RFC 9110, section 13.2.1).
-        Reply::Conflict { revision: 0 } if write_options.expect.is_none() => {
-            Err(Problem::no_such_key(&key))
-        }
-        Reply::Conflict { revision } => Err(write_options.precondition_error(revision)),
-        Reply::Missing => Err(Problem::no_such_key(&key)),
-        reply => Err(unexpected_reply(&reply)),
+        Reply::Deleted { revision } => Ok(WriteResponse::new(revision, &applied).into_response()),
+        reply => Err(write_options.rejection(&key, &reply)),
     }
 }
 
@@ -149,7 +195,7 @@ impl WriteOptions {
     async fn propose(
         &self,
         app: &App,
-        build_write: impl Fn(Option<u64>) -> Write,
+        build_write: impl Fn(Option<u64>) -> KeyWrite,
     ) -> Result<Applied<Reply>, Problem> {
         let started = Instant::now();
         let node = app.node_with_timeout(self.timeout);
@@ -159,8 +205,7 @@ impl WriteOptions {
             if self.conditions.is_empty() { self.expect } else { Some(initial_revision) };
         let mut options = ProposeOptions { key: key.clone(), timeout: self.timeout };
         for attempt in 1_u64.. {
-            let proposal = propose_write(build_write(expect), &node, self.fence.clone(), options);
-            let applied = proposal.await.map_err(|error| Problem::from_write_error(&error))?;
+            let applied = build_write(expect).propose(&node, self.fence.clone(), options).await?;
             // A conflict reports the key's actual revision. If that revision satisfies the
             // preconditions, retry with it. Otherwise the conflict is final.
             let Reply::Conflict { revision } = applied.reply else { return Ok(applied) };
@@ -186,12 +231,74 @@ impl WriteOptions {
         self.expect.is_none_or(|expect| expect == revision) && self.conditions.are_met(revision)
     }
 
+    /// Builds the error for a rejected operation that requires `key` to exist.
+    fn rejection(&self, key: &str, reply: &Reply) -> Problem {
+        match *reply {
+            // A missing key is a 404 even with conditional headers (RFC 9110, section 13.2.1).
+            Reply::Conflict { revision: 0 } if self.expect.is_none() => Problem::no_such_key(key),
+            Reply::Conflict { revision } => self.precondition_error(revision),
+            Reply::Missing => Problem::no_such_key(key),
+            _ => unexpected_reply(reply),
+        }
+    }
+
     /// Builds the error for a key whose `revision` fails the preconditions: 409 for `expect`, and
     /// 412 for a conditional header.
     fn precondition_error(&self, revision: u64) -> Problem {
         match self.expect {
             Some(expect) if expect != revision => Problem::conflict(revision),
             _ => Problem::condition_failed(revision),
+        }
+    }
+}
+
+/// An operation on one key.
+enum KeyWrite {
+    Plain(Write),
+    /// A write of a value that keeps the key's expiry time.
+    KeepTtl(Write),
+    Renewal(Renewal),
+}
+
+impl KeyWrite {
+    /// Proposes the operation, and returns the reply of the equivalent [`Command`].
+    async fn propose(
+        self,
+        node: &Node<Store>,
+        fence: Option<Fence>,
+        options: ProposeOptions,
+    ) -> Result<Applied<Reply>, Problem> {
+        let to_problem = |error| Problem::from_write_error(&error);
+        match self {
+            Self::Plain(write) => {
+                propose_write(write, node, fence, options).await.map_err(to_problem)
+            }
+            Self::KeepTtl(Write { key, value, expect, .. }) => {
+                let mut transaction = Transaction::default();
+                transaction.change.expect.extend(expect.map(|revision| (key.clone(), revision)));
+                let put = Put { value: value.unwrap_or_default(), ttl_ms: None };
+                transaction.change.put.insert(key.clone(), put);
+                transaction.keep_ttl.insert(key);
+                let proposal = Box::pin(node.transact(&transaction, fence, options));
+                let Applied { reply, index } = proposal.await.map_err(to_problem)?;
+                Ok(Applied { reply: reply.changed.into_put_reply(), index })
+            }
+            Self::Renewal(renewal) => {
+                let proposal = Box::pin(node.renew_key(&renewal, fence, options));
+                let Applied { reply, index } = proposal.await.map_err(to_problem)?;
+                let reply = match reply {
+                    RenewalReply::Renewed { revision } => Reply::Put { revision },
+                    RenewalReply::Conflict { revision } => Reply::Conflict { revision },
+                    RenewalReply::Missing => Reply::Missing,
+                    RenewalReply::Permanent => {
+                        let detail = format!("the key `{}` is permanent", renewal.key);
+                        let hint = "nothing was changed: write the key again with a TTL";
+                        return Err(Problem::new(StatusCode::CONFLICT, "no ttl", detail, hint));
+                    }
+                    reply => return Err(unexpected_reply(&reply)),
+                };
+                Ok(Applied { reply, index })
+            }
         }
     }
 }
@@ -225,15 +332,34 @@ async fn propose_write(
 
 /// The JSON response to a successful write. The fields are serialized in this order.
 #[derive(Serialize)]
-struct WriteResponse {
+pub(super) struct WriteResponse {
     index: u64,
     revision: u64,
+    /// The number of keys that a prefix deletion removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) deleted: Option<u64>,
+    /// A notice that the request probably did less than the client intended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) warning: Option<String>,
 }
 
-/// Builds the 200 response to a successful write, with its log index and revision.
-pub(super) fn write_response<R>(revision: u64, applied: &Applied<R>) -> Response {
-    let body = WriteResponse { index: applied.index.0, revision };
-    let mut response = json_response(StatusCode::OK, &body);
-    response.headers_mut().extend([revision_header(revision)]);
+impl WriteResponse {
+    pub(super) const fn new<R>(revision: u64, applied: &Applied<R>) -> Self {
+        Self { index: applied.index.0, revision, deleted: None, warning: None }
+    }
+}
+
+impl IntoResponse for WriteResponse {
+    fn into_response(self) -> Response {
+        let mut response = json_response(StatusCode::OK, &self);
+        response.headers_mut().extend([revision_header(self.revision)]);
+        response
+    }
+}
+
+/// Builds the 200 response to a write or a renewal, with the ETag of the key's value.
+fn put_response(revision: u64, applied: &Applied<Reply>) -> Response {
+    let mut response = WriteResponse::new(revision, applied).into_response();
+    response.headers_mut().extend([etag(revision)]);
     response
 }

@@ -71,7 +71,7 @@ fn static_file(
     content_type: &'static str,
     text: &'static str,
 ) -> Result<Response, Problem> {
-    Query::parse(query, &["timeout_ms"])?.timeout()?;
+    Query::parse_known(query, &["timeout_ms"])?.timeout()?;
     Ok(([(CONTENT_TYPE, content_type), (X_CONTENT_TYPE_OPTIONS, "nosniff")], text).into_response())
 }
 

@@ -38,7 +38,7 @@ fn prefix_rule(method: &str, route: &str) -> Rule {
         | ("GET" | "POST", "/v1/counters/{name}")
         | ("GET" | "PUT" | "DELETE", "/v1/claims/{key}")
         | ("GET", "/v1/rendezvous/{key}") => Rule::NameInPath,
-        ("GET" | "POST", "/v1/kv")
+        ("GET" | "POST" | "DELETE", "/v1/kv")
         | ("GET", "/v1/counters" | "/v1/couriers/{name}/requests/{number}") => Rule::Handler,
         ("GET", "/v1/status" | "/v1/cluster" | "/v1/history" | "/v1/members")
         | ("GET", "/health/ready" | "/openapi.json") => Rule::Allowed,

@@ -12,7 +12,9 @@ mod members;
 mod metrics;
 mod openapi;
 mod permissions;
+mod prefixes;
 mod session_keys;
+mod ttls;
 
 use super::*;
 use crate::session::SessionError;
@@ -236,6 +238,24 @@ async fn stopped_member_write_504_read_503() {
 }
 
 #[tokio::test]
+async fn unreached_index_is_named_in_503() {
+    let router = leader_api().await;
+    for path in
+        ["/v1/kv/k", "/v1/kv", "/v1/counters/n", "/v1/counters", "/v1/couriers", "/v1/backup"]
+    {
+        let response =
+            send(&router, "GET", &format!("{path}?at_least=999&timeout_ms=20"), "").await;
+        let detail = response.json()["detail"].to_string();
+        assert!(detail.contains("has not reached index 999"), "{path}: {detail}");
+    }
+}
+
+#[tokio::test]
+async fn page_ignores_unknown_parameters() {
+    assert_eq!(send(&leader_api().await, "GET", "/?from=wiki&from=%ff", "").await.status, 200);
+}
+
+#[tokio::test]
 async fn readiness_requires_leader() {
     let response = send(&leader_api().await, "GET", "/health/ready", "").await;
     assert_eq!((response.status, &response.json()["leader"]), (200, &json!(1)));
@@ -265,7 +285,7 @@ async fn metrics_count_by_route_pattern() {
         send(&router, "POST", &format!("/v1/counters/{name}"), "").await;
     }
     send(&router, "GET", "/nowhere/1", "").await;
-    send(&router, "PATCH", "/v1/kv/k", "").await;
+    send(&router, "OPTIONS", "/v1/kv/k", "").await;
     let response = send(&router, "GET", "/metrics", "").await;
     assert_eq!(response.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
     let text = String::from_utf8(response.body).expect("text");
@@ -370,7 +390,7 @@ async fn invalid_input_never_reaches_node() {
         ("GET", "/metrics?x", 400),
         ("GET", "/nowhere", 404),
         ("GET", "/v1/kv/", 404),
-        ("GET", "/v1/kv/a/b", 404),
+        ("GET", "/v1/session-keys/1/2", 404),
         ("GET", "/v2/kv/a", 404),
         ("PUT", "/v1/counters/n", 405),
         ("DELETE", "/v1/counters/n", 405),

@@ -120,7 +120,7 @@ impl Side {
     }
 
     /// Retries `request` at random members under one idempotency key until it succeeds.
-    async fn retry_until_ok<T>(
+    pub(super) async fn retry_until_ok<T>(
         &self,
         request: impl AsyncFn(Node<Store>, ProposeOptions) -> Result<T, Error>,
     ) -> T {
@@ -142,7 +142,7 @@ impl Side {
         format!("{:06}", self.count.replace(self.count.get() + 1))
     }
 
-    async fn read(&self) -> Store {
+    pub(super) async fn read(&self) -> Store {
         self.retry_until_ok(async |node, _| node.read(Store::clone).await).await
     }
 

@@ -3,7 +3,10 @@
 use super::*;
 use crate::Table;
 use crate::collections::table::TOMBSTONES_MAX;
+use crate::kv::store::Transaction;
+use crate::kv::store::edit::Edit;
 use holm_transport::PublicKey;
+use std::borrow::Cow;
 
 /// Repeats `step` until a limit rejects it. Returns the number of successes and the limit's name.
 fn until_refused<T>(mut step: impl FnMut(u16) -> Result<T, CourierError>) -> (u16, &'static str) {
@@ -84,6 +87,20 @@ fn export_is_full_after_tombstones_expire() {
         harbour.put(&key, "v");
         harbour.delete(&key);
     }
+    plant.import_plain(&harbour.export_plain());
+    assert_eq!(plant.imported(), ["out/b@2"]);
+}
+
+#[test]
+fn huge_prefix_deletion_reaches_replica() {
+    let (mut harbour, mut plant) = sites();
+    harbour.put("out/a", "v");
+    harbour.put("out/b", "v");
+    plant.import_plain(&harbour.export_plain());
+    harbour.import_plain(&plant.export_plain());
+    (0..TOMBSTONES_MAX).for_each(|count| harbour.put(&format!("out/a{count}"), "v"));
+    let deletion = Edit::Transaction(Cow::Owned(Transaction::delete_prefix("out/a")));
+    harbour.store.apply_extension(&deletion.encode(), Index(9)).unwrap();
     plant.import_plain(&harbour.export_plain());
     assert_eq!(plant.imported(), ["out/b@2"]);
 }

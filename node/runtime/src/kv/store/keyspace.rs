@@ -2,11 +2,13 @@
 //! into blocks and therefore needs less memory.
 
 mod journal;
+mod prefixes;
 
 use super::{Key, Versioned};
 use crate::collections::packed::{Builder, NEVER, PackedMap, PackedValue, varint};
 use crate::collections::table::{self, Listing, TableView, Tombstones, expiry_ms};
 use crate::collections::tree::{deserialize_rows, serialize_rows};
+use holm_raft_core::bug;
 use journal::{Journal, Slot};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
@@ -66,6 +68,14 @@ impl Keyspace {
         self.stamp(key).map_or(0, |stamp| stamp.slot.revision)
     }
 
+    /// Returns the log time at which `key` expires, or `None` if the key is permanent or missing.
+    pub(super) fn expiry(&self, key: &str) -> Option<Duration> {
+        if self.expiring_count == 0 {
+            return None;
+        }
+        self.stamp(key)?.expiry_ms.map(Duration::from_millis)
+    }
+
     fn stamp(&self, key: &str) -> Option<Stamp> {
         Some(Stamp::split(self.rows.get(key.as_bytes())?.bytes).0)
     }
@@ -103,14 +113,34 @@ impl Keyspace {
     /// Removes a key under `revision`, which must be the current or the next revision. Returns
     /// whether the key existed.
     pub(super) fn remove(&mut self, key: &str, revision: u64) -> bool {
-        let Some(old_stamp) = self.rows.remove(key.as_bytes(), |row| Stamp::split(row).0) else {
+        if !self.remove_row(key) {
             return false;
-        };
-        self.unindex(key, old_stamp);
+        }
         // No index refers to tombstones, so an evicted tombstone needs no cleanup.
         self.tombstones.add(key.into(), revision, |_, _| ());
         self.set_revision(revision);
         true
+    }
+
+    /// Removes a key without leaving a tombstone. Returns whether the key existed.
+    fn remove_row(&mut self, key: &str) -> bool {
+        let Some(old_stamp) = self.rows.remove(key.as_bytes(), |row| Stamp::split(row).0) else {
+            return false;
+        };
+        self.unindex(key, old_stamp);
+        true
+    }
+
+    /// Replaces the expiry time of a key that has one. The key keeps its revision and journal slot.
+    pub(super) fn replace_expiry(&mut self, key: &str, expiry: Duration) {
+        let (stamp, value) = Stamp::split(self.rows.get(key.as_bytes()).expect("a key").bytes);
+        bug!(StoreRenewalRewritesKey => {
+            let value = value.to_vec();
+            return self.put(key, &value, self.revision + 1, Some(expiry));
+        });
+        Stamp { expiry_ms: Some(expiry_ms(expiry)), ..stamp }.write(value, &mut self.row_buffer);
+        self.rows.insert(key.as_bytes(), &self.row_buffer);
+        self.row_buffer.clear();
     }
 
     /// Removes the keys that have expired by `now`, each under its own revision.
@@ -164,7 +194,7 @@ impl TableView<Versioned> for Keyspace {
     }
 
     fn has_expiry(&self, key: &str) -> bool {
-        self.expiring_count > 0 && self.stamp(key).is_some_and(|stamp| stamp.expiry_ms.is_some())
+        self.expiry(key).is_some()
     }
 
     fn rows(&self, from: Bound<&str>) -> Listing<'_, (&str, u64, Cow<'_, Versioned>)> {

@@ -18,14 +18,12 @@ pub(super) async fn list(
     output: Output,
     consistency: Consistency,
 ) -> Result<(), Failure> {
-    // The path already has a query string, so the parameter is appended with `&`.
-    let consistency = consistency_query(consistency).replace('?', "&");
     let mut mirror = KeyMirror::default();
     loop {
-        let request = ClientRequest::get(format!("{}{consistency}", mirror.next_path(prefix)));
-        let page: Changes = fetch_json(client_args, &with_courier(courier, request)).await?;
+        let position = (prefix, mirror.since.as_deref());
+        let page = fetch_page(client_args, courier, position, consistency).await?;
         let more = page.more;
-        // Applying a page also advances the cursor that `next_path` uses.
+        // Applying a page also advances the cursor.
         mirror.apply(page);
         if !more {
             return print(format_changes(mirror.keys(), output)?.as_bytes());
@@ -33,14 +31,55 @@ pub(super) async fn list(
     }
 }
 
+/// Prints the remaining TTL of a key as a duration that `--ttl` accepts, or `none`.
+pub(super) async fn print_ttl(
+    client_args: &ClientArgs,
+    courier: Option<&str>,
+    key: &str,
+    consistency: Consistency,
+) -> Result<(), Failure> {
+    let path = format!("/v1/kv?key={}", percent_encode(key));
+    let page = fetch(client_args, courier, &path, consistency).await?;
+    let missing = || format!("no such key: there is no key `{key}`; it may have expired");
+    let ttl_ms = page.keys.first().ok_or_else(missing)?.ttl_ms;
+    print(ttl_ms.map_or_else(|| "none\n".to_owned(), |ttl_ms| format!("{ttl_ms}ms\n")).as_bytes())
+}
+
+/// Fetches the page of keys with `prefix` that follows the cursor `since`.
+pub(super) async fn fetch_page(
+    client_args: &ClientArgs,
+    courier: Option<&str>,
+    (prefix, since): (&str, Option<&str>),
+    consistency: Consistency,
+) -> Result<Changes, Failure> {
+    fetch(client_args, courier, &page_path(prefix, since), consistency).await
+}
+
+async fn fetch(
+    client_args: &ClientArgs,
+    courier: Option<&str>,
+    path: &str,
+    consistency: Consistency,
+) -> Result<Changes, Failure> {
+    // The path already has a query string, so the parameter is appended with `&`.
+    let consistency = consistency_query(consistency).replace('?', "&");
+    let request = ClientRequest::get(format!("{path}{consistency}"));
+    fetch_json(client_args, &with_courier(courier, request)).await
+}
+
+fn page_path(prefix: &str, since: Option<&str>) -> String {
+    let since = since.map(|since| format!("&since={}", percent_encode(since)));
+    format!("/v1/kv?prefix={}{}", percent_encode(prefix), since.unwrap_or_default())
+}
+
 /// One page of the response to `GET /v1/kv`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Changes {
-    revision: u64,
-    since: String,
-    reset: bool,
-    more: bool,
-    keys: Vec<Change>,
+    pub(super) revision: u64,
+    pub(super) since: String,
+    pub(super) reset: bool,
+    pub(super) more: bool,
+    pub(super) keys: Vec<Change>,
 }
 
 /// The latest change of a key.
@@ -51,6 +90,9 @@ pub(super) struct Change {
     /// The value in base64, or `None` if the key was deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
+    /// The remaining TTL when the page was read, or `None` if the key is permanent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     removed: bool,
 }
@@ -68,8 +110,7 @@ pub(super) struct KeyMirror {
 impl KeyMirror {
     /// Returns the path and query of the request for the next page of changes.
     pub(super) fn next_path(&self, prefix: &str) -> String {
-        let since = self.since.as_deref().map(|since| format!("&since={}", percent_encode(since)));
-        format!("/v1/kv?prefix={}{}", percent_encode(prefix), since.unwrap_or_default())
+        page_path(prefix, self.since.as_deref())
     }
 
     fn keys(&self) -> impl Iterator<Item = &Change> {
@@ -89,23 +130,25 @@ impl KeyMirror {
         for change in keys {
             self.unconfirmed.remove(&change.key);
             let current = self.keys.get(&change.key);
-            // Skip a change that the mirror already reflects: the same entry, or the deletion of an
+            // Don't report a change that the mirror reflects: the same entry, or the deletion of an
             // absent key. Compare values as well as revisions, because after a disaster recovery
             // the same revision may denote a different value.
-            if current == Some(&change) || current.is_none() && change.removed {
-                continue;
-            }
+            let is_known = current.map_or(change.removed, |current| {
+                (current.revision, &current.value) == (change.revision, &change.value)
+            });
             if change.removed {
                 self.keys.remove(&change.key);
             } else {
                 self.keys.insert(change.key.clone(), change.clone());
             }
-            changed.push(change);
+            if !is_known {
+                changed.push(change);
+            }
         }
         if !more {
             for key in std::mem::take(&mut self.unconfirmed) {
                 self.keys.remove(&key);
-                changed.push(Change { key, revision, value: None, removed: true });
+                changed.push(Change { key, revision, value: None, ttl_ms: None, removed: true });
             }
         }
         self.since = Some(since);
@@ -137,7 +180,20 @@ fn row(change: &Change) -> Vec<String> {
             text.map_or_else(|| format!("({length} bytes)"), |text| table_cell(text.trim_end()))
         }
     };
-    vec![table_cell(&change.key), change.revision.to_string(), value]
+    let expiry = change.ttl_ms.map(|ttl_ms| format!("(expires in {})", format_ttl(ttl_ms)));
+    // A key is never shortened, because keys often differ only at the end.
+    vec![change.key.clone(), change.revision.to_string(), value, expiry.unwrap_or_default()]
+}
+
+/// Formats a TTL in its two largest units, such as `1h 59m`, after rounding up to whole seconds.
+fn format_ttl(ttl_ms: u64) -> String {
+    let seconds = ttl_ms.div_ceil(1000);
+    match seconds {
+        ..60 => format!("{seconds}s"),
+        60..3600 => format!("{}m {}s", seconds / 60, seconds % 60),
+        3600..86_400 => format!("{}h {}m", seconds / 3600, seconds / 60 % 60),
+        _ => format!("{}d {}h", seconds / 86_400, seconds / 3600 % 24),
+    }
 }
 
 #[cfg(test)]
@@ -147,7 +203,7 @@ mod tests {
 
     fn change(key: &str, revision: u64, value: Option<&str>) -> Change {
         let value = value.map(|value| Base64::encode_string(value.as_bytes()));
-        Change { key: key.into(), revision, removed: value.is_none(), value }
+        Change { key: key.into(), revision, removed: value.is_none(), value, ttl_ms: None }
     }
 
     fn page(revision: u64, reset: bool, more: bool, keys: &[Change]) -> Changes {
@@ -178,15 +234,25 @@ mod tests {
     }
 
     #[test]
+    fn ttl_is_shown_but_is_not_a_change() {
+        let expiring = |ttl_ms| [Change { ttl_ms: Some(ttl_ms), ..change("a", 1, Some("x")) }];
+        let mut mirror = KeyMirror::default();
+        mirror.apply(page(1, true, false, &expiring(9_000_000)));
+        assert_eq!(mirror.apply(page(1, true, false, &expiring(7_139_001))), []);
+        let text = format_changes(mirror.keys(), Output::Table).ok().expect("text");
+        assert_eq!(text, "a  1  x  (expires in 1h 59m)\n");
+    }
+
+    #[test]
     fn table_shows_text_or_byte_length() {
         let keys = [
             change("dns", 812, Some("10.0.0.2\n")),
-            change("long", 9, Some(&"x".repeat(70))),
+            change("long", 9, Some(&"x".repeat(60))),
             change("two", 13, Some("a\nb")),
             change("ntp", 831, None),
         ];
         let text = format_changes(keys.iter(), Output::Table).ok().expect("text");
-        let long = "x".repeat(70);
+        let long = "x".repeat(60);
         let expected = format!(
             "dns   812  10.0.0.2\nlong  9    {long}\ntwo   13   (3 bytes)\nntp   831  (removed)\n"
         );

@@ -150,6 +150,7 @@ fn cases(nodes: &Nodes, needs: RequiredAccess) -> Vec<Case> {
         case(nodes.stopped.clone()),
         Case { query: "?timeout_ms=1", ..case(nodes.waiting.clone()) },
         Case { query: "?nothing=1", ..case(alone.clone()) },
+        Case { query: "?timeout_ms=0", ..case(alone.clone()) },
         Case { query: "?expect=9", ..case(alone.clone()) },
         Case { origin: Some("http://elsewhere.example"), ..case(alone.clone()) },
         Case { body: vec![0; VALUE_BYTES_MAX + 1].into(), ..case(alone.clone()) },
@@ -228,6 +229,14 @@ async fn stateful_statuses(nodes: &Nodes, path: &str, method: &str) -> BTreeSet<
     statuses.extend(members::special_statuses(&router, path, method, REUSED).await);
     statuses.extend(session_keys::special_statuses(&router, path, method).await);
     statuses.extend(couriers::special_statuses(&nodes.stopped, path, method).await);
+    if let Some(uri) = match (method, path) {
+        ("DELETE", "/v1/kv") => Some("/v1/kv?prefix=unused/"),
+        ("PATCH", "/v1/kv/{key}") => Some("/v1/kv/expiring?ttl_ms=60000"),
+        _ => None,
+    } {
+        statuses
+            .extend(ttls::special_statuses([&router, &nodes.stopped], method, uri, REUSED).await);
+    }
     if path == "/v1/kv" {
         statuses.extend(keys::special_statuses([&router, &nodes.stopped], method, REUSED).await);
     }

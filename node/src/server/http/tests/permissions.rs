@@ -100,8 +100,10 @@ async fn put_all(node: &Node<Store>, keys: impl IntoIterator<Item = impl Into<St
 const DECISIONS: &[(&str, &str)] = &[
     ("GET /v1/kv", "rwaRWF"),
     ("POST /v1/kv", "waWF"),
+    ("DELETE /v1/kv", "waWF"),
     ("GET /v1/kv/{key}", "rwaRW"),
     ("PUT /v1/kv/{key}", "waW"),
+    ("PATCH /v1/kv/{key}", "waW"),
     ("DELETE /v1/kv/{key}", "waW"),
     ("GET /v1/counters", "rwaRWF"),
     ("GET /v1/counters/{name}", "rwaRW"),
@@ -172,6 +174,17 @@ async fn every_route_has_a_decision() {
     let expected: BTreeSet<(String, String)> = expected.collect();
     let differences: Vec<_> = decisions.symmetric_difference(&expected).collect();
     assert!(differences.is_empty(), "{differences:#?}");
+}
+
+#[tokio::test]
+async fn prefix_deletion_stays_within_grant() {
+    let client = Client::writer(&open().await, &["a/"]);
+    for (prefix, status) in [("a/", 200), ("a/b", 200), ("a", 403), ("b/", 403), ("", 403)] {
+        let uri = format!("/v1/kv?prefix={prefix}&all=true");
+        assert_eq!(client.status("DELETE", &uri).await, status, "{prefix}");
+        let body = json!({ "delete_prefixes": ["a/", prefix] }).to_string();
+        assert_eq!(client.send("POST", "/v1/kv?all=true", body).await.status, status, "{prefix}");
+    }
 }
 
 #[tokio::test]

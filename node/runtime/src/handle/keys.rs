@@ -1,0 +1,78 @@
+//! Prefix deletion and TTLs in the built-in [`Store`]: `Node::transact`, `Node::renew_key` and
+//! `Node::time_until`.
+
+use crate::cluster::error::Error;
+use crate::cluster::status::Extension;
+use crate::handle::deadline::Deadline;
+use crate::handle::{Node, ProposeOptions};
+use crate::kv::store::edit::Edit;
+use crate::kv::store::{Renewal, RenewalReply, Store, Transaction, TransactionReply};
+use crate::state::reply::Applied;
+use crate::state::system::claims::{Fence, is_valid_key};
+use serde::de::DeserializeOwned;
+use std::borrow::Cow;
+use std::time::Duration;
+
+impl Node<Store> {
+    /// Applies a transaction atomically, and waits until this member has applied it. With a
+    /// `fence`, the transaction is applied only if the claim that the fence identifies is valid.
+    ///
+    /// Prefix deletion and `keep_ttl` require every member to run a version after 0.1.1, which each
+    /// member must confirm before their first use. A transaction without them is an ordinary
+    /// [`change_keys`](Self::change_keys).
+    ///
+    /// # Errors
+    /// [`Error::ClaimOver`], [`Error::OldMember`], or as for [`propose`](Self::propose).
+    pub async fn transact(
+        &self,
+        transaction: &Transaction,
+        fence: Option<Fence>,
+        options: ProposeOptions,
+    ) -> Result<Applied<TransactionReply>, Error> {
+        if transaction.delete_prefixes.is_empty() && transaction.keep_ttl.is_empty() {
+            let Applied { reply, index } =
+                self.change_keys_fenced(fence, &transaction.change, options).await?;
+            return Ok(Applied { reply: reply.into(), index });
+        }
+        self.propose_edit(Edit::Transaction(Cow::Borrowed(transaction)), fence, options).await
+    }
+
+    /// Restarts a key's TTL without changing the key's value or revision. `fence` works as for
+    /// [`transact`](Self::transact). Every member must run a version after 0.1.1.
+    ///
+    /// # Errors
+    /// As for [`transact`](Self::transact).
+    pub async fn renew_key(
+        &self,
+        renewal: &Renewal,
+        fence: Option<Fence>,
+        options: ProposeOptions,
+    ) -> Result<Applied<RenewalReply>, Error> {
+        self.propose_edit(Edit::Renewal(Cow::Borrowed(renewal)), fence, options).await
+    }
+
+    /// Estimates the time until `expiry`, a log time from [`Store::expires_at`]. The estimate also
+    /// counts down between log entries. It is at least 1 ms, because a key exists until the log
+    /// entry that expires the key is applied.
+    #[must_use]
+    pub fn time_until(&self, expiry: Duration) -> Duration {
+        let now = Duration::from_millis(self.system.capped_now().0);
+        expiry.saturating_sub(now).max(Duration::from_millis(1))
+    }
+
+    async fn propose_edit<R: DeserializeOwned>(
+        &self,
+        edit: Edit<'_>,
+        fence: Option<Fence>,
+        options: ProposeOptions,
+    ) -> Result<Applied<R>, Error> {
+        if fence.as_ref().is_some_and(|fence| !is_valid_key(&fence.key)) {
+            return Err(Error::ClaimOver);
+        }
+        let deadline = Deadline::new(options.timeout.unwrap_or(self.request_timeout()));
+        let supported = self.cluster_extension(Extension::NEWEST, &deadline).await?;
+        let command = edit.encode();
+        let dedup = self.dedup_for_key(options.key, &command)?;
+        self.propose_extension(supported, command, (fence, dedup), &deadline).await
+    }
+}
