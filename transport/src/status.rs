@@ -86,7 +86,7 @@ pub enum DropReason {
     #[error("the peer's queue is full; the peer receives frames more slowly than they are sent")]
     QueueFull,
     /// The message exceeds its size limit.
-    #[error("larger than frame_bytes_max or note_bytes_max; raise the limit on all members")]
+    #[error("larger than message_bytes_max or note_bytes_max; raise the limit on all members")]
     TooLong,
     /// The connection ended while the frame was queued or being written.
     #[error("the connection ended before the frame was written")]

@@ -315,6 +315,7 @@ mod tests {
         let queue = queue(8, 4096);
         let long = Payload::Control(Bytes::from_static(&[0; 65]));
         assert_eq!(queue.send(long), Err(DropReason::TooLong));
+        assert!(DropReason::TooLong.to_string().contains("message_bytes_max"));
         let old_incarnation = MemberId::new(PEER.node, Incarnation(6));
         assert_eq!(queue.send(vote(old_incarnation)), Err(DropReason::OtherIncarnation));
         queue.send(vote(PEER)).expect("the lane has capacity");

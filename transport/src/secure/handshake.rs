@@ -550,13 +550,10 @@ mod tests {
         later.extend_from_slice(&[1; 104]);
         assert_eq!(Introduction::decode(&later), Ok((introduction(ONE), 3)));
         for length in 0..INTRODUCTION_BYTES {
-            assert_eq!(
-                refusal_of(Introduction::decode(&later[..length])),
-                RefusalReason::Destination
-            );
+            assert_eq!(refusal_of(Introduction::decode(&later[..length])), RefusalReason::Garbage);
         }
         later[0] = 2;
-        assert_eq!(refusal_of(Introduction::decode(&later)), RefusalReason::Destination);
+        assert_eq!(refusal_of(Introduction::decode(&later)), RefusalReason::Version);
     }
 
     /// Returns a key pair whose public key is a point of low order.

@@ -281,7 +281,7 @@ impl Introduction {
                  {INTRODUCTION_BYTES}; this violates the protocol",
                 payload.len()
             );
-            return Err(HandshakeError::new(RefusalReason::Destination, detail));
+            return Err(HandshakeError::new(RefusalReason::Garbage, detail));
         }
         let version = payload.get_u8();
         if version != INTRODUCTION_VERSION {
@@ -289,7 +289,7 @@ impl Introduction {
                 "the peer's introduction has format version {version}, but this build uses \
                  version {INTRODUCTION_VERSION}; run the same release, or two consecutive releases"
             );
-            return Err(HandshakeError::new(RefusalReason::Destination, detail));
+            return Err(HandshakeError::new(RefusalReason::Version, detail));
         }
         // Skip the reserved bytes.
         payload.advance(7);
