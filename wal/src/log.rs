@@ -356,7 +356,14 @@ impl Wal {
     pub fn entry(&self, index: Index) -> Result<Entry, Error> {
         let location = self.location(index)?;
         let segment = self.segment(location);
-        segment.entry(index, location, segment.read(location, entry_record_bytes(location.length))?)
+        let record = segment.read(location, entry_record_bytes(location.length))?;
+        segment.entry(index, location, record, || self.id_before(index))
+    }
+
+    /// Returns the id of the entry before `index`, which must be in the log.
+    fn id_before(&self, index: Index) -> EntryId {
+        let term = self.term(index.prev()).expect("an entry or the start precedes each entry");
+        EntryId::new(term, index.prev())
     }
 
     /// Reads the longest prefix of `range` whose total [`Entry::weight`] is at most `bytes_max`.
@@ -431,7 +438,8 @@ impl Wal {
             let location = self.location(Index(index))?;
             let start = offset_of(location) - offset_of(first);
             let record = bytes.slice(start..start + entry_record_bytes(location.length));
-            let entry = segment.entry(Index(index), location, record)?;
+            let previous = || self.id_before(Index(index));
+            let entry = segment.entry(Index(index), location, record, previous)?;
             *budget_bytes = budget_bytes.saturating_sub(entry.weight());
             entries.push(entry);
         }

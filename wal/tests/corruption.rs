@@ -166,7 +166,10 @@ fn open_fast_detects_corruption_on_read() {
     let (wal, recovered) = Wal::open_fast(disk.attach(), OPTIONS).expect("by footers");
     assert_eq!((recovered.last, recovered.torn), (entry(ENTRIES).id, None));
     assert_eq!(wal.entry(Index(4)).expect("held"), entry(4));
-    assert!(matches!(wal.entry(Index(5)), Err(Error::Damaged { offset: 376, .. })));
+    for error in [wal.entry(Index(5)).err(), wal.entries(Index(3)..=Index(6), u64::MAX).err()] {
+        let Some(Error::Damaged { offset, after, .. }) = error else { panic!("{error:?}") };
+        assert_eq!((offset, after), (376, entry(4).id));
+    }
     drop(wal);
     // If a footer is missing or corrupt, its segment is read instead.
     disk.flip("footer-00000002.wal", 70, 1);

@@ -8,7 +8,7 @@ use crate::log::format::{
 };
 use crate::log::table::Location;
 use bytes::Bytes;
-use holm_raft_core::{Entry, EntryId, Index, Term};
+use holm_raft_core::{Entry, EntryId, Index};
 use std::io;
 use std::sync::Arc;
 
@@ -121,12 +121,13 @@ impl Segment {
     }
 
     /// Verifies and decodes `record`, which was read from `location` and must hold the entry at
-    /// `index`.
+    /// `index`. `previous` returns the id of the preceding entry, for the error.
     pub(crate) fn entry(
         &self,
         index: Index,
         location: Location,
         record: Bytes,
+        previous: impl FnOnce() -> EntryId,
     ) -> Result<Entry, Error> {
         let offset = usize::try_from(location.offset).expect("usize has 32 bits or more");
         match Record::parse_record(&record, seed(self.salt, offset)) {
@@ -137,8 +138,7 @@ impl Segment {
             _ => Err(Error::Damaged {
                 segment: self.name(),
                 offset: u64::from(location.offset),
-                // The previous entry's term is not known here, so report 0.
-                after: EntryId::new(Term(0), index.prev()),
+                after: previous(),
                 reason: "an entry's checksum does not match",
             }),
         }
