@@ -144,7 +144,21 @@ impl Search {
         if copy.field("member").is_some() && self.random.one_in(2) {
             copy = copy.with("member", self.random.between(1, plan.settings.members));
         }
-        plan.happenings.push((time.min(plan.settings.faults_end - 1), copy));
+        plan.happenings.push((time.min(plan.settings.faults_end.saturating_sub(1)), copy));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicate_without_fault_phase_is_at_zero() {
+        let mut plan = Plan::generate(1, Mode::Within);
+        plan.settings.faults_end = 0;
+        let count = plan.happenings.len();
+        Search::new(1).duplicate_action(&mut plan);
+        assert_eq!(plan.happenings.get(count).map(|(time, _)| *time), Some(0));
     }
 }
 

@@ -189,14 +189,17 @@ impl<P: Schedule> Shrinker<'_, P> {
             for divisor in [1, 2] {
                 let actions = plan.happenings();
                 let previous_time = if index == 0 { 0 } else { actions[index - 1].0 };
-                let gap = actions[index].0 - previous_time;
+                // A caller's schedule may be unsorted, or have actions after the end of the faults.
+                let gap = actions[index].0.saturating_sub(previous_time);
                 let shift = gap.saturating_sub(MIN_GAP_MICROS) / divisor;
                 // Leave short gaps alone. The end of the faults moves together with the actions.
                 let moved = gap > 2 * MIN_GAP_MICROS
                     && self.try_change(plan, |plan| {
-                        plan.happenings()[index..].iter_mut().for_each(|(time, _)| *time -= shift);
+                        for (time, _) in &mut plan.happenings()[index..] {
+                            *time = time.saturating_sub(shift);
+                        }
                         if let Some(end) = plan.value(FAULTS_END) {
-                            *end -= shift;
+                            *end = end.saturating_sub(shift);
                         }
                     });
                 if moved {
@@ -217,5 +220,28 @@ impl<P: Schedule> Shrinker<'_, P> {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core_sim::plan::Plan;
+    use crate::core_sim::{self, Mode, Tracing};
+
+    #[test]
+    fn late_and_unsorted_actions_shrink() {
+        let mut plan = Plan::generate(1, Mode::Within);
+        let action = plan.happenings[0].1.clone();
+        plan.happenings = [9_000_000, 1_000].map(|time| (time, action.clone())).into();
+        plan.settings.faults_end = 1_000;
+        let mut outcome = core_sim::run(1, Mode::Within, Tracing::Off);
+        outcome.violation = Some(crate::Violation { checker: "test", says: String::new() });
+        let run = |_| outcome.clone();
+        let mut shrinker =
+            Shrinker { run: &run, checker: "test", tried: 0, tries_max: 10, other_seeds: 0 };
+        shrinker.close_gaps(&mut plan);
+        let times: Vec<u64> = plan.happenings.iter().map(|(time, _)| *time).collect();
+        assert_eq!((times, plan.settings.faults_end), (vec![MIN_GAP_MICROS, 0], 0));
     }
 }
