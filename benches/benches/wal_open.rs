@@ -8,11 +8,12 @@
 #![forbid(unsafe_code)]
 
 use bytes::Bytes;
+use holm_benches::baseline::checksum_files;
 use holm_benches::{Result, median};
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
 use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
@@ -183,7 +184,7 @@ fn write(path: &Path, records: u64) -> Result<()> {
     Ok(finished.recv()??)
 }
 
-fn time(run: impl FnOnce() -> Result<()>) -> Result<f64> {
+fn time<T>(run: impl FnOnce() -> Result<T>) -> Result<f64> {
     let start = Instant::now();
     run()?;
     Ok(start.elapsed().as_secs_f64())
@@ -222,27 +223,6 @@ fn fetched_bytes() -> io::Result<u64> {
     let line = counters.lines().find_map(|line| line.strip_prefix("read_bytes: "));
     line.and_then(|bytes| bytes.parse().ok())
         .ok_or_else(|| io::Error::other("/proc/self/io does not report read_bytes"))
-}
-
-/// Reads all segments in `directory` in chunks of 256 KiB, and computes their checksums.
-fn checksum_files(directory: &Path) -> io::Result<()> {
-    let mut buffer = vec![0; 256 << 10];
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if !entry.file_name().to_string_lossy().starts_with("segment-") {
-            continue;
-        }
-        let (mut file, mut hasher) = (File::open(entry.path())?, crc32fast::Hasher::new());
-        loop {
-            let count = file.read(&mut buffer)?;
-            if count == 0 {
-                break;
-            }
-            hasher.update(&buffer[..count]);
-        }
-        std::hint::black_box(hasher.finalize());
-    }
-    Ok(())
 }
 
 /// Mapped segment files, divided into records of equal size.

@@ -2,6 +2,7 @@
 //! table; run one with `cargo bench -p holm-benches --bench NAME`.
 #![forbid(unsafe_code)]
 
+pub mod baseline;
 pub mod memory;
 pub mod plot;
 pub mod records;

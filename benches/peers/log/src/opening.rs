@@ -3,10 +3,10 @@
 
 use crate::subjects::{Durability, Log, Opening, Result, SUBJECTS};
 use crate::{Effort, clear};
+use holm_benches::baseline::checksum_files;
 use holm_benches::median;
 use holm_benches::records::Records;
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -123,29 +123,8 @@ fn read(log: &dyn Log, first: u64, count: u64) -> Result<u64> {
     if records == 0 { Err(format!("nothing at record {first}").into()) } else { Ok(records) }
 }
 
-fn seconds(run: impl FnOnce() -> Result<()>) -> Result<f64> {
+fn seconds<T>(run: impl FnOnce() -> Result<T>) -> Result<f64> {
     let start = Instant::now();
     run()?;
     Ok(start.elapsed().as_secs_f64())
-}
-
-/// Reads all segments in `directory` in chunks of 256 KiB, and computes their checksums.
-fn checksum_files(directory: &Path) -> io::Result<()> {
-    let mut buffer = vec![0; 256 << 10];
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if !entry.file_name().to_string_lossy().starts_with("segment-") {
-            continue;
-        }
-        let (mut file, mut hasher) = (File::open(entry.path())?, crc32fast::Hasher::new());
-        loop {
-            let count = file.read(&mut buffer)?;
-            if count == 0 {
-                break;
-            }
-            hasher.update(&buffer[..count]);
-        }
-        std::hint::black_box(hasher.finalize());
-    }
-    Ok(())
 }
