@@ -291,7 +291,7 @@ impl Link {
         }
         let failures = self.backoff.failures() + 1;
         if failures.is_power_of_two() {
-            tracing::info!(peer = self.peer.node.0, failures, "dial failed: {error}");
+            tracing::debug!(peer = self.peer.node.0, failures, "dial failed: {error}");
         }
     }
 

@@ -258,7 +258,7 @@ impl PeerHandle {
             if let Some((peer, _)) = *announced {
                 let reason =
                     link_error.unwrap_or_else(|| "no relay route to the peer remains".into());
-                tracing::info!(%peer, "peer unreachable: {reason}");
+                tracing::debug!(%peer, "peer unreachable: {reason}");
                 self.set_last_error(reason);
                 self.deliver(Inbound::Down { peer }).await;
                 // Update the state only after the delivery, because this future may be cancelled
@@ -266,7 +266,7 @@ impl PeerHandle {
                 *announced = None;
             }
             if let Some((peer, start)) = current {
-                tracing::info!(%peer, start, ?reached, "reached");
+                tracing::debug!(%peer, start, ?reached, "reached");
                 self.deliver(Inbound::Up { peer }).await;
             }
             *announced = current;
@@ -288,7 +288,7 @@ impl PeerHandle {
         if !was_added_again()
             && let Some((peer, _)) = *announced
         {
-            tracing::info!(%peer, "peer unreachable: removed from the cluster");
+            tracing::debug!(%peer, "peer unreachable: removed from the cluster");
             self.deliver(Inbound::Down { peer }).await;
             *announced = None;
         }

@@ -283,12 +283,17 @@ impl Shared {
         })
     }
 
-    /// Counts a refused connection. `whom` describes the remote end in the log. Logs the first
+    /// Counts a refused connection. `address` is the remote end. Logs the first
     /// refusal for each reason, and again whenever the count has doubled.
-    pub(crate) fn record_refusal(&self, whom: &str, refusal: RefusalReason, detail: &str) {
+    pub(crate) fn record_refusal(&self, address: &str, refusal: RefusalReason, detail: &str) {
         if let Some(total) = lock(&self.refusal_counts).add(refusal, 1) {
             let reason = refusal.name();
-            tracing::warn!(whom, reason, total, "connection refused: {detail}");
+            // A peer that stops or resumes during a handshake, and a TCP health check, are normal.
+            if refusal == RefusalReason::Silent {
+                tracing::debug!(address, reason, total, "connection refused: {detail}");
+            } else {
+                tracing::warn!(address, reason, total, "connection refused: {detail}");
+            }
         }
     }
 
@@ -303,7 +308,7 @@ impl Shared {
              (`Change::Replace`, or `holm members replace {node}`)"
         );
         if let Some(total) = lock(&self.clone_counts).add(node, 1) {
-            tracing::error!(peer = %member, total, "{message}");
+            tracing::error!(total, "{message}");
         }
         peer.set_last_error(message);
     }

@@ -88,7 +88,8 @@ impl Transport {
         if let Security::Insecure = config.security {
             tracing::warn!(
                 cluster = config.cluster,
-                "links between members are insecure: neither encrypted nor authenticated"
+                "links between members are insecure: neither encrypted nor authenticated; use a \
+                 secret and keys unless the network is trusted"
             );
         }
         // The start id is a random number by which peers detect that this process has restarted.

@@ -20,6 +20,7 @@ mod clock_entries;
 mod context;
 mod entry_cache;
 mod formation;
+mod health_log;
 mod log_writer;
 mod membership;
 pub(crate) mod memory_budget;
@@ -97,6 +98,8 @@ struct Driver {
     removal_check: RemovalCheck,
     status: StatusPublisher,
     tracer: Tracer,
+    /// The number of undecodable control messages. A warning is logged whenever it has doubled.
+    undecodable_total: u64,
 }
 
 /// An input of the event loop.
@@ -147,6 +150,7 @@ impl Driver {
             removal_check: RemovalCheck::default(),
             status,
             tracer: Tracer::default(),
+            undecodable_total: 0,
         }
     }
 
@@ -158,12 +162,12 @@ impl Driver {
             Err(stop) => stop,
         };
         match &stop {
-            Stop::Shutdown => tracing::info!(node = self.cx.config.node, "stopped"),
+            Stop::Shutdown => tracing::debug!(node = self.cx.config.node, "stopped"),
             Stop::Removed(reason) => {
-                tracing::warn!(node = self.cx.config.node, why = reason, "stopped")
+                tracing::warn!(node = self.cx.config.node, "stopped: {reason}");
             }
             Stop::Disk(reason) | Stop::Refused(reason) | Stop::Fault(reason) => {
-                tracing::error!(node = self.cx.config.node, why = reason, "stopped");
+                tracing::error!(node = self.cx.config.node, "stopped: {reason}");
             }
         }
         // Save the commit index to disk for the next start (the commit hint), despite the rate
@@ -562,7 +566,16 @@ impl Driver {
             Ok(ControlMessage::CallCancelled(number)) => {
                 self.rpc.on_call_cancelled(call_id(number))
             }
-            Err(error) => tracing::warn!(node = self.cx.config.node, %from, "{error} was ignored"),
+            Err(error) => {
+                self.undecodable_total += 1;
+                if self.undecodable_total.is_power_of_two() {
+                    tracing::warn!(
+                        node = self.cx.config.node,
+                        from = from.node.0,
+                        "{error} was ignored; check that all members run the same version"
+                    );
+                }
+            }
         }
         Ok(())
     }
@@ -595,7 +608,7 @@ impl Driver {
 
     /// Collects the status of all components and publishes it to the node's handles. `stop` is the
     /// reason for the stop if the member has stopped.
-    fn publish_status(&self, stop: Option<&Stop>) {
+    fn publish_status(&mut self, stop: Option<&Stop>) {
         let local = LocalStatus {
             unformed_role: self.formation.role_name(),
             applied: self.applier.applied(),

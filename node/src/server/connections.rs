@@ -94,7 +94,10 @@ impl HttpServer {
                     failures += 1;
                     // Log only the 1st, 2nd, 4th, 8th… failure, to avoid flooding the log.
                     if failures.is_power_of_two() {
-                        tracing::warn!(failures, "http: can't accept connections: {error}");
+                        tracing::warn!(
+                            failures,
+                            "can't accept HTTP connections: {error}; check the limit of open files"
+                        );
                     }
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;

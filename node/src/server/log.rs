@@ -1,6 +1,7 @@
 //! Non-blocking logging to standard error. [`Log`] queues lines for a writer thread, so that a full
 //! pipe can't block the member. Lines that do not fit in the queue are dropped and counted.
 
+use super::terminal::{escape, escape_lines};
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, ErrorKind, Write};
 use std::mem::take;
@@ -9,6 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
+use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::fmt::format::{FormatFields, debug_fn};
 
 /// The size of the queue, in bytes.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
@@ -25,6 +28,19 @@ static DROPPED: AtomicU64 = AtomicU64::new(0);
 /// Returns the number of log lines that this process has dropped.
 pub(super) fn dropped_lines() -> u64 {
     DROPPED.load(Ordering::Relaxed)
+}
+
+/// Returns a formatter for the message and the fields of a log line. It escapes control characters,
+/// so that text from users or peers can neither forge a line nor control a terminal.
+pub(super) fn escaped_fields() -> impl for<'writer> FormatFields<'writer> + Send + Sync {
+    let fields = debug_fn(|writer, field, value| {
+        let value = format!("{value:?}");
+        match field.name() {
+            "message" => write!(writer, "{}", escape(&value)),
+            name => write!(writer, "{name}={}", escape(&value)),
+        }
+    });
+    fields.delimited(" ")
 }
 
 /// A handle to the log queue. Each `write` call adds one line and never waits for standard error.
@@ -77,14 +93,21 @@ impl Log {
             if trace.status() == BacktraceStatus::Captured {
                 text.push_str(&trace.to_string());
             }
-            log.add(text.as_bytes());
+            log.add_text(&text);
             // Flush now, because the panic may terminate the process.
             log.flush();
         }));
     }
 
+    /// Queues a message that may have several lines. Escapes control characters, and indents the
+    /// continuation lines so that they can't pass for log lines.
+    pub(super) fn add_text(&self, text: &str) {
+        let lines: Vec<_> = text.lines().map(escape_lines).collect();
+        self.add((lines.join("\n  ") + "\n").as_bytes());
+    }
+
     /// Queues a line, or drops and counts the line if the queue is full.
-    pub(super) fn add(&self, line: &[u8]) {
+    fn add(&self, line: &[u8]) {
         let mut queue = self.queue();
         // After one dropped line, keep dropping until the writer empties the queue, so that the
         // output has a single gap.
@@ -202,6 +225,9 @@ mod tests {
     use super::*;
     use std::sync::mpsc::{Receiver, Sender, channel};
 
+    /// Held by the tests that drop lines, because all logs share the count of dropped lines.
+    static DROPPING: Mutex<()> = Mutex::new(());
+
     /// A sink that accepts one write each time the test permits it.
     struct GatedSink {
         permits: Receiver<()>,
@@ -221,7 +247,22 @@ mod tests {
     }
 
     #[test]
+    fn foreign_text_cannot_forge_a_line() {
+        let (log, text) = (Log::default(), "a\n INFO forged\r\x1b[2J\u{9b}\u{202e}");
+        let writer = log.clone();
+        let format = tracing_subscriber::fmt().with_ansi(false).fmt_fields(escaped_fields());
+        let subscriber = format.with_writer(move || writer.clone()).finish();
+        tracing::subscriber::with_default(subscriber, || tracing::warn!(field = %text, "{text}"));
+        log.add_text(text);
+        let written = String::from_utf8(take(&mut log.queue().lines)).expect("text");
+        let lines: Vec<_> = written.split('\n').collect();
+        assert!(lines[0].ends_with(&format!(" {0} field={0}", escape(text))), "{written}");
+        assert_eq!(lines[1..], ["a", &format!("  {}", escape(&text[2..])), ""]);
+    }
+
+    #[test]
     fn oversized_line_is_dropped_alone() {
+        let _exclusive = DROPPING.lock();
         let (log, (permit, permits), (written, chunks)) = (Log::default(), channel(), channel());
         let writer = log.clone();
         thread::spawn(move || writer.write_to(GatedSink { permits, written }));
@@ -237,6 +278,7 @@ mod tests {
 
     #[test]
     fn blocked_reader_drops_overflow_lines() {
+        let _exclusive = DROPPING.lock();
         let (log, (permit, permits), (written, chunks)) = (Log::default(), channel(), channel());
         let writer = log.clone();
         thread::spawn(move || writer.write_to(GatedSink { permits, written }));

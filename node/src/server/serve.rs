@@ -91,7 +91,8 @@ pub(super) async fn serve(
     tracing::info!("member {member_id} is listening for HTTP on {scheme}://{http_address}");
     if is_unauthenticated && !is_loopback {
         tracing::warn!(
-            "HTTP authentication is disabled: anyone who can reach this address has full access"
+            "HTTP authentication is disabled: anyone who can reach this address has full access; \
+             configure tokens (`holm token new`)"
         );
     }
     if let Some(page) = page_url {
@@ -463,7 +464,7 @@ impl Reload<'_> {
     /// and keeps the previous secrets.
     async fn reload_secrets(&self) {
         let Some(path) = &self.secrets else {
-            tracing::warn!("SIGHUP: no secrets to reload, because peer links are insecure");
+            tracing::info!("SIGHUP: no secrets to reload, because peer links are insecure");
             return;
         };
         let result = match secrets::load_key_ring(path) {

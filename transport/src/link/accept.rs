@@ -26,6 +26,7 @@ const ADDRESSES_MAX: usize = 1024;
 pub(crate) async fn accept_loop(mut listener: Listener, shared: Arc<Shared>) {
     let mut pending = PendingHandshakes::default();
     let mut paused_until = None;
+    let (mut failures, mut has_warned) = (0_u64, false);
     loop {
         tokio::select! { biased;
             (address, handshake) = pending.next() => {
@@ -40,11 +41,24 @@ pub(crate) async fn accept_loop(mut listener: Listener, shared: Arc<Shared>) {
                 paused_until = None;
             }
             accepted = listener.accept(), if paused_until.is_none() => match accepted {
-                Ok(stream) => pending.admit(stream, &shared),
+                Ok(stream) => {
+                    if std::mem::take(&mut has_warned) {
+                        tracing::info!("accepting connections from members again");
+                    }
+                    pending.admit(stream, &shared);
+                }
                 Err(error) => {
                     // The process has most likely run out of file descriptors. Existing connections
                     // keep working, so pause accepting until some of them have closed.
-                    tracing::warn!("accepting a connection failed: {error}");
+                    failures += 1;
+                    // Successes and failures may alternate, so the warnings must also thin out.
+                    if !has_warned && failures.is_power_of_two() {
+                        has_warned = true;
+                        tracing::warn!(
+                            "can't accept connections from members: {error}; check the limit of \
+                             open files"
+                        );
+                    }
                     paused_until = Some(Instant::now() + shared.timing.backoff_max);
                 }
             }

@@ -226,8 +226,7 @@ impl Context {
         {
             tracing::info!(
                 node = self.config.node,
-                to = to.0,
-                "transferring leadership before stopping"
+                "transferring leadership to member {to} before stopping"
             );
             self.raft.handle(Event::Transfer { to });
         }

@@ -24,8 +24,9 @@ use std::time::Duration;
 /// hint). Each hint costs a system call and may wake a thread, so a hint after every log write
 /// would slow down a loaded member.
 const HINTS_PER_TICK_MAX: u8 = 2;
-/// The minimum interval between two log lines about the same problem, in milliseconds.
-const LOG_INTERVAL_MS: u64 = 10_000;
+/// The number of election timeouts after which a stall is logged and makes a leader step down.
+/// Shorter stalls are common on a busy disk.
+const LONG_STALL_TIMEOUTS: u32 = 4;
 /// The maximum number of entry bytes in one append message. A single entry may exceed this limit.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
 
@@ -149,7 +150,7 @@ impl LogWriter {
         // disk as full. Do so only after four election timeouts (`stalled_write_ticks`), when a
         // leader gives up its role anyway, because a full disk also makes a leader step down and a
         // merely slow disk must not.
-        let stall_limit = cx.config.tick * cx.config.election_ticks * 4;
+        let stall_limit = cx.config.tick * cx.config.election_ticks * LONG_STALL_TIMEOUTS;
         if self.disk_health.has_stalled_for(stall_limit) && !self.wal.has_capacity_for(&batch) {
             cx.raft.handle(Event::Full(persist));
             return Ok(());
@@ -222,42 +223,38 @@ impl LogWriter {
     }
 
     /// Checks whether a log write has been waiting for fsync longer than an election timeout, and
-    /// logs the start and the end of such a stall. Called on each tick.
+    /// logs the start and the end of a long stall. Called on each tick.
     pub(super) fn check_disk_stall(&mut self, cx: &Context, now: u64) {
         let health = &mut self.disk_health;
         health.now = health.now.max(now);
         let election_timeout = cx.config.tick * cx.config.election_ticks;
         let stalled_ms = self.wal.stalled_for(health.now);
         let is_stalled = u128::from(stalled_ms) >= election_timeout.as_millis();
-        let node = cx.config.node;
-        if is_stalled && health.should_log() {
-            tracing::warn!(
-                node,
-                for_ms = stalled_ms,
-                "the disk is stalled: a write is not durable yet"
-            );
-        }
-        if health.stalled_ms > 0 && !is_stalled {
-            tracing::info!(node, "the disk is no longer stalled");
-        }
+        let (node, long_stall) = (cx.config.node, election_timeout * LONG_STALL_TIMEOUTS);
+        let (previous_ms, was_long) = (health.stalled_ms, health.has_stalled_for(long_stall));
         // A `stalled_ms` of 0 means that the disk is not stalled.
         health.stalled_ms = if is_stalled { stalled_ms } else { 0 };
-        if !is_stalled && !health.is_full() {
-            // The disk is healthy, so the next problem is logged immediately.
-            health.logged_at = None;
+        match (was_long, health.has_stalled_for(long_stall)) {
+            (false, true) => tracing::warn!(
+                node,
+                "the disk is stalled: a write is not durable after {stalled_ms} ms; check the \
+                 device and its load"
+            ),
+            (true, false) => {
+                tracing::info!(node, "the disk is no longer stalled, after {previous_ms} ms");
+            }
+            _ => {}
         }
     }
 
-    /// Records that the log has refused a write because the disk is full, and logs a rate-limited
-    /// warning.
+    /// Records that the log has refused a write because the disk is full, and logs the first
+    /// refusal.
     fn on_disk_full(&mut self, cx: &Context, error: &str) {
         let health = &mut self.disk_health;
-        health.full_since.get_or_insert(health.now);
-        if health.should_log() {
-            let (node, for_ms) = (cx.config.node, health.status().for_ms);
+        if !health.is_full() {
+            health.full_since = Some(health.now);
             tracing::warn!(
-                node,
-                for_ms,
+                node = cx.config.node,
                 error,
                 "no space for the log; this member refuses proposals until space is freed"
             );
@@ -267,9 +264,8 @@ impl LogWriter {
     /// Records that the log accepts writes again after the disk was full.
     pub(super) fn on_disk_space_available(&mut self, cx: &Context) {
         if let Some(since) = self.disk_health.full_since.take() {
-            self.disk_health.logged_at = None;
-            let (node, for_ms) = (cx.config.node, self.disk_health.now - since);
-            tracing::info!(node, for_ms, "the disk has free space again");
+            let (node, seconds) = (cx.config.node, (self.disk_health.now - since) / 1000);
+            tracing::info!(node, "the disk has free space again, after {seconds} s");
         }
     }
 
@@ -343,7 +339,7 @@ impl LogWriter {
         let offer = offer.unwrap_or(RepairOffer { before: self.wal.last(), ..Default::default() });
         tracing::info!(
             node = cx.config.node,
-            to = %from,
+            to = from.node.0,
             first = first.0,
             entries = offer.entries.len(),
             "offering entries for the repair of a corrupt log"
@@ -420,8 +416,6 @@ struct DiskHealth {
     now: u64,
     full_since: Option<u64>,
     stalled_ms: u64,
-    /// The time at which the current problem was last logged.
-    logged_at: Option<u64>,
 }
 
 impl DiskHealth {
@@ -441,16 +435,6 @@ impl DiskHealth {
             (None, 0) => DiskStatus { state: DiskState::Ok, for_ms: 0 },
             (None, for_ms) => DiskStatus { state: DiskState::Stalled, for_ms },
         }
-    }
-
-    /// Whether the current problem should be logged now. A positive result restarts the rate
-    /// limit's interval.
-    fn should_log(&mut self) -> bool {
-        let is_due = self.logged_at.is_none_or(|logged_at| self.now - logged_at >= LOG_INTERVAL_MS);
-        if is_due {
-            self.logged_at = Some(self.now);
-        }
-        is_due
     }
 }
 

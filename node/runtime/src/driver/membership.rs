@@ -113,7 +113,7 @@ impl PendingChanges {
         };
         match plan_change(cx, &change, Index(expected_index), &allow, attempt) {
             Ok(ChangePlan::Begin(steps)) => {
-                tracing::info!(node = cx.config.node, ?change, "changing the members");
+                tracing::info!(node = cx.config.node, "{} member {}", verb(&change), change.node());
                 let number = cx.next_request_number();
                 self.submitted.insert(number, requester);
                 // With `Leave::Automatic`, the core leaves the joint configuration once that is
@@ -208,7 +208,7 @@ pub(super) fn readmit_restarted_members(cx: &mut Context) {
     {
         tracing::info!(
             node = cx.config.node,
-            ?change,
+            member = change.node(),
             "readmitting a member that restarted without its log"
         );
         let number = cx.next_request_number();
@@ -237,7 +237,7 @@ fn begin_transfer(cx: &mut Context, to: Option<u64>) -> Result<LeaderResponse, R
         _ => {}
     }
     if to != from {
-        tracing::info!(node = from, to, "transferring leadership, as requested");
+        tracing::info!(node = from, "transferring leadership to member {to}, as requested");
         cx.raft.handle(Event::Transfer { to: NodeId(to) });
     }
     Ok(LeaderResponse::Transferring { from, to })
@@ -355,6 +355,18 @@ fn connected_replacement(cx: &Context, configured: MemberId) -> Option<MemberId>
     peer_status
         .member
         .filter(|member| *member != configured && peer_status.reached != Reachability::Not)
+}
+
+/// Names a change in the log output.
+const fn verb(change: &Change) -> &'static str {
+    match change {
+        Change::Add { .. } => "adding",
+        Change::Promote { .. } => "promoting",
+        Change::Demote { .. } => "demoting",
+        Change::Remove { .. } => "removing",
+        Change::Replace { .. } => "updating or replacing",
+        Change::Readmit { .. } => "readmitting",
+    }
 }
 
 /// Whether the current configuration already reflects the change.

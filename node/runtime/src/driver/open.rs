@@ -147,7 +147,8 @@ pub(super) async fn open(
         unknown_peers,
     };
     let context = ContextParts { config, env, me, boot_id, raft, transport, system, metrics };
-    let driver = Driver::new(context, log, snapshots, applier, access, publisher, (inbound, inbox));
+    let mut driver =
+        Driver::new(context, log, snapshots, applier, access, publisher, (inbound, inbox));
     driver.publish_status(None);
     Ok((driver, handle))
 }
@@ -227,13 +228,16 @@ async fn start_transport(
     Ok((links, access))
 }
 
-/// Logs startup facts that the configuration file does not reveal: that the member waits to be
-/// added, or that the file's member list is outdated.
+/// Logs startup facts that the configuration file does not reveal: that the member waits for a
+/// cluster, or that the file's member list is outdated.
 fn log_start(config: &Config, me: MemberId, configuration: &Configuration) {
     let node = config.node;
     if configuration.is_empty() && config.start == Start::Join {
         let incarnation = IncarnationNumber(me.incarnation.0);
         tracing::info!(node, %incarnation, "waiting to be added to the cluster");
+    }
+    if configuration.is_empty() && config.start == Start::Bootstrap {
+        tracing::info!(node, "waiting for all members to start, to form the cluster");
     }
     let differs_from_file = |members: Vec<Member>| members != config.topology.members;
     if !configuration.is_empty() && topology_members(configuration).is_ok_and(differs_from_file) {

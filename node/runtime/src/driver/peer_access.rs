@@ -316,12 +316,13 @@ impl PeerAccess {
             VouchResult::Known => {}
             VouchResult::Forged(member) => tracing::warn!(
                 node,
-                %from,
-                whose = %member,
-                "ignored a configuration that changes the key of a known member"
+                from = from.node.0,
+                member = %member,
+                "ignored a configuration that changes the key of a known member; no correct \
+                 member sends one, so check the sender"
             ),
             VouchResult::Newer => {
-                tracing::info!(
+                tracing::debug!(
                     node,
                     %from,
                     index = index.0,

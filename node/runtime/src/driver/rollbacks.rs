@@ -215,7 +215,7 @@ impl RollbackDetector {
         if total.is_power_of_two() {
             tracing::warn!(
                 node = cx.config.node,
-                %from,
+                from = from.node.0,
                 kind,
                 total,
                 "a message that contradicts this member's log or term was dropped; if either \
@@ -318,8 +318,11 @@ impl RollbackDetector {
             }
             Ok((status, _)) if status.incarnation.0 == member.incarnation.0 => {
                 let position = LowerBound { term: status.term, index: status.last };
+                let (node, was_ignored) = (cx.config.node, self.rollback_of(member).is_some());
                 if let Some(description) = self.compare(member, position, cx.ticks) {
-                    tracing::error!(node = cx.config.node, %member, "{description}");
+                    tracing::error!(node, "{description}");
+                } else if was_ignored && self.rollback_of(member).is_none() {
+                    tracing::info!(node, "member {} has its acknowledged data again", member.node);
                 }
             }
             _ => self.cancel_check(member),

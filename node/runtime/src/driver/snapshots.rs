@@ -47,6 +47,8 @@ pub(super) struct SnapshotManager {
     save_state: SaveState,
     /// The earliest tick for the next snapshot, after a failed attempt.
     retry_at: u64,
+    /// Whether a failed snapshot has been logged since the last successful one.
+    has_logged_failure: bool,
     /// Chunks from the leader that wait to be written. The Raft core bounds their number.
     incoming: Vec<Chunk>,
     store: StoreJob,
@@ -120,6 +122,7 @@ impl SnapshotManager {
             is_verifying,
             save_state,
             retry_at: 0,
+            has_logged_failure: false,
             incoming,
             store,
             outgoing,
@@ -260,7 +263,12 @@ impl SnapshotManager {
             && error.kind() == ErrorKind::InvalidData
         {
             // No data is lost, because the log still has the entries.
-            tracing::error!(node = cx.config.node, %last, %error, "the log cannot be compacted");
+            if !std::mem::replace(&mut self.has_logged_failure, true) {
+                tracing::error!(
+                    node = cx.config.node,
+                    "the log cannot be compacted: {error}; it grows until a snapshot succeeds"
+                );
+            }
             self.retry_at = cx.ticks + RETRY_UNREADABLE_TICKS;
             return Ok(());
         }
@@ -268,7 +276,13 @@ impl SnapshotManager {
             && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         {
             // The older snapshots and the log are unchanged.
-            tracing::warn!(node = cx.config.node, %last, %error, "no space for a snapshot");
+            if !std::mem::replace(&mut self.has_logged_failure, true) {
+                tracing::warn!(
+                    node = cx.config.node,
+                    "no space for a snapshot: {error}; free disk space, so that the log can be \
+                     compacted"
+                );
+            }
             self.retry_at = cx.ticks + RETRY_TICKS;
             return Ok(());
         }
@@ -279,7 +293,8 @@ impl SnapshotManager {
         if self.index() >= saved.meta.last.index.0 {
             return Ok(());
         }
-        tracing::info!(node = cx.config.node, last = %saved.meta.last, "took a snapshot");
+        self.has_logged_failure = false;
+        tracing::info!(node = cx.config.node, index = last.index.0, "took a snapshot");
         if let Some(older) = self.newest.replace(saved) {
             cx.raft.handle(Event::Compact(older.meta.log_start()));
             // Unmapping a large file is slow, so drop the old snapshot on a disk thread.
@@ -315,7 +330,7 @@ impl SnapshotManager {
         result.map_err(|error| receive_failure(&error))?;
         let store = std::mem::replace(&mut self.store, StoreJob::Idle);
         if let Some(reason) = self.files.take_abort_reason() {
-            tracing::warn!(node = cx.config.node, why = reason, "discarded the leader's snapshot");
+            tracing::warn!(node = cx.config.node, "discarded the leader's snapshot: {reason}");
         }
         // The completed job has either renamed a complete file (`Finishing`) or stored chunks.
         // `stored` below is the number of bytes on disk, or `None` if the transfer was aborted.
@@ -359,8 +374,8 @@ impl SnapshotManager {
                 self.files.take_received().expect("the job has completed the snapshot")
             }
         };
-        let (last, bytes) = (snapshot.meta.last, snapshot.data.len());
-        tracing::info!(node = cx.config.node, %last, bytes, "installing the leader's snapshot");
+        let (index, bytes) = (snapshot.meta.last.index.0, snapshot.data.len());
+        tracing::info!(node = cx.config.node, index, bytes, "installing the leader's snapshot");
         cx.metrics.record_snapshot_install();
         self.newest = Some(snapshot.clone());
         self.corrupt_index = self.files.newest_corrupt();
@@ -381,12 +396,10 @@ impl SnapshotManager {
         offset: u64,
         bytes_max: u64,
     ) {
-        let chunk = self.chunk(to.node, requested, offset, bytes_max);
-        // Log only the start of a transfer, in which the leader offers the follower a snapshot.
-        if requested.is_none() {
-            let last = chunk.meta.last;
-            tracing::info!(node = cx.config.node, %to, %last, "offering a snapshot");
+        if !self.outgoing.contains_key(&to.node) {
+            tracing::info!(node = cx.config.node, "sending a snapshot to member {}", to.node);
         }
+        let chunk = self.chunk(to.node, requested, offset, bytes_max);
         // `chunk.length` is the length of the whole snapshot, so this is the last chunk. Start a
         // background check of the local file's checksum. If the file is corrupt, the follower
         // rejects it every time, so this member must replace it.

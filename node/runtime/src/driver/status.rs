@@ -5,10 +5,11 @@
 //! that reaches any one member can see the whole cluster.
 
 use super::context::Context;
+use super::health_log::HealthLog;
 use super::rollbacks::RollbackDetector;
 use crate::cluster::control::{ControlMessage, Overview};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
-use crate::cluster::members::{IncarnationNumber, Member, Members};
+use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
 use crate::cluster::placement::Placement;
 use crate::cluster::status::{DiskStatus, Extension, LinksStatus, MemberStatus, Role, Status};
 use crate::cluster::topology;
@@ -38,6 +39,20 @@ impl PeerView {
         self.peers.iter().find(|peer| peer.node == node)
     }
 
+    /// Returns the members that are connected in another incarnation than the configured one.
+    /// Members that store their log in memory are left out: they are readmitted automatically.
+    fn wiped_members(&self, cx: &Context) -> Vec<u64> {
+        let configuration = cx.raft.configuration();
+        let is_wiped = |connected: &MemberId| {
+            configuration.member(connected.node).is_some_and(|member| {
+                let is_on_disk = |info: MemberInfo| info.storage == StorageKind::Disk;
+                member.id != *connected && MemberInfo::decode(&member.info).is_ok_and(is_on_disk)
+            })
+        };
+        let connected = self.peers.iter().filter_map(|peer| peer.member);
+        connected.filter(is_wiped).map(|member| member.node.0).collect()
+    }
+
     /// Returns a member's match index and the number of entries by which it lags behind the leader,
     /// if known.
     fn progress(&self, node: NodeId) -> (Option<u64>, Option<u64>) {
@@ -57,6 +72,7 @@ pub(super) struct StatusPublisher {
     status: watch::Sender<Status>,
     /// Wakes the callers that wait for a leader.
     leader_changed: Arc<Notify>,
+    health_log: HealthLog,
 }
 
 /// The values that the driver's other components contribute to the member's status.
@@ -77,7 +93,8 @@ impl StatusPublisher {
         placement: watch::Sender<Placement>,
         leader_changed: Arc<Notify>,
     ) -> Self {
-        Self { overview: Default::default(), placement, status, leader_changed }
+        let health_log = HealthLog::default();
+        Self { overview: Default::default(), placement, status, leader_changed, health_log }
     }
 
     /// Returns another sender for the status, which can report a stop after the driver is gone.
@@ -108,10 +125,10 @@ impl StatusPublisher {
         bytes.into()
     }
 
-    /// Publishes the member's current `Status` to the node's handles, and logs changes of role and
-    /// leader. `stop` is the reason for the stop if the member has stopped.
+    /// Publishes the member's current `Status` to the node's handles, and logs changes of leader
+    /// and peers. `stop` is the reason for the stop if the member has stopped.
     pub(super) fn publish(
-        &self,
+        &mut self,
         cx: &Context,
         rollbacks: &RollbackDetector,
         local: LocalStatus,
@@ -127,20 +144,14 @@ impl StatusPublisher {
             (None, true) => raft_status.role,
         };
         if role != self.status.borrow().role && formed {
-            log_role(cx, role, &raft_status);
+            log_role(cx, self.status.borrow().role(), role, &raft_status);
         }
         let last = raft_status.last.index.0;
         let leader = raft_status.leader.map(|leader| leader.node.0);
-        if let Some(leader) = leader
-            && self.status.borrow().leader != Some(leader)
-        {
+        if leader.is_some() && self.status.borrow().leader != leader {
             cx.metrics.record_leader_change();
-            tracing::info!(
-                node = cx.config.node,
-                term = raft_status.term.0,
-                "member {leader} leads"
-            );
         }
+        let view = self.peer_view(cx, &raft_status);
         cx.metrics.record_dropped(raft_status.dropped);
         let status = Status {
             cluster: cx.config.cluster.clone(),
@@ -153,7 +164,7 @@ impl StatusPublisher {
             commit: raft_status.committed.0,
             applied: local.applied.0,
             last,
-            members: self.member_statuses(cx, rollbacks, &raft_status),
+            members: self.member_statuses(cx, rollbacks, &view),
             links: link_statuses(cx),
             refused: refused_connections(cx, rollbacks),
             secrets: secret_ids(cx),
@@ -168,6 +179,11 @@ impl StatusPublisher {
                 .then(|| format!("{:016x}", public_epoch(epoch_of(cx.raft.configuration())))),
             stopped: stop.map(ToString::to_string),
         };
+        // A stopping member loses its leadership and its peers on purpose.
+        if stop.is_none() && !cx.is_stopping() {
+            let now = millis(cx.config.tick).saturating_mul(cx.ticks);
+            self.health_log.observe(&status, &view.wiped_members(cx), now);
+        }
         let mut has_new_leader = false;
         self.status.send_if_modified(|published| {
             has_new_leader = (published.leader, published.formed) != (status.leader, status.formed);
@@ -239,9 +255,8 @@ impl StatusPublisher {
         &self,
         cx: &Context,
         rollbacks: &RollbackDetector,
-        raft_status: &raft::Status,
+        view: &PeerView,
     ) -> Vec<MemberStatus> {
-        let view = self.peer_view(cx, raft_status);
         for peer in &view.peers {
             if let Some(round_trip) = peer.round_trip {
                 cx.metrics.record_round_trip(peer.node.0, round_trip);
@@ -250,13 +265,13 @@ impl StatusPublisher {
         let configuration = cx.raft.configuration();
         if configuration.is_empty() {
             let status = |member: &topology::Member| {
-                self.member_status(cx, NodeId(member.id), member.into(), &view)
+                self.member_status(cx, NodeId(member.id), member.into(), view)
             };
             return cx.config.topology.members.iter().map(status).collect();
         }
         let status = |(member, _): &(raft::Member, MemberRole)| {
             let info = MemberInfo::decode(&member.info).unwrap_or_default();
-            let status = self.member_status(cx, member.id.node, info, &view);
+            let status = self.member_status(cx, member.id.node, info, view);
             // If the member has lost acknowledged data, report that instead of a connection error.
             let rolled_back = rollbacks.rollback_of(member.id).cloned();
             MemberStatus { last_error: rolled_back.or(status.last_error), ..status }
@@ -380,10 +395,15 @@ fn refused_connections(cx: &Context, rollbacks: &RollbackDetector) -> BTreeMap<S
     refused.chain(others).map(|(reason, count)| (reason.to_owned(), count)).collect()
 }
 
-/// Logs this member's new role, with instructions for the operator if its log has diverged.
-fn log_role(cx: &Context, role: &str, raft_status: &holm_raft_core::Status) {
+/// Logs this member's new role. Only a repair and a divergence concern the operator.
+fn log_role(cx: &Context, previous: Role, role: &str, raft_status: &holm_raft_core::Status) {
     let node = cx.config.node;
-    tracing::info!(node, "{raft_status}");
+    tracing::debug!(node, "{raft_status}");
+    if role == Role::Repairing.name() {
+        tracing::info!(node, "waiting for a leader to resend the entries lost to corruption");
+    } else if previous == Role::Repairing && role != Role::Stopped.name() {
+        tracing::info!(node, "the log is repaired");
+    }
     if role == Role::Diverged.name() {
         tracing::error!(
             node,

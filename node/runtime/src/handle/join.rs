@@ -211,6 +211,7 @@ pub async fn join(
     .map(|request| Zeroizing::new(encode(&request)));
     let deadline = deadline_after(timeout);
     let mut last_error = "no address was given".to_owned();
+    let mut logged_errors = std::collections::BTreeSet::new();
     for address in addresses.iter().cycle() {
         let mut response = Ok(None);
         // A member of an older version refuses the current request format, so fall back to the old
@@ -225,7 +226,7 @@ pub async fn join(
                 break;
             }
         }
-        last_error = match response {
+        let error = match response {
             Err(error) => error.to_string(),
             Ok(None) => format!("{address} runs another version of holm"),
             Ok(Some(JoinResponse::Refused(why))) => return Err(JoinError::Refused { why }),
@@ -238,7 +239,10 @@ pub async fn join(
                 return Ok(());
             }
         };
-        tracing::info!(node = config.node, why = last_error, "not admitted yet");
+        if logged_errors.insert(error.clone()) {
+            tracing::info!(node = config.node, "not admitted yet: {error}");
+        }
+        last_error = error;
         if Instant::now() + RETRY_PAUSE >= deadline {
             break;
         }

@@ -374,7 +374,7 @@ impl<S: StateMachine> Replica<S> {
         if let Err(reason) = checked
             && !std::mem::replace(&mut self.has_logged_reply_error, true)
         {
-            tracing::error!(%index, why = reason, "reply cannot be cached for retries");
+            tracing::error!(%index, "a reply cannot be cached for retries: {reason}");
         }
         encoded.unwrap_or_default()
     }

@@ -159,7 +159,7 @@ async fn bind_listener(
         Ok(listener) => Ok(Some(listener)),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let node = config.node;
-            tracing::warn!(node, "{address} has no address yet ({error}); waiting for it");
+            tracing::warn!(node, "{address} does not resolve ({error}); retrying, check `listen`");
             let network = Arc::clone(&env.network);
             Ok(Some(Box::new(DeferredListener { node, address, network, bound: None })))
         }

@@ -223,7 +223,8 @@ pub(crate) fn open_or_create(
             node,
             segment = torn.segment,
             offset = torn.offset,
-            "truncated a torn tail: a crash interrupted a write that is not known to be durable"
+            "truncated a torn tail: a crash interrupted a write that is not known to be durable; \
+             no action is needed"
         );
     }
     let (commit_hint, recovered) = (CommitHint::for_wal(&wal)?, Some(recovered));

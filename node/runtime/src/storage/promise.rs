@@ -45,7 +45,7 @@ impl PromiseRecord {
                 Ok(_) => recorded.push(promise),
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
                 Err(error) if is_disk_full(&error) => {
-                    tracing::warn!(%error, "no space to record the lease promise");
+                    tracing::warn!(%error, "no space to record the lease promise; free disk space");
                 }
                 Err(error) => return Err(storage_error(error)),
             }

@@ -3,7 +3,7 @@
 use super::{Failure, build_runtime, print};
 use crate::server::file::{self, HttpOptions, HttpOverrides, Overrides, ServeConfig};
 use crate::server::limits;
-use crate::server::log::Log;
+use crate::server::log::{self, Log};
 use crate::server::serve::{ServeError, check, serve};
 use crate::server::signals::Control;
 use clap::Args;
@@ -63,14 +63,20 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     let log = Log::start().map_err(|error| format!("can't start the log thread: {error}"))?;
     log.log_panics();
     let log_writer = log.clone();
+    let filter = log_filter(&log);
+    // The targets are module paths, which matter only to somebody who debugs.
+    let levels = filter.iter().map(|(_, level)| level).chain(filter.default_level());
+    let is_debugging = levels.max() > Some(LevelFilter::INFO);
     let fmt_layer = tracing_subscriber::fmt::layer()
+        .fmt_fields(log::escaped_fields())
+        .with_target(is_debugging)
         .with_writer(move || log_writer.clone())
         .with_ansi(std::io::stderr().is_terminal() && !is_color_disabled());
-    tracing_subscriber::registry().with(fmt_layer).with(log_filter(&log)).init();
+    tracing_subscriber::registry().with(fmt_layer).with(filter).init();
     let exit_code = match run_member(args, &log) {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure { code, message: reason }) => {
-            log.add(super::output::error_line(&reason).as_bytes());
+            log.add_text(&super::output::error_line(&reason));
             ExitCode::from(code)
         }
     };
@@ -147,7 +153,7 @@ fn log_filter(log: &Log) -> Targets {
     };
     if let Some(problem) = problem {
         let hint = "use error, warn, info, debug, trace or off, or TARGET=LEVEL";
-        log.add(format!("holm: HOLM_LOG: {problem}; {hint}\n").as_bytes());
+        log.add_text(&format!("holm: HOLM_LOG: {problem}; {hint}"));
     }
     filter
 }

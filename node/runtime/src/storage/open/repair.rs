@@ -141,8 +141,9 @@ async fn fetch_missing_entries(
         if offer.entries.is_empty() && peers_without_entries.insert(from) {
             tracing::warn!(
                 node,
-                %from,
-                "the peer does not have the corrupt entries, or has compacted them away"
+                "member {} does not have the corrupt entries, or has compacted them away; start \
+                 all members",
+                from.node
             );
         }
         if !accumulate_offer(&mut offers, from, offer, &missing) {
@@ -151,10 +152,16 @@ async fn fetch_missing_entries(
         let offered = offers.remove(&from).expect("the offer was just stored");
         if try_write_offer(&offered, disk)? {
             let entries = offered.entries.len();
-            tracing::info!(node, %from, entries, "repaired the log with the offered entries");
+            tracing::info!(
+                node,
+                from = from.node.0,
+                entries,
+                "repaired the log with the offered entries"
+            );
             return Ok(Repaired::Yes);
         }
-        tracing::warn!(node, %from, "the offered entries could not be verified as the missing ones");
+        let from = from.node.0;
+        tracing::warn!(node, from, "the offered entries could not be verified as the missing ones");
         // The offered entries do not fit the local log. If they are marked as committed, their
         // sender is the leader, so give up the repair: normal replication will replace the rest of
         // the log.
