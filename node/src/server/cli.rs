@@ -118,12 +118,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Members { action, client_args } => block_on(members::run(&client_args, &action)),
         Command::Transfer { args, client_args } => block_on(members::transfer(&client_args, &args)),
         Command::Keys { action, client_args } => block_on(keys::run(&client_args, &action)),
-        Command::Status { cluster: true, output, client_args } => {
-            block_on(status::run_for_cluster(&client_args, output))
-        }
-        Command::Status { cluster: false, output, client_args } => {
-            block_on(status::run(&client_args, output))
-        }
+        Command::Status { args, client_args } => block_on(status::run(&client_args, &args)),
     };
     result.map(|()| ExitCode::SUCCESS)
 }
@@ -247,15 +242,11 @@ enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Show the members with their roles, replication lag and links
+    /// Show the cluster's health, its members and its current problems
     #[command(after_help = status::EXAMPLES)]
     Status {
-        /// Get the status of all members through one endpoint
-        #[arg(long)]
-        cluster: bool,
-        /// Output format
-        #[arg(short, long, value_enum, default_value = "table")]
-        output: Output,
+        #[command(flatten)]
+        args: status::StatusArgs,
         #[command(flatten)]
         client_args: ClientArgs,
     },

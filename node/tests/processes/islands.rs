@@ -68,7 +68,8 @@ async fn hub_and_spokes_form_cluster() {
 async fn check_link_reports(cluster: &Cluster) {
     let status = |form: &str| {
         let mut holm = Command::new(env!("CARGO_BIN_EXE_holm"));
-        holm.args(["status", "--output", form, "--endpoint"]).arg(cluster.endpoint(1).to_string());
+        holm.args(["status", "--verbose", "--output", form, "--endpoint"]);
+        holm.arg(cluster.endpoint(1).to_string());
         let output = holm.output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -76,7 +77,7 @@ async fn check_link_reports(cluster: &Cluster) {
     let table = status("table");
     assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
     for expected in
-        ["1     2   direct ", "1     3   via 2 ", "1        .  =  2", "3        ?  =  ."]
+        ["1     2   direct ", "1     3   via 2 ", "1        .  =  2", "3        2  =  ."]
     {
         assert!(table.lines().any(|line| line.starts_with(expected)), "{expected:?} in:\n{table}");
     }

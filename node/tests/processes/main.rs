@@ -27,4 +27,5 @@ mod resources;
 mod secrets;
 mod security;
 mod sessions;
+mod status;
 mod watching;

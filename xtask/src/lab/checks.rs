@@ -131,7 +131,7 @@ impl<'a> Checks<'a> {
             self.map.routes(cut).into_iter().find(|(_, route)| matches!(route, Route::Via(_)));
         if let Some(((from, _), _)) = relayed {
             println!("     `holm status` at member {from}:");
-            for line in self.members.run_client(from, &["status"])?.lines() {
+            for line in self.members.run_client(from, &["status", "--verbose"])?.lines() {
                 println!("     | {line}");
             }
         }

@@ -1,12 +1,10 @@
-//! The link section of `holm status`: the route from each contacted member to its peers, a
-//! connectivity matrix, link errors, and the secrets in use.
+//! The section that `holm status --verbose` adds: each member's routes to its peers, a connectivity
+//! matrix, the history of link errors, the secrets in use, the key shares and the epochs.
 
-use super::{UNKNOWN, align_columns, append_line};
+use super::diagnosis::name_members;
+use super::text::{UNKNOWN, WIDTH, append_line, append_table, append_wrapped};
 use holm_runtime::cluster::status::{MemberStatus, Status};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The width to which sentences are wrapped, in characters.
-pub(super) const WIDTH: usize = 80;
 
 const COLUMNS: [&str; 7] = ["FROM", "TO", "REACHED", "ROUND TRIP", "SENT", "RECEIVED", "LOST"];
 const CORNER: &str = "FROM\\TO";
@@ -15,8 +13,9 @@ const LEGEND: &str =
 /// The matrix cell on the diagonal, where a member meets itself.
 const SELF: &str = ".";
 
-/// Formats the whole link section. The tables are omitted for a single-member cluster.
-pub(super) fn format_links(statuses: &BTreeMap<u64, &Status>) -> String {
+/// Formats the whole section. `latest` supplies the key shares. The tables are omitted for a
+/// single-member cluster.
+pub(super) fn format_details(statuses: &BTreeMap<u64, &Status>, latest: &Status) -> String {
     let mut text = String::new();
     let ids: BTreeSet<u64> = statuses
         .values()
@@ -35,12 +34,12 @@ pub(super) fn format_links(statuses: &BTreeMap<u64, &Status>) -> String {
         messages.push(format!("member {} refused connections: {reasons}", status.node));
     }
     messages.extend(format_secrets(statuses));
-    if !messages.is_empty() {
-        append_line(&mut text, "");
-    }
+    messages.push(format_key_shares(latest));
+    append_line(&mut text, "");
     for message in messages {
         append_wrapped(&mut text, &message);
     }
+    append_epochs(&mut text, statuses);
     text
 }
 
@@ -72,8 +71,7 @@ fn append_route_table(text: &mut String, statuses: &BTreeMap<u64, &Status>) {
             member.lost.values().sum::<u64>().to_string(),
         ]);
     }
-    append_line(text, "");
-    align_columns(&rows).iter().for_each(|row| append_line(text, row));
+    append_table(text, &rows);
 }
 
 /// Appends the connectivity matrix, split into groups of columns that fit the line width.
@@ -89,8 +87,7 @@ fn append_matrix(text: &mut String, statuses: &BTreeMap<u64, &Status>, ids: &BTr
             let cells = column_ids.iter().map(|to| matrix_cell(statuses, *from, *to));
             rows.push([from.to_string()].into_iter().chain(cells).collect());
         }
-        append_line(text, "");
-        align_columns(&rows).iter().for_each(|row| append_line(text, row));
+        append_table(text, &rows);
     }
     append_line(text, LEGEND);
 }
@@ -126,7 +123,8 @@ fn format_link_errors(from: u64, member: &MemberStatus) -> Option<String> {
     let lost = (!member.lost.is_empty()).then(|| format!("lost {}", format_counts(&member.lost)));
     let error = member.last_error.as_ref().map(|error| format!("last error: {error}"));
     let parts: Vec<_> = lost.into_iter().chain(error).collect();
-    (!parts.is_empty()).then(|| format!("{from} to {}: {}", member.node, parts.join("; ")))
+    (!parts.is_empty())
+        .then(|| format!("{from} to {} since startup: {}", member.node, parts.join("; ")))
 }
 
 fn format_counts(by_reason: &BTreeMap<String, u64>) -> String {
@@ -138,17 +136,16 @@ fn format_counts(by_reason: &BTreeMap<String, u64>) -> String {
 /// Returns one line per distinct set of shared secrets, listing the members that use the set.
 /// Normally all members use the same set.
 fn format_secrets(statuses: &BTreeMap<u64, &Status>) -> Vec<String> {
-    let mut groups: Vec<(&[String], Vec<String>)> = Vec::new();
+    let mut groups: Vec<(&[String], Vec<u64>)> = Vec::new();
     for status in statuses.values() {
-        let node = status.node.to_string();
+        let node = status.node;
         match groups.iter_mut().find(|(secrets, _)| *secrets == status.secrets) {
             Some((_, members)) => members.push(node),
             None => groups.push((&status.secrets, vec![node])),
         }
     }
-    let format_group = |(secrets, members): (&[String], Vec<String>)| {
-        let plural = if members.len() > 1 { "s" } else { "" };
-        let members = format!("member{plural} {}", members.join(", "));
+    let format_group = |(secrets, members): (&[String], Vec<u64>)| {
+        let members = name_members(&members);
         match secrets {
             [] => format!("{members}: links are insecure"),
             [secret] => format!("{members}: links are encrypted, secret {secret}"),
@@ -184,21 +181,32 @@ fn format_micros(us: u64) -> String {
     }
 }
 
-/// Appends a sentence to `text`, wrapped to [`WIDTH`] with indented continuation lines.
-pub(super) fn append_wrapped(text: &mut String, sentence: &str) {
-    let mut row = String::new();
-    for word in sentence.split_whitespace() {
-        if !row.trim().is_empty() && row.chars().count() + 1 + word.chars().count() > WIDTH {
-            append_line(text, &row);
-            // These three spaces and the separator added below indent the next line by four.
-            row = "   ".into();
+/// Appends one line per cluster epoch, listing the members in that epoch. A disaster recovery
+/// changes the epoch, so the lines reveal members left over from before a recovery. Appends nothing
+/// if all epochs are zero, which means that the cluster was never recovered.
+fn append_epochs(text: &mut String, statuses: &BTreeMap<u64, &Status>) {
+    let mut members = BTreeMap::<&str, Vec<u64>>::new();
+    for status in statuses.values() {
+        if let Some(epoch) = &status.epoch {
+            members.entry(epoch).or_default().push(status.node);
         }
-        if !row.is_empty() {
-            row.push(' ');
-        }
-        row.push_str(word);
     }
-    append_line(text, &row);
+    // An epoch is reported as a string of digits.
+    let was_recovered = members.keys().any(|epoch| epoch.bytes().any(|digit| digit != b'0'));
+    for (epoch, members) in members.iter().filter(|_| was_recovered) {
+        append_wrapped(text, &format!("epoch {epoch}: {}", name_members(members)));
+    }
+}
+
+/// Formats the percentage of the key space that rendezvous hashing assigns to each member, rounded
+/// from parts per million to one decimal.
+fn format_key_shares(status: &Status) -> String {
+    let share = |member: &MemberStatus| {
+        let tenths = (member.owns_ppm + 500) / 1_000;
+        format!("{} {}.{} %", member.node, tenths / 10, tenths % 10)
+    };
+    let shares: Vec<String> = status.members.iter().map(share).collect();
+    format!("keys owned by member {}", shares.join(", "))
 }
 
 #[cfg(test)]
@@ -228,15 +236,5 @@ mod tests {
         ] {
             assert_eq!(format_micros(us), expected);
         }
-    }
-
-    #[test]
-    fn wrapping_preserves_all_words() {
-        let words: Vec<String> = (0..60).map(|number| format!("word{number}")).collect();
-        let mut text = String::new();
-        append_wrapped(&mut text, &words.join(" "));
-        assert!(text.lines().count() > 1 && text.lines().all(|line| line.len() <= WIDTH), "{text}");
-        assert!(text.lines().skip(1).all(|line| line.starts_with("    word")), "{text}");
-        assert_eq!(text.split_whitespace().collect::<Vec<_>>(), words);
     }
 }
