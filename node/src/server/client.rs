@@ -2,51 +2,43 @@
 //! [`Client`] sends a request to one [`Endpoint`], or retries across several endpoints until one
 //! responds.
 
-pub use crate::renamed::client::*;
+mod endpoint;
+#[cfg(test)]
+pub(super) mod mock;
+mod retry;
+#[cfg(test)]
+mod tests;
 
-use super::HTTP_PORT;
+pub use crate::renamed::client::*;
+pub use endpoint::Endpoint;
+pub(super) use retry::{Mode, Retry};
+
 use super::http::{IDEMPOTENCY_HEADER, REVISION_HEADER, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
 use crate::web::access::Token;
-use axum::http::header::AUTHORIZATION;
-use axum::http::{HeaderValue, Method, Request, Response, StatusCode};
+use axum::http::header::{AUTHORIZATION, DATE, RETRY_AFTER};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use bytes::Bytes;
-use holm_runtime::cluster::topology::with_port;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{self, connect::HttpConnector};
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::{HttpConnector, capture_connection};
 use hyper_util::rt::TokioExecutor;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::ClientConfig;
-use std::fmt;
-use std::time::{Duration, Instant};
+use serde::Deserialize;
+use std::time::{Duration, Instant, SystemTime};
 
 /// The maximum size of a response body that is buffered in memory, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
-/// The delay before the first retry. The delay doubles with each retry, up to [`RETRY_DELAY_MAX`].
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(25);
-const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
-/// The timeout of one attempt when there are other endpoints to try.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The minimum amount by which the timeout sent to the server is shorter than the client's own, so
-/// that the server's timeout response arrives in time. The margin is a tenth of the client's
-/// timeout, raised to this minimum, and then capped at half of that timeout.
+/// The bounds of the margin by which the timeout sent to the server is shorter than the client's
+/// own. The margin covers the handshakes and a round trip.
 const TIMEOUT_MARGIN_MIN: Duration = Duration::from_millis(200);
+const TIMEOUT_MARGIN_MAX: Duration = Duration::from_secs(3);
+/// The longest timeout and the longest `Retry-After`.
+const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The number of random bytes in a generated idempotency key.
 const KEY_RANDOM_BYTES: usize = 16;
-
-/// The scheme, host and port of a member's HTTP API.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
-    scheme: Scheme,
-    authority: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scheme {
-    Http,
-    Https,
-}
 
 /// A client's credentials and TLS settings.
 #[derive(Clone, Debug, Default)]
@@ -80,6 +72,17 @@ pub struct ClientResponse {
     pub revision: Option<u64>,
     /// The response body.
     pub body: Bytes,
+}
+
+/// The JSON body of a member's error response.
+#[derive(Deserialize)]
+pub(super) struct ErrorBody {
+    pub(super) error: String,
+    pub(super) detail: String,
+    /// The advice on how to fix the error. It is read from the legacy JSON field `mend`, which
+    /// members of all versions send.
+    #[serde(rename = "mend")]
+    pub(super) hint: String,
 }
 
 /// The failure of a request that received no complete response.
@@ -153,20 +156,14 @@ impl Client {
         timeout: Duration,
     ) -> Result<ClientResponse, ClientError> {
         let mut body = Vec::new();
-        let download = self.fetch(endpoint, request, timeout, |chunk| {
-            body.extend_from_slice(chunk);
-            let fits = body.len() <= RESPONSE_BYTES_MAX;
-            fits.then_some(())
-                .ok_or_else(|| format!("the response exceeds {RESPONSE_BYTES_MAX} bytes"))
-        });
-        let download = tokio::time::timeout(timeout, download).await;
-        let mut response = download.unwrap_or_else(|_| Err(timeout_error(endpoint, timeout)))?;
-        // `fetch` streams only the body of a 200 response. For any other status, `response.body` is
-        // already set.
-        if response.status == StatusCode::OK {
-            response.body = body.into();
-        }
-        Ok(response)
+        let http_request = self.build_request(endpoint, request, server_timeout(timeout))?;
+        let start = Instant::now();
+        let head = self.send_head(endpoint, http_request, timeout).await?;
+        let response = head.stream_body(timeout, |chunk| append_limited(&mut body, chunk));
+        let response =
+            tokio::time::timeout(timeout.saturating_sub(start.elapsed()), response).await;
+        let response = response.unwrap_or_else(|_| Err(BodyError::stalled(timeout)));
+        Ok(response.map_err(|error| error.at(endpoint))?.with_streamed_body(body))
     }
 
     /// Sends a request once, and streams the body of a 200 response to `on_chunk`. The body of the
@@ -181,53 +178,60 @@ impl Client {
         endpoint: &Endpoint,
         request: &ClientRequest,
         timeout: Duration,
-        mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
+        on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Result<ClientResponse, ClientError> {
-        let to_error =
-            |problem| ClientError { endpoint: endpoint.clone(), problem, sent: Sent::Perhaps };
-        let on_timeout = |_| timeout_error(endpoint, timeout);
-        let response = tokio::time::timeout(timeout, self.send_head(endpoint, request, timeout));
-        let (parts, mut body) = response.await.map_err(on_timeout)??.into_parts();
-        let mut error_body = Vec::new();
-        while let Some(frame) =
-            tokio::time::timeout(timeout, body.frame()).await.map_err(on_timeout)?
-        {
-            let frame =
-                frame.map_err(|error| to_error(format!("the response was truncated: {error}")))?;
-            // Skip frames without data, such as trailers.
-            let Ok(chunk) = frame.into_data() else { continue };
-            if parts.status == StatusCode::OK {
-                on_chunk(&chunk).map_err(to_error)?;
-            } else if error_body.len() + chunk.len() <= RESPONSE_BYTES_MAX {
-                error_body.extend_from_slice(&chunk);
-            }
-        }
-        let revision = parts.headers.get(REVISION_HEADER);
-        let revision = revision.and_then(|value| value.to_str().ok()?.parse().ok());
-        Ok(ClientResponse { status: parts.status, revision, body: error_body.into() })
+        let http_request = self.build_request(endpoint, request, server_timeout(timeout))?;
+        let head = self.send_head(endpoint, http_request, timeout).await?;
+        head.stream_body(timeout, on_chunk).await.map_err(|error| error.at(endpoint))
     }
 
-    /// Sends a request once and waits for the response head. Adds the `timeout_ms` parameter, the
-    /// idempotency key and the bearer token.
-    async fn send_head(
+    /// Sends the request to the endpoints in rotation, until one gives a final response or
+    /// `timeout` expires. Broken connections, the statuses 408, 429, 502, 503 and 504, and a
+    /// proxy's other server errors are retried, with exponential backoff or after `Retry-After`.
+    /// While one attempt is slow, another is started. A write needs an idempotency key, so that it
+    /// is not applied twice.
+    ///
+    /// When the time runs out, returns the most informative result. If any attempt of a write may
+    /// have taken effect, that is the result of such an attempt.
+    ///
+    /// # Errors
+    /// Fails if the attempt whose result is returned received no response.
+    pub async fn send_with_retries(
+        &self,
+        endpoints: &[Endpoint],
+        request: &ClientRequest,
+        timeout: Duration,
+    ) -> Result<ClientResponse, ClientError> {
+        Retry::new(self, endpoints, request, Mode::Request, timeout).send().await
+    }
+
+    /// Like [`send_with_retries`](Self::send_with_retries) for one endpoint, but fails at once if
+    /// the endpoint is unreachable.
+    pub(super) async fn probe(
         &self,
         endpoint: &Endpoint,
         request: &ClientRequest,
         timeout: Duration,
-    ) -> Result<Response<Incoming>, ClientError> {
-        let to_error = |problem, sent| ClientError { endpoint: endpoint.clone(), problem, sent };
-        if endpoint.scheme == Scheme::Https && !self.has_tls {
-            let problem = "no trusted CA for https://; specify a CA file with --ca";
-            return Err(to_error(problem.into(), Sent::No));
+    ) -> Result<ClientResponse, ClientError> {
+        Retry::new(self, std::slice::from_ref(endpoint), request, Mode::Probe, timeout).send().await
+    }
+
+    /// Builds the HTTP request, with the `timeout_ms` parameter, the idempotency key and the bearer
+    /// token.
+    fn build_request(
+        &self,
+        endpoint: &Endpoint,
+        request: &ClientRequest,
+        server_timeout: Duration,
+    ) -> Result<Request<Full<Bytes>>, ClientError> {
+        let to_error =
+            |problem| ClientError { endpoint: endpoint.clone(), problem, sent: Sent::No };
+        if endpoint.uses_tls() && !self.has_tls {
+            return Err(to_error("no trusted CA for https://; specify a CA file with --ca".into()));
         }
-        // Give the server a shorter timeout, so that its timeout response still arrives in time.
-        let margin = TIMEOUT_MARGIN_MIN.max(timeout / 10).min(timeout / 2);
-        let server_timeout = timeout.saturating_sub(margin);
-        let server_timeout_ms = u64::try_from(server_timeout.as_millis()).unwrap_or(u64::MAX);
-        let server_timeout_ms = server_timeout_ms.clamp(1, TIMEOUT_MS_MAX);
+        let timeout_ms = server_timeout.as_millis().max(1);
         let separator = if request.path.contains('?') { '&' } else { '?' };
-        let uri =
-            format!("{}{}{separator}timeout_ms={server_timeout_ms}", endpoint.url(), request.path);
+        let uri = format!("{}{}{separator}timeout_ms={timeout_ms}", endpoint.url(), request.path);
         let mut builder = Request::builder().method(request.method.clone()).uri(uri);
         if let Some(key) = &request.key {
             builder = builder.header(IDEMPOTENCY_HEADER, key);
@@ -238,67 +242,116 @@ impl Client {
             bearer.set_sensitive(true);
             builder = builder.header(AUTHORIZATION, bearer);
         }
-        let http_request = builder.body(Full::new(request.body.clone()));
-        let http_request = http_request.map_err(|error| to_error(error.to_string(), Sent::No))?;
-        self.http.request(http_request).await.map_err(|error| {
-            let sent = if error.is_connect() { Sent::No } else { Sent::Perhaps };
-            to_error(format_sources(&error), sent)
-        })
+        builder.body(Full::new(request.body.clone())).map_err(|error| to_error(error.to_string()))
     }
 
-    /// Sends the request to the endpoints in rotation, with exponential backoff, until one responds
-    /// with a status other than 503 (unavailable) or 504 (unknown outcome). A write needs an
-    /// idempotency key, so that a retry is not applied twice.
-    ///
-    /// When `timeout` expires, returns the result of the last attempt. However, if any attempt may
-    /// have taken effect (status 504, or no response after sending), returns the result of the
-    /// latest such attempt instead.
-    ///
-    /// # Errors
-    /// Fails if the attempt whose result is returned received no response.
-    pub async fn send_with_retries(
+    /// Sends a request, and waits up to `timeout` for the response head and, unless the status is
+    /// 200, the body.
+    async fn send_head(
         &self,
-        endpoints: &[Endpoint],
-        request: &ClientRequest,
+        endpoint: &Endpoint,
+        mut request: Request<Full<Bytes>>,
         timeout: Duration,
-    ) -> Result<ClientResponse, ClientError> {
-        let start = Instant::now();
-        let mut delay = RETRY_DELAY_MIN;
-        let mut unknown_outcome = None;
-        for endpoint in endpoints.iter().cycle() {
-            let remaining = timeout.saturating_sub(start.elapsed());
-            // With several endpoints, limit each attempt, so that one hung member can't use up the
-            // whole timeout.
-            let attempt_timeout =
-                if endpoints.len() > 1 { remaining.min(ATTEMPT_TIMEOUT) } else { remaining };
-            let result = self.send(endpoint, request, attempt_timeout).await;
-            let is_outcome_unknown = match &result {
-                Ok(response) if !response.is_retryable() => return result,
-                Ok(response) => response.status == StatusCode::GATEWAY_TIMEOUT,
-                Err(error) => error.sent == Sent::Perhaps,
+    ) -> Result<Head, ClientError> {
+        let connection = capture_connection(&mut request);
+        let exchange = async {
+            let response = self.http.request(request).await;
+            let (parts, body) = response.map_err(|error| format_sources(&error))?.into_parts();
+            let (status, retry_after) = (parts.status, parse_retry_after(&parts.headers));
+            let revision = parts.headers.get(REVISION_HEADER);
+            let revision = revision.and_then(|value| value.to_str().ok()?.parse().ok());
+            let (stream, body) = if status == StatusCode::OK {
+                (Some(body), Bytes::new())
+            } else {
+                let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+                (None, body.map_err(truncated)?.to_bytes())
             };
-            if is_outcome_unknown {
-                unknown_outcome = Some(result.clone());
+            Ok(Head { response: ClientResponse { status, revision, body }, retry_after, stream })
+        };
+        let result = tokio::time::timeout(timeout, exchange).await;
+        result.unwrap_or_else(|_| Err(no_response(timeout))).map_err(|problem| {
+            let is_connected = connection.connection_metadata().is_some();
+            let sent = if is_connected { Sent::Perhaps } else { Sent::No };
+            ClientError { endpoint: endpoint.clone(), problem, sent }
+        })
+    }
+}
+
+/// A response whose body may not have been read yet.
+struct Head {
+    response: ClientResponse,
+    retry_after: Option<Duration>,
+    /// The body of a 200 response. Any other body is already in `response`.
+    stream: Option<Incoming>,
+}
+
+/// The reason why a response body was not read completely.
+enum BodyError {
+    /// The connection broke or stalled.
+    Interrupted(String),
+    /// The caller rejected a chunk.
+    Rejected(String),
+}
+
+impl Head {
+    /// Passes the unread body to `on_chunk`, and waits up to `timeout` for each chunk.
+    async fn stream_body(
+        self,
+        timeout: Duration,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
+    ) -> Result<ClientResponse, BodyError> {
+        let Some(mut body) = self.stream else { return Ok(self.response) };
+        let stalled = |_| BodyError::stalled(timeout);
+        while let Some(frame) =
+            tokio::time::timeout(timeout, body.frame()).await.map_err(stalled)?
+        {
+            let frame = frame.map_err(|error| BodyError::Interrupted(truncated(error)))?;
+            // Skip frames without data, such as trailers.
+            if let Some(chunk) = frame.data_ref() {
+                on_chunk(chunk).map_err(BodyError::Rejected)?;
             }
-            if start.elapsed() + delay >= timeout {
-                // A later 503 does not rule out that an earlier attempt took effect.
-                return unknown_outcome.unwrap_or(result);
-            }
-            tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(RETRY_DELAY_MAX);
         }
-        // The loop ends only if `endpoints` is empty, so the error names a placeholder endpoint.
-        let endpoint = Endpoint { scheme: Scheme::Http, authority: "none".into() };
-        let problem = "no endpoint was specified".into();
-        Err(ClientError { endpoint, problem, sent: Sent::No })
+        Ok(self.response)
+    }
+}
+
+impl BodyError {
+    fn stalled(timeout: Duration) -> Self {
+        Self::Interrupted(no_response(timeout))
+    }
+
+    /// Converts the error of a response from `endpoint`.
+    fn at(self, endpoint: &Endpoint) -> ClientError {
+        let (Self::Interrupted(problem) | Self::Rejected(problem)) = self;
+        ClientError { endpoint: endpoint.clone(), problem, sent: Sent::Perhaps }
     }
 }
 
 impl ClientResponse {
-    /// Returns whether a retry may succeed, which is the case for status 503 and 504.
+    /// Returns whether the status is 503 or 504, with which a member invites a retry.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+    }
+
+    /// Returns whether the response is a failure of a member or a proxy that a retry may overcome.
+    pub(super) fn is_transient(&self) -> bool {
+        match self.status.as_u16() {
+            408 | 429 | 502..=504 => true,
+            // Proxies also report a failed upstream with 500, or with statuses of their own.
+            500 | 520.. => self.problem().is_none(),
+            _ => false,
+        }
+    }
+
+    /// Returns the error that a member reports, or `None` for any other body, such as a proxy's.
+    pub(super) fn problem(&self) -> Option<ErrorBody> {
+        self.json()
+    }
+
+    /// Sets the body that was streamed, which happens only for status 200.
+    fn with_streamed_body(self, body: Vec<u8>) -> Self {
+        if self.status == StatusCode::OK { Self { body: body.into(), ..self } } else { self }
     }
 
     /// Returns the `value` field of a counter response.
@@ -318,6 +371,10 @@ impl ClientRequest {
     #[must_use]
     pub fn get(path: impl Into<String>) -> Self {
         Self { method: Method::GET, path: path.into(), key: None, body: Bytes::new() }
+    }
+
+    fn is_write(&self) -> bool {
+        !self.method.is_safe()
     }
 
     /// Builds a request with a random idempotency key, so that the request takes effect at most
@@ -354,41 +411,6 @@ impl ClientRequest {
     }
 }
 
-impl Endpoint {
-    /// Parses `https://HOST:PORT`, `http://HOST:PORT`, `HOST:PORT` or `HOST`. The last two forms
-    /// use `http`.
-    ///
-    /// # Errors
-    /// Returns a description of the problem if the text is not a valid endpoint.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let text = text.trim();
-        let (scheme, authority) = match text.strip_prefix("https://") {
-            Some(authority) => (Scheme::Https, authority),
-            None => (Scheme::Http, text.strip_prefix("http://").unwrap_or(text)),
-        };
-        let authority = authority.strip_suffix('/').unwrap_or(authority);
-        with_port(authority, HTTP_PORT).map(|authority| Self { scheme, authority })
-    }
-
-    /// Returns the endpoint as a URL without a path.
-    fn url(&self) -> String {
-        let scheme = match self.scheme {
-            Scheme::Http => "http",
-            Scheme::Https => "https",
-        };
-        format!("{scheme}://{}", self.authority)
-    }
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.scheme {
-            Scheme::Http => f.write_str(&self.authority),
-            Scheme::Https => f.write_str(&self.url()),
-        }
-    }
-}
-
 /// Generates a random 128-bit idempotency key, in hexadecimal.
 #[must_use]
 pub fn random_key() -> String {
@@ -405,9 +427,39 @@ pub fn percent_encode(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED).to_string()
 }
 
-fn timeout_error(endpoint: &Endpoint, timeout: Duration) -> ClientError {
-    let problem = format!("no response within {timeout:?}");
-    ClientError { endpoint: endpoint.clone(), problem, sent: Sent::Perhaps }
+/// Returns the timeout to send to the server. It is shorter than the client's `timeout`, so that
+/// the server's timeout response still arrives in time.
+fn server_timeout(timeout: Duration) -> Duration {
+    let margin = (timeout / 5).clamp(TIMEOUT_MARGIN_MIN, TIMEOUT_MARGIN_MAX).min(timeout / 2);
+    (timeout - margin).min(Duration::from_millis(TIMEOUT_MS_MAX))
+}
+
+/// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, section 10.2.3). A date
+/// is compared with the response's `Date`, so that the client's clock does not matter.
+fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let delay = text.parse().map(Duration::from_secs).ok().or_else(|| {
+        let date = headers.get(DATE).and_then(|date| date.to_str().ok());
+        let now = date.and_then(|date| httpdate::parse_http_date(date).ok());
+        let retry_at = httpdate::parse_http_date(text).ok()?;
+        retry_at.duration_since(now.unwrap_or_else(SystemTime::now)).ok()
+    });
+    delay.map(|delay| delay.min(WAIT_MAX))
+}
+
+/// Appends a chunk to a buffered response body, and fails if the body is then too large.
+fn append_limited(body: &mut Vec<u8>, chunk: &[u8]) -> Result<(), String> {
+    body.extend_from_slice(chunk);
+    let fits = body.len() <= RESPONSE_BYTES_MAX;
+    fits.then_some(()).ok_or_else(|| format!("the response exceeds {RESPONSE_BYTES_MAX} bytes"))
+}
+
+fn no_response(timeout: Duration) -> String {
+    format!("no response within {timeout:.1?}")
+}
+
+fn truncated(error: impl std::fmt::Display) -> String {
+    format!("the response was truncated: {error}")
 }
 
 /// Joins the messages of an error's sources. hyper's outermost error is only "client error", so
@@ -420,130 +472,4 @@ fn format_sources(error: &dyn std::error::Error) -> String {
         cause = error.source();
     }
     if messages.is_empty() { error.to_string() } else { messages.join(": ") }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use axum::Router;
-    use axum::extract::State;
-    use axum::http::HeaderMap;
-    use std::sync::{Arc, Mutex};
-    use tokio::net::TcpListener;
-
-    /// A mock member that responds with a fixed sequence of statuses, repeating the last one, and
-    /// records the idempotency keys it receives.
-    #[derive(Clone, Default)]
-    struct MockMember {
-        statuses: Vec<StatusCode>,
-        keys: Arc<Mutex<Vec<String>>>,
-    }
-
-    impl MockMember {
-        async fn serve(statuses: &[u16]) -> (Self, Endpoint) {
-            let status = |status: &u16| StatusCode::from_u16(*status).expect("a status");
-            let mock = Self { statuses: statuses.iter().map(status).collect(), ..Self::default() };
-            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-            let address = listener.local_addr().expect("bound").to_string();
-            let router = Router::new().fallback(respond).with_state(mock.clone());
-            tokio::task::spawn(async move { axum::serve(listener, router).await });
-            (mock, Endpoint::parse(&address).expect("sound"))
-        }
-
-        fn keys(&self) -> Vec<String> {
-            self.keys.lock().expect("no test panics with it").clone()
-        }
-    }
-
-    async fn respond(State(mock): State<MockMember>, headers: HeaderMap) -> StatusCode {
-        let key = headers.get(IDEMPOTENCY_HEADER).and_then(|key| key.to_str().ok());
-        let mut keys = mock.keys.lock().expect("no test panics with it");
-        keys.push(key.unwrap_or_default().to_owned());
-        mock.statuses[(keys.len() - 1).min(mock.statuses.len() - 1)]
-    }
-
-    /// Returns an endpoint that refuses connections: its port is bound but not listening.
-    async fn closed_endpoint() -> (tokio::net::TcpSocket, Endpoint) {
-        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
-        socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
-        let address = socket.local_addr().expect("bound").to_string();
-        (socket, Endpoint::parse(&address).expect("sound"))
-    }
-
-    const LONG: Duration = Duration::from_secs(30);
-    const SHORT: Duration = Duration::from_millis(300);
-
-    #[tokio::test]
-    async fn write_retries_with_same_key() {
-        let (mock, endpoint) = MockMember::serve(&[503, 504, 200]).await;
-        let request = ClientRequest::add("n", 1, Some("k".into()));
-        let response = Client::new().send_with_retries(&[endpoint], &request, LONG).await;
-        assert_eq!(response.expect("an answer").status, StatusCode::OK);
-        assert_eq!(mock.keys(), ["k", "k", "k"]);
-    }
-
-    #[tokio::test]
-    async fn rejection_is_not_retried() {
-        let (mock, endpoint) = MockMember::serve(&[409]).await;
-        let request = ClientRequest::add("n", 1, None);
-        let response = Client::new().send_with_retries(&[endpoint], &request, LONG).await;
-        assert_eq!(response.expect("an answer").status, StatusCode::CONFLICT);
-        assert_eq!(mock.keys().len(), 1);
-    }
-
-    #[tokio::test]
-    async fn client_fails_over_to_next_member() {
-        let (_socket, closed) = closed_endpoint().await;
-        let (_, endpoint) = MockMember::serve(&[200]).await;
-        let request = ClientRequest::get("/health");
-        let response =
-            Client::new().send_with_retries(&[closed.clone(), endpoint], &request, LONG).await;
-        assert_eq!(response.expect("an answer").status, StatusCode::OK);
-        let error =
-            Client::new().send(&closed, &request, LONG).await.expect_err("the port is closed");
-        assert_eq!(error.sent, Sent::No);
-    }
-
-    #[tokio::test]
-    async fn outcome_stays_unknown_after_later_503() {
-        let (_, endpoint) = MockMember::serve(&[504, 503]).await;
-        let request = ClientRequest::add("n", 1, Some("k".into()));
-        match Client::new().send_with_retries(&[endpoint], &request, SHORT).await {
-            Ok(response) => assert_eq!(response.status, StatusCode::GATEWAY_TIMEOUT),
-            Err(error) => assert_eq!(error.sent, Sent::Perhaps),
-        }
-    }
-
-    #[test]
-    fn endpoint_parses_url_address_or_host() {
-        for (text, expected) in [
-            ("http://127.0.0.1:7680", "127.0.0.1:7680"),
-            ("http://north/", "north:7680"),
-            ("north:80", "north:80"),
-            ("[::1]", "[::1]:7680"),
-            ("https://north/", "https://north:7680"),
-        ] {
-            assert_eq!(
-                Endpoint::parse(text).map(|endpoint| endpoint.to_string()),
-                Ok(expected.into())
-            );
-        }
-        for text in ["", "https://north/v1", "http://north/v1", "::1", "north:x"] {
-            assert!(Endpoint::parse(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn name_encodes_as_one_path_segment() {
-        assert_eq!(percent_encode("a/b c?ж-_.~"), "a%2Fb%20c%3F%D0%B6-_.~");
-    }
-
-    #[test]
-    fn random_keys_differ_and_are_ascii() {
-        let (one, two) = (random_key(), random_key());
-        assert_ne!(one, two);
-        assert!(
-            one.len() == 2 * KEY_RANDOM_BYTES && one.bytes().all(|byte| byte.is_ascii_graphic())
-        );
-    }
 }

@@ -68,36 +68,20 @@ pub(super) struct InspectArgs {
     file: PathBuf,
 }
 
-/// Runs `holm backup`: tries each endpoint once, until one sends a complete backup.
+/// Runs `holm backup`: downloads a backup, and starts again if the download is interrupted.
 pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     if args.file.exists() {
         let message = format!("{} already exists; choose another path", args.file.display());
         return Err(message.into());
     }
-    let client = args.client_args.client()?;
     let request = ClientRequest::get(format!("/v1/backup{}", consistency_query(args.consistency)));
-    let mut last_error = String::new();
-    for endpoint in &args.client_args.endpoint {
+    let mut attempts = super::client::Download::new(&args.client_args, &request)?;
+    loop {
         let mut download = Download::create(&args.file)?;
-        let response = client
-            .fetch(endpoint, &request, args.client_args.timeout, |chunk| {
-                download.write_chunk(chunk)
-            })
-            .await;
-        let response = match response {
-            Ok(response) => response,
-            Err(error) => {
-                last_error =
-                    format!("{error}; try other members with --endpoint, or a longer --timeout");
-                continue;
-            }
-        };
-        match super::client::check_status(response) {
-            Ok(_) => return download.finish(&args.file),
-            Err(error) => last_error = format!("{endpoint}: {error}"),
+        if attempts.attempt(|chunk| Ok(download.write_chunk(chunk)?)).await? {
+            return download.finish(&args.file);
         }
     }
-    Err(last_error.into())
 }
 
 /// A backup download in progress. The data is verified and written to a temporary file as it

@@ -3,18 +3,22 @@
 
 use super::{Consistency, CounterAction, Endpoint, Failure, Output, print, table_cell};
 use crate::server::client::{
-    Access, Client, ClientRequest, ClientResponse, Sent, percent_encode, random_key,
+    Access, Client, ClientError, ClientRequest, ClientResponse, ErrorBody, Mode, Retry,
+    percent_encode, random_key,
 };
 use crate::server::file::secrets;
-use crate::server::terminal::align_columns;
+use crate::server::http::IDEMPOTENCY_KEY_BYTES_MAX;
+use crate::server::terminal::{align_columns, shell_word};
 use crate::server::tls;
 use crate::server::units::parse_timeout;
 use crate::web::access::Token;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use clap::Args;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 pub(super) const COUNTER_EXAMPLES: &str = "\
@@ -24,17 +28,6 @@ Examples:
   holm counter get orders --consistency local --endpoint north:7680,south:7680
   holm counter list orders/ -o json";
 
-/// The JSON body of an error response from the HTTP API.
-#[derive(Deserialize)]
-struct ErrorBody {
-    error: String,
-    detail: String,
-    /// The advice on how to fix the error. It is read from the legacy JSON field `mend`, which
-    /// members of all versions send.
-    #[serde(rename = "mend")]
-    hint: String,
-}
-
 /// Runs a `holm counter` command.
 pub(super) async fn counter(
     client_args: &ClientArgs,
@@ -42,8 +35,10 @@ pub(super) async fn counter(
 ) -> Result<(), Failure> {
     let request = match action {
         CounterAction::Add { name, by, key } => {
-            key.as_deref().map_or(Ok(()), check_idempotency_key)?;
-            ClientRequest::add(name, *by, Some(key.clone().unwrap_or_else(random_key)))
+            let key = key.as_deref().map(parse_idempotency_key).transpose();
+            let key = key.map_err(|problem| format!("--key is invalid; {problem}"))?;
+            client_args.write_key.get_or_init(|| ("--key", client_args.key_or_default(key)));
+            ClientRequest::add(name, *by, Some(random_key()))
         }
         CounterAction::Get { name, consistency } => ClientRequest::get(format!(
             "/v1/counters/{}{}",
@@ -54,13 +49,6 @@ pub(super) async fn counter(
     };
     let value = send_request(client_args, &request).await?.counter().ok_or(NOT_HOLM_ERROR)?;
     print(format!("{value}\n").as_bytes())
-}
-
-/// Rejects a key that can't be sent in an `Idempotency-Key` header. The server checks its length.
-fn check_idempotency_key(key: &str) -> Result<(), &'static str> {
-    let key = key.trim_matches([' ', '\t']);
-    let is_valid = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_graphic());
-    is_valid.then_some(()).ok_or("--key is invalid; use 1 to 128 visible ASCII characters")
 }
 
 /// One page of the response to `GET /v1/counters`.
@@ -115,17 +103,43 @@ pub(super) async fn send_request(
     client_args: &ClientArgs,
     request: &ClientRequest,
 ) -> Result<ClientResponse, Failure> {
-    let response = client_args
-        .client()?
-        .send_with_retries(&client_args.endpoint, request, client_args.timeout)
-        .await;
-    let response = response.map_err(|error| match (&request.method, error.sent) {
-        (&Method::GET, _) | (_, Sent::No) => {
-            format!("{error}; is a member running there? Specify other members with --endpoint")
+    Ok(check_status(client_args.send(request).await?)?)
+}
+
+/// A streamed download, which restarts from the beginning if it is interrupted.
+pub(super) struct Download<'a> {
+    client_args: &'a ClientArgs,
+    retry: Retry<'a>,
+}
+
+impl<'a> Download<'a> {
+    pub(super) fn new(
+        client_args: &'a ClientArgs,
+        request: &'a ClientRequest,
+    ) -> Result<Self, Failure> {
+        Ok(Self { client_args, retry: client_args.retry(request, Mode::Download)? })
+    }
+
+    /// Streams the response body to `on_chunk`, whose errors are final. Returns whether the body is
+    /// complete. If not, the caller discards the chunks and calls this method again.
+    pub(super) async fn attempt(
+        &mut self,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
+        let mut failure = None;
+        let result = self.retry.fetch(|chunk| {
+            failure = on_chunk(chunk).err();
+            if failure.is_some() { Err(String::new()) } else { Ok(()) }
+        });
+        match (result.await, failure) {
+            (_, Some(failure)) => Err(failure),
+            (None, None) => Ok(false),
+            (Some(result), None) => {
+                check_status(self.client_args.conclude(&self.retry, result, None)?)?;
+                Ok(true)
+            }
         }
-        (_, Sent::Perhaps) => format!("{error}; {UNKNOWN_OUTCOME_HINT}"),
-    })?;
-    Ok(check_status(response)?)
+    }
 }
 
 pub(super) const NOT_HOLM_ERROR: &str = "the response is not from a Holm member";
@@ -133,23 +147,54 @@ pub(super) const NOT_HOLM_ERROR: &str = "the response is not from a Holm member"
 /// Returns the response if its status is 200 or 202. Otherwise returns an error message built from
 /// the JSON body.
 pub(super) fn check_status(response: ClientResponse) -> Result<ClientResponse, String> {
-    match response.status {
-        StatusCode::OK | StatusCode::ACCEPTED => Ok(response),
-        status => Err(match response.json::<ErrorBody>() {
-            Some(ErrorBody { error, detail, .. }) if status == StatusCode::GATEWAY_TIMEOUT => {
-                format!("{error}: {detail}; {UNKNOWN_OUTCOME_HINT}")
-            }
-            Some(ErrorBody { error, detail, hint }) => format!("{error}: {detail}; {hint}"),
-            None => format!("received {status} from a server that is not a Holm member"),
-        }),
+    if matches!(response.status, StatusCode::OK | StatusCode::ACCEPTED) {
+        return Ok(response);
     }
+    let (problem, hint) = describe(&response);
+    Err(format!("{problem}; {hint}"))
 }
 
-/// The hint for a write with an unknown outcome. The server advises a retry with the same
-/// idempotency key, but the CLI's random key is lost when the process exits, so the CLI prints this
-/// hint instead.
-const UNKNOWN_OUTCOME_HINT: &str =
-    "the write may or may not have taken effect: read the value before retrying";
+/// Returns the problem that an error response reports, and a hint.
+fn describe(response: &ClientResponse) -> (String, String) {
+    if let Some(ErrorBody { error, detail, hint }) = response.problem() {
+        return (format!("{error}: {detail}"), hint);
+    }
+    let hint = match response.status {
+        StatusCode::PAYLOAD_TOO_LARGE => "raise the proxy's limit on request bodies",
+        StatusCode::TOO_MANY_REQUESTS => "try again later, or raise the proxy's rate limit",
+        _ if response.is_transient() => "check the proxy and the members behind it",
+        _ => "check the scheme, port and path of --endpoint",
+    };
+    (format!("received {} from a server that is not a Holm member", response.status), hint.into())
+}
+
+/// Returns whether a response settles the outcome of all earlier attempts of a write. That is the
+/// case if a member has looked up the idempotency key, and not if it rejected the token, say.
+fn is_conclusive(response: &ClientResponse) -> bool {
+    let is_state_error = matches!(response.status.as_u16(), 404 | 409 | 412 | 422);
+    response.status.is_success()
+        || is_state_error && response.problem().is_some_and(|body| body.error != "no such route")
+}
+
+/// Returns the hint for a write that may have taken effect. The CLI sends a write without an
+/// idempotency key only if the write is idempotent by itself.
+fn unknown_outcome_hint(write_key: Option<&(&str, String)>) -> String {
+    let repeat = write_key.and_then(|(flag, key)| {
+        // Without `=`, a key that starts with a dash would be taken for a flag.
+        let separator = if key.starts_with('-') { '=' } else { ' ' };
+        Some(format!(" with {flag}{separator}{}", shell_word(key)?))
+    });
+    let repeat = repeat.unwrap_or_default();
+    format!("the write may or may not have taken effect: it is safe to repeat the command{repeat}")
+}
+
+fn parse_idempotency_key(text: &str) -> Result<String, String> {
+    let text = text.trim_matches([' ', '\t']);
+    let is_valid = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let invalid = || format!("use 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters");
+    is_valid.then(|| text.to_owned()).ok_or_else(invalid)
+}
 
 /// Returns the query string that selects a read consistency level. The default level needs none.
 pub(super) fn consistency_query(consistency: Consistency) -> &'static str {
@@ -182,6 +227,9 @@ pub(super) struct ClientArgs {
         default_value = "10s"
     )]
     pub(super) timeout: Duration,
+    /// Makes a write safe to repeat after an unknown outcome [default: random]
+    #[arg(long, global = true, value_name = "KEY", value_parser = parse_idempotency_key)]
+    idempotency_key: Option<String>,
     /// File containing the access token; must be readable only by its owner
     #[arg(long, global = true, env = "HOLM_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -194,15 +242,113 @@ pub(super) struct ClientArgs {
     /// Private key of the client certificate (PEM); must be readable only by its owner
     #[arg(long, global = true, env = "HOLM_CERT_KEY", value_name = "FILE")]
     cert_key: Option<PathBuf>,
+    /// The client, whose connections all requests of the command share.
+    #[arg(skip)]
+    client: OnceLock<Box<Client>>,
+    /// The index of the endpoint that gave the latest response, and gets the next request.
+    #[arg(skip)]
+    preferred_endpoint: AtomicUsize,
+    /// The flag that sets the command's idempotency key, and that key.
+    #[arg(skip)]
+    write_key: OnceLock<(&'static str, String)>,
+    /// The number of requests with an idempotency key so far.
+    #[arg(skip)]
+    writes: AtomicUsize,
 }
 
 const TLS_FLAGS: tls::FileLabels =
     tls::FileLabels { cert: "--cert", key: "--cert-key", ca: "--ca" };
 
 impl ClientArgs {
+    /// Sends a request with retries, and returns the final response, whatever its status. Fails if
+    /// the time runs out, or if the outcome of a write is unknown.
+    ///
+    /// A request's idempotency key is replaced by one that derives from the command's key, so that
+    /// the user can repeat the whole command.
+    pub(super) async fn send(&self, request: &ClientRequest) -> Result<ClientResponse, Failure> {
+        let key = request.key.as_ref().map(|_| self.next_write_key());
+        let request = ClientRequest { key, ..request.clone() };
+        let mut retry = self.retry(&request, Mode::Request)?;
+        let result = retry.send().await;
+        self.conclude(&retry, result, request.key.as_ref().and(self.write_key.get()))
+    }
+
+    /// Like [`send`](Self::send), for a read that the member may hold until a key changes.
+    pub(super) async fn long_poll(
+        &self,
+        request: &ClientRequest,
+    ) -> Result<ClientResponse, Failure> {
+        let mut retry = self.retry(request, Mode::LongPoll)?;
+        let result = retry.send().await;
+        self.conclude(&retry, result, None)
+    }
+
+    fn retry<'a>(&'a self, request: &'a ClientRequest, mode: Mode) -> Result<Retry<'a>, Failure> {
+        let retry = Retry::new(self.client()?, &self.endpoint, request, mode, self.timeout);
+        Ok(retry.starting_at(self.preferred_endpoint.load(Relaxed)))
+    }
+
+    /// Returns a final response and remembers its endpoint, or else explains the failure.
+    /// `write_key` has the flag and the key with which the user can repeat a write.
+    fn conclude(
+        &self,
+        retry: &Retry<'_>,
+        result: Result<ClientResponse, ClientError>,
+        write_key: Option<&(&str, String)>,
+    ) -> Result<ClientResponse, Failure> {
+        let index = retry.endpoint_index();
+        let is_unknown = retry.is_outcome_unknown() && !result.as_ref().is_ok_and(is_conclusive);
+        let (problem, hint) = match result {
+            Ok(response) if !response.is_transient() && !is_unknown => {
+                self.preferred_endpoint.store(index, Relaxed);
+                return Ok(response);
+            }
+            Ok(response) if response.problem().is_some() => describe(&response),
+            Ok(response) => {
+                let (problem, hint) = describe(&response);
+                (format!("{}: {problem}", self.endpoint[index]), hint)
+            }
+            Err(error) => {
+                let hint = "is a member running there? Specify other members with --endpoint";
+                (error.to_string(), hint.to_owned())
+            }
+        };
+        let hint = match retry.retry_after() {
+            _ if is_unknown => unknown_outcome_hint(write_key),
+            Some(delay) if delay >= self.timeout => {
+                format!("{hint} (Retry-After is {} s: use a longer --timeout)", delay.as_secs())
+            }
+            _ => hint,
+        };
+        Err(format!("{problem}; {hint}").into())
+    }
+
+    /// Returns the command's idempotency key for its first write, and `KEY-N` for write `N`.
+    fn next_write_key(&self) -> String {
+        let (_, key) =
+            self.write_key.get_or_init(|| ("--idempotency-key", self.key_or_default(None)));
+        match self.writes.fetch_add(1, Relaxed) {
+            0 => key.clone(),
+            earlier => format!("{key}-{}", earlier + 1),
+        }
+    }
+
+    fn key_or_default(&self, key: Option<String>) -> String {
+        key.or_else(|| self.idempotency_key.clone()).unwrap_or_else(random_key)
+    }
+
+    /// Returns the command's HTTP client, and builds it on first use.
+    pub(super) fn client(&self) -> Result<&Client, Failure> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        let client = Box::new(self.build_client()?);
+        Ok(self.client.get_or_init(|| client))
+    }
+
     /// Builds an HTTP client with the token and TLS files named by the flags. Fails if a file is
     /// invalid or a required companion flag is missing.
-    pub(super) fn client(&self) -> Result<Client, Failure> {
+    fn build_client(&self) -> Result<Client, Failure> {
         let identity = match (&self.cert, &self.cert_key) {
             (Some(cert), Some(key)) => Some((cert.as_path(), key.as_path())),
             (None, None) => None,
@@ -229,3 +375,6 @@ impl ClientArgs {
         token.map(Some).map_err(invalid)
     }
 }
+
+#[cfg(test)]
+mod tests;

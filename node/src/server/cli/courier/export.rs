@@ -4,7 +4,7 @@
 use super::{
     KeyArgs, courier_path, format_contents, format_revisions, pluralize, postcard_request,
 };
-use crate::server::cli::client::{check_status, send_request};
+use crate::server::cli::client::{Download, send_request};
 use crate::server::cli::{ClientArgs, Failure, print};
 use crate::server::client::ClientRequest;
 use crate::server::http::couriers::bundles::decode_frame;
@@ -73,43 +73,36 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ExportArgs) -> Result<(
 }
 
 /// Streams a bundle (the data for an air-gapped remote cluster) from a member into encrypted files.
-/// Tries each endpoint once, until one sends all chunks.
+/// Starts again if the download is interrupted.
 async fn write_bundle(
     client_args: &ClientArgs,
     args: &ExportArgs,
 ) -> Result<WrittenBundle, Failure> {
-    let (key_pair, client, mut directory) =
-        (args.key.read()?, client_args.client()?, Directory(args.folder.clone()));
+    let (key_pair, mut directory) = (args.key.read()?, Directory(args.folder.clone()));
     let request =
         ClientRequest::get(format!("{}/bundle?whole={}", courier_path(&args.name), args.whole));
     let progress = Spinner::for_transfer(format!("exporting for {}", args.name));
-    let mut last_error = String::new();
-    for endpoint in &client_args.endpoint {
+    let mut download = Download::new(client_args, &request)?;
+    loop {
         let writer = Writer::new(&mut directory, &args.name, &key_pair);
         // Without `--part-bytes`, the size limit is `u64::MAX`, so the bundle is a single file.
         let mut writer = writer.with_part_bytes(args.part_bytes.unwrap_or(u64::MAX));
-        let (mut buffer, mut total_bytes, mut write_error) = (BytesMut::new(), 0, None);
-        let response = client.fetch(endpoint, &request, client_args.timeout, |bytes| {
+        let (mut buffer, mut total_bytes) = (BytesMut::new(), 0);
+        let attempt = download.attempt(|bytes| {
             buffer.extend_from_slice(bytes);
             total_bytes += bytes.len() as u64;
             progress.set(total_bytes);
             // The response is a sequence of length-prefixed chunks. `writer` encrypts each complete
             // chunk into the bundle's files.
             while let Some(chunk) = decode_frame(&mut buffer)? {
-                writer.write(&chunk).map_err(|error| write_error.insert(error).to_string())?;
+                writer.write(&chunk)?;
             }
             Ok(())
         });
-        // A local write error is fatal. After an error status (`rejection`) or a network error, try
-        // the next endpoint.
-        last_error = match (response.await.map(check_status), write_error) {
-            (_, Some(error)) => return Err(error.into()),
-            (Ok(Ok(_)), _) => return Ok(writer.finish()?),
-            (Ok(Err(rejection)), _) => rejection,
-            (Err(error), _) => format!("{error}; try other members with --endpoint"),
-        };
+        if attempt.await? {
+            return Ok(writer.finish()?);
+        }
     }
-    Err(last_error.into())
 }
 
 /// Parses the maximum size of one file of a bundle.

@@ -4,7 +4,7 @@
 use super::{CourierList, KeyArgs, format_age, format_prefixes, pluralize, postcard_request};
 use crate::server::cli::client::{NOT_HOLM_ERROR, check_status, fetch_json};
 use crate::server::cli::{ClientArgs, Failure, print};
-use crate::server::client::{Client, ClientRequest};
+use crate::server::client::ClientRequest;
 use crate::server::http::couriers::bundles::ImportChecks;
 use crate::server::http::couriers::{FORK, MAYBE_OLDER, OLD_BUNDLE, OTHER_ORIGIN};
 use crate::server::progress::Spinner;
@@ -56,7 +56,6 @@ impl From<BundleError> for ImportError {
 struct Importer<'a> {
     client_args: &'a ClientArgs,
     args: &'a ImportArgs,
-    client: Client,
     key_pair: KeyPair,
     directory: Directory,
     /// The couriers with at least one imported bundle. The value is a summary line to print at the
@@ -86,11 +85,10 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ImportArgs) -> Result<(
     // A file that the user named explicitly is never skipped.
     bundles.retain(|bundle| bundle.label().from != key_pair.public() || !args.path.is_dir());
     let errors = invalid_files.iter().map(ToString::to_string).collect();
-    let (client, couriers, skipped) = (client_args.client()?, BTreeMap::new(), Vec::new());
+    let (couriers, skipped) = (BTreeMap::new(), Vec::new());
     let mut importer = Importer {
         client_args,
         args,
-        client,
         key_pair,
         directory: directory.clone(),
         couriers,
@@ -180,12 +178,8 @@ impl Importer<'_> {
     ) -> Result<ImportStatus, ImportError> {
         const PATH: &str = "/v1/bundles/pieces";
         let send = async |request: ClientRequest| {
-            let response = self.client.send_with_retries(
-                &self.client_args.endpoint,
-                &request,
-                self.client_args.timeout,
-            );
-            response.await.map_err(|error| ImportError::NoResponse(error.to_string()))
+            let response = self.client_args.send(&request).await;
+            response.map_err(|failure| ImportError::NoResponse(failure.message))
         };
         // `--force` is sent only with the bundle's first chunk.
         let checks = ImportChecks { history, force: self.args.force && chunk.number == 0 };
@@ -206,10 +200,6 @@ impl Importer<'_> {
         };
         let body = response.json::<Value>().unwrap_or_default();
         let field = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
-        // The status was still 503 or 504 when the retries ended, which counts as no response.
-        if response.is_retryable() {
-            return Err(ImportError::NoResponse(field("detail")));
-        }
         let response =
             check_status(response).map_err(|text| ImportError::Rejected(field("error"), text))?;
         response.json().ok_or_else(|| ImportError::NoResponse(NOT_HOLM_ERROR.to_owned()))

@@ -179,7 +179,7 @@ async fn get<T: DeserializeOwned>(
     path: &str,
 ) -> Result<T, String> {
     let client = client_args.client().map_err(|failure| failure.message)?;
-    let response = client.send(endpoint, &ClientRequest::get(path), client_args.timeout).await;
+    let response = client.probe(endpoint, &ClientRequest::get(path), client_args.timeout).await;
     let response = response.map_err(|error| error.problem)?;
     let code = response.status;
     let response = check_status(response).map_err(|error| format!("{code}: {error}"))?;

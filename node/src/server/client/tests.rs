@@ -1,0 +1,116 @@
+//! Tests of the client's retries, against scripted servers.
+
+use super::mock::Reaction::{Disconnect, Freeze, Member, Proxy, RetryAfter, Truncate};
+use super::mock::{BODY, MockServer, closed_endpoint};
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+const SHORT: Duration = Duration::from_secs(1);
+
+fn write() -> ClientRequest {
+    ClientRequest::add("n", 1, Some("k".into()))
+}
+
+async fn send(endpoints: &[&Endpoint], timeout: Duration) -> Result<ClientResponse, ClientError> {
+    let endpoints: Vec<_> = endpoints.iter().copied().cloned().collect();
+    Client::new().send_with_retries(&endpoints, &write(), timeout).await
+}
+
+#[tokio::test]
+async fn transient_failure_retries_same_key() {
+    let statuses = [408, 429, 502, 503, 504];
+    let others = [Proxy(500), Proxy(522), Disconnect, Truncate, RetryAfter("0")];
+    for failure in [statuses.map(Member), statuses.map(Proxy), others].concat() {
+        let mock = MockServer::start(&[failure, Member(200)]).await;
+        let response = send(&[&mock.endpoint], HOUR).await.expect("a response");
+        assert_eq!((response.status.as_u16(), &response.body[..]), (200, BODY.as_bytes()));
+        assert_eq!(mock.keys(), ["k", "k"], "{failure:?}");
+    }
+}
+
+#[tokio::test]
+async fn rejection_is_not_retried() {
+    for rejection in [Member(409), Member(500), Member(507), Proxy(404), Proxy(413)] {
+        let mock = MockServer::start(&[rejection, Member(200)]).await;
+        assert_ne!(send(&[&mock.endpoint], HOUR).await.expect("a response").status, 200);
+        assert_eq!(mock.keys().len(), 1, "{rejection:?}");
+    }
+}
+
+#[tokio::test]
+async fn client_fails_over_to_next_member() {
+    let (_socket, closed) = closed_endpoint();
+    let without_ca = Endpoint::parse(&format!("https://{closed}")).expect("valid");
+    let limited = MockServer::start(&[RetryAfter("600")]).await;
+    let healthy = MockServer::start(&[Proxy(502), Member(200)]).await;
+    let endpoints = [&closed, &without_ca, &limited.endpoint, &healthy.endpoint];
+    assert_eq!(send(&endpoints, HOUR).await.expect("a response").status, 200);
+    assert_eq!(limited.keys().len(), 1, "Retry-After was ignored");
+    assert_eq!(send(&[&without_ca], HOUR).await.expect_err("no CA").sent, Sent::No);
+    let probed = Client::new().probe(&closed, &write(), HOUR).await;
+    assert_eq!(probed.expect_err("the port is closed").sent, Sent::No);
+}
+
+#[tokio::test]
+async fn frozen_member_is_hedged() {
+    let frozen = MockServer::start(&[Freeze]).await;
+    let healthy = MockServer::start(&[Member(200)]).await;
+    let balancer = MockServer::start(&[Freeze, Member(200)]).await;
+    let (pair, single) = ([&frozen.endpoint, &healthy.endpoint], [&balancer.endpoint]);
+    let (one, other) = tokio::join!(send(&pair, SHORT * 3), send(&single, SHORT * 3));
+    assert_eq!(one.expect("a response").status, 200);
+    assert_eq!(other.expect("a response").status, 200);
+}
+
+#[tokio::test]
+async fn retry_after_beyond_timeout_fails() {
+    for delay in ["7200", "18446744073709551615", "Fri, 31 Dec 9999 23:59:59 GMT"] {
+        let mock = MockServer::start(&[RetryAfter(delay), Member(200)]).await;
+        assert_eq!(send(&[&mock.endpoint], HOUR).await.expect("a response").status, 429, "{delay}");
+    }
+}
+
+#[test]
+fn retry_after_date_uses_server_clock() {
+    let parse = |value| {
+        let date = HeaderValue::from_static("Sun, 06 Nov 1994 08:49:37 GMT");
+        let headers = [(DATE, date), (RETRY_AFTER, HeaderValue::from_static(value))];
+        parse_retry_after(&headers.into_iter().collect()).map(|delay| delay.as_secs())
+    };
+    assert_eq!(parse("Sun, 06 Nov 1994 08:49:40 GMT"), Some(3));
+    assert_eq!(parse("Sun, 06 Nov 1994 08:00:00 GMT"), None);
+    assert_eq!([parse("12"), parse("-1"), parse("soon")], [Some(12), None, None]);
+}
+
+#[tokio::test]
+async fn outcome_stays_unknown_after_later_503() {
+    let mock = MockServer::start(&[Member(504), Member(503)]).await;
+    match send(&[&mock.endpoint], SHORT).await {
+        Ok(response) => assert_eq!(response.status, StatusCode::GATEWAY_TIMEOUT),
+        Err(error) => assert_eq!(error.sent, Sent::Perhaps),
+    }
+}
+
+#[tokio::test]
+async fn long_poll_is_short_at_any_timeout() {
+    let mock = MockServer::start(&[Member(200)]).await;
+    let endpoints = [Endpoint::parse(&format!("{}/holm/", mock.endpoint)).expect("valid")];
+    let (client, request) = (Client::new(), ClientRequest::get("/v1/kv"));
+    let mut retry = Retry::new(&client, &endpoints, &request, Mode::LongPoll, HOUR);
+    assert_eq!(retry.hedge_delay(), Duration::from_secs(10));
+    retry.send().await.expect("a response");
+    let head = mock.heads().remove(0);
+    assert!(head.starts_with("GET /holm/v1/kv?timeout_ms=10000 "), "{head}");
+}
+
+#[test]
+fn name_encodes_as_one_path_segment() {
+    assert_eq!(percent_encode("a/b c?ж-_.~"), "a%2Fb%20c%3F%D0%B6-_.~");
+}
+
+#[test]
+fn random_keys_differ_and_are_ascii() {
+    let (one, two) = (random_key(), random_key());
+    assert_ne!(one, two);
+    assert!(one.len() == 2 * KEY_RANDOM_BYTES && one.bytes().all(|byte| byte.is_ascii_graphic()));
+}
