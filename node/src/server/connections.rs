@@ -6,31 +6,38 @@
 //! first other request, hyper takes over the connection. A request head that is malformed or
 //! exceeds a limit never reaches a route, so this module rejects it, with the same JSON body as all
 //! other errors.
+//!
+//! A response after which the member closes the connection always has `Connection: close`.
 
+mod abort;
 mod fast_path;
+mod request_body;
 mod stream;
 
-use super::http::{ClientInfo, Dispatcher, Gate, RepairRoutes};
-use super::limits::{self, HEAD_BYTES_MAX, HEADERS_MAX, Limits, accounting_address};
-use crate::web::response::Problem;
+use super::http::{ClientInfo, Dispatcher, Gate, RepairRoutes, may_long_poll};
+use super::limits::{
+    self, Descriptor, HEAD_BYTES_MAX, HEADERS_MAX, Slot, Slots, accounting_address,
+};
+use crate::web::response::{LimitReached, Problem};
+use abort::{Abort, mark_last};
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::Request;
 use axum::http::StatusCode;
+use axum::response::Response;
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use request_body::RequestBody;
 use rustls::ServerConfig;
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 use stream::{Activity, TimedStream, Timeouts};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -48,6 +55,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of bytes drained from a rejected connection. Draining is needed because
 /// closing a socket with unread data sends a TCP reset, and the client would lose the response.
 const DRAIN_BYTES_MAX: u64 = 64 * 1024;
+/// The time for which the rest of a rejected request body is drained. Many clients send the whole
+/// body before they read the response.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of queued connections that are still accepted when shutdown begins.
+const BACKLOG_MAX: usize = 1024;
 
 /// The state shared by all HTTP connections of a member.
 #[derive(Clone)]
@@ -58,6 +70,20 @@ pub(super) struct HttpServer {
     pub(super) tls: Option<watch::Receiver<Arc<ServerConfig>>>,
     /// Becomes true when the member shuts down.
     pub(super) stop: watch::Receiver<bool>,
+    /// The time for which requests may continue after `stop`, before they are aborted.
+    pub(super) drain_timeout: Duration,
+}
+
+/// The state of the accept loop.
+struct Acceptor {
+    server: HttpServer,
+    slots: Arc<Slots>,
+    rejections: Arc<Semaphore>,
+    /// Each connection task holds a clone, so the channel closes after the last connection.
+    open_guard: mpsc::Sender<Infallible>,
+    lowest_descriptor: usize,
+    count: u64,
+    id_hasher: RandomState,
 }
 
 /// The request handler: the full API of a running member, or the reduced API of a member that is
@@ -74,13 +100,17 @@ impl HttpServer {
     pub(super) async fn serve(self, listener: TcpListener) {
         let thread = std::thread::current();
         tracing::debug!("accepting HTTP on thread {}", thread.name().unwrap_or_default());
-        let slots = Slots::new(self.gate.limits());
-        let rejections = Arc::new(Semaphore::new(REJECTIONS_MAX));
-        let mut failures = 0_u64;
-        // Each connection task holds a sender, so `recv` returns once all connections are closed.
-        let (open_guard, mut all_closed) = mpsc::channel::<Infallible>(1);
-        let mut stop = self.stop.clone();
-        let (mut count, id_hasher) = (0_u64, RandomState::new());
+        let (open_guard, mut all_closed) = mpsc::channel(1);
+        let (mut stop, mut failures) = (self.stop.clone(), 0_u64);
+        let mut acceptor = Acceptor {
+            slots: Slots::new(self.gate.limits()),
+            server: self,
+            rejections: Arc::new(Semaphore::new(REJECTIONS_MAX)),
+            open_guard,
+            lowest_descriptor: usize::MAX,
+            count: 0,
+            id_hasher: RandomState::new(),
+        };
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -103,53 +133,24 @@ impl HttpServer {
                     continue;
                 }
             };
-            // Disable Nagle's algorithm, which could delay a small response until an ACK arrives.
-            // The call fails only on a broken connection, where the first read fails as well.
-            let _ = stream.set_nodelay(true);
-            // Reject the connection if its file descriptor is in the range reserved for the log and
-            // the peer links, or if a connection limit is reached. The error is the limit's name
-            // and the 503 response.
-            let slot = if limits::is_available_for_http(&stream) {
-                slots
-                    .acquire(accounting_address(peer.ip()))
-                    .map_err(|limit| (limit, limit_reached(limit)))
-            } else {
-                Err(("http_connections_max", descriptors_exhausted()))
-            };
-            match slot {
-                Ok(slot) => {
-                    let (server, open_guard) = (self.clone(), open_guard.clone());
-                    count += 1;
-                    // The id is randomized so that it does not collide with those of other members
-                    // or earlier processes.
-                    let connection = id_hasher.hash_one(count);
-                    let caller = ClientInfo { address: peer.ip(), connection };
-                    tokio::task::spawn(async move {
-                        server.handshake(stream, caller).await;
-                        drop((slot, open_guard));
-                    });
-                }
-                Err((limit, problem)) => {
-                    self.gate.count_rejection(limit);
-                    let permit = Arc::clone(&rejections).try_acquire_owned();
-                    // A TLS client could not read a plaintext response, so its connection is just
-                    // closed.
-                    if let (Ok(permit), None) = (permit, &self.tls) {
-                        tokio::task::spawn(async move {
-                            close(stream, Some(problem)).await;
-                            drop(permit);
-                        });
-                    }
-                }
+            acceptor.admit(stream, peer.ip());
+        }
+        // Closing the listener would reset the queued connections, whose requests are already sent.
+        if let Ok(listener) = listener.into_std() {
+            let queued = std::iter::from_fn(|| listener.accept().ok());
+            for (stream, peer) in queued.take(BACKLOG_MAX) {
+                let stream =
+                    stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream));
+                stream.into_iter().for_each(|stream| acceptor.admit(stream, peer.ip()));
             }
         }
-        drop((listener, open_guard));
+        drop(acceptor);
         all_closed.recv().await;
     }
 
     /// Performs the TLS handshake, if TLS is enabled, and then serves the connection.
-    async fn handshake(mut self, stream: TcpStream, caller: ClientInfo) {
-        let Some(tls) = &self.tls else { return self.serve_connection(stream, caller).await };
+    async fn handshake(mut self, stream: TcpStream, caller: ClientInfo, slot: Arc<Slot>) {
+        let Some(tls) = &self.tls else { return self.serve_connection(stream, caller, slot).await };
         let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
         let handshake =
             tokio::time::timeout(self.gate.limits().header_timeout, acceptor.accept(stream));
@@ -158,13 +159,63 @@ impl HttpServer {
             _ = self.stop.wait_for(|stop| *stop) => return,
         };
         match accepted {
-            Ok(Ok(stream)) => self.serve_connection(stream, caller).await,
+            Ok(Ok(stream)) => self.serve_connection(stream, caller, slot).await,
             Ok(Err(error)) => {
                 tracing::debug!(from = %caller.address, "http: TLS handshake failed: {error}")
             }
             Err(_) => self.gate.count_rejection("http_header_timeout_ms"),
         }
     }
+}
+
+impl Acceptor {
+    /// Serves a new connection in its own task, or rejects the connection if a limit is reached.
+    fn admit(&mut self, stream: TcpStream, address: IpAddr) {
+        // Disable Nagle's algorithm, which could delay a small response until an ACK arrives.
+        // The call fails only on a broken connection, where the first read fails as well.
+        let _ = stream.set_nodelay(true);
+        // The error is the limit's name and the 503 response.
+        let slot = match limits::classify_descriptor(&stream, &mut self.lowest_descriptor) {
+            Descriptor::Reserved => Err(("http_connections_max", descriptors_exhausted())),
+            descriptor => (self.slots.acquire(accounting_address(address), descriptor))
+                .map_err(|limit| (limit, limit_reached(limit))),
+        };
+        match slot {
+            Ok(slot) => {
+                let (server, open_guard) = (self.server.clone(), self.open_guard.clone());
+                self.count += 1;
+                // The id is randomized so that it does not collide with those of other members or
+                // earlier processes.
+                let connection = self.id_hasher.hash_one(self.count);
+                tokio::task::spawn(async move {
+                    server.handshake(stream, ClientInfo { address, connection }, slot).await;
+                    drop(open_guard);
+                });
+            }
+            Err((limit, problem)) => {
+                self.server.gate.count_rejection(limit);
+                let permit = Arc::clone(&self.rejections).try_acquire_owned();
+                // A TLS client could not read a plaintext response, so its connection is just
+                // closed.
+                if let (Ok(permit), None) = (permit, &self.server.tls) {
+                    tokio::task::spawn(async move {
+                        close(stream, Some(problem)).await;
+                        drop(permit);
+                    });
+                }
+            }
+        }
+    }
+}
+
+/// Completes when the server is told to stop, or its owner is dropped.
+async fn stopping(stop: &mut watch::Receiver<bool>) {
+    drop(stop.wait_for(|stop| *stop).await);
+}
+
+/// Returns whether [`stopping`] has completed or would complete.
+fn is_stopping(stop: &watch::Receiver<bool>) -> bool {
+    *stop.borrow() || stop.has_changed().is_err()
 }
 
 /// Closes a connection. If `rejection` is set, first sends that error response and drains the
@@ -204,7 +255,7 @@ fn limit_reached(limit: &'static str) -> Problem {
 
 impl HttpServer {
     /// Serves one connection until it closes, and counts any limit that the connection exceeded.
-    async fn serve_connection<I>(mut self, io: I, caller: ClientInfo)
+    async fn serve_connection<I>(mut self, io: I, caller: ClientInfo, slot: Arc<Slot>)
     where
         I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -221,7 +272,7 @@ impl HttpServer {
         // bytes that it has not processed, and hyper takes over.
         if let Some(unread) = self.serve_fast_path(&mut stream, caller).await {
             stream.unread = unread.into();
-            (stream, error) = Box::pin(self.serve_with_hyper(stream, caller)).await;
+            (stream, error) = Box::pin(self.serve_with_hyper(stream, caller, &slot)).await;
         }
         let problem = state.closing_error(error.as_ref());
         if let Some(limit) = problem.as_ref().and_then(Problem::limit) {
@@ -230,52 +281,59 @@ impl HttpServer {
         if state.write_timed_out.load(Relaxed) {
             self.gate.count_rejection("http_body_timeout_ms");
         }
-        close(stream.io, problem).await;
+        close(&mut stream.io, problem).await;
+        if state.has_unread_body.load(Relaxed) {
+            let mut sink = tokio::io::sink();
+            let drain = tokio::io::copy(&mut stream.io, &mut sink);
+            let shutdown = async {
+                stopping(&mut self.stop).await;
+                tokio::time::sleep(CLOSE_TIMEOUT / 4).await;
+            };
+            tokio::select! {
+                _ = tokio::time::timeout(LINGER_TIMEOUT, drain) => {}
+                () = shutdown => {}
+            }
+        }
     }
 
     /// Serves the remaining requests of a connection with hyper. Returns the stream and hyper's
     /// error, if any, so that the caller can send an error response.
     async fn serve_with_hyper<I>(
-        &mut self,
+        &self,
         stream: TimedStream<I>,
         caller: ClientInfo,
+        slot: &Arc<Slot>,
     ) -> (TimedStream<I>, Option<hyper::Error>)
     where
         I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let state = Arc::clone(&stream.state);
-        let (http, activity, requests_before) =
-            (self.http.clone(), Arc::clone(&state), state.requests.load(Relaxed));
-        let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-            activity.start_request();
-            request.extensions_mut().insert(caller);
-            let request: Request = request.map(Body::new);
-            let mut response = match &http {
-                Routes::Member(http) => http.dispatch(request),
-                Routes::Repairing(http) => Box::pin(std::future::ready(http.respond(&request))),
-            };
-            let state = Arc::clone(&activity);
-            poll_fn(move |cx| {
-                let response = ready!(response.as_mut().poll(cx));
-                let body = |inner| ResponseBody { inner, state: Arc::clone(&state) };
-                Poll::Ready(Ok::<_, Infallible>(response.map(body)))
-            })
-        });
+        let requests_before = state.requests.load(Relaxed);
+        let service = service_fn(|request| Box::pin(self.respond(request, caller, slot, &state)));
         let mut connection = http1::Builder::new()
             // hyper's timeout can't distinguish a slow request head from an idle connection, so
             // `TimedStream` enforces both timeouts.
             .header_read_timeout(None)
+            // `TimedStream` notices a half-closed connection, and `Abort` limits its lifetime.
+            .half_close(true)
             .max_buf_size(HEAD_BYTES_MAX)
             // `HEADERS_MAX` equals hyper's default. Setting the limit explicitly would slow down
             // every request.
             .serve_connection(TokioIo::new(stream), service);
-        let mut is_stopping = false;
+        let (mut stop, mut drain) = (self.stop.clone(), self.stop.clone());
+        let input_closed = async {
+            state.input_closed.notified().await;
+            slot.close_input();
+        };
+        let mut abort = pin!(Abort::wait(stopping(&mut drain), self.drain_timeout, input_closed));
+        let mut is_draining = false;
         let result = loop {
             tokio::select! {
+                biased;
                 result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => break result,
                 // On shutdown, let hyper finish the current request and then close the connection.
-                _ = self.stop.wait_for(|stop| *stop), if !is_stopping => {
-                    is_stopping = true;
+                () = stopping(&mut stop), if !is_draining => {
+                    is_draining = true;
                     Pin::new(&mut connection).graceful_shutdown();
                     // If hyper has not seen a request yet, its graceful shutdown would wait for
                     // one.
@@ -283,9 +341,58 @@ impl HttpServer {
                         break Ok(());
                     }
                 }
+                // The next poll of the connection makes the pending request respond.
+                abort = &mut abort, if state.abort.get().is_none() => {
+                    state.abort.get_or_init(|| abort);
+                }
             }
         };
         (connection.into_parts().io.into_inner(), result.err())
+    }
+
+    /// Handles one request for hyper.
+    fn respond(
+        &self,
+        request: hyper::Request<Incoming>,
+        caller: ClientInfo,
+        slot: &Arc<Slot>,
+        state: &Arc<Activity>,
+    ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<> {
+        state.start_request();
+        let (mut request, body) = RequestBody::share(request);
+        request.extensions_mut().insert(caller);
+        if may_long_poll(&request) {
+            request.extensions_mut().insert(Arc::clone(slot));
+        }
+        let (method, state, stop) =
+            (request.method().clone(), Arc::clone(state), self.stop.clone());
+        let mut handler = match &self.http {
+            Routes::Member(http) => http.dispatch(request),
+            Routes::Repairing(http) => Box::pin(std::future::ready(http.respond(&request))),
+        };
+        async move {
+            let mut response = poll_fn(|cx| match (handler.as_mut().poll(cx), state.abort.get()) {
+                (Poll::Pending, Some(abort)) => Poll::Ready(abort.response(&method)),
+                (response, _) => response,
+            })
+            .await;
+            drop(handler);
+            let is_body_read = match body {
+                Some(body) => body.finish().await,
+                None => true,
+            };
+            state.has_unread_body.store(!is_body_read, Relaxed);
+            // A rejected watcher must not keep one of the connections that are left for writes.
+            let is_excess_watcher = matches!(
+                response.extensions().get(),
+                Some(LimitReached("http_waiting_requests_max"))
+            );
+            let is_too_slow = response.status() == StatusCode::REQUEST_TIMEOUT;
+            if !is_body_read || is_excess_watcher || is_too_slow || is_stopping(&stop) {
+                mark_last(&mut response);
+            }
+            Ok(response.map(|inner| ResponseBody { inner, state }))
+        }
     }
 }
 
@@ -360,64 +467,6 @@ impl HttpBody for ResponseBody {
     }
 }
 
-#[derive(Debug)]
-struct Slots {
-    total_max: usize,
-    per_address_max: usize,
-    counts: Mutex<SlotCounts>,
-}
-
-#[derive(Debug, Default)]
-struct SlotCounts {
-    total: usize,
-    by_address: BTreeMap<IpAddr, usize>,
-}
-
-/// A permit for one open connection. Dropping the permit releases it.
-#[derive(Debug)]
-struct Slot {
-    slots: Arc<Slots>,
-    address: IpAddr,
-}
-
-impl Slots {
-    fn new(limits: &Limits) -> Arc<Self> {
-        Arc::new(Self {
-            total_max: limits.connections_max,
-            per_address_max: limits.connections_per_address_max,
-            counts: Mutex::default(),
-        })
-    }
-
-    /// Acquires a connection permit for `address`, or returns the name of the limit that is
-    /// reached.
-    fn acquire(self: &Arc<Self>, address: IpAddr) -> Result<Slot, &'static str> {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        if counts.total >= self.total_max {
-            return Err("http_connections_max");
-        }
-        let address_count = counts.by_address.entry(address).or_default();
-        if *address_count >= self.per_address_max {
-            return Err("http_connections_per_address_max");
-        }
-        *address_count += 1;
-        counts.total += 1;
-        Ok(Slot { slots: Arc::clone(self), address })
-    }
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        let mut counts = self.slots.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        counts.total -= 1;
-        let Some(address_count) = counts.by_address.get_mut(&self.address) else { return };
-        *address_count -= 1;
-        if *address_count == 0 {
-            counts.by_address.remove(&self.address);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::stream::{TimedStream, Timeouts};
@@ -454,7 +503,13 @@ mod tests {
             let http = Dispatcher::new(Arc::clone(&gate), node.clone());
             let http = super::Routes::Member(http);
             Self {
-                server: HttpServer { http, gate, tls: None, stop: stop.subscribe() },
+                server: HttpServer {
+                    http,
+                    gate,
+                    tls: None,
+                    stop: stop.subscribe(),
+                    drain_timeout: Duration::from_millis(50),
+                },
                 node,
                 stop,
             }
@@ -468,7 +523,9 @@ mod tests {
         async fn send(&self, bytes: &[u8]) -> DuplexStream {
             let (mut client, io) = duplex(1 << 20);
             client.write_all(bytes).await.expect("there is space");
-            tokio::spawn(self.server.clone().serve_connection(io, CALLER));
+            let slot =
+                Slots::new(&Limits::default()).acquire(CALLER.address, Descriptor::Plentiful);
+            tokio::spawn(self.server.clone().serve_connection(io, CALLER, slot.expect("free")));
             client
         }
 
@@ -581,26 +638,91 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn disconnect_cancels_request() {
-        let member = Member::open(Start::Join, Gate::default()).await;
-        let mut client = member.send(PUT.as_bytes()).await;
-        member.wait_for_proposal().await;
-        client.shutdown().await.expect("in memory");
-        assert_eq!(read_responses(client).await, "");
+    /// Returns the last of the responses on a connection.
+    async fn last_response(client: DuplexStream) -> String {
+        let responses = read_responses(client).await;
+        responses.rsplit("HTTP/1.1 ").next().unwrap_or_default().to_owned()
+    }
+
+    fn assert_last(response: &str, status: &str) {
+        assert!(response.starts_with(status), "{response}");
+        assert!(response.contains("\r\nconnection: close\r\n"), "{response}");
     }
 
     #[tokio::test]
-    async fn shutdown_closes_idle_and_drains_active() {
+    async fn half_closed_client_gets_response() {
+        let member = Member::open_leader().await;
+        for first in ["", LIVE] {
+            let request = format!("{first}POST /v1/counters/n HTTP/1.1\r\nhost: h\r\n\r\n");
+            let mut client = member.send(request.as_bytes()).await;
+            client.shutdown().await.expect("in memory");
+            let response = last_response(client).await;
+            assert!(response.starts_with("200") && response.contains("value"), "{response}");
+        }
+    }
+
+    #[tokio::test]
+    async fn half_close_ends_long_poll() {
+        let member = Member::open_leader().await;
+        let list = LAST.replace("/health/live", "/v1/kv");
+        let list = last_response(member.send(list.as_bytes()).await).await;
+        let since = list.split("\"since\":\"").nth(1).and_then(|rest| rest.split('"').next());
+        let path = format!("/v1/kv?timeout_ms=60000&since={}", since.expect(&list));
+        let mut client = member.send(LIVE.replace("/health/live", &path).as_bytes()).await;
+        client.shutdown().await.expect("in memory");
+        let response = last_response(client).await;
+        assert!(response.starts_with("503") && response.contains("long poll"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn shutdown_responds_to_waiting_requests() {
         let member = Member::open(Start::Join, Gate::default()).await;
-        let (idle, open) = (member.send(b"").await, member.send(PUT.repeat(2).as_bytes()).await);
+        let mut waiting = Vec::new();
+        for (line, status) in [
+            ("PUT /v1/kv/a", "504"),
+            ("GET /v1/kv/a", "503"),
+            ("DELETE /v1/kv/a", "504"),
+            ("PUT /v1/claims/a", "504"),
+            ("GET /v1/members", "503"),
+        ] {
+            let request = format!("{line}?timeout_ms=60000 HTTP/1.1\r\nhost: h\r\n\r\n");
+            waiting.push((member.send(request.repeat(2).as_bytes()).await, status));
+        }
+        waiting.push((member.send(&PUT.as_bytes()[..PUT.len() - 1]).await, "504"));
+        let idle = member.send(b"").await;
         member.wait_for_proposal().await;
         member.stop.send_replace(true);
         assert_eq!(read_responses(idle).await, "");
-        member.node.shutdown().await;
-        let response = read_responses(open).await;
-        assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "{response}");
-        assert!(response.contains("\r\nconnection: close\r\n"), "{response}");
+        for (client, status) in waiting {
+            let response = read_responses(client).await;
+            assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "{response}");
+            assert_last(&response, &format!("HTTP/1.1 {status}"));
+        }
+    }
+
+    #[tokio::test]
+    async fn rejected_body_is_drained_or_closes() {
+        let member = Member::open_leader().await;
+        let head = |headers: &str| format!("PUT /v1/kv/a HTTP/1.1\r\nhost: h\r\n{headers}\r\n\r\n");
+        for (headers, status) in [
+            ("origin: http://elsewhere\r\ncontent-length: 5", "403"),
+            ("expect: 100-continue\r\ncontent-length: 2000000000", "413"),
+            ("transfer-encoding: gzip, chunked", "501"),
+        ] {
+            let response = read_responses(member.send(head(headers).as_bytes()).await).await;
+            assert_last(&response, &format!("HTTP/1.1 {status}"));
+        }
+        // The client reads only after it has sent more than the connection can buffer.
+        let mut client = member.send(head("content-length: 4000000").as_bytes()).await;
+        client.write_all(&vec![0; 4_000_000]).await.expect("the member drains the body");
+        assert_last(&last_response(client).await, "413");
+        for first in ["", LIVE] {
+            let compressed = head("content-encoding: gzip\r\ncontent-length: 1");
+            let client = member.send(format!("{first}{compressed}x{LAST}").as_bytes()).await;
+            let responses = read_responses(client).await;
+            let (_, rest) = responses.split_once("HTTP/1.1 415").expect(&responses);
+            assert!(rest.contains("HTTP/1.1 200"), "{responses}");
+        }
     }
 
     #[tokio::test]
@@ -616,24 +738,5 @@ mod tests {
         client.read_u8().await.expect("an answer");
         client.write_all(&PUT.as_bytes()[..20]).await.expect("there is space");
         assert!(read_responses(client).await.contains("http_header_timeout_ms"));
-    }
-
-    #[test]
-    fn slot_over_limit_names_the_limit() {
-        let limits =
-            Limits { connections_max: 3, connections_per_address_max: 2, ..Limits::default() };
-        let slots = Slots::new(&limits);
-        let [one, other] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
-        let acquire = |address| slots.acquire(address).map_err(str::to_owned);
-        let first = acquire(one).expect("below the limit");
-        let second = acquire(one).expect("below the limit");
-        assert_eq!(acquire(one).expect_err("two"), "http_connections_per_address_max");
-        let third = acquire(other).expect("below the limit");
-        assert_eq!(acquire(other).expect_err("three"), "http_connections_max");
-        drop(first);
-        let fourth = acquire(other).expect("a slot was released");
-        drop((second, third, fourth));
-        assert_eq!(slots.counts.lock().expect("whole").by_address.len(), 0);
-        acquire(one).expect("below the limit");
     }
 }

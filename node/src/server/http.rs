@@ -45,6 +45,7 @@ use holm_runtime::handle::Node;
 use holm_runtime::handle::read::{ReadOptions, ReadResult};
 use holm_runtime::store::Store;
 use input::Query;
+pub(in crate::server) use long_polls::may_long_poll;
 use metrics::HttpMetrics;
 pub(in crate::server) use monitoring::RepairRoutes;
 use openapi::document;
@@ -128,7 +129,7 @@ fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
         ("/health/ready", get(monitoring::ready)),
         ("/metrics", get(monitoring::metrics)),
         ("/openapi.json", get(monitoring::openapi)),
-        ("/", get(page::index)),
+        ("/", get(page::index).options(monitoring::ready_without_details)),
         ("/page.css", get(page::style)),
         ("/page.js", get(page::script)),
         ("/cluster.js", get(page::cluster)),

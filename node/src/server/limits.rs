@@ -5,6 +5,10 @@
 //! The module also raises the limit on open files, and reserves file descriptors for the log,
 //! snapshots and peer links, so that HTTP connections cannot exhaust them.
 
+mod slots;
+
+pub(super) use slots::{LongPollPermit, Slot, Slots};
+
 #[cfg(unix)]
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeMap;
@@ -75,7 +79,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             connections_max: 1024,
-            connections_per_address_max: 512,
+            connections_per_address_max: 768,
             requests_per_second: None,
             header_timeout: Duration::from_secs(10),
             body_timeout: Duration::from_secs(30),
@@ -165,17 +169,38 @@ pub(super) fn raise_open_files_limit() {
     }
 }
 
-/// Returns whether an accepted connection may be served, which requires its file descriptor to be
-/// below the range reserved for the log, snapshots and peer links. The kernel always assigns the
-/// lowest free descriptor, so closing connections with higher descriptors keeps the reserved range
-/// free, regardless of the number of clients.
+/// The position of a connection's file descriptor in the range that the process may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(windows, allow(dead_code))]
+pub(super) enum Descriptor {
+    /// The connection may be used for any request.
+    Plentiful,
+    /// The descriptor is in the last quarter of those for HTTP, which long polls must not occupy.
+    Scarce,
+    /// The descriptor is reserved for the log, snapshots and peer links.
+    Reserved,
+}
+
+/// Classifies the descriptor of an accepted connection. The kernel always assigns the lowest free
+/// descriptor, so closing connections with higher descriptors keeps the upper ranges free,
+/// regardless of the number of clients. `lowest` tracks the lowest descriptor of any connection so
+/// far: those below it belong to the rest of the process.
 #[cfg(unix)]
-pub(super) fn is_available_for_http(connection: &TcpStream) -> bool {
+pub(super) fn classify_descriptor(connection: &TcpStream, lowest: &mut usize) -> Descriptor {
     use std::os::fd::AsRawFd;
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     // Reserve the highest descriptors, but never more than half of them.
     let reserved_start = limit - RESERVED_DESCRIPTORS.min(limit / 2);
-    u64::try_from(connection.as_raw_fd()).is_ok_and(|fd| fd < reserved_start)
+    let reserved_start = usize::try_from(reserved_start).unwrap_or(usize::MAX);
+    let descriptor = usize::try_from(connection.as_raw_fd()).unwrap_or(usize::MAX);
+    *lowest = descriptor.min(*lowest);
+    if descriptor >= reserved_start {
+        Descriptor::Reserved
+    } else if descriptor - *lowest >= slots::long_poll_share(reserved_start - *lowest) {
+        Descriptor::Scarce
+    } else {
+        Descriptor::Plentiful
+    }
 }
 
 /// Does nothing: Windows has no limit on open files to raise.
@@ -183,8 +208,8 @@ pub(super) fn is_available_for_http(connection: &TcpStream) -> bool {
 pub(super) fn raise_open_files_limit() {}
 
 #[cfg(windows)]
-pub(super) fn is_available_for_http(_: &TcpStream) -> bool {
-    true
+pub(super) fn classify_descriptor(_: &TcpStream, _: &mut usize) -> Descriptor {
+    Descriptor::Plentiful
 }
 
 #[cfg(test)]

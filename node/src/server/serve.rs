@@ -12,7 +12,7 @@ use super::connections::{HttpServer, Routes};
 use super::file::{HttpOptions, ServeConfig, Serving, Storage, secrets};
 use super::http::{Dispatcher, Gate, Guarded, RepairRoutes};
 use super::member_thread::{MemberThread, ThreadLayout};
-use super::signals::{Control, drain_timeout};
+use super::signals::{ABORT_TIMEOUT, Control, drain_timeout};
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::config::environment::Environment;
@@ -74,7 +74,7 @@ pub(super) async fn serve(
         .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
     let config = config.into_config(start);
     // Reserve two election timeouts of the shutdown for the leadership transfer.
-    let drain_limit = drain_timeout(config.tick * config.election_ticks.saturating_mul(2));
+    let drain_timeout = drain_timeout(config.tick * config.election_ticks.saturating_mul(2));
     // `Guarded::No` means that no client certificate is required.
     let is_unauthenticated = serving.tokens.is_empty() && serving.guarded == Guarded::No;
     let gate = Gate::new(serving.tokens, serving.guarded, serving.limits);
@@ -112,15 +112,14 @@ pub(super) async fn serve(
         secrets: secrets_path,
         tls: tls.clone(),
     };
-    let tls = tls.map(|tls| tls.subscribe());
-    let shutdown_routes = http_routes.clone();
-    let server = HttpServer { http: Routes::Member(http_routes), gate, tls, stop: stop.clone() };
+    let (tls, routes) = (tls.map(|tls| tls.subscribe()), Routes::Member(http_routes.clone()));
+    let server = HttpServer { http: routes, gate, tls, stop: stop.clone(), drain_timeout };
     // Run until all connections have closed after a shutdown request, the time for draining them
     // expires, or the node stops. The reloader never completes.
     let result = tokio::select! {
         served = serve_http(server, http, &thread, layout) => served,
-        () = drain_requests(stop, &shutdown_routes, drain_limit) => {
-            tracing::warn!("some requests did not finish within {drain_limit:?}; aborting them");
+        () = drain_requests(stop, &http_routes, drain_timeout) => {
+            tracing::warn!("some requests did not finish within {drain_timeout:?}; aborting them");
             Ok(())
         }
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
@@ -188,7 +187,8 @@ async fn serve_during_repair(
     let http = Routes::Repairing(RepairRoutes { gate: Arc::clone(gate), status });
     // This server is never told to stop: the caller drops the future instead.
     let (_stop_sender, stop) = watch::channel(false);
-    HttpServer { http, gate: Arc::clone(gate), tls, stop }.serve(listener).await;
+    let drain_timeout = Duration::ZERO;
+    HttpServer { http, gate: Arc::clone(gate), tls, stop, drain_timeout }.serve(listener).await;
     None
 }
 
@@ -333,12 +333,12 @@ impl ServeConfig {
     }
 }
 
-/// Waits for shutdown to begin, then ends all long polls, and completes after a grace period of
-/// `timeout` for the other requests.
+/// Waits for shutdown to begin, then ends all long polls, and completes once the other requests
+/// have had `timeout` to finish, and the connections have had time to send the errors of the rest.
 async fn drain_requests(mut stop: watch::Receiver<bool>, http: &Dispatcher, timeout: Duration) {
     let _ = stop.wait_for(|stop| *stop).await;
     http.end_long_polls();
-    tokio::time::sleep(timeout).await;
+    tokio::time::sleep(timeout + ABORT_TIMEOUT).await;
 }
 
 /// The number of times the storage is read before corruption is reported. Retries are needed

@@ -119,6 +119,8 @@ pub(super) async fn until_interrupted(
 
 /// The time allowed for a graceful shutdown, including flushing the log.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time allowed for sending the error responses of the requests that a shutdown aborts.
+pub(super) const ABORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Stop signals within this time of the first count as duplicates, because a wrapper such as
 /// `timeout` signals both the process and its process group.
 const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(200);
@@ -132,10 +134,11 @@ pub(super) struct Control {
 }
 
 /// Returns the time allowed for in-flight requests during a graceful shutdown. The shutdown budget
-/// is the shutdown timeout minus the time for flushing log output. Requests get the budget minus
-/// `transfer_timeout`, the time for the leadership transfer, but at least half of the budget.
+/// is the shutdown timeout minus the time for aborting requests and flushing log output. Requests
+/// get the budget minus `transfer_timeout`, the time for the leadership transfer, but at least half
+/// of the budget.
 pub(super) fn drain_timeout(transfer_timeout: Duration) -> Duration {
-    let budget = SHUTDOWN_TIMEOUT - FLUSH_TIMEOUT * 2;
+    let budget = SHUTDOWN_TIMEOUT - FLUSH_TIMEOUT * 2 - ABORT_TIMEOUT;
     budget.saturating_sub(transfer_timeout).max(budget / 2)
 }
 

@@ -21,6 +21,7 @@ mod keys;
 mod members;
 mod page;
 mod polling;
+mod proxies;
 mod recovery;
 mod released;
 mod resources;

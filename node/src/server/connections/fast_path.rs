@@ -5,6 +5,7 @@
 //! The fast path never rejects a request. The first request that is not simple, and all later ones,
 //! are passed to hyper unchanged.
 
+use super::abort::{Abort, mark_last};
 use super::stream::TimedStream;
 use super::{HttpServer, Routes};
 use crate::server::http::ClientInfo;
@@ -16,12 +17,16 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use http_body_util::BodyExt;
 use std::mem::MaybeUninit;
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
 
 /// The size of the input buffer, and the largest response body that is sent in one write with its
 /// head.
 const BYTES_MAX: usize = 8 * 1024;
+/// The time for which a new connection waits for its first request during shutdown.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(100);
 /// The maximum number of headers in a simple request.
 const HEADERS_MAX: usize = 32;
 
@@ -40,37 +45,48 @@ impl HttpServer {
         let mut request = Request::new(Body::empty());
         request.extensions_mut().insert(caller);
         let mut stop = self.stop.clone();
-        let mut stopped = pin!(async move { drop(stop.wait_for(|stop| *stop).await) });
+        let mut stopped = pin!(super::stopping(&mut stop));
         loop {
             if input.is_empty() {
-                tokio::select! {
+                let read = tokio::select! {
                     biased;
-                    // A read error or the end of the stream (0 bytes) closes the connection.
-                    read = stream.read_buf(&mut input) => read.ok().filter(|bytes| *bytes > 0)?,
-                    () = &mut stopped => return None,
+                    read = stream.read_buf(&mut input) => read,
+                    () = &mut stopped => {
+                        // Clients retry if a reused connection closes, but not if a new one does.
+                        // hyper takes over, because `stopped` can't be polled again.
+                        (stream.state.requests.load(Relaxed) == 0).then_some(())?;
+                        let read = timeout(FIRST_REQUEST_GRACE, stream.read_buf(&mut input));
+                        return read.await.is_ok().then_some(input);
+                    }
                 };
+                // A read error or the end of the stream (0 bytes) closes the connection.
+                read.ok().filter(|bytes| *bytes > 0)?;
             }
             let Some((body, end)) = parse_simple_request(&input, &mut request) else {
                 return Some(input);
             };
-            let response = {
+            let method = request.method().clone();
+            let (mut response, mut is_last) = {
                 // Pin the future here, because `select!` would otherwise move (copy) it.
                 let handler = pin!(http.dispatch_fast(&mut request, body));
                 // `None`: the request needs the router or another member, so hyper takes over.
                 let Some(handler) = handler.as_pin_mut() else { return Some(input) };
                 input.drain(..end);
                 stream.state.start_request();
+                let abort =
+                    Abort::wait(&mut stopped, self.drain_timeout, input_closed(stream, &mut input));
                 tokio::select! {
                     biased;
-                    response = handler => response,
-                    () = client_disconnected(stream, &mut input) => return None,
+                    response = handler => (response, false),
+                    abort = abort => (abort.response(&method), true),
                 }
             };
             // If the member is shutting down, this response is the last on the connection.
-            let ((mut head, body), is_last) = (response.into_parts(), *self.stop.borrow());
+            is_last |= super::is_stopping(&self.stop);
             if is_last {
-                head.headers.insert(CONNECTION, HeaderValue::from_static("close"));
+                mark_last(&mut response);
             }
+            let (head, body) = response.into_parts();
             let body = body.collect().await.ok()?.to_bytes();
             stream.state.finish_response();
             for bytes in encoder.encode(&head, &body) {
@@ -81,9 +97,9 @@ impl HttpServer {
     }
 }
 
-/// Completes when the client disconnects. If the client pipelines another request instead, the
-/// bytes are appended to `input` and the future never completes.
-async fn client_disconnected(stream: &mut (impl AsyncRead + Unpin), input: &mut Vec<u8>) {
+/// Completes when the client closes its side of the connection. If the client pipelines another
+/// request instead, the bytes are appended to `input` and the future never completes.
+async fn input_closed(stream: &mut (impl AsyncRead + Unpin), input: &mut Vec<u8>) {
     if !input.is_empty() || stream.read_buf(input).await.is_ok_and(|bytes| bytes > 0) {
         std::future::pending().await
     }

@@ -1,14 +1,16 @@
 //! `TimedStream` wraps a connection and enforces its read, idle and write timeouts. `Activity`
 //! tracks whether the server or the client is expected to send next.
 
+use super::abort::Abort;
 use bytes::Bytes;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 
 /// The state of one connection, shared between its stream and its request handler.
@@ -29,6 +31,12 @@ pub(super) struct Activity {
     pub(super) hyper_error_status: AtomicU16,
     /// Whether the client failed to read a response within the write timeout.
     pub(super) write_timed_out: AtomicBool,
+    /// Whether a response was sent although part of its request's body was still unread.
+    pub(super) has_unread_body: AtomicBool,
+    /// Notified when the client closes its side of the connection while hyper serves a request.
+    pub(super) input_closed: Notify,
+    /// Set when the request that hyper serves must be aborted.
+    pub(super) abort: OnceLock<Abort>,
 }
 
 impl Activity {
@@ -164,6 +172,29 @@ impl<I> TimedStream<I> {
     }
 }
 
+impl<I: AsyncRead + Unpin> TimedStream<I> {
+    /// While a request is being handled, reads ahead to notice that the client has closed its side
+    /// of the connection. hyper could do that too, but would then drop the request's response.
+    fn read_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if !self.state.is_responding.load(Relaxed) || !self.unread.is_empty() {
+            return Ok(());
+        }
+        let mut byte = [0];
+        let mut buf = ReadBuf::new(&mut byte);
+        let Poll::Ready(()) = Pin::new(&mut self.io).poll_read(cx, &mut buf)? else {
+            return Ok(());
+        };
+        if buf.filled().is_empty() {
+            self.state.input_closed.notify_one();
+        } else {
+            self.unread = Bytes::copy_from_slice(buf.filled());
+            // hyper may be waiting for this byte.
+            cx.waker().wake_by_ref();
+        }
+        Ok(())
+    }
+}
+
 impl<I: AsyncRead + Unpin> AsyncRead for TimedStream<I> {
     /// Returns any bytes in `unread` first, then reads from the connection. While no data is
     /// available, polls the timeout for the request head or the idle connection.
@@ -177,6 +208,10 @@ impl<I: AsyncRead + Unpin> AsyncRead for TimedStream<I> {
             let len = self.unread.len().min(buf.remaining());
             buf.put_slice(&self.unread[..len]);
             self.unread = self.unread.slice(len..);
+            // Fill the buffer, or else a body would arrive in the single bytes of `read_ahead`.
+            if self.state.is_responding.load(Relaxed) && buf.remaining() > 0 {
+                let _ = Pin::new(&mut self.io).poll_read(cx, buf)?;
+            }
             return Poll::Ready(Ok(()));
         }
         let Poll::Ready(read) = Pin::new(&mut self.io).poll_read(cx, buf) else {
@@ -189,7 +224,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for TimedStream<I> {
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
+impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
     /// Writes to the connection, subject to the write timeout. hyper's own error response to an
     /// invalid request is discarded but reported as written, because the server sends a JSON error
     /// instead.
@@ -228,6 +263,8 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
     /// Flushes the connection, subject to the write timeout. If the flush completes a response,
     /// starts the idle timer.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // hyper flushes each time it is polled, even if it has written nothing.
+        self.read_ahead(cx)?;
         let flushed = Pin::new(&mut self.io).poll_flush(cx);
         let flushed = self.poll_write_timeout(cx, flushed);
         if let Poll::Ready(Ok(())) = flushed
@@ -242,5 +279,24 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn read_ahead_does_not_split_body() {
+        let ((mut client, io), long) = (tokio::io::duplex(64), Duration::from_secs(3600));
+        let timeouts = Timeouts { head: long, idle: long, write: long };
+        let mut stream = TimedStream::new(io, Arc::default(), timeouts);
+        stream.state.start_request();
+        client.write_all(b"body").await.expect("there is space");
+        stream.flush().await.expect("in memory");
+        let mut input = Vec::with_capacity(64);
+        stream.read_buf(&mut input).await.expect("in memory");
+        assert_eq!(input, b"body");
     }
 }

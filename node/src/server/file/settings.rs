@@ -206,7 +206,7 @@ settings! {
         http_connections_max: Option<usize> = 1_024 in limits::CONNECTIONS;
         /// Maximum concurrent HTTP connections per client address
         #[arg(value_name = "N")]
-        http_connections_per_address_max: Option<usize> = 512 in limits::CONNECTIONS;
+        http_connections_per_address_max: Option<usize> = 768 in limits::CONNECTIONS;
         /// Maximum HTTP requests per second per client address
         #[arg(value_name = "N")]
         http_requests_per_second: Option<u32> = 10_000 in limits::REQUESTS_PER_SECOND;

@@ -3,9 +3,14 @@
 //! is a short body that the connection's fast path reads together with the request head: the head's
 //! limits apply to that body instead.
 
+use super::VALUE_BYTES_MAX;
 use crate::server::limits::BODIES_BYTES_MAX;
+use crate::web::response::Problem;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
+use axum::http::header::{CONTENT_ENCODING, TRANSFER_ENCODING};
+use axum::http::{HeaderName, StatusCode};
+use holm_runtime::courier::CHUNK_BYTES_MAX;
 use hyper::body::{Frame, SizeHint};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,6 +18,44 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
+
+/// Rejects a write whose headers announce a body that is too large or compressed, before the body
+/// is read or invited with `100 Continue`.
+pub(super) fn check_announced_body(request: &Request) -> Result<(), Problem> {
+    if request.method().is_safe() {
+        return Ok(());
+    }
+    let has_coding_other_than = |name: HeaderName, supported: &[u8]| {
+        let values = request.headers().get_all(name).into_iter();
+        let codings = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+        let mut codings = codings.map(<[u8]>::trim_ascii).filter(|coding| !coding.is_empty());
+        codings.any(|coding| !coding.eq_ignore_ascii_case(supported))
+    };
+    let unsupported = |status, detail| {
+        let hint = "send the body uncompressed; to store compressed bytes, omit the header";
+        Err(Problem::new(status, "unsupported encoding", detail, hint))
+    };
+    // RFC 9112, section 6.1, and RFC 9110, section 8.4.
+    if has_coding_other_than(TRANSFER_ENCODING, b"chunked") {
+        return unsupported(StatusCode::NOT_IMPLEMENTED, "Transfer-Encoding is not `chunked`");
+    }
+    if has_coding_other_than(CONTENT_ENCODING, b"identity") {
+        return unsupported(StatusCode::UNSUPPORTED_MEDIA_TYPE, "the body has a Content-Encoding");
+    }
+    let fits = request.body().size_hint().lower() <= bytes_max(request.uri().path()) as u64;
+    fits.then_some(()).ok_or_else(too_large_error)
+}
+
+/// Returns the maximum size of a request body for `path`.
+pub(super) fn bytes_max(path: &str) -> usize {
+    if path == "/v1/bundles/pieces" { CHUNK_BYTES_MAX } else { VALUE_BYTES_MAX }
+}
+
+pub(super) fn too_large_error() -> Problem {
+    let detail = format!("the body exceeds http_body_bytes_max = {VALUE_BYTES_MAX} bytes");
+    Problem::too_large(detail, "send a smaller value, or split it across several keys")
+        .with_limit("http_body_bytes_max")
+}
 
 /// The number of bytes currently held by the bodies of all in-flight requests.
 #[derive(Debug, Default)]

@@ -6,6 +6,7 @@ use super::input::Query;
 use super::long_polls::LongPoll;
 use super::monitoring::diverged_error;
 use super::selection::Selection;
+use crate::server::limits::Slot;
 use crate::web::access::Grant;
 use crate::web::response::{Problem, index_header, json_response};
 use axum::extract::{Extension, RawQuery, State};
@@ -21,13 +22,14 @@ use holm_runtime::store::page::{Cursor, Page, PageEntry};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The maximum time reserved at the end of a long poll for the final read, which confirms at the
 /// requested consistency level that no change was missed. The reserved time is a quarter of the
-/// timeout, up to this limit.
-const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(1);
+/// timeout, up to this limit. On a follower the read takes two round trips, perhaps over a slow link.
+const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The JSON response. The fields are serialized in this order.
 #[derive(Serialize)]
@@ -70,6 +72,8 @@ struct ChangesQuery {
     /// The generation of the courier's keys, which changes with each reset. 0 for the cluster's own
     /// keys.
     generation: u64,
+    /// The client's connection, unless another member has forwarded the request.
+    connection: Option<Arc<Slot>>,
 }
 
 /// The reason why an attempt produced no response.
@@ -101,6 +105,7 @@ type Expiries = BTreeMap<String, Duration>;
 /// changes during the request, the attempt is restarted.
 pub(super) async fn changes(
     State(app): State<App>,
+    connection: Option<Extension<Arc<Slot>>>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
@@ -143,6 +148,7 @@ pub(super) async fn changes(
             courier,
             // A placeholder: the real generation is read next.
             generation: 0,
+            connection: connection.as_deref().cloned(),
         };
         attempt_query.generation = attempt_query.read_generation(&app).await?;
         match attempt_query.attempt(&app, since.clone()).await {
@@ -244,7 +250,8 @@ impl ChangesQuery {
         // Register for wake-ups only if the cursor is complete, meaning that the client has seen
         // all changes up to its revision. A client that is still paging through the keys needs an
         // immediate response, even an empty one.
-        let register = || app.waits.register(&app.node, self.selection.filters.clone());
+        let connection = self.connection.as_ref();
+        let register = || app.waits.register(&app.node, self.selection.filters.clone(), connection);
         let watcher = cursor.is_complete().then(register).transpose()?;
         // While polling, read local state. `From` is already a local read, with a minimum index.
         let local_consistency = match self.consistency {

@@ -16,7 +16,6 @@ use axum::http::Method;
 use axum::http::header::AUTHORIZATION;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::handle::Node;
 use holm_runtime::store::Store;
 use percent_encoding::percent_decode_str;
@@ -187,6 +186,8 @@ impl Dispatcher {
         mut request: Request,
     ) -> Result<Response, Problem> {
         let grant = self.app.gate.admit(&mut request, None)?;
+        // A forwarded long poll also occupies a connection of this member.
+        let _permit = super::long_polls::acquire_permit(request.extensions().get())?;
         // Connection id 0 means that the client's connection is unknown.
         let connection = request.extensions().get::<ClientInfo>().map_or(0, |info| info.connection);
         request.extensions_mut().insert(ForwardedClient { grant, connection });
@@ -198,10 +199,8 @@ impl Dispatcher {
         let (request, _reservation) = self.app.gate.limit_body(request);
         // Read the body as the target's router would, so that the limits give the same errors.
         let (parts, body) = request.into_parts();
-        let is_chunk = parts.uri.path() == "/v1/bundles/pieces";
         let mut body = Request::new(body);
-        DefaultBodyLimit::max(if is_chunk { CHUNK_BYTES_MAX } else { VALUE_BYTES_MAX })
-            .apply(&mut body);
+        DefaultBodyLimit::max(super::body::bytes_max(parts.uri.path())).apply(&mut body);
         let body = input::read_body(Bytes::from_request(body, &()).await)?;
         let request = Request::from_parts(parts, body.into());
         let Ok(response) = self.run_slow(forwarder.oneshot(request)).await;

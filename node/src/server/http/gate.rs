@@ -2,8 +2,9 @@
 //! request rate, the `Host` and `Origin` headers, and the token's permissions. The gate also limits
 //! the time and memory that request bodies may use.
 
-use super::body::{BodyBudget, BodyReservation};
+use super::body::{BodyBudget, BodyReservation, check_announced_body};
 use super::idempotency::IdempotencyKey;
+use super::long_polls::may_long_poll;
 use super::openapi::document;
 use super::origin::{KnownHosts, check_host_header};
 use super::permissions::authorize;
@@ -38,6 +39,8 @@ pub struct Gate {
     /// The timeout for idle connections, or `None` for the default.
     idle_timeout: Option<Duration>,
     rate_limiter: RateLimiter,
+    /// A separate allowance, so that busy watchers can't use up that of writes and health checks.
+    long_poll_rate_limiter: RateLimiter,
     body_budget: Arc<BodyBudget>,
     rejections: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -152,7 +155,9 @@ impl Gate {
     pub(super) fn check(&self, request: &Request, path: Option<&str>) -> Result<Grant, Problem> {
         // Only a request that comes directly from a client connection has a `ClientInfo`.
         if let Some(ClientInfo { address, .. }) = request.extensions().get() {
-            if !self.rate_limiter.try_acquire(&self.limits, *address, Instant::now()) {
+            let is_poll = may_long_poll(request);
+            let limiter = if is_poll { &self.long_poll_rate_limiter } else { &self.rate_limiter };
+            if !limiter.try_acquire(&self.limits, *address, Instant::now()) {
                 return Err(Problem::rate_limited());
             }
             check_host_header(request.version(), request.headers())?;
@@ -166,6 +171,7 @@ impl Gate {
         if let Some(route) = path {
             authorize(&grant, request, (route, required_role))?;
         }
+        check_announced_body(request)?;
         Ok(grant)
     }
 

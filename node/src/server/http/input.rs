@@ -1,8 +1,8 @@
 //! Validation of a request's path, query parameters and body, before the request reaches the node.
 
-use super::body::BodyError;
+use super::body::{BodyError, too_large_error};
 use super::changes::SinceCursor;
-use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
+use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX};
 use crate::rendezvous::Fence;
 use crate::web::response::Problem;
 use axum::body::Bytes;
@@ -326,11 +326,7 @@ pub(super) fn read_body(body: BodyInput) -> Result<Bytes, Problem> {
             let hint = "try again later; nothing was changed";
             Problem::unavailable(error.to_string(), hint).with_limit("http_bodies_bytes_max")
         }
-        (None, StatusCode::PAYLOAD_TOO_LARGE) => Problem::too_large(
-            format!("the body exceeds http_body_bytes_max = {VALUE_BYTES_MAX} bytes"),
-            "send a smaller value, or split it across several keys",
-        )
-        .with_limit("http_body_bytes_max"),
+        (None, StatusCode::PAYLOAD_TOO_LARGE) => too_large_error(),
         (None, _) => Problem::bad_request(rejection.body_text(), "send the whole body"),
     })
 }

@@ -1,7 +1,10 @@
 //! Long polling for key changes: [`LongPolls`]. One task watches the store on behalf of all waiting
 //! requests, and wakes only the requests whose keys have changed.
 
+use crate::server::limits::{LongPollPermit, Slot};
 use crate::web::response::Problem;
+use axum::extract::Request;
+use axum::http::Method;
 use holm_runtime::Watch;
 use holm_runtime::handle::Node;
 use holm_runtime::store::Store;
@@ -14,6 +17,24 @@ use tokio::sync::Notify;
 
 /// `http_waiting_requests_max`: the maximum number of concurrent long polls.
 const WAITING_REQUESTS_MAX: usize = 512;
+
+/// Returns whether a request may become a long poll, which requires a cursor.
+pub(in crate::server) fn may_long_poll(request: &Request) -> bool {
+    let is_cursor = |pair: &str| pair.starts_with("since=");
+    request.uri().path() == "/v1/kv"
+        && matches!(*request.method(), Method::GET | Method::HEAD)
+        && request.uri().query().is_some_and(|query| query.split('&').any(is_cursor))
+}
+
+/// Reserves a share of the connection limits for a long poll. A request that another member has
+/// forwarded has no `connection`, and needs no permit.
+pub(super) fn acquire_permit(
+    connection: Option<&Arc<Slot>>,
+) -> Result<Option<LongPollPermit>, Problem> {
+    connection.map(Slot::acquire_long_poll).transpose().map_err(|limit| {
+        too_many_error(format!("waiting requests may use only three quarters of {limit}"))
+    })
+}
 
 /// The registry of requests that are waiting for a key change on this member.
 #[derive(Default)]
@@ -46,6 +67,8 @@ pub(super) struct LongPoll {
     long_polls: Arc<LongPolls>,
     id: u64,
     waiter: Arc<Waiter>,
+    /// The share of the connection limits; `None` if another member has forwarded the request.
+    permit: Option<LongPollPermit>,
 }
 
 impl LongPolls {
@@ -56,6 +79,7 @@ impl LongPolls {
         self: &Arc<Self>,
         node: &Node<Store>,
         filters: Arc<[KeyFilter]>,
+        connection: Option<&Arc<Slot>>,
     ) -> Result<LongPoll, Problem> {
         let mut registry = self.lock();
         if registry.is_shutting_down {
@@ -64,9 +88,9 @@ impl LongPolls {
         if registry.count >= WAITING_REQUESTS_MAX {
             let detail =
                 format!("{WAITING_REQUESTS_MAX} requests are already waiting on this member");
-            let problem = Problem::unavailable(detail, "try another member, or try again later");
-            return Err(problem.with_limit("http_waiting_requests_max"));
+            return Err(too_many_error(detail));
         }
+        let permit = acquire_permit(connection)?;
         if !registry.is_watching {
             // The watch can't tell which keys changed before it started. Starting from `u64::MAX`
             // makes its first result wake all requests.
@@ -93,7 +117,7 @@ impl LongPolls {
         registry.count += 1;
         let id = registry.last_id;
         let waiter = registry.insert(id, filters);
-        Ok(LongPoll { long_polls: Arc::clone(self), id, waiter })
+        Ok(LongPoll { long_polls: Arc::clone(self), id, waiter, permit })
     }
 
     /// The watcher task: wakes the affected requests after each store change. Exits when the watch
@@ -189,9 +213,20 @@ impl Waiter {
 
 impl LongPoll {
     /// Waits until a watched key may have changed since the previous call. Fails if the member is
-    /// shutting down.
+    /// shutting down, or the client has probably departed.
     pub(super) async fn wait_for_change(&self) -> Result<(), Problem> {
-        self.waiter.notify.notified().await;
+        let input_closed = async {
+            self.permit.as_ref()?.input_closed().await;
+            Some(())
+        };
+        tokio::select! {
+            biased;
+            () = self.waiter.notify.notified() => {}
+            Some(()) = input_closed => {
+                let detail = "the client closed its side of the connection during a long poll";
+                return Err(Problem::unavailable(detail, "keep the connection open"));
+            }
+        }
         if self.long_polls.lock().is_shutting_down { Err(shutting_down_error()) } else { Ok(()) }
     }
 }
@@ -224,6 +259,11 @@ impl Drop for LongPoll {
             }
         }
     }
+}
+
+fn too_many_error(detail: String) -> Problem {
+    Problem::unavailable(detail, "try another member, or try again later")
+        .with_limit("http_waiting_requests_max")
 }
 
 fn shutting_down_error() -> Problem {

@@ -145,6 +145,19 @@ pub(super) async fn ready(
     }
 }
 
+/// Handles `OPTIONS /`, which is HAProxy's default health check. The status is that of [`ready`].
+/// The request needs no token, so the response has no details.
+pub(super) async fn ready_without_details(
+    app: State<App>,
+    query: RawQuery,
+) -> Result<Response, Problem> {
+    match ready(app, query).await {
+        Ok(_) => Ok([("allow", "GET, HEAD, OPTIONS")].into_response()),
+        Err(problem) if problem.status() == StatusCode::BAD_REQUEST => Err(problem),
+        Err(_) => Err(Problem::unavailable("the member is not ready", "see GET /health/ready")),
+    }
+}
+
 /// Handles `GET /metrics`: renders all metrics in the Prometheus text format.
 pub(super) async fn metrics(
     State(app): State<App>,

@@ -103,13 +103,14 @@ impl Document {
 fn add_common_responses(method: &str, operation: &mut Value) {
     // Only public operations have their own `security` field, which overrides the default.
     let is_public = operation.get("security").is_some();
-    let has_body = method != "get";
+    let has_body = !["get", "options"].contains(&method);
     let common = [
         ("400", true),
         ("401", !is_public),
         ("403", !is_public),
         ("408", has_body),
         ("413", has_body),
+        ("415", has_body),
         ("429", true),
         ("503", has_body),
     ];

@@ -182,6 +182,35 @@ async fn connection_and_rate_limits_are_named() {
 }
 
 #[tokio::test]
+async fn last_connection_refuses_watcher() {
+    let member = Member::start("http_connections_per_address_max = 4\n").await;
+    let list = "GET /v1/kv HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+    let list = member.exchange(list.as_bytes()).await;
+    let since = list.split("\"since\":\"").nth(1).and_then(|rest| rest.split('"').next());
+    let since = since.expect(&list);
+    let poll = format!("GET /v1/kv?since={since}&timeout_ms=60000 HTTP/1.1\r\nhost: a\r\n\r\n");
+    let watch = || member.exchange(poll.as_bytes());
+    let refused = tokio::select! {
+            response = watch() => response,
+            response = watch() => response,
+            response = watch() => response,
+            response = watch() => response,
+    };
+    assert_refused(&refused, "503", "http_waiting_requests_max");
+    assert!(refused.contains("\r\nconnection: close\r\n"), "{refused}");
+}
+
+#[tokio::test]
+async fn watchers_have_separate_rate_limit() {
+    let member = Member::start("http_requests_per_second = 1\n").await;
+    let poll = "GET /v1/kv?since=invalid HTTP/1.1\r\nhost: a\r\n\r\n".repeat(20);
+    let live = "GET /health/live HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+    let responses = member.exchange(format!("{poll}{live}").as_bytes()).await;
+    assert!(responses.contains("HTTP/1.1 429"), "{responses}");
+    assert!(responses.contains("HTTP/1.1 200"), "{responses}");
+}
+
+#[tokio::test]
 async fn unauthenticated_load_has_bounded_memory() {
     const CONNECTIONS: usize = 200;
     let token = new_token();

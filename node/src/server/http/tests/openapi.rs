@@ -133,13 +133,13 @@ struct Case {
     body: Body,
     key: Option<&'static str>,
     token: Option<Token>,
-    origin: Option<&'static str>,
+    header: Option<(&'static str, &'static str)>,
     caller: Option<ClientInfo>,
 }
 
 fn case(router: Dispatcher) -> Case {
-    let (key, token, origin, caller) = (None, None, None, None);
-    Case { router, query: "", body: Body::empty(), key, token, origin, caller }
+    let (key, token, header, caller) = (None, None, None, None);
+    Case { router, query: "", body: Body::empty(), key, token, header, caller }
 }
 
 /// Returns the request variations that apply to every operation.
@@ -152,7 +152,8 @@ fn cases(nodes: &Nodes, needs: RequiredAccess) -> Vec<Case> {
         Case { query: "?nothing=1", ..case(alone.clone()) },
         Case { query: "?timeout_ms=0", ..case(alone.clone()) },
         Case { query: "?expect=9", ..case(alone.clone()) },
-        Case { origin: Some("http://elsewhere.example"), ..case(alone.clone()) },
+        Case { header: Some(("origin", "http://elsewhere.example")), ..case(alone.clone()) },
+        Case { header: Some(("content-encoding", "gzip")), ..case(alone.clone()) },
         Case { body: vec![0; VALUE_BYTES_MAX + 1].into(), ..case(alone.clone()) },
         Case { body: vec![0; CHUNK_BYTES_MAX + 1].into(), ..case(alone.clone()) },
         Case { key: Some(REUSED), ..case(alone) },
@@ -198,8 +199,8 @@ async fn every_documented_status_is_produced() {
             if let Some(key) = case.key {
                 request = request.header(IDEMPOTENCY_HEADER, key);
             }
-            if let Some(origin) = case.origin {
-                request = request.header("origin", origin);
+            if let Some((name, value)) = case.header {
+                request = request.header(name, value);
             }
             let mut request = request.body(case.body).expect("sound");
             if let Some(caller) = case.caller {
