@@ -28,7 +28,8 @@ use tokio::time::Instant;
 
 /// The maximum time reserved at the end of a long poll for the final read, which confirms at the
 /// requested consistency level that no change was missed. The reserved time is a quarter of the
-/// timeout, up to this limit. On a follower the read takes two round trips, perhaps over a slow link.
+/// timeout, up to this limit. On a follower the read takes two round trips, perhaps over a slow
+/// link.
 const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The JSON response. The fields are serialized in this order.
