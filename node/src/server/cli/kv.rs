@@ -261,14 +261,11 @@ fn print_deleted(response: &ClientResponse) -> Result<(), Failure> {
 
 /// Reads the file of `holm kv apply`, and converts it to UTF-8.
 fn read_changes(path: &Path) -> Result<String, Failure> {
+    let hint = "specify a transaction file, or - for standard input; for an export, use \
+                `holm kv import`";
     // In UTF-16, the largest request body takes twice as many bytes, plus a byte order mark.
-    let bytes =
-        read_limited(path, 2 * VALUE_BYTES_MAX + 2).map_err(|Failure { message, .. }| {
-            format!(
-            "{message}; specify a transaction file, or - for standard input; for an export, use \
-             `holm kv import`"
-        )
-        })?;
+    let bytes = read_limited(path, 2 * VALUE_BYTES_MAX + 2)
+        .map_err(|Failure { message, .. }| format!("{message}; {hint}"))?;
     if export_file::is_export(&bytes) {
         return Err("the input is a list of keys, not a transaction; use `holm kv import`".into());
     }
