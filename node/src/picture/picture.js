@@ -1,6 +1,12 @@
 // Renders a cluster as an SVG diagram of islands, members and links, and metrics as line charts.
 // User-defined names are always inserted as text, never as markup.
 
+/**
+ * A link between the members `a` and `b`. `how` is a CSS class, and `title` a tooltip.
+ * @typedef {{ a: number, b: number, how: string, label: string, title: string }} Link
+ */
+/** @typedef {[time: number, value: number | null][]} Curve */
+
 // The SVG namespace, taken from the `svg` element that every page contains.
 const SVG = document.querySelector("svg").namespaceURI;
 /** The radii of the ellipse on which the islands are arranged. */

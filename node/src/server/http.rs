@@ -130,11 +130,12 @@ fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
         ("/metrics", get(monitoring::metrics)),
         ("/openapi.json", get(monitoring::openapi)),
         ("/", get(page::index).options(monitoring::ready_without_details)),
-        ("/page.css", get(page::style)),
-        ("/page.js", get(page::script)),
-        ("/cluster.js", get(page::cluster)),
-        ("/picture.js", get(page::picture)),
-        ("/icon.svg", get(page::icon)),
+        ("/page.css", get(page::asset)),
+        ("/page.js", get(page::asset)),
+        ("/cluster.js", get(page::asset)),
+        ("/picture.js", get(page::asset)),
+        ("/icon.svg", get(page::asset)),
+        ("/modules/{name}", get(page::asset)),
     ]
 }
 

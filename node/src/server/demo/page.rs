@@ -6,17 +6,16 @@
 //! other island through a [`Proxy`], so closing a proxy partitions that island.
 
 use super::{Clients, STEP_TIMEOUT};
-use crate::picture;
 use crate::server::cli::Failure;
 use crate::server::client::{Client, ClientRequest, Endpoint};
 use crate::server::cluster::{Cluster, Plan, Proxy, ProxyMode, free_ports};
-use crate::server::http::page::{CLUSTER, ICON, STYLE};
+use crate::server::http::page::assets;
 use crate::server::signals::Signals;
 use crate::web::response::json_response;
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, ORIGIN};
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -291,22 +290,21 @@ impl Demo {
 
 /// Builds the routes of the demo page: its static files, the cluster state and the fault actions.
 fn router(demo: Arc<Demo>, address: String) -> Router {
-    let file = |content_type: &'static str, text: &'static str| {
-        get(move || async move { ([(CONTENT_TYPE, content_type)], text) })
-    };
-    let script = "text/javascript; charset=utf-8";
+    let script = [(CONTENT_TYPE, "text/javascript; charset=utf-8")];
     let policy = [(CONTENT_SECURITY_POLICY, CSP), (CONTENT_TYPE, "text/html; charset=utf-8")];
     Router::new()
         .route("/", get(move || async move { (policy, include_str!("page/index.html")) }))
-        .route("/demo.js", file(script, include_str!("page/demo.js")))
-        .route("/cluster.js", file(script, CLUSTER))
-        .route("/picture.js", file(script, picture::SCRIPT))
-        .route("/page.css", file("text/css; charset=utf-8", STYLE))
-        .route("/icon.svg", file("image/svg+xml", ICON))
+        .route("/demo.js", get(move || async move { (script, include_str!("page/demo.js")) }))
+        .route("/{what}", get(asset))
+        .route("/modules/{name}", get(asset))
         .route("/state", get(state))
         .route("/{what}/{target}", post(change))
         .with_state(demo)
         .layer(middleware::from_fn_with_state(address, require_same_origin))
+}
+
+async fn asset(uri: Uri) -> Result<Response, StatusCode> {
+    assets::respond(uri.path()).ok_or(StatusCode::NOT_FOUND)
 }
 
 async fn state(State(demo): State<Arc<Demo>>) -> Response {

@@ -4,11 +4,12 @@
 //! `GET /v1/history` serves the data for the charts. [`History`] samples the member's state every
 //! two seconds, and keeps the last ten minutes.
 
+pub(in crate::server) mod assets;
+
 use super::App;
 use super::input::Query;
-use crate::picture;
 use crate::web::response::{Problem, json_response};
-use axum::extract::{RawQuery, State};
+use axum::extract::{RawQuery, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::{
     CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -23,11 +24,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
-// The demo page uses these assets too.
-pub(in crate::server) const STYLE: &str =
-    concat!(include_str!("../../picture/picture.css"), include_str!("page/page.css"));
-pub(in crate::server) const CLUSTER: &str = include_str!("page/cluster.js");
-pub(in crate::server) const ICON: &str = include_str!("page/icon.svg");
 /// The time for which a page load waits for the other members' URLs while none is known.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -65,51 +61,34 @@ impl PeerPages {
     }
 }
 
-/// Responds with the embedded file `text`, after validating the query string.
-fn static_file(
-    query: Option<&str>,
-    content_type: &'static str,
-    text: &'static str,
-) -> Result<Response, Problem> {
-    Query::parse_known(query, &["timeout_ms"])?.timeout()?;
-    Ok(([(CONTENT_TYPE, content_type), (X_CONTENT_TYPE_OPTIONS, "nosniff")], text).into_response())
-}
-
 /// Handles `GET /`: serves the HTML page. First queries the other members if none of their URLs is
 /// known, because the content security policy must list them.
 pub(super) async fn index(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    let page =
-        static_file(query.as_deref(), "text/html; charset=utf-8", include_str!("page/index.html"))?;
+    Query::parse_known(query.as_deref(), &["timeout_ms"])?.timeout()?;
     if app.pages.is_empty() {
         // The call is made for its side effect: it records the members' URLs in `app.pages`.
         super::monitoring::collect_member_views(&app, DISCOVERY_TIMEOUT).await;
     }
     let policy = app.pages.content_security_policy();
-    Ok(([(CONTENT_SECURITY_POLICY, policy), (REFERRER_POLICY, "no-referrer".into())], page)
-        .into_response())
+    let headers = [
+        (CONTENT_TYPE, "text/html; charset=utf-8"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (CONTENT_SECURITY_POLICY, policy.as_str()),
+        (REFERRER_POLICY, "no-referrer"),
+    ];
+    Ok((headers, include_str!("page/index.html")).into_response())
 }
 
-pub(super) async fn style(RawQuery(query): RawQuery) -> Result<Response, Problem> {
-    static_file(query.as_deref(), "text/css; charset=utf-8", STYLE)
-}
-
-pub(super) async fn script(RawQuery(query): RawQuery) -> Result<Response, Problem> {
-    static_file(query.as_deref(), "text/javascript; charset=utf-8", include_str!("page/page.js"))
-}
-
-pub(super) async fn cluster(RawQuery(query): RawQuery) -> Result<Response, Problem> {
-    static_file(query.as_deref(), "text/javascript; charset=utf-8", CLUSTER)
-}
-
-pub(super) async fn picture(RawQuery(query): RawQuery) -> Result<Response, Problem> {
-    static_file(query.as_deref(), "text/javascript; charset=utf-8", picture::SCRIPT)
-}
-
-pub(super) async fn icon(RawQuery(query): RawQuery) -> Result<Response, Problem> {
-    static_file(query.as_deref(), "image/svg+xml", ICON)
+/// Handles the routes of the page's static files.
+pub(super) async fn asset(request: Request) -> Result<Response, Problem> {
+    Query::parse_known(request.uri().query(), &["timeout_ms"])?.timeout()?;
+    match assets::respond(request.uri().path()) {
+        Some(response) => Ok(response),
+        None => Err(super::unknown_route(request).await),
+    }
 }
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);

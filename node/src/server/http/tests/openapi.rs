@@ -250,6 +250,9 @@ async fn stateful_statuses(nodes: &Nodes, path: &str, method: &str) -> BTreeSet<
             statuses.insert(send(&router, method, fenced, "").await.status);
         }
     }
+    if path == "/modules/{name}" {
+        statuses.insert(send(&router, method, "/modules/api.js", "").await.status);
+    }
     if path == "/v1/claims/{key}" {
         // Another client holds the claim on `taken`.
         let taken = nodes.leader.claim("taken", Duration::from_secs(60)).await;

@@ -1,0 +1,37 @@
+//! The static files of the web page, which are embedded in the binary. The demo's page uses them
+//! too.
+
+use crate::picture;
+use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::response::{IntoResponse, Response};
+
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const STYLE: &str = concat!(include_str!("../../../picture/picture.css"), include_str!("page.css"));
+
+/// The path, content type and content of each file.
+const ASSETS: &[(&str, &str, &str)] = &[
+    ("/page.css", "text/css; charset=utf-8", STYLE),
+    ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
+    ("/page.js", SCRIPT, include_str!("page.js")),
+    ("/cluster.js", SCRIPT, include_str!("cluster.js")),
+    ("/picture.js", SCRIPT, picture::SCRIPT),
+    ("/modules/api.js", SCRIPT, include_str!("modules/api.js")),
+    ("/modules/charts.js", SCRIPT, include_str!("modules/charts.js")),
+    ("/modules/data.js", SCRIPT, include_str!("modules/data.js")),
+    ("/modules/dialog.js", SCRIPT, include_str!("modules/dialog.js")),
+    ("/modules/dom.js", SCRIPT, include_str!("modules/dom.js")),
+    ("/modules/editor.js", SCRIPT, include_str!("modules/editor.js")),
+    ("/modules/login.js", SCRIPT, include_str!("modules/login.js")),
+    ("/modules/membership.js", SCRIPT, include_str!("modules/membership.js")),
+    ("/modules/overview.js", SCRIPT, include_str!("modules/overview.js")),
+    ("/modules/shell.js", SCRIPT, include_str!("modules/shell.js")),
+    ("/modules/state.js", SCRIPT, include_str!("modules/state.js")),
+    ("/modules/values.js", SCRIPT, include_str!("modules/values.js")),
+];
+
+/// Returns the response for the file at `path`, or `None` if there is no such file.
+pub(in crate::server) fn respond(path: &str) -> Option<Response> {
+    let (_, content_type, text) = *ASSETS.iter().find(|(known, ..)| *known == path)?;
+    let headers = [(CONTENT_TYPE, content_type), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    Some((headers, text).into_response())
+}
