@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 
 const TEMPLATE: &str = include_str!("view/page.html");
 const STYLE: &str = include_str!("view/view.css");
-/// The viewer's scripts, in the order in which they follow the cluster diagram's script.
-const SCRIPTS: [&str; 2] = [include_str!("view/index.js"), include_str!("view/view.js")];
+/// The viewer's JavaScript modules. Each imports only from those before it.
+const MODULES: [&str; 3] =
+    [picture::SCRIPT, include_str!("view/index.js"), include_str!("view/view.js")];
 
 /// Returns the HTML page for a trace in the format of [`Trace::json`](crate::trace::Trace::json).
 ///
@@ -31,7 +32,7 @@ pub fn page(trace: &str) -> Result<String, TraceError> {
     let substitute = |key: &str| match key {
         "title" => Some(escape_html(&title)),
         "style" => Some(format!("{}{STYLE}", picture::STYLE)),
-        "script" => Some(picture::SCRIPT.replace("export ", "") + &SCRIPTS.concat()),
+        "script" => Some(script()),
         "classes" => Some(escape_script(&classes)),
         "trace" => Some(escape_script(trace)),
         _ => None,
@@ -45,6 +46,20 @@ pub fn page(trace: &str) -> Result<String, TraceError> {
         out.push_str(rest);
     }
     Ok(out)
+}
+
+/// Joins the modules into one script, by removing their imports and `export` keywords.
+fn script() -> String {
+    let mut script = String::from("\"use strict\";\n");
+    let mut is_import = false;
+    for line in MODULES.iter().flat_map(|module| module.lines()) {
+        is_import |= line.starts_with("import ");
+        if !is_import && !line.starts_with("/** @import ") {
+            script.extend([line.strip_prefix("export ").unwrap_or(line), "\n"]);
+        }
+        is_import &= !line.ends_with(';');
+    }
+    script
 }
 
 fn text(value: &Value) -> &str {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// The delay between two evaluations of a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Browser {
     process: Child,
@@ -30,9 +30,9 @@ fn program() -> &'static str {
 }
 
 impl Browser {
-    /// Opens the web page of the member at `address`. Tests that call this function must be marked
+    /// Opens the web page at `url`, or at `HOST:PORT`. Tests that call this function must be marked
     /// `ignore`.
-    pub(crate) fn open(address: &str) -> Self {
+    pub(crate) fn open(url: &str) -> Self {
         let program = program();
         let dir = tempfile::tempdir().unwrap();
         let [to, from] = ["to", "from"].map(|name| dir.path().join(name));
@@ -46,6 +46,7 @@ impl Browser {
             "--headless=new",
             "--disable-gpu",
             "--disable-quic",
+            "--ignore-certificate-errors",
             "--no-first-run",
             "--disable-background-networking",
             "--disable-component-update",
@@ -66,10 +67,13 @@ impl Browser {
         let attached = browser.call("Target.attachToTarget", &attach);
         browser.session = attached["sessionId"].as_str().map(str::to_owned);
         browser.call("Runtime.enable", &json!({}));
-        let address = address.trim_start_matches("http://");
-        let opened = browser.call("Page.navigate", &json!({ "url": format!("http://{address}/") }));
-        assert_eq!(opened["errorText"], Value::Null);
+        browser.navigate(url);
         browser
+    }
+
+    pub(crate) fn navigate(&mut self, url: &str) {
+        let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}/") };
+        assert_eq!(self.call("Page.navigate", &json!({ "url": url }))["errorText"], Value::Null);
     }
 
     fn call(&mut self, method: &str, params: &Value) -> Value {
@@ -114,6 +118,21 @@ impl Browser {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Returns the text content of the first element that matches a CSS selector.
+    pub(crate) fn text(&mut self, selector: &str) -> String {
+        let text =
+            self.evaluate(&format!("document.querySelector({}).textContent", json!(selector)));
+        text.as_str().unwrap_or_else(|| panic!("no element matches {selector}")).to_owned()
+    }
+
+    /// Waits until the first element that matches a CSS selector contains `text`.
+    pub(crate) fn wait_for_text(&mut self, selector: &str, text: &str) {
+        let (selector, text) = (json!(selector), json!(text));
+        self.wait_until(&format!(
+            "document.querySelector({selector}).textContent.includes({text})"
+        ));
     }
 
     /// Clicks the enabled, visible button with this label.

@@ -1,6 +1,9 @@
 //! Tests of a member's web page in a real browser: observing member failures, editing data, logging
 //! in, and operating the cluster.
 
+mod behind_proxy;
+mod exact_text;
+
 use crate::browser::Browser;
 use crate::polling::WAIT_TIMEOUT;
 use crate::security::member::Member;
@@ -113,6 +116,10 @@ async fn page_login_enforces_token_role() {
     let settings = entry("reader", "read", &reader) + &entry("ruler", "admin", &admin);
     let member = Member::start(&settings).await;
     let mut browser = Browser::open(&member.endpoint.to_string());
+    browser.fill("token", &format!("“{}”", reader.reveal()));
+    browser.click("Log in");
+    browser.wait_for_text("#dialog-problem", "without quotes");
+    assert_eq!(browser.evaluate("sessionStorage.length"), 0);
     for (token, refused) in [("nonsense", true), (reader.reveal(), false)] {
         browser.wait_until("document.getElementById('dialog').open");
         browser.fill("token", token);

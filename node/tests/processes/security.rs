@@ -8,7 +8,7 @@ mod limits;
 pub(crate) mod member;
 mod reload;
 mod restricted;
-mod tls;
+pub(crate) mod tls;
 
 use axum::http::{Method, StatusCode};
 use holm::server::access::Token;

@@ -1,12 +1,56 @@
 // Random access to a trace. `TraceIndex` stores a checkpoint of the cluster state every few hundred
 // lines, so that the state at any line can be rebuilt quickly. `describe` formats a line as text.
-"use strict";
+
+/**
+ * The fields of each kind of trace line, as in `TraceEvent` in `trace.rs`.
+ * @typedef {object} Events
+ * @property {{ world: string, members: { node: number, island: number }[], links: number[][],
+ *   faults_end: number }} holm
+ * @property {{ id: number, kind: string, from: number, to: number, term: number, via?: number[],
+ *   due: number, says: string }} sent
+ * @property {{ id: number }} delivered
+ * @property {{ id: number, kind: string, from: number, to: number, why: string }} lost
+ * @property {{ node: number, role: string, term: number, start: number, last: number,
+ *   last_term: number, durable: number, commit: number, applied: number }} member
+ * @property {{ node: number, terms: number[][] }} log
+ * @property {{ index: number, voters: number[], outgoing: number[],
+ *   learners: number[] }} configured
+ * @property {{ node: number, why: string }} down
+ * @property {{ n: number, what: string, with: Record<string, number> }} begin
+ * @property {{ n: number, what: string }} end
+ * @property {{ says: string }} note
+ * @property {{ node: number, says: string }} said
+ * @property {{ op: number, client: number, what: string, key: number, value: number, at: number,
+ *   again: number }} asks
+ * @property {{ op: number, client: number, value: number }} answered
+ * @property {{ phase: string }} phase
+ * @property {{ checker: string, says: string }} violation
+ */
+/**
+ * A trace line of one of the given kinds.
+ * @template {keyof Events} [Kind=keyof Events]
+ * @typedef {{ [K in Kind]: { t: number, e: K } & Events[K] }[Kind]} Line
+ */
+/**
+ * The time span of an operation or a fault. `to` is null if the span never ends.
+ * @template {keyof Events} Kind
+ * @typedef {{ line: Line<Kind>, from: number, to: number | null, endLine?: Line }} Span
+ */
 
 /** The number of lines between two checkpoints. */
 const CHECKPOINT_LINES = 512;
 
 /** The state of the cluster after a trace line. */
-class ClusterState {
+export class ClusterState {
+  /** @type {Map<number, Line<"member" | "down">>} */ members;
+  /** @type {Map<number, number[][]>} */ terms;
+  /** @type {Map<number, Line<"sent">>} */ inFlight;
+  /** @type {Map<number, Line<"begin">>} */ faults;
+  /** @type {Map<number, Line<"asks">>} */ pending;
+  /** @type {string} */ phase;
+  /** @type {Line<"configured"> | null} */ configured;
+
+  /** @param {ClusterState} [from] */
   constructor(from) {
     this.members = new Map(from?.members);
     this.terms = new Map(from?.terms);
@@ -17,36 +61,65 @@ class ClusterState {
     this.configured = from?.configured ?? null;
   }
 
+  /** @param {Line} line */
   apply(line) {
     switch (line.e) {
-      case "member": case "down": this.members.set(line.node, line); break;
-      case "log": this.terms.set(line.node, line.terms); break;
-      case "sent": this.inFlight.set(line.id, line); break;
-      case "delivered": case "lost": this.inFlight.delete(line.id); break;
-      case "begin": if ("lasting" in line.with) this.faults.set(line.n, line); break;
-      case "end": this.faults.delete(line.n); break;
-      case "asks": this.pending.set(line.op, line); break;
-      case "answered": this.pending.delete(line.op); break;
-      case "phase": this.phase = line.phase; break;
-      case "configured": this.configured = line; break;
+      case "member":
+      case "down":
+        this.members.set(line.node, line);
+        break;
+      case "log":
+        this.terms.set(line.node, line.terms);
+        break;
+      case "sent":
+        this.inFlight.set(line.id, line);
+        break;
+      case "delivered":
+      case "lost":
+        this.inFlight.delete(line.id);
+        break;
+      case "begin":
+        if ("lasting" in line.with) this.faults.set(line.n, line);
+        break;
+      case "end":
+        this.faults.delete(line.n);
+        break;
+      case "asks":
+        this.pending.set(line.op, line);
+        break;
+      case "answered":
+        this.pending.delete(line.op);
+        break;
+      case "phase":
+        this.phase = line.phase;
+        break;
+      case "configured":
+        this.configured = line;
+        break;
     }
   }
 }
 
 /** The lines of a trace, with checkpoints and the time spans of operations and faults. */
-class TraceIndex {
+export class TraceIndex {
+  /** @param {Line[]} lines */
   constructor(lines) {
     this.lines = lines;
-    this.header = lines[0];
+    this.header = /** @type {Line<"holm">} */ (lines[0]);
     this.end = Math.max(1, lines[lines.length - 1].t);
+    /** @type {ClusterState[]} */
     this.checkpoints = [];
+    /** @type {number[]} */
     this.major = [];
+    /** @type {{ line: Line<"lost">, position: number }[]} */
     this.lost = [];
+    /** @type {Map<number, Span<"asks">>} */
     this.operations = new Map();
+    /** @type {Map<number, Span<"begin">>} */
     this.actions = new Map();
-    this.violation = null;
+    this.violation = /** @type {{ line: Line, position: number } | null} */ (null);
     /** The last message before the violation, if both have the same timestamp. */
-    this.cause = null;
+    this.cause = /** @type {Line<"sent"> | null} */ (null);
     const cluster = new ClusterState();
     lines.forEach((line, position) => {
       if (position % CHECKPOINT_LINES === 0) this.checkpoints.push(new ClusterState(cluster));
@@ -57,74 +130,118 @@ class TraceIndex {
     if (this.violation) this.cause = this.causeOf(this.violation);
   }
 
-  /** Returns the last message that was sent or delivered at the time of the violation. */
+  /**
+   * Returns the last message that was sent or delivered at the time of the violation.
+   * @param {{ line: Line, position: number }} violation
+   */
   causeOf({ line: { t }, position }) {
     for (let earlier = position - 1; earlier >= 0 && this.lines[earlier].t === t; earlier -= 1) {
       const line = this.lines[earlier];
       if (line.e === "sent") return line;
       if (line.e === "delivered") {
-        return this.lines.findLast((other) => other.e === "sent" && other.id === line.id) ?? null;
+        const sent = this.lines.filter((other) => other.e === "sent");
+        return sent.findLast((other) => other.id === line.id) ?? null;
       }
     }
     return null;
   }
 
-  /** Returns whether Shift+arrow stops at a line: a role change, a fault, a crash and so on. */
+  /**
+   * Returns whether Shift+arrow stops at a line: a role change, a fault, a crash and so on.
+   * @param {Line} line
+   * @param {ClusterState} cluster
+   */
   isMajorEvent(line, cluster) {
-    if (line.e === "member") return cluster.members.get(line.node)?.role !== line.role;
+    if (line.e === "member") {
+      const before = cluster.members.get(line.node);
+      return before?.e !== "member" || before.role !== line.role;
+    }
     return ["down", "begin", "end", "note", "phase", "configured", "violation"].includes(line.e);
   }
 
-  /** Records lost messages, the violation, and the start and end of each time span. */
+  /**
+   * Records lost messages, the violation, and the start and end of each time span.
+   * @param {Line} line
+   * @param {number} position
+   */
   record(line, position) {
     switch (line.e) {
-      case "lost": this.lost.push(position); break;
-      case "violation": this.violation = { line, position }; break;
-      case "begin": this.actions.set(line.n, { line, from: line.t, to: null }); break;
-      case "end": this.close(this.actions.get(line.n), line); break;
+      case "lost":
+        this.lost.push({ line, position });
+        break;
+      case "violation":
+        this.violation = { line, position };
+        break;
+      case "begin":
+        this.actions.set(line.n, { line, from: line.t, to: null });
+        break;
+      case "end":
+        this.close(this.actions.get(line.n), line);
+        break;
       case "asks":
         if (this.operations.has(line.op)) break;
         this.operations.set(line.op, { line, from: line.t, to: null });
         break;
-      case "answered": this.close(this.operations.get(line.op), line); break;
+      case "answered":
+        this.close(this.operations.get(line.op), line);
+        break;
     }
   }
 
+  /** @type {(span: Span<"asks"> | Span<"begin"> | undefined, line: Line) => void} */
   close(span, line) {
     if (span) [span.to, span.endLine] = [line.t, line];
   }
 
-  /** Returns the position of the last line at or before time `t`. */
+  /**
+   * Returns the position of the last line at or before time `t`.
+   * @param {number} t
+   */
   positionAt(t) {
     let [low, high] = [0, this.lines.length];
     while (low + 1 < high) {
       const middle = (low + high) >> 1;
-      if (this.lines[middle].t <= t) low = middle; else high = middle;
+      if (this.lines[middle].t <= t) low = middle;
+      else high = middle;
     }
     return low;
   }
 
-  /** Returns the cluster state after a line, continuing from the `cached` state if possible. */
+  /**
+   * Returns the cluster state after a line, continuing from the `cached` state if possible.
+   * @param {number} position
+   * @param {{ position: number, cluster: ClusterState }} [cached]
+   */
   stateAt(position, cached) {
-    const checkpoint =
-      Math.min(Math.floor((position + 1) / CHECKPOINT_LINES), this.checkpoints.length - 1);
-    const canResume = cached && cached.position <= position
-      && cached.position + 1 >= checkpoint * CHECKPOINT_LINES;
+    const checkpoint = Math.min(
+      Math.floor((position + 1) / CHECKPOINT_LINES),
+      this.checkpoints.length - 1,
+    );
+    const canResume =
+      cached && cached.position <= position && cached.position + 1 >= checkpoint * CHECKPOINT_LINES;
     const cluster = canResume ? cached.cluster : new ClusterState(this.checkpoints[checkpoint]);
     const from = canResume ? cached.position + 1 : checkpoint * CHECKPOINT_LINES;
     for (let next = from; next <= position; next += 1) cluster.apply(this.lines[next]);
     return cluster;
   }
 
-  /** Returns the position of the next or previous major event. */
+  /**
+   * Returns the position of the next or previous major event.
+   * @param {number} position
+   * @param {boolean} forward
+   */
   nextMajorEvent(position, forward) {
     if (forward) return this.major.find((other) => other > position) ?? this.lines.length - 1;
     return this.major.findLast((other) => other < position) ?? 0;
   }
 }
 
-/** Returns the label for a member's place in a configuration; empty for an ordinary voter. */
-function membership(node, configured) {
+/**
+ * Returns the label for a member's place in a configuration; empty for an ordinary voter.
+ * @param {number} node
+ * @param {Line<"configured"> | null} configured
+ */
+export function membership(node, configured) {
   if (!configured) return "";
   const { voters, outgoing, learners } = configured;
   const [isNew, isOld] = [voters.includes(node), outgoing.includes(node)];
@@ -134,44 +251,69 @@ function membership(node, configured) {
   return isNew ? "" : learners.includes(node) ? "learner" : "non-member";
 }
 
-/** Formats a trace line as text. */
-function describe(line) {
-  const keys = (map) => Object.entries(map).map(([key, value]) => ` ${key}=${value}`).join("");
+/**
+ * Formats a trace line as text.
+ * @param {Line} line
+ */
+export function describe(line) {
+  /** @param {Record<string, number>} map */
+  const keys = (map) =>
+    Object.entries(map)
+      .map(([key, value]) => ` ${key}=${value}`)
+      .join("");
   switch (line.e) {
-    case "holm": return `${line.world} simulator, ${line.members.length} members`;
+    case "holm":
+      return `${line.world} simulator, ${line.members.length} members`;
     case "sent": {
       const via = (line.via ?? []).map((relay) => `${relay} > `).join("");
       const ends = `${line.from} > ${via}${line.to}`;
       return `${ends} sends #${line.id} ${line.kind} term=${line.term} ${line.says}`;
     }
-    case "delivered": return `#${line.id} arrives`;
-    case "lost": return `#${line.id} ${line.kind} ${line.from} > ${line.to} is lost: ${line.why}`;
-    case "member": return `${line.node} is ${line.role}, ${describeState(line)}`;
-    case "down": return `${line.node} is down: ${line.why}`;
+    case "delivered":
+      return `#${line.id} arrives`;
+    case "lost":
+      return `#${line.id} ${line.kind} ${line.from} > ${line.to} is lost: ${line.why}`;
+    case "member":
+      return `${line.node} is ${line.role}, ${describeState(line)}`;
+    case "down":
+      return `${line.node} is down: ${line.why}`;
     case "log": {
       const terms = line.terms.map(([first, term]) => `${term} from ${first}`);
       return `${line.node} has terms ${terms.join(", ")}`;
     }
     case "configured":
       return `entry ${line.index} is applied: ${describeConfiguration(line)}`;
-    case "begin": return `${line.what} begins (${line.n})${keys(line.with)}`;
-    case "end": return `${line.what} ends (${line.n})`;
-    case "note": return line.says;
-    case "said": return line.node ? `${line.node} logs ${line.says}` : line.says;
+    case "begin":
+      return `${line.what} begins (${line.n})${keys(line.with)}`;
+    case "end":
+      return `${line.what} ends (${line.n})`;
+    case "note":
+      return line.says;
+    case "said":
+      return line.node ? `${line.node} logs ${line.says}` : line.says;
     case "asks":
-      return `client ${line.client} sends to ${line.at}: ${line.what} k${line.key} ${line.value}`
-        + ` (op ${line.op}${line.again ? `, attempt ${line.again + 1}` : ""})`;
-    case "answered": return `client ${line.client} receives ${line.value} (op ${line.op})`;
-    case "phase": return `the ${line.phase} phase begins`;
-    case "violation": return `BROKEN: ${line.checker}: ${line.says}`;
-    default: return line.e;
+      return (
+        `client ${line.client} sends to ${line.at}: ${line.what} k${line.key} ${line.value}` +
+        ` (op ${line.op}${line.again ? `, attempt ${line.again + 1}` : ""})`
+      );
+    case "answered":
+      return `client ${line.client} receives ${line.value} (op ${line.op})`;
+    case "phase":
+      return `the ${line.phase} phase begins`;
+    case "violation":
+      return `BROKEN: ${line.checker}: ${line.says}`;
+    default:
+      return /** @type {Line} */ (line).e;
   }
 }
 
-const describeConfiguration = ({ voters, outgoing, learners }) =>
-  (outgoing.length ? `joint, old half ${outgoing.join(" ")}, new half ` : "voters ")
-  + voters.join(" ") + (learners.length ? `; learners ${learners.join(" ")}` : "");
+/** @param {Line<"configured">} configured */
+export const describeConfiguration = ({ voters, outgoing, learners }) =>
+  (outgoing.length ? `joint, old half ${outgoing.join(" ")}, new half ` : "voters ") +
+  voters.join(" ") +
+  (learners.length ? `; learners ${learners.join(" ")}` : "");
 
-const describeState = (line) =>
-  `term ${line.term}, log (${line.start}, ${line.last}@${line.last_term}]`
-  + ` durable ${line.durable} commit ${line.commit} applied ${line.applied}`;
+/** @param {Line<"member">} line */
+export const describeState = (line) =>
+  `term ${line.term}, log (${line.start}, ${line.last}@${line.last_term}]` +
+  ` durable ${line.durable} commit ${line.commit} applied ${line.applied}`;

@@ -1,93 +1,123 @@
 // Renders a trace. The DOM holds only the state at the current position. Strings from the trace are
 // inserted as text, never as markup.
 
+import { put, Ring } from "../../../node/src/picture/picture.js";
+import { describe, describeConfiguration, describeState, membership, TraceIndex } from "./index.js";
+
+/** @import { ClusterState, Line } from "./index.js" */
+
 /** The number of log columns shown. */
 const COLUMNS = 28;
 /** The number of lines shown before and after the current one. */
 const LINES_AROUND = 9;
 /** Playback speed, in simulated microseconds per second. */
 const SPEEDS = [500, 2000, 10000, 50000, 200000, 1000000, 5000000];
+/** @type {Record<string, number>} */
 const HUES = { election: 290, log: 210, heartbeat: 140, snapshot: 28, proposal: 340, read: 180 };
+/** @type {Record<string, string>} */
 const KINDS = {
-  "pre-vote": "election", "pre-voted": "election", "vote": "election", "voted": "election",
-  "timeout-now": "election", "append": "log", "appended": "log", "rejected": "log",
-  "committed": "log", "heartbeat": "heartbeat", "heartbeat-ack": "heartbeat",
-  "snapshot": "snapshot", "received": "snapshot", "propose": "proposal", "proposed": "proposal",
-  "read": "read", "read-at": "read",
+  "pre-vote": "election",
+  "pre-voted": "election",
+  vote: "election",
+  voted: "election",
+  "timeout-now": "election",
+  append: "log",
+  appended: "log",
+  rejected: "log",
+  committed: "log",
+  heartbeat: "heartbeat",
+  "heartbeat-ack": "heartbeat",
+  snapshot: "snapshot",
+  received: "snapshot",
+  propose: "proposal",
+  proposed: "proposal",
+  read: "read",
+  "read-at": "read",
 };
+/** @type {Record<string, number>} */
 const CLASS_HUES = { link: 210, process: 0, disk: 28, clock: 280, operator: 140 };
 
-const byId = (id) => document.getElementById(id);
+/** @param {string} id */
+const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+const slider = /** @type {HTMLInputElement} */ (byId("slider"));
+const speedMenu = /** @type {HTMLSelectElement} */ (byId("speed"));
+/** @param {number} t */
 const seconds = (t) => (t / 1e6).toFixed(6);
 
 /** The cluster diagram: islands, links, members and messages in flight. */
 class Diagram {
+  /** @param {TraceIndex} index */
   constructor(index) {
-    this.svg = byId("map");
+    this.svg = /** @type {SVGSVGElement} */ (document.querySelector("#map"));
     this.index = index;
-    this.ground = layout(index.header.members);
-    this.places = this.ground.places;
-    fit(this.svg, this.ground);
-    this.island = new Map(index.header.members.map((member) => [member.node, member.island]));
-    this.links = index.header.links.map(([a, b]) => {
-      const [from, to] = [this.places.get(a), this.places.get(b)];
-      const ends = { class: "direct", x1: from.x, y1: from.y, x2: to.x, y2: to.y };
-      return { a, b, shape: put(this.svg, "line", ends) };
-    });
-    const islands = put(this.svg, "g");
-    const names = this.ground.names.map((island) => `island ${island}`);
-    drawGround(islands, { ...this.ground, names });
-    this.svg.prepend(islands);
-    this.members = new Map();
-    this.places.forEach((point, node) => this.members.set(node, this.member(node, point)));
-    this.messageLayer = put(this.svg, "g", {});
-    byId("legend").replaceChildren(...Object.entries(HUES).map(([name, hue]) => {
-      const [entry, dot] = [document.createElement("span"), document.createElement("span")];
-      dot.className = "dot";
-      dot.style.setProperty("--hue", hue);
-      entry.append(dot, ` ${name}`);
-      return entry;
+    const members = index.header.members.map(({ node, island }) => ({
+      node,
+      island: `island ${island}`,
     }));
+    this.ring = new Ring(this.svg, members);
+    this.island = new Map(index.header.members.map((member) => [member.node, member.island]));
+    this.links = index.header.links.map(([a, b]) => ({
+      a,
+      b,
+      shape: this.ring.drawLink(a, b, "direct"),
+    }));
+    this.members = new Map(members.map(({ node }) => [node, this.ring.drawMember(node)]));
+    for (const [node, { group }] of this.members) group.id = `member-${node}`;
+    this.messageLayer = put(this.svg, "g", {});
+    byId("legend").replaceChildren(
+      ...Object.entries(HUES).map(([name, hue]) => {
+        const [entry, dot] = [document.createElement("span"), document.createElement("span")];
+        dot.className = "dot";
+        dot.style.setProperty("--hue", String(hue));
+        entry.append(dot, ` ${name}`);
+        return entry;
+      }),
+    );
   }
 
-  member(node, { x, y }) {
-    const shape = put(this.svg, "g", { class: "member", id: `member-${node}` });
-    const title = put(shape, "title", {});
-    put(shape, "circle", { cx: x, cy: y, r: this.ground.disc });
-    put(shape, "text", { x, y: y + 6, class: "number" }, node);
-    const below = put(shape, "text", { x, y: y + this.ground.disc + 16, class: "small" });
-    return { shape, title, below };
-  }
-
+  /**
+   * @param {ClusterState} cluster
+   * @param {number} t
+   * @param {number} position
+   * @param {number} speed
+   */
   draw(cluster, t, position, speed) {
-    for (const [node, { shape, title, below }] of this.members) {
+    let hasNewCaption = false;
+    for (const [node, { group, title, text }] of this.members) {
       const now = cluster.members.get(node);
       const up = now?.e === "member";
       const role = membership(node, cluster.configured);
-      shape.setAttribute("class", `member ${up ? now.role : "down"} ${role.replace(" ", "-")}`);
+      group.setAttribute("class", `member ${up ? now.role : "down"} ${role.replace(" ", "-")}`);
       title.textContent = now ? describe(now) : `${node} was never started`;
-      const text = [up ? `term ${now.term}` : "down", role].filter(Boolean).join(", ");
-      below.textContent = this.ground.disc < 14 ? "" : text;
+      const caption = [up ? `term ${now.term}` : "down", role].filter(Boolean).join(", ");
+      hasNewCaption ||= text.textContent !== caption;
+      text.textContent = caption;
     }
+    if (hasNewCaption) this.ring.placeLabels([...this.members.values()]);
     for (const { a, b, shape } of this.links) {
       const faulty = [...cluster.faults.values()].some((fault) => this.affectsLink(fault, a, b));
       shape.setAttribute("class", faulty ? "cut" : "direct");
     }
     this.messageLayer.replaceChildren();
     for (const line of cluster.inFlight.values()) this.message(line, t);
-    if (this.index.cause && position === this.index.violation.position) {
+    if (this.index.cause && position === this.index.violation?.position) {
       this.cause(this.index.cause);
     }
     const lossVisibleFor = Math.max(2000, speed / 3);
     for (let i = this.index.lost.length - 1; i >= 0; i -= 1) {
-      const lineIndex = this.index.lost[i];
-      if (lineIndex > position) continue;
-      if (this.index.lines[lineIndex].t < t - lossVisibleFor) break;
-      this.loss(this.index.lines[lineIndex]);
+      const lost = this.index.lost[i];
+      if (lost.position > position) continue;
+      if (lost.line.t < t - lossVisibleFor) break;
+      this.loss(lost.line);
     }
   }
 
-  /** Returns whether an active fault affects the link between members `a` and `b`. */
+  /**
+   * Returns whether an active fault affects the link between members `a` and `b`.
+   * @param {Line<"begin">} fault
+   * @param {number} a
+   * @param {number} b
+   */
   affectsLink({ what, with: keys }, a, b) {
     const ends = [keys.from ?? keys.a, keys.to ?? keys.b];
     if (ends.includes(a) && ends.includes(b)) return true;
@@ -96,35 +126,49 @@ class Diagram {
     return (this.island.get(a) === keys.island) !== (this.island.get(b) === keys.island);
   }
 
-  /** Returns the point at `fraction` of a path through members. The point is offset to the right,
-      so that the two directions of a link do not overlap. */
+  /**
+   * Returns the point at `fraction` of a path through members. The point is offset to the right,
+   * so that the two directions of a link do not overlap.
+   * @param {number[]} stops
+   * @param {number} fraction
+   */
   pointOnPath(stops, fraction) {
-    const places = stops.map((node) => this.places.get(node));
+    const places = stops.map((node) => this.ring.port(node));
     const along = Math.min(fraction, 0.999999) * (places.length - 1);
     const leg = Math.floor(along);
     const [from, to] = [places[leg], places[leg + 1]];
     const [dx, dy] = [to.x - from.x, to.y - from.y];
     const length = Math.hypot(dx, dy) || 1;
-    const rim = Math.min(0.4, this.ground.disc / length);
-    const share = rim + (along - leg) * (1 - 2 * rim);
-    return { x: from.x + dx * share - 5 * dy / length, y: from.y + dy * share + 5 * dx / length };
+    const share = along - leg;
+    return {
+      x: from.x + dx * share - (5 * dy) / length,
+      y: from.y + dy * share + (5 * dx) / length,
+    };
   }
 
+  /**
+   * @param {Line<"sent">} line
+   * @param {number} t
+   */
   message(line, t) {
     const fraction = line.due > line.t ? Math.min(1, (t - line.t) / (line.due - line.t)) : 1;
     const { x, y } = this.pointOnPath([line.from, ...(line.via ?? []), line.to], fraction);
     const dot = put(this.messageLayer, "circle", { class: "message", cx: x, cy: y, r: 5 });
-    dot.style.setProperty("--hue", HUES[KINDS[line.kind]] ?? 0);
+    dot.style.setProperty("--hue", String(HUES[KINDS[line.kind]] ?? 0));
     put(dot, "title", {}).textContent = describe(line);
   }
 
-  /** Highlights the path of the last message before the violation. */
+  /**
+   * Highlights the path of the last message before the violation.
+   * @param {Line<"sent">} line
+   */
   cause(line) {
     const stops = [line.from, ...(line.via ?? []), line.to];
     const legs = stops.length - 1;
     for (let leg = 0; leg < legs; leg += 1) {
-      const [from, to] = [leg / legs, (leg + 0.9999) / legs]
-        .map((fraction) => this.pointOnPath(stops, fraction));
+      const [from, to] = [leg / legs, (leg + 0.9999) / legs].map((fraction) =>
+        this.pointOnPath(stops, fraction),
+      );
       const ends = { class: "cause", x1: from.x, y1: from.y, x2: to.x, y2: to.y };
       put(put(this.messageLayer, "line", ends), "title", {}).textContent = describe(line);
     }
@@ -132,6 +176,7 @@ class Diagram {
     put(this.messageLayer, "circle", { class: "cause", cx: x, cy: y, r: 7 });
   }
 
+  /** @param {Line<"lost">} line */
   loss(line) {
     const { x, y } = this.pointOnPath([line.from, line.to], 0.35);
     const path = `M${x - 5} ${y - 5}l10 10m0 -10l-10 10`;
@@ -142,21 +187,25 @@ class Diagram {
 
 /** The log of each member, in aligned columns. */
 class Logs {
+  /** @param {TraceIndex} index */
   constructor(index) {
     this.box = byId("logs");
     this.head = this.row("");
     this.rows = new Map(index.header.members.map(({ node }) => [node, this.row(`log-${node}`)]));
   }
 
+  /** @param {string} id */
   row(id) {
-    const [row, label, entries] =
-      ["div", "span", "span"].map((name) => document.createElement(name));
+    const [row, label, entries] = ["div", "span", "span"].map((name) =>
+      document.createElement(name),
+    );
     [row.className, label.className, entries.className, row.id] = ["log", "label", "entries", id];
     row.append(label, entries);
     this.box.append(row);
-    return { row, label, entries, drawn: [] };
+    return { row, label, entries, drawn: /** @type {unknown[]} */ ([]) };
   }
 
+  /** @param {ClusterState} cluster */
   draw(cluster) {
     const running = [...cluster.members.values()].filter((line) => line.e === "member");
     const last = Math.max(COLUMNS, ...running.map((line) => line.last));
@@ -170,73 +219,112 @@ class Logs {
       const now = [cluster.members.get(node), cluster.terms.get(node), first, cluster.configured];
       if (now.every((input, i) => input === row.drawn[i])) continue;
       row.drawn = now;
-      this.fill(row, node, now);
+      this.fill(row, node, cluster, first);
     }
   }
 
-  fill(row, node, [line, terms, first, configured]) {
+  /**
+   * @param {ReturnType<Logs["row"]>} row
+   * @param {number} node
+   * @param {ClusterState} cluster
+   * @param {number} first
+   */
+  fill(row, node, cluster, first) {
+    const [line, terms] = [cluster.members.get(node), cluster.terms.get(node) ?? []];
     const up = line?.e === "member";
-    const role = membership(node, configured);
+    const role = membership(node, cluster.configured);
     row.row.classList.toggle("down", !up);
-    const text = up ? `${line.role}, ${describeState(line)}` : line?.why ?? "";
+    const text = up ? `${line.role}, ${describeState(line)}` : (line?.why ?? "");
     row.label.textContent = `${node}${role ? ` (${role})` : ""} ${text}`;
     row.label.title = row.label.textContent;
-    const indexes = up ? this.columns(first) : [];
-    row.entries.replaceChildren(...indexes.map((index) => this.entry(index, line, terms ?? [])));
+    const cells = up ? this.columns(first).map((index) => this.entry(index, line, terms)) : [];
+    row.entries.replaceChildren(...cells);
   }
 
+  /** @param {number} first */
   columns(first) {
     return Array.from({ length: COLUMNS }, (_, i) => first + i);
   }
 
+  /**
+   * @param {number} position
+   * @param {Line<"member">} line
+   * @param {number[][]} terms
+   */
   entry(position, line, terms) {
-    const boundary = position === line.commit ? " commit-line"
-      : position === line.durable ? " durable-line" : "";
+    const boundary =
+      position === line.commit ? " commit-line" : position === line.durable ? " durable-line" : "";
     if (position > line.last) return this.cell("", "cell none");
     if (position <= line.start) return this.cell("s", `cell compacted${boundary}`);
     const term = terms.findLast(([from]) => from <= position)?.[1] ?? line.last_term;
-    const progress = position <= line.applied ? " applied" : position <= line.commit ? " committed"
-      : position <= line.durable ? " durable" : "";
+    const progress =
+      position <= line.applied
+        ? " applied"
+        : position <= line.commit
+          ? " committed"
+          : position <= line.durable
+            ? " durable"
+            : "";
     const cell = this.cell(term, `cell term${progress}${boundary}`);
-    cell.style.setProperty("--hue", term * 67 % 360);
+    cell.style.setProperty("--hue", String((term * 67) % 360));
     return cell;
   }
 
+  /**
+   * @param {string | number} text
+   * @param {string} name
+   */
   cell(text, name) {
     const cell = document.createElement("span");
-    [cell.textContent, cell.className] = [text, name];
+    [cell.textContent, cell.className] = [String(text), name];
     return cell;
   }
 }
 
 /** The timeline: operations above, faults below. */
 class Timeline {
+  /**
+   * @param {TraceIndex} index
+   * @param {Record<string, string>} classes
+   * @param {(t: number) => void} seek
+   */
   constructor(index, classes, seek) {
     this.index = index;
     this.classes = classes;
-    this.canvas = byId("timeline");
+    this.canvas = /** @type {HTMLCanvasElement} */ (byId("timeline"));
+    this.height = 0;
     const clientIds = new Set([...index.operations.values()].map(({ line }) => line.client));
     const clients = [...clientIds].sort((a, b) => a - b);
     const height = clients.length > 12 ? 5 : 10;
-    this.spans = [...index.operations.values()].map((span) =>
-      ({ ...span, y: clients.indexOf(span.line.client) * height, height: height - 2, hue: 210 }));
+    const operations = [...index.operations.values()].map((span) => ({
+      ...span,
+      y: clients.indexOf(span.line.client) * height,
+      height: height - 2,
+      hue: 210,
+      label: "",
+    }));
     this.faultsFrom = clients.length * height + 8;
     this.faults = [...index.actions.values()].map((span) => {
       const to = span.to ?? ("lasting" in span.line.with ? index.end : span.from);
       const label = span.line.what;
-      return { ...span, to, height: 12, hue: CLASS_HUES[classes[label]] ?? 0, label };
+      return { ...span, to, y: 0, height: 12, hue: CLASS_HUES[classes[label]] ?? 0, label };
     });
-    this.spans.push(...this.faults);
+    this.spans = [...operations, ...this.faults];
     this.canvas.addEventListener("mousemove", (event) => this.showDetails(event));
     this.canvas.addEventListener("click", (event) => seek(this.time(event)));
     const draw = () => this.draw();
-    new ResizeObserver(draw).observe(this.canvas.parentElement);
+    new ResizeObserver(draw).observe(byId("timeline-frame"));
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", draw);
     draw();
   }
 
-  /** Assigns each fault to the first lane in which its bar and label overlap no other fault. */
+  /**
+   * Assigns each fault to the first lane in which its bar and label overlap no other fault.
+   * @param {CanvasRenderingContext2D} context
+   * @param {(t: number) => number} x
+   */
   arrange(context, x) {
+    /** @type {number[]} */
     const lanes = [];
     for (const span of this.faults) {
       const from = x(span.from);
@@ -249,16 +337,18 @@ class Timeline {
   }
 
   draw() {
-    const width = this.canvas.parentElement.clientWidth;
+    const width = byId("timeline-frame").clientWidth;
     const scale = window.devicePixelRatio || 1;
-    const x = (t) => t / this.index.end * width;
+    /** @param {number} t */
+    const x = (t) => (t / this.index.end) * width;
     const font = "10px system-ui, sans-serif";
-    const context = this.canvas.getContext("2d");
+    const context = /** @type {CanvasRenderingContext2D} */ (this.canvas.getContext("2d"));
     context.font = font;
     this.arrange(context, x);
     [this.canvas.width, this.canvas.height] = [width * scale, this.height * scale];
     this.canvas.style.height = `${this.height}px`;
     const css = getComputedStyle(document.documentElement);
+    /** @param {string} name */
     const colour = (name) => css.getPropertyValue(name).trim();
     context.scale(scale, scale);
     const [saturation, lightness, text] = ["--dot-s", "--dot-l", "--text"].map(colour);
@@ -272,6 +362,7 @@ class Timeline {
       context.fillStyle = text;
       if (label) context.fillText(label, x(from) + 2, y + height - 2);
     }
+    /** @type {(t: number, name: string) => void} */
     const mark = (t, name) => {
       context.fillStyle = colour(name);
       context.fillRect(Math.min(x(t), width - 2), 0, 2, this.height);
@@ -280,24 +371,38 @@ class Timeline {
     if (this.index.violation) mark(this.index.violation.line.t, "--bad");
   }
 
+  /** @param {MouseEvent} event */
   time(event) {
     return Math.max(0, Math.min(1, event.offsetX / this.canvas.clientWidth)) * this.index.end;
   }
 
+  /** @param {MouseEvent} event */
   showDetails(event) {
-    const [t, slack] = [this.time(event), 3 * this.index.end / this.canvas.clientWidth];
+    const [t, slack] = [this.time(event), (3 * this.index.end) / this.canvas.clientWidth];
+    /** @type {(min: number, value: number, max: number) => boolean} */
     const within = (min, value, max) => min <= value && value <= max;
-    const hovered = this.spans.filter(({ from, to, y, height }) =>
-      within(y, event.offsetY, y + height + 1)
-      && within(from - slack, t, (to ?? this.index.end) + slack));
-    const text = hovered.slice(0, 3).map(({ line, endLine }) =>
-      `${describe(line)} → ${endLine ? describe(endLine) : "unfinished"}`);
+    const hovered = this.spans.filter(
+      ({ from, to, y, height }) =>
+        within(y, event.offsetY, y + height + 1) &&
+        within(from - slack, t, (to ?? this.index.end) + slack),
+    );
+    const text = hovered.slice(0, 3).map(({ line, endLine }) => {
+      const end = endLine ? describe(endLine) : "unfinished";
+      return `${describe(line)} → ${end}`;
+    });
     byId("timeline-details").textContent = `${seconds(t)} s  ${text.join(" | ")}`;
   }
 }
 
 /** The current position in the trace, and the controls that change it. */
 class View {
+  /** @type {{ position: number, cluster: ClusterState } | undefined} */
+  cached;
+
+  /**
+   * @param {Line[]} lines
+   * @param {Record<string, string>} classes
+   */
   constructor(lines, classes) {
     this.index = new TraceIndex(lines);
     this.diagram = new Diagram(this.index);
@@ -305,50 +410,58 @@ class View {
     this.timeline = new Timeline(this.index, classes, (t) => this.seek(t));
     this.position = -1;
     this.speed = 2;
-    this.playing = null;
-    byId("slider").max = this.index.end;
-    const speeds = SPEEDS.map((speed, i) => new Option(`${speed / 1000} ms/s`, i));
-    byId("speed").replaceChildren(...speeds);
+    this.t = 0;
+    this.playing = /** @type {number | null} */ (null);
+    slider.max = String(this.index.end);
+    const speeds = SPEEDS.map((speed, i) => new Option(`${speed / 1000} ms/s`, String(i)));
+    speedMenu.replaceChildren(...speeds);
     const { violation } = this.index;
-    byId("verdict").textContent =
-      violation ? describe(violation.line) : "No invariant is violated.";
+    byId("verdict").textContent = violation
+      ? describe(violation.line)
+      : "No invariant is violated.";
     byId("verdict").className = violation ? "broken" : "passed";
     byId("to-violation").hidden = !violation;
     byId("cause").textContent = this.index.cause ? describe(this.index.cause) : "";
-    byId("cause").parentElement.hidden = !this.index.cause;
-    this.listen();
-    this.open();
+    byId("cause").parentElement?.toggleAttribute("hidden", !this.index.cause);
   }
 
   listen() {
     const clicks = {
-      first: () => this.show(0), last: () => this.show(this.index.lines.length - 1),
-      back: () => this.show(this.position - 1), forward: () => this.show(this.position + 1),
-      play: () => this.toggle(), "to-violation": () => this.violation(),
+      first: () => this.show(0),
+      last: () => this.show(this.index.lines.length - 1),
+      back: () => this.show(this.position - 1),
+      forward: () => this.show(this.position + 1),
+      play: () => this.toggle(),
+      "to-violation": () => this.violation(),
     };
     for (const [id, handler] of Object.entries(clicks)) byId(id).addEventListener("click", handler);
-    byId("slider").addEventListener("input", () => this.seek(byId("slider").valueAsNumber));
-    byId("speed").addEventListener("change", () => this.setSpeed(byId("speed").selectedIndex));
-    byId("speed").selectedIndex = this.speed;
+    slider.addEventListener("input", () => this.seek(slider.valueAsNumber));
+    speedMenu.addEventListener("change", () => this.setSpeed(speedMenu.selectedIndex));
+    speedMenu.selectedIndex = this.speed;
     document.addEventListener("keydown", (event) => this.key(event));
     window.addEventListener("hashchange", () => this.open());
   }
 
+  /** @param {KeyboardEvent} event */
   key(event) {
-    if (event.target.tagName === "SELECT" || event.ctrlKey || event.altKey || event.metaKey) return;
+    if (event.target === speedMenu || event.ctrlKey || event.altKey || event.metaKey) return;
+    /** @param {boolean} forward */
     const major = (forward) => this.index.nextMajorEvent(this.position, forward);
     const { shiftKey } = event;
+    /** @type {Record<string, (() => void) | undefined>} */
     const handlers = {
       ArrowLeft: () => this.show(shiftKey ? major(false) : this.position - 1),
       ArrowRight: () => this.show(shiftKey ? major(true) : this.position + 1),
-      Home: () => this.show(0), End: () => this.show(this.index.lines.length - 1),
+      Home: () => this.show(0),
+      End: () => this.show(this.index.lines.length - 1),
       v: () => this.violation(),
-      "+": () => this.setSpeed(this.speed + 1), "-": () => this.setSpeed(this.speed - 1),
-      " ": event.target.tagName === "BUTTON" ? undefined : () => this.toggle(),
+      "+": () => this.setSpeed(this.speed + 1),
+      "-": () => this.setSpeed(this.speed - 1),
+      " ": event.target instanceof HTMLButtonElement ? undefined : () => this.toggle(),
     };
     if (!Object.hasOwn(handlers, event.key) || !handlers[event.key]) return;
     event.preventDefault();
-    handlers[event.key]();
+    handlers[event.key]?.();
   }
 
   /** Jumps to the position in the URL fragment, or else to the violation, or else to the start. */
@@ -363,9 +476,10 @@ class View {
     if (this.index.violation) this.show(this.index.violation.position);
   }
 
+  /** @param {number} speed */
   setSpeed(speed) {
     this.speed = Math.max(0, Math.min(SPEEDS.length - 1, speed));
-    byId("speed").selectedIndex = this.speed;
+    speedMenu.selectedIndex = this.speed;
   }
 
   toggle() {
@@ -375,38 +489,50 @@ class View {
     if (this.playing !== null) requestAnimationFrame((now) => this.frame(now));
   }
 
+  /** @param {number} now */
   frame(now) {
     if (this.playing === null) return;
-    const t = this.t + Math.max(0, now - this.playing) / 1000 * SPEEDS[this.speed];
+    const t = this.t + (Math.max(0, now - this.playing) / 1000) * SPEEDS[this.speed];
     this.playing = now;
     this.seek(Math.min(t, this.index.end));
     if (t >= this.index.end) this.toggle();
     else requestAnimationFrame((next) => this.frame(next));
   }
 
-  /** Shows the cluster state at simulated time `t`. */
+  /**
+   * Shows the cluster state at simulated time `t`.
+   * @param {number} t
+   */
   seek(t) {
     this.draw(this.index.positionAt(t), t);
   }
 
-  /** Shows the cluster state after the line at `position`. */
+  /**
+   * Shows the cluster state after the line at `position`.
+   * @param {number} position
+   */
   show(position) {
     const lineIndex = Math.max(0, Math.min(this.index.lines.length - 1, position));
     this.draw(lineIndex, this.index.lines[lineIndex].t);
   }
 
+  /**
+   * @param {number} position
+   * @param {number} t
+   */
   draw(position, t) {
     const cluster = this.index.stateAt(position, this.cached);
     const moved = position !== this.position;
     [this.position, this.t, this.cached] = [position, t, { position, cluster }];
     this.diagram.draw(cluster, t, position, SPEEDS[this.speed]);
-    byId("slider").value = t;
-    byId("cursor").style.left = `${t / this.index.end * 100}%`;
+    slider.value = String(t);
+    byId("cursor").style.left = `${(t / this.index.end) * 100}%`;
     byId("clock").textContent =
       `${seconds(t)} s, ${cluster.phase} phase, line ${position + 1} of ${this.index.lines.length}`;
-    document.body.dataset.line = position + 1;
+    document.body.dataset.line = String(position + 1);
     if (!moved) return;
     this.logs.draw(cluster);
+    /** @param {Map<number, Line>} map */
     const list = (map) => [...map.values()].map((line) => describe(line)).join(" | ") || "none";
     byId("faults").textContent = list(cluster.faults);
     byId("pending").textContent = list(cluster.pending);
@@ -417,24 +543,32 @@ class View {
     this.events(position);
   }
 
+  /** @param {number} position */
   events(position) {
     const from = Math.max(0, position - LINES_AROUND);
     const around = this.index.lines.slice(from, position + LINES_AROUND + 1);
-    byId("events").replaceChildren(...around.map((line, i) => {
-      const entry = document.createElement("li");
-      entry.textContent = `${seconds(line.t)} ${describe(line)}`;
-      entry.classList.toggle("now", from + i === position);
-      entry.classList.toggle("violation", line.e === "violation");
-      entry.classList.toggle("major", ["down", "begin", "end", "note", "phase"].includes(line.e));
-      entry.addEventListener("click", () => this.show(from + i));
-      return entry;
-    }));
+    byId("events").replaceChildren(
+      ...around.map((line, i) => {
+        const entry = document.createElement("li");
+        entry.textContent = `${seconds(line.t)} ${describe(line)}`;
+        entry.classList.toggle("now", from + i === position);
+        entry.classList.toggle("violation", line.e === "violation");
+        entry.classList.toggle("major", ["down", "begin", "end", "note", "phase"].includes(line.e));
+        entry.addEventListener("click", () => this.show(from + i));
+        return entry;
+      }),
+    );
   }
 }
 
 window.addEventListener("error", (event) => {
   document.body.dataset.error = event.message;
 });
-const lines = byId("trace").textContent.trim().split("\n").map((line) => JSON.parse(line));
-new View(lines, JSON.parse(byId("classes").textContent));
-document.body.dataset.ready = lines.length;
+const lines = byId("trace")
+  .textContent.trim()
+  .split("\n")
+  .map((line) => JSON.parse(line));
+const view = new View(lines, JSON.parse(byId("classes").textContent));
+view.listen();
+view.open();
+document.body.dataset.ready = String(lines.length);

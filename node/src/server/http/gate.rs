@@ -153,6 +153,10 @@ impl Gate {
     /// permissions. `path` is the pattern of the matched route. Without a route, the client is only
     /// authenticated.
     pub(super) fn check(&self, request: &Request, path: Option<&str>) -> Result<Grant, Problem> {
+        // A browser loads all of the page's public modules at once, and never retries after a 429.
+        if path == Some("/modules/{name}") && request.method() == axum::http::Method::GET {
+            return Ok(Role::Read.into());
+        }
         // Only a request that comes directly from a client connection has a `ClientInfo`.
         if let Some(ClientInfo { address, .. }) = request.extensions().get() {
             let is_poll = may_long_poll(request);

@@ -111,7 +111,7 @@ fn add_common_responses(method: &str, operation: &mut Value) {
         ("408", has_body),
         ("413", has_body),
         ("415", has_body),
-        ("429", true),
+        ("429", operation["operationId"] != "page_module"),
         ("503", has_body),
     ];
     let responses = &mut operation["responses"];

@@ -53,8 +53,9 @@ impl PeerPages {
     fn content_security_policy(&self) -> String {
         let pages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let others: String = pages.values().map(|page| format!(" {page}")).collect();
+        let inline = assets::inline_script_source();
         format!(
-            "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+            "default-src 'none'; script-src 'self' {inline}; style-src 'self'; img-src 'self'; \
              connect-src 'self'{others}; base-uri 'none'; form-action 'none'; \
              frame-ancestors 'none'"
         )
@@ -79,7 +80,7 @@ pub(super) async fn index(
         (CONTENT_SECURITY_POLICY, policy.as_str()),
         (REFERRER_POLICY, "no-referrer"),
     ];
-    Ok((headers, include_str!("page/index.html")).into_response())
+    Ok((headers, assets::html()).into_response())
 }
 
 /// Handles the routes of the page's static files.

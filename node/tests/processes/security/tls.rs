@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 /// Writes the certificate files for a member and its clients. Returns their directory and the
 /// member's settings.
-pub(super) fn files() -> (TempDir, String) {
+pub(crate) fn files() -> (TempDir, String) {
     let dir = temp_dir();
     for name in ["authority", "untrusted", "member", "client", "foreign"] {
         write_file(&dir, &format!("{name}.pem"), &certificate(&format!("{name}.pem")), 0o644);

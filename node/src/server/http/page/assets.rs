@@ -4,6 +4,8 @@
 use crate::picture;
 use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
+use base64ct::{Base64, Encoding};
+use orion::hazardous::hash::sha2::sha256::Sha256;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = concat!(include_str!("../../../picture/picture.css"), include_str!("page.css"));
@@ -21,13 +23,31 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("/modules/dialog.js", SCRIPT, include_str!("modules/dialog.js")),
     ("/modules/dom.js", SCRIPT, include_str!("modules/dom.js")),
     ("/modules/editor.js", SCRIPT, include_str!("modules/editor.js")),
+    ("/modules/format.js", SCRIPT, include_str!("modules/format.js")),
+    ("/modules/keys.js", SCRIPT, include_str!("modules/keys.js")),
     ("/modules/login.js", SCRIPT, include_str!("modules/login.js")),
     ("/modules/membership.js", SCRIPT, include_str!("modules/membership.js")),
     ("/modules/overview.js", SCRIPT, include_str!("modules/overview.js")),
+    ("/modules/poll.js", SCRIPT, include_str!("modules/poll.js")),
     ("/modules/shell.js", SCRIPT, include_str!("modules/shell.js")),
     ("/modules/state.js", SCRIPT, include_str!("modules/state.js")),
     ("/modules/values.js", SCRIPT, include_str!("modules/values.js")),
 ];
+
+/// The only script that is part of the HTML page, because it must run when relative URLs fail.
+const INLINE_SCRIPT: &str = include_str!("trailing-slash.js");
+
+/// Returns the HTML page.
+pub(super) fn html() -> String {
+    include_str!("index.html")
+        .replace("<script></script>", &format!("<script>{INLINE_SCRIPT}</script>"))
+}
+
+/// Returns the source expression with which a content security policy allows the inline script.
+pub(super) fn inline_script_source() -> String {
+    let hash = Sha256::digest(INLINE_SCRIPT.as_bytes()).expect("the script is short");
+    format!("'sha256-{}'", Base64::encode_string(hash.as_ref()))
+}
 
 /// Returns the response for the file at `path`, or `None` if there is no such file.
 pub(in crate::server) fn respond(path: &str) -> Option<Response> {

@@ -317,10 +317,10 @@ async fn missing_token_returns_uniform_401() {
     let gate = Gate::new(tokens.expect("sound"), Guarded::No, Limits::default());
     let router = Dispatcher::new(Arc::new(gate), open().await);
     let mut bodies = BTreeSet::new();
-    for path in route_table().into_iter().map(|(path, _)| concrete(path)).chain(["/nowhere".into()])
-    {
+    for route in route_table().into_iter().map(|(route, _)| route).chain(["/nowhere"]) {
+        let path = concrete(route);
         for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
-            let needs = document().required_role(Some(&path), &method.parse().expect("a method"));
+            let needs = document().required_role(Some(route), &method.parse().expect("a method"));
             if needs == RequiredAccess::Public {
                 continue;
             }

@@ -1,47 +1,148 @@
-// The client of the member's HTTP API.
+// The client of the member's HTTP API, and the access token. A reverse proxy may stand between the
+// page and the member, so a response counts as the member's only if it has the expected form.
+
+/** @typedef {number | string} Integer A 64-bit integer; a string of digits if it exceeds 2^53. */
+/**
+ * @typedef {object} RequestOptions
+ * @property {string | Uint8Array<ArrayBuffer>} [body]
+ * @property {Record<string, string>} [headers]
+ * @property {number} [timeoutMs]
+ * @property {AbortSignal} [signal]
+ */
+
+/** The member's URL, which has a path if a proxy serves the member under one. */
+export const BASE = new URL(`${location.origin}${location.pathname.replace(/\/?$/, "/")}`);
+export const IS_UNDER_SUB_PATH = BASE.pathname !== "/";
+/** Other paths of the same origin may lead to other clusters, which must not get the token. */
+const TOKEN_ITEM = IS_UNDER_SUB_PATH ? `token ${BASE.pathname}` : "token";
 
 /** Dispatches `unauthorized` if the member requires a token, or rejects the stored one. */
 export const events = new EventTarget();
 
 /**
- * @typedef {object} RequestOptions
- * @property {string} [body]
- * @property {Record<string, string>} [headers]
- * @property {number} [timeoutMs]
- * @property {AbortSignal} [signal]
- * @property {boolean} [raw]
+ * Returns whether `text` can be sent in an `Authorization` header.
+ * @param {string} text
  */
+export const isWellFormedToken = (text) => /^[!-~]{1,1024}$/.test(text);
 
-/** An error response from the HTTP API. */
+export function storedToken() {
+  const token = sessionStorage.getItem(TOKEN_ITEM) ?? "";
+  return isWellFormedToken(token) ? token : null;
+}
+
+/** @param {string | null} token */
+export function storeToken(token) {
+  if (token === null) sessionStorage.removeItem(TOKEN_ITEM);
+  else sessionStorage.setItem(TOKEN_ITEM, token);
+}
+
+/** An error response from the member. */
 export class ApiError extends Error {
   /**
    * @param {number} status
-   * @param {{ error?: string, detail?: string, hint?: string }} problem
+   * @param {{ detail: string, hint?: string }} problem
    */
-  constructor(status, { error, detail, hint }) {
-    super(hint ? `${detail}. ${hint[0].toUpperCase()}${hint.slice(1)}.` : `${error ?? status}`);
+  constructor(status, { detail, hint }) {
+    /** @param {string} text */
+    const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+    super(hint ? `${sentence(detail)} ${sentence(hint)}` : sentence(detail));
     this.status = status;
   }
 }
 
-/**
- * Sends a request with the stored token, and returns the JSON body, or the response if `raw`.
- * @param {string} method
- * @param {string} path
- * @param {RequestOptions} [options]
- */
-export async function request(method, path, { body, headers = {}, timeoutMs = 10000, signal, raw } = {}) {
-  const token = sessionStorage.getItem("token");
-  const allHeaders = token ? { Authorization: `Bearer ${token}`, ...headers } : headers;
-  const deadline = AbortSignal.timeout(timeoutMs);
-  const response = await fetch(path, {
-    method, body, headers: allHeaders, cache: "no-store",
-    signal: signal ? AbortSignal.any([signal, deadline]) : deadline,
-  });
-  if (!response.ok) {
-    const problem = await response.json().catch(() => ({}));
-    if (response.status === 401) events.dispatchEvent(new Event("unauthorized"));
-    throw new ApiError(response.status, problem);
+/** The member's response did not arrive. A write may or may not have taken effect. */
+export class NoResponse extends Error {
+  /**
+   * @param {string} method
+   * @param {Response} [response] The response that arrived instead, presumably from a proxy.
+   */
+  constructor(method, response) {
+    const cause = response
+      ? `The response (status ${response.status}) is from a proxy, not from the member.`
+      : "The member did not respond.";
+    super(method === "GET" ? cause : `${cause} The change may or may not have been applied.`);
+    this.isFromProxy = Boolean(response);
   }
-  return raw ? response : response.json();
 }
+
+/**
+ * Parses JSON without rounding: an integer above 2^53 becomes a string. Returns null on an error.
+ * @param {string} text
+ */
+function parseJson(text) {
+  const stringOrNumber = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+  /** @param {string} token */
+  const isLarge = (token) => /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token));
+  try {
+    return JSON.parse(
+      text.replace(stringOrNumber, (token) => (isLarge(token) ? `"${token}"` : token)),
+    );
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * Sends a request with the stored token, and returns the successful response and its body.
+ * @param {string} method
+ * @param {string} path The path and query, relative to the member's URL.
+ * @param {RequestOptions} options
+ */
+async function send(method, path, { body, headers = {}, timeoutMs = 12000, signal }) {
+  const token = storedToken();
+  const deadline = AbortSignal.timeout(timeoutMs);
+  const fail = () => Promise.reject(new NoResponse(method));
+  const response = await fetch(new URL(path, BASE), {
+    method,
+    body,
+    cache: "no-store",
+    // The member never redirects, but a proxy may redirect to its login page.
+    redirect: "manual",
+    // `Holm-Page` proves that the request is same-origin, even if a proxy rewrites `Host`.
+    headers: { ...headers, "Holm-Page": "1", ...(token && { Authorization: `Bearer ${token}` }) },
+    signal: signal ? AbortSignal.any([signal, deadline]) : deadline,
+  }).catch(fail);
+  const content = await response.blob().catch(fail);
+  if (response.ok) return { response, content };
+  const problem = parseJson(await content.text());
+  const isFromMember = ["error", "detail"].every((field) => typeof problem?.[field] === "string");
+  if (!isFromMember) throw new NoResponse(method, response);
+  // A late rejection of an earlier token says nothing about the current one.
+  if (response.status === 401 && token === storedToken()) {
+    events.dispatchEvent(new Event("unauthorized"));
+  }
+  throw new ApiError(response.status, problem);
+}
+
+/**
+ * Sends a request, and returns the JSON body. Throws `ApiError` or `NoResponse`.
+ * @param {string} method
+ * @param {string} path The path and query, relative to the member's URL.
+ * @param {string} field A field that the member's response always has.
+ * @param {RequestOptions} options
+ * @returns {Promise<any>}
+ */
+export async function request(method, path, field, options = {}) {
+  const { response, content } = await send(method, path, options);
+  const body = parseJson(await content.text());
+  if (body?.[field] === undefined) throw new NoResponse(method, response);
+  return body;
+}
+
+/**
+ * Downloads a binary file. Throws `ApiError` or `NoResponse`.
+ * @param {string} path
+ */
+export async function download(path) {
+  const { response, content } = await send("GET", path, { timeoutMs: 600000 });
+  if (content.type !== "application/octet-stream") throw new NoResponse("GET", response);
+  return content;
+}
+
+/**
+ * Returns whether a key or counter name survives in a URL path. Browsers resolve the segments `.`
+ * and `..`. Proxies may also decode and merge slashes, and reject control characters.
+ * @param {string} name
+ */
+export const isSafeInPath = (name) =>
+  !/\p{Cc}/u.test(name) && name.split("/").every((segment) => !/^\.{0,2}$/.test(segment));

@@ -1,106 +1,212 @@
 // The live table of keys or counters.
 
 import { ApiError, request } from "./api.js";
-import { byId, element, find, sleep } from "./dom.js";
-import { edit, editCounter } from "./editor.js";
-import { POLL_INTERVAL_MS } from "./state.js";
-import { decodeValue, VALUE_CHARS_MAX } from "./values.js";
+import { byId, element, find, revealed, sleep, updateChildren } from "./dom.js";
+import { editCounter, editKey } from "./editor.js";
+import { count, escape, formatDuration } from "./format.js";
+import { readKey } from "./keys.js";
+import { POLL_INTERVAL_MS, state } from "./state.js";
+import { fromBase64, preview } from "./values.js";
 
-/** @typedef {{ revision: number, value: string, isNew: boolean }} Entry */
+/** @import { Integer } from "./api.js" */
+/** @import { Key } from "./keys.js" */
+/**
+ * A listed key. `expiresAt` is on the scale of `performance.now`.
+ * @typedef {{ key: Key, expiresAt: number, row?: HTMLElement, isNew: boolean }} Entry
+ */
 
 /** The maximum number of keys that are listed and watched. */
 const ROWS_MAX = 500;
+/** The characters that need no escape in a value: white space, and the parts of emoji. */
+const ORDINARY_IN_VALUES = ["\n", "\t", " ", "\u200d", "\ufe0f"];
 
+const body = find("#data tbody", HTMLElement);
+const kind = find("#kind", HTMLSelectElement);
 let watchController = new AbortController();
+/** The state of the list, in words, and whether the rows are outdated. */
+let status = { text: "", hasFailed: false };
+
+/** Opens the dialog for a new item of the selected kind. */
+export const createItem = () => (kind.value === "keys" ? editKey() : editCounter());
 
 /** Cancels the current watch, and starts one for the selected kind and prefix. */
 export function restartWatch() {
   watchController.abort();
   watchController = new AbortController();
-  const signal = watchController.signal;
-  find("#data tbody", HTMLElement).replaceChildren();
-  const kind = find("#kind", HTMLSelectElement).value;
-  find("#data .revision", HTMLElement).textContent = kind === "keys" ? "Revision" : "";
-  (kind === "keys" ? watchKeys : pollCounters)(find("#prefix", HTMLInputElement).value, signal);
+  body.replaceChildren();
+  showListStatus({ text: "", hasFailed: false });
+  find("#data .revision", HTMLElement).textContent = kind.value === "keys" ? "Revision" : "";
+  const prefix = find("#prefix", HTMLInputElement).value.toWellFormed();
+  const query = `prefix=${encodeURIComponent(prefix)}`;
+  (kind.value === "keys" ? watchKeys : pollCounters)(query, watchController.signal);
 }
 
-/** @param {AbortSignal} signal */
-const pause = (signal) => Promise.race([
-  sleep(POLL_INTERVAL_MS), new Promise((done) => signal.addEventListener("abort", done, { once: true })),
-]);
+export function showListStatus(current = status) {
+  status = current;
+  const text =
+    state.isStale && !status.hasFailed ? "Stale: the list is not being updated" : status.text;
+  updateChildren(byId("found"), [new Text(text)]);
+  byId("data").classList.toggle("stale", status.hasFailed);
+}
+
+/**
+ * Shows why a request for the list failed, and waits until a retry is due.
+ * @param {unknown} error
+ */
+function backOff(error) {
+  const text = error instanceof ApiError ? escape(error.message) : "No response; retrying";
+  showListStatus({ text, hasFailed: true });
+  const isDenied = error instanceof ApiError && [401, 403].includes(error.status);
+  return sleep((isDenied ? 10 : 1) * POLL_INTERVAL_MS);
+}
 
 /**
  * Lists the keys, then long-polls for changes.
- * @param {string} prefix
+ * @param {string} query
  * @param {AbortSignal} signal
  */
-async function watchKeys(prefix, signal) {
+async function watchKeys(query, signal) {
+  /** @type {Map<string, Entry>} */
   const mirror = new Map();
   let since = "";
   let isComplete = false;
+  countDown(mirror, signal);
   while (!signal.aborted) {
     try {
-      const path = `/v1/kv?prefix=${encodeURIComponent(prefix)}${since}&timeout_ms=25000`;
-      const page = await request("GET", path, { signal, timeoutMs: 35000 });
-      if (page.reset) mirror.clear();
-      for (const { key, revision, value, removed } of page.keys) {
-        if (removed) mirror.delete(key);
-        else mirror.set(key, { revision, value, isNew: isComplete });
+      // After a failure, don't wait for a change before the list is shown as live again.
+      const path = `v1/kv?${query}${since}&timeout_ms=${status.hasFailed ? 3000 : 25000}`;
+      /** @type {{ keys: Key[], since: string, reset: boolean, more: boolean }} */
+      const page = await request("GET", path, "since", { signal, timeoutMs: 35000 });
+      if (signal.aborted) return;
+      if (page.reset) {
+        mirror.clear();
+        isComplete = false;
+      }
+      for (const key of page.keys) {
+        if (key.removed) mirror.delete(key.key);
+        else mirror.set(key.key, { key, expiresAt: expiryOf(key), isNew: isComplete });
       }
       since = `&since=${encodeURIComponent(page.since)}`;
-      if (!page.more) isComplete = true;
-      if (isComplete || mirror.size >= ROWS_MAX) showKeys(mirror, isComplete);
-      if (!isComplete && mirror.size >= ROWS_MAX) return;
+      isComplete ||= !page.more;
+      if (!isComplete && mirror.size <= ROWS_MAX) continue;
+      showKeys(mirror);
+      if (!isComplete) return;
     } catch (error) {
-      if (signal.aborted) return;
-      byId("found").textContent = error instanceof ApiError ? error.message : "No response; retrying";
-      await pause(signal);
+      if (!signal.aborted) await backOff(error);
+    }
+  }
+}
+
+/** @param {Key | undefined} key */
+const expiryOf = (key) => performance.now() + (key?.ttl_ms ?? Infinity);
+
+/** @param {Map<string, Entry>} mirror */
+function showKeys(mirror) {
+  const text =
+    mirror.size <= ROWS_MAX
+      ? `${count(mirror.size, "key")}, live`
+      : `the first ${ROWS_MAX} keys; enter a longer prefix to watch them`;
+  showListStatus({ text, hasFailed: false });
+  const entries = [...mirror.values()].sort((a, b) => (a.key.key < b.key.key ? -1 : 1));
+  const rows = entries.slice(0, ROWS_MAX).map((entry) => (entry.row ??= keyRow(entry)));
+  // Unchanged rows stay in place, and so keep the focus and the selection.
+  const kept = new Set(/** @type {Element[]} */ (rows));
+  Array.from(body.children)
+    .filter((row) => !kept.has(row))
+    .forEach((row) => row.remove());
+  rows.forEach((row, index) => {
+    if (body.children[index] !== row) body.insertBefore(row, body.children[index] ?? null);
+  });
+}
+
+/** @param {Entry} entry */
+function keyRow({ key, expiresAt, isNew }) {
+  const value = revealed(preview(fromBase64(key.value)), ORDINARY_IN_VALUES);
+  const row = createRow(key.key, () => editKey(key), key.revision, value);
+  row.classList.toggle("new", isNew);
+  if (key.ttl_ms !== undefined)
+    row.cells[0].append(element("small", {}, describeExpiry(expiresAt)));
+  return row;
+}
+
+/**
+ * @param {string} name
+ * @param {() => void} open
+ * @param {Integer} revision
+ * @param {(Node | string)[]} value
+ */
+function createRow(name, open, revision, value) {
+  const button = element(
+    "button",
+    { type: "button", className: "link", onclick: open },
+    ...revealed(name),
+  );
+  const cells = [[button], [String(revision)], value];
+  return element("tr", {}, ...cells.map((content) => element("td", {}, ...content)));
+}
+
+/** @param {number} expiresAt */
+const describeExpiry = (expiresAt) =>
+  `expires in ${formatDuration(Math.max(1000, expiresAt - performance.now()))}`;
+
+/**
+ * Updates the remaining TTLs each second. A renewal does not notify watchers, so a key that
+ * outlives its listed TTL is read again.
+ * @param {Map<string, Entry>} mirror
+ * @param {AbortSignal} signal
+ */
+async function countDown(mirror, signal) {
+  const READS_MAX = 4;
+  while (!signal.aborted) {
+    await sleep(POLL_INTERVAL_MS);
+    const entries = [...mirror.values()].filter(
+      ({ row, expiresAt }) => row && expiresAt < Infinity,
+    );
+    entries.sort((a, b) => a.expiresAt - b.expiresAt);
+    const overdue = entries.filter(
+      ({ expiresAt }) => expiresAt < performance.now() && !state.isStale,
+    );
+    await Promise.allSettled(
+      overdue.slice(0, READS_MAX).map(async (entry) => {
+        entry.expiresAt = expiryOf(await readKey(entry.key.key));
+      }),
+    );
+    for (const { row, expiresAt } of entries) {
+      row
+        ?.querySelector("small")
+        ?.replaceChildren(expiresAt < Infinity ? describeExpiry(expiresAt) : "expired");
     }
   }
 }
 
 /**
- * @param {Map<string, Entry>} mirror
- * @param {boolean} isComplete
- */
-function showKeys(mirror, isComplete) {
-  const names = [...mirror.keys()].sort().slice(0, ROWS_MAX);
-  byId("found").textContent = isComplete && mirror.size <= ROWS_MAX
-    ? `${mirror.size} keys, live`
-    : `the first ${ROWS_MAX} keys; enter a longer prefix to watch them`;
-  find("#data tbody", HTMLElement).replaceChildren(...names.map((name) => {
-    const entry = /** @type {Entry} */ (mirror.get(name));
-    const { text } = decodeValue(entry.value);
-    const shown = text.length > VALUE_CHARS_MAX ? `${text.slice(0, VALUE_CHARS_MAX)}…` : text;
-    const open = element("button", { type: "button", className: "link", textContent: name });
-    open.onclick = () => edit(name, entry);
-    const row = element("tr", { className: entry.isNew ? "new" : "" }, element("td", {}, open),
-      element("td", { textContent: String(entry.revision) }), element("td", { textContent: shown }));
-    entry.isNew = false;
-    return row;
-  }));
-}
-
-/**
- * @param {string} prefix
+ * @param {string} query
  * @param {AbortSignal} signal
  */
-async function pollCounters(prefix, signal) {
+async function pollCounters(query, signal) {
   while (!signal.aborted) {
     try {
-      const path = `/v1/counters?prefix=${encodeURIComponent(prefix)}`;
-      /** @type {{ counters: { name: string, value: number }[], more: boolean }} */
-      const { counters, more } = await request("GET", path, { signal });
-      byId("found").textContent = more ? `the first ${counters.length} counters` : `${counters.length} counters, live`;
-      find("#data tbody", HTMLElement).replaceChildren(...counters.slice(0, ROWS_MAX).map(({ name, value }) => {
-        const open = element("button", { type: "button", className: "link", textContent: name });
-        open.onclick = () => editCounter(name);
-        return element("tr", {}, element("td", {}, open), element("td"), element("td", { textContent: String(value) }));
-      }));
-    } catch (error) {
+      /** @type {{ counters: { name: string, value: Integer }[], more: boolean }} */
+      const { counters, more } = await request("GET", `v1/counters?${query}`, "counters", {
+        signal,
+      });
       if (signal.aborted) return;
-      byId("found").textContent = error instanceof ApiError ? error.message : "No response; retrying";
+      const shown = counters.slice(0, ROWS_MAX);
+      const total = count(shown.length, "counter");
+      const isPartial = more || shown.length < counters.length;
+      showListStatus({
+        text: isPartial ? `the first ${total}` : `${total}, live`,
+        hasFailed: false,
+      });
+      updateChildren(
+        body,
+        shown.map(({ name, value }) =>
+          createRow(name, () => editCounter(name), "", [String(value)]),
+        ),
+      );
+      await sleep(POLL_INTERVAL_MS);
+    } catch (error) {
+      if (!signal.aborted) await backOff(error);
     }
-    await pause(signal);
   }
 }

@@ -1,5 +1,7 @@
 // Helpers for the DOM. Strings are always inserted as text, never as markup.
 
+import { escapeCharacter, INVISIBLE } from "./format.js";
+
 /**
  * Returns the first element that matches `selector`. Throws unless the element is a `type`.
  * @template {Element} T
@@ -19,7 +21,8 @@ export const byId = (id) => find(`#${id}`, HTMLElement);
  * Creates an element. A key of `properties` that contains a hyphen sets an attribute.
  * @template {keyof HTMLElementTagNameMap} Name
  * @param {Name} name
- * @param {Partial<HTMLElementTagNameMap[Name]> & Record<`${string}-${string}`, unknown>} [properties]
+ * @param {Partial<HTMLElementTagNameMap[Name]>
+ *   & Record<`${string}-${string}`, unknown>} [properties]
  * @param {(Node | string)[]} children
  */
 export function element(name, properties, ...children) {
@@ -30,6 +33,37 @@ export function element(name, properties, ...children) {
   }
   created.append(...children);
   return created;
+}
+
+/**
+ * Replaces the children of `parent` unless they are equal to `children`, so that an update without
+ * a change keeps the focus and the selection, and is not announced by screen readers.
+ * @param {Element} parent
+ * @param {Node[]} children
+ */
+export function updateChildren(parent, children) {
+  const isUnchanged =
+    parent.childNodes.length === children.length &&
+    children.every((child, index) => child.isEqualNode(parent.childNodes[index]));
+  if (!isUnchanged) parent.replaceChildren(...children);
+}
+
+/**
+ * Returns nodes that show the invisible characters of `text` as highlighted escapes, which can't be
+ * confused with a literal backslash. The text content of the nodes is still `text`.
+ * @param {string} text
+ * @param {string[]} exempt The characters that are shown as they are.
+ */
+export function revealed(text, exempt = []) {
+  return text.split(new RegExp(`(${INVISIBLE.source})`, "u")).map((part, index) => {
+    if (index % 2 === 0 || exempt.includes(part)) return part;
+    const character = element("span", { hidden: true }, part);
+    return element(
+      "span",
+      { className: "escape", "data-escape": escapeCharacter(part) },
+      character,
+    );
+  });
 }
 
 /** @param {number} ms */

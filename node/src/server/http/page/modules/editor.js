@@ -1,53 +1,134 @@
-// The dialogs that change a key or a counter.
+// The dialogs that change a key or a counter. An existing name is never read back from its field,
+// because an `input` element drops line breaks.
 
-import { request } from "./api.js";
+import { IS_UNDER_SUB_PATH, isSafeInPath, request } from "./api.js";
 import { close, dialog } from "./dialog.js";
 import { element } from "./dom.js";
-import { command } from "./shell.js";
-import { ROLES, state } from "./state.js";
-import { decodeValue } from "./values.js";
+import { escape, formatDuration } from "./format.js";
+import { deleteKey, readKey, writeKey } from "./keys.js";
+import { command, putCommand } from "./shell.js";
+import { hasRole, state } from "./state.js";
+import { fromBase64, toEditable } from "./values.js";
 
-/** @import { Entry } from "./data.js" */
+/** @import { Button } from "./dialog.js" */
+/** @import { Key } from "./keys.js" */
 
 /**
- * @param {string | null} name
- * @param {Entry | null} entry
+ * Creates the field for a name, which is editable only if there is no `existing` name.
+ * @param {string | undefined} existing
  */
-export function edit(name, entry) {
-  const { text, isText } = entry ? decodeValue(entry.value) : { text: "", isText: true };
-  const key = element("input", { id: "key", value: name ?? "", readOnly: Boolean(entry), required: true });
-  const value = element("textarea", { id: "value", value: text, readOnly: !isText });
-  const revision = entry?.revision ?? 0;
-  const path = () => `/v1/kv/${encodeURIComponent(key.value)}?expect=${revision}`;
-  const isAllowed = ROLES.indexOf(state.role) > 0;
+function nameField(existing) {
+  const value = existing === undefined ? (state.prefixes?.[0] ?? "") : escape(existing);
+  const input = element("input", { id: "key", value, readOnly: Boolean(existing), required: true });
+  const name = () => existing ?? input.value;
+  return {
+    label: element("label", {}, "Name ", input),
+    name,
+    requireName() {
+      if (!name()) throw new Error("Enter a name.");
+      return name();
+    },
+    /** Returns whether the name reaches the member unchanged in the URL that `holm` sends. */
+    suitsCommand: () => name() !== "" && (isSafeInPath(name()) || !IS_UNDER_SUB_PATH),
+  };
+}
+
+/**
+ * Opens the dialog for an existing key, or for a new one.
+ * @param {Key} [key]
+ */
+export function editKey(key) {
+  const bytes = fromBase64(key?.value ?? "");
+  const { text, notes, restore } = toEditable(bytes);
+  const { label, name, requireName, suitsCommand } = nameField(key?.key);
+  const value = element("textarea", {
+    id: "value",
+    value: text,
+    readOnly: !restore,
+    spellcheck: false,
+  });
+  const [revision, hasTtl] = [key?.revision ?? 0, key?.ttl_ms !== undefined];
+  const target = () => ({ name: requireName(), revision, hasTtl });
+  /** @type {Button[]} */
   const buttons = [];
-  if (isAllowed && isText) {
-    buttons.push({ name: "Save", run: () => request("PUT", path(), { body: value.value }).then(close) });
+  if (restore) {
+    buttons.push({
+      name: "Save",
+      run: async () => {
+        if (!key || value.value !== text) await writeKey(target(), restore(value.value));
+        close();
+      },
+    });
   }
-  if (isAllowed && entry) {
-    buttons.push({ name: "Remove the key", danger: true, run: () => request("DELETE", path()).then(close) });
-  }
+  if (key)
+    buttons.push({
+      name: "Remove the key",
+      danger: true,
+      run: () => deleteKey(target()).then(close),
+    });
+  const currentBytes = () => (restore ? new TextEncoder().encode(restore(value.value)) : bytes);
+  const flags = { expect: revision, "keep-ttl": hasTtl };
   dialog({
-    title: entry ? "Key" : "New key",
-    text: entry ? [`Revision ${revision}. Saving fails if the key has changed since this revision.`] : [],
-    fields: [element("label", {}, "Name ", key), element("label", {}, "Value ", value)],
-    line: () => command("kv", "put", key.value, value.value, "--expect", revision),
-    buttons,
+    title: key ? "Key" : "New key",
+    text: key
+      ? [`Revision ${revision}. Saving fails if the key has changed since this revision.`, ...notes]
+      : [],
+    fields: [
+      ...(key && hasTtl ? [expiryNote(key)] : []),
+      label,
+      element("label", {}, "Value ", value),
+    ],
+    line: () => (suitsCommand() ? putCommand(name(), currentBytes(), flags) : null),
+    buttons: hasRole("write") ? buttons : [],
   });
 }
 
-/** @param {string | null} name */
-export function editCounter(name) {
-  const counter = element("input", { id: "key", value: name ?? "", readOnly: Boolean(name), required: true });
-  const by = element("input", { id: "value", type: "number", value: "1", step: "1" });
-  const path = () => `/v1/counters/${encodeURIComponent(counter.value)}?add=${encodeURIComponent(by.value)}`;
-  const isAllowed = ROLES.indexOf(state.role) > 0;
-  // A retry with the same key is not applied twice.
-  const headers = { "Idempotency-Key": crypto.getRandomValues(new Uint32Array(4)).join("-") };
+/** @param {Key} key */
+function expiryNote(key) {
+  const note = element("p", {}, "The key expires. Saving keeps its expiry time.");
+  // The listed TTL may be outdated, because a renewal does not notify watchers.
+  readKey(key.key).then(
+    (current) => {
+      if (current?.ttl_ms === undefined) return;
+      const time = new Date(Date.now() + current.ttl_ms).toLocaleString();
+      note.textContent =
+        `The key expires in ${formatDuration(current.ttl_ms)} (${time}). ` +
+        "Saving keeps this time.";
+    },
+    () => {},
+  );
+  return note;
+}
+
+/**
+ * Opens the dialog for an existing counter, or for a new one.
+ * @param {string} [existing]
+ */
+export function editCounter(existing) {
+  const { label, name, requireName, suitsCommand } = nameField(existing);
+  // A field of the type `number` would round large amounts.
+  const amount = element("input", { id: "value", value: "1", autocomplete: "off" });
+  const isInteger = () => /^-?\d+$/.test(amount.value);
+  /** The idempotency key of each request, so that a retry is not applied twice. */
+  const idempotencyKeys = new Map();
+  const run = async () => {
+    if (!isInteger()) throw new Error("Enter a whole number.");
+    if (/^\.\.?$/.test(requireName()) || !suitsCommand()) {
+      throw new Error(
+        "The browser or the proxy would change this name in a URL. Use holm counter add.",
+      );
+    }
+    const path = `v1/counters/${encodeURIComponent(name())}?add=${amount.value}`;
+    const key = idempotencyKeys.get(path) ?? crypto.getRandomValues(new Uint32Array(4)).join("-");
+    idempotencyKeys.set(path, key);
+    await request("POST", path, "value", { headers: { "Idempotency-Key": key } });
+    close();
+  };
   dialog({
-    title: name ? "Counter" : "New counter",
-    fields: [element("label", {}, "Name ", counter), element("label", {}, "Add ", by)],
-    line: () => command("counter", "add", counter.value, by.value),
-    buttons: isAllowed ? [{ name: "Add", run: () => request("POST", path(), { headers }).then(close) }] : [],
+    title: existing ? "Counter" : "New counter",
+    fields: [label, element("label", {}, "Add ", amount)],
+    line: () =>
+      suitsCommand() && isInteger() ? command("counter add", [name(), amount.value]) : null,
+    buttons: hasRole("write") ? [{ name: "Add", run }] : [],
   });
 }

@@ -1,30 +1,47 @@
 // The login dialog.
 
+import { isWellFormedToken, storedToken, storeToken } from "./api.js";
 import { restartWatch } from "./data.js";
-import { close, dialog } from "./dialog.js";
-import { element, find } from "./dom.js";
+import { close, dialog, isLoginOpen } from "./dialog.js";
+import { element } from "./dom.js";
+import { pollNow } from "./poll.js";
 
 export function logIn() {
-  if (find("#dialog", HTMLDialogElement).dataset.login && find("#dialog", HTMLDialogElement).open) return;
-  const wasRejected = Boolean(sessionStorage.getItem("token"));
-  sessionStorage.removeItem("token");
-  const token = element("input", { type: "password", id: "token", autocomplete: "off", required: true });
+  if (isLoginOpen()) return;
+  const reason = storedToken()
+    ? "This member does not know the token."
+    : "This member requires an access token.";
+  storeToken(null);
+  const field = element("input", {
+    type: "password",
+    id: "token",
+    autocomplete: "off",
+    required: true,
+  });
   dialog({
     title: "Log in",
-    text: [wasRejected ? "This member does not know the token." : "This member requires an access token.",
-      "The token is stored only in this tab, until you close the tab."],
-    fields: [element("label", {}, "Token ", token)],
-    login: "yes",
-    buttons: [{ name: "Log in", run: async () => {
-      sessionStorage.setItem("token", token.value.trim());
-      find("#dialog", HTMLDialogElement).dataset.login = "";
-      close();
-      restartWatch();
-    } }],
+    text: [reason, "The token is stored only in this tab, until you close the tab."],
+    fields: [element("label", {}, "Token ", field)],
+    isLogin: true,
+    buttons: [
+      {
+        name: "Log in",
+        run: async () => {
+          const token = field.value.trim();
+          if (!isWellFormedToken(token)) {
+            throw new Error("This is not a token. Paste it without quotes, spaces or other text.");
+          }
+          storeToken(token);
+          close();
+          pollNow();
+          restartWatch();
+        },
+      },
+    ],
   });
 }
 
 export function logOut() {
-  sessionStorage.removeItem("token");
+  storeToken(null);
   location.reload();
 }

@@ -1,81 +1,140 @@
 // The dialogs for administrators: membership changes, leadership transfer and backup.
 
 import { collectMembers } from "../cluster.js";
-import { request } from "./api.js";
+import { download, request } from "./api.js";
 import { close, dialog } from "./dialog.js";
 import { byId, element } from "./dom.js";
-import { command } from "./shell.js";
+import { count } from "./format.js";
+import { command, localCommand } from "./shell.js";
 import { state } from "./state.js";
 
-const voters = () => state.members?.members.filter((member) => member.standing === "voter").length ?? 0;
-const expected = () => (state.members?.index ? `&expect=${state.members.index}` : "");
+/** @import { Id } from "../picture.js" */
 
-/** @param {number} node */
+/** @param {Id} node */
 export function transfer(node) {
   dialog({
     title: `Transfer leadership to member ${node}`,
     text: ["Writes pause briefly during the transfer."],
-    line: () => command("transfer", "--to", node),
-    buttons: [{ name: "Transfer", run: () => request("POST", `/v1/transfer?to=${node}`).then(close) }],
+    line: () => command("transfer", [], { to: node }),
+    buttons: [
+      {
+        name: "Transfer",
+        run: () => request("POST", `v1/transfer?to=${node}`, "leader").then(close),
+      },
+    ],
   });
 }
 
-/** @param {number} node */
+/** @param {Id} node */
 export function remove(node) {
-  const remaining = voters() - 1;
-  dialog({
-    title: `Remove member ${node}`,
-    text: [`The member stops, and can't rejoin with its current data. ${remaining} voters remain, and ` +
-      `${Math.floor(remaining / 2) + 1} of them form a quorum.`],
-    line: () => command("members", "remove", node),
-    buttons: [{ name: `Remove member ${node}`, danger: true, run: () => request("POST",
-      `/v1/members?timeout_ms=10000${expected()}`,
-      { body: JSON.stringify({ change: "remove", node }) }).then(close) }],
-  });
+  const voters = state.members?.members.filter(
+    (one) => one.standing === "voter" && one.node !== node,
+  );
+  const size = Math.floor((voters?.length ?? 0) / 2) + 1;
+  const quorum = voters
+    ? ` That leaves ${count(voters.length, "voter")}, with a quorum of ${size}.`
+    : "";
+  const text = `The member stops, and can't rejoin with its current data.${quorum}`;
+  confirmChange(node, { verb: "Remove", change: "remove", text });
 }
 
-/** @param {number} node */
+/** @param {Id} node */
 export function replace(node) {
+  const text =
+    "Use this after a member has lost its disk. Start the member with an empty data_dir " +
+    "first; it then copies the data from the others. Data that existed only on the old disk is " +
+    "lost.";
+  confirmChange(node, { verb: "Replace", change: "readmit", text });
+}
+
+/**
+ * Opens the dialog for a membership change, which fails if the membership changes meanwhile.
+ * @param {Id} node
+ * @param {{ verb: string, change: string, text: string }} action
+ */
+function confirmChange(node, { verb, change, text }) {
+  const expect = state.members?.index || undefined;
+  const path = `v1/members?timeout_ms=10000${expect ? `&expect=${expect}` : ""}`;
+  // `JSON.stringify` would quote an id above 2^53.
+  const body = `{"change":"${change}","node":${node}}`;
+  const title = `${verb} member ${node}`;
   dialog({
-    title: `Replace member ${node}`,
-    text: ["Use this after a member has lost its disk. Start the member with an empty data_dir first; " +
-      "it then copies the data from the others. Data that existed only on the old disk is lost."],
-    line: () => command("members", "replace", node),
-    buttons: [{ name: `Replace member ${node}`, danger: true, run: () => request("POST",
-      `/v1/members?timeout_ms=10000${expected()}`,
-      { body: JSON.stringify({ change: "readmit", node }) }).then(close) }],
+    title,
+    text: [text],
+    line: () => command(`members ${verb.toLowerCase()}`, [node], { expect }),
+    buttons: [
+      {
+        name: title,
+        danger: true,
+        run: () => request("POST", path, "index", { body }).then(close),
+      },
+    ],
   });
 }
 
-export const invite = () => dialog({
-  title: "Invite a member",
-  text: ["Creates a single-use join ticket that is valid for one hour."],
-  line: () => command("members", "invite"),
-  buttons: [{ name: "Invite", run: async () => {
-    const { ticket, node } = await request("POST", "/v1/members/invite");
-    const peer = collectMembers(state.memberId, state.views, null).find((member) => member.address)?.address ?? "HOST:7600";
-    const directory = `node${node}`;
-    dialog({
-      title: `Member ${node} can join`,
-      text: ["Copy the cluster's secrets file to the new machine, and run these commands there. The " +
-        "ticket is shown only once."],
-      line: () => `holm join --ticket ${ticket} --member ${peer} --secret-file secrets \\\n` +
-        `    --address THIS-MACHINE:7600 --dir ${directory}\nholm serve --config ${directory}/holm.toml`,
-      buttons: [],
-    });
-  } }],
-});
+export function invite() {
+  dialog({
+    title: "Invite a member",
+    text: ["Creates a single-use join ticket that is valid for one hour."],
+    line: () => command("members invite"),
+    buttons: [
+      {
+        name: "Invite",
+        run: () => request("POST", "v1/members/invite", "ticket").then(showTicket),
+      },
+    ],
+  });
+}
 
-export const backup = () => dialog({
-  title: "Back up",
-  text: ["Saves a consistent snapshot of the whole state. The file contains the cluster's data: keep it safe."],
-  line: () => command("backup", "holm.backup"),
-  buttons: [{ name: "Save the file", run: async () => {
-    const response = await request("GET", "/v1/backup", { raw: true, timeoutMs: 600000 });
-    const link = element("a", { href: URL.createObjectURL(await response.blob()) });
-    link.download = `${byId("cluster").textContent}-${new Date().toISOString().slice(0, 16)}.backup`;
-    link.click();
-    setTimeout(() => URL.revokeObjectURL(link.href), 60000);
-    close();
-  } }],
-});
+/** @param {{ ticket: string, node: Id }} invitation */
+function showTicket({ ticket, node }) {
+  const members = collectMembers(state.memberId, state.views, null).filter((one) => !one.isDown);
+  const peer = members.find((one) => one.address);
+  const insecure = members[0]?.status?.secrets.length === 0;
+  const join = localCommand("join", [], {
+    ticket,
+    member: peer?.address ?? "HOST:7600",
+    insecure,
+    "secret-file": !insecure && "secrets",
+    address: "THIS-MACHINE:7600",
+    dir: `node${node}`,
+  });
+  const steps = [
+    insecure ? "" : "Copy the cluster's secrets file to the new machine.",
+    join
+      ? "Run these commands on the new machine."
+      : `Run holm join there, with the ticket ${ticket}.`,
+    "The ticket is shown only once.",
+  ];
+  dialog({
+    title: `Member ${node} can join`,
+    text: [steps.join(" ").trim()],
+    line: () => join && `${join} && holm serve --config node${node}/holm.toml`,
+    lineNote: "Replace THIS-MACHINE with the new machine's address.",
+    buttons: [],
+  });
+}
+
+export function backup() {
+  dialog({
+    title: "Back up",
+    text: [
+      "Saves a consistent snapshot of the whole state.",
+      "The file contains the cluster's data: keep it safe.",
+    ],
+    line: () => command("backup", ["holm.backup"]),
+    buttons: [
+      {
+        name: "Save the file",
+        run: async () => {
+          const link = element("a", { href: URL.createObjectURL(await download("v1/backup")) });
+          const time = new Date().toISOString().slice(0, 16);
+          link.download = `${byId("cluster").textContent}-${time}.backup`;
+          link.click();
+          setTimeout(() => URL.revokeObjectURL(link.href), 60000);
+          close();
+        },
+      },
+    ],
+  });
+}

@@ -1,144 +1,207 @@
-// Polls the state of the cluster, shows it, and fails over if this member stops responding.
+// Shows the state of the cluster: the verdict, the diagram, and the tables of members and couriers.
 
-import {
-  collectLinks, collectMembers, courierCells, drawCluster, findProblems, formatBytes, formatMicros,
-} from "../cluster.js";
-import { ApiError, request } from "./api.js";
-import { showCharts } from "./charts.js";
-import { byId, element, find, sleep } from "./dom.js";
+import { collectLinks, collectMembers, drawCluster, findProblems } from "../cluster.js";
+import { ApiError, NoResponse } from "./api.js";
+import { byId, element, find, updateChildren } from "./dom.js";
+import { count, escape, formatBytes, formatDuration, formatMicros } from "./format.js";
 import { remove, replace, transfer } from "./membership.js";
-import { applyRole, POLL_INTERVAL_MS, state } from "./state.js";
+import { applyRole, state } from "./state.js";
 
-/** @import { Courier, Member } from "../cluster.js" */
+/** @import { Member } from "../cluster.js" */
+/** @import { Id, Link } from "../picture.js" */
+/** @import { Integer } from "./api.js" */
+/**
+ * An element of `/v1/couriers`.
+ * @typedef {object} Courier
+ * @property {string} name
+ * @property {{ gives: string[], accepts: string[], one_way: boolean }} terms
+ * @property {number | null} packed_at_ms
+ * @property {number | null} imported_at_ms
+ * @property {number} held_keys
+ * @property {Integer} held_revision
+ * @property {Integer} given_revision
+ * @property {number} open_requests
+ */
 
-/** The time without a response after which the page marks its data as stale. */
-const STALE_AFTER_MS = 3000;
-/** The time without a response after which the page fails over to another member. */
-const FAILOVER_AFTER_MS = 4000;
+/** The share of its limit from which the size of the store is a problem. */
+const STORE_WARNING_PERCENT = 80;
 
-/** Polls the status of all members, and fails over if this member stops responding. */
-export async function pollCluster() {
-  for (;;) {
-    if (!find("#dialog", HTMLDialogElement).open || !find("#dialog", HTMLDialogElement).dataset.login) {
-      try {
-        const cluster = await request("GET", "/v1/cluster?timeout_ms=1500", { timeoutMs: 2500 });
-        state.lastResponseAt = performance.now();
-        Object.assign(state, { memberId: cluster.asked, role: cluster.role, views: cluster.members });
-        showCluster();
-      } catch (error) {
-        if (error instanceof ApiError) state.lastResponseAt = performance.now();
-        else if (performance.now() - state.lastResponseAt > FAILOVER_AFTER_MS) await failOver();
-      }
-    }
-    await sleep(document.hidden ? 5 * POLL_INTERVAL_MS : POLL_INTERVAL_MS);
-  }
-}
+/** The time at which the current problems were first seen. */
+let problemsSince = /** @type {Date | null} */ (null);
 
-/** Navigates to the page of another member that responds. */
-async function failOver() {
-  const others = state.views.filter((view) => view.page && view.node !== state.memberId);
-  for (const { page } of others) {
-    // A cross-origin response can't be read, but any response shows that the member is up.
-    const probe = fetch(`${page}/health/live`, { mode: "no-cors", signal: AbortSignal.timeout(1500) });
-    if (await probe.then(() => true, () => false)) {
-      location.replace(`${page}/${location.hash}`);
-      return sleep(60000);
-    }
-  }
-}
-
-/** Polls the chart samples, the membership and the couriers. */
-export async function pollDetails() {
-  for (;;) {
-    if (state.memberId !== null) {
-      /** @param {Promise<any>} promise */
-      const orNull = (promise) => promise.catch(() => null);
-      const [history, members, listed] = await Promise.all([
-        orNull(request("GET", "/v1/history")),
-        orNull(request("GET", "/v1/members?consistency=local")),
-        orNull(request("GET", "/v1/couriers?consistency=local")),
-      ]);
-      if (members) state.members = members;
-      if (listed) showCouriers(listed.couriers);
-      if (history) showCharts(history.samples);
-    }
-    await sleep(2 * POLL_INTERVAL_MS);
-  }
-}
-
-export function showAge() {
-  const age = performance.now() - state.lastResponseAt;
-  const isStale = age > STALE_AFTER_MS;
-  const source = state.memberId === null ? "This member" : `Member ${state.memberId}`;
-  byId("asked").classList.toggle("old", isStale);
-  byId("asked").textContent = isStale
-    ? `${source} has not responded for ${Math.round(age / 1000)} s; this view is stale`
-    : `live, from member ${state.memberId ?? "…"}`;
-}
-
-function showCluster() {
+/** Shows the state that the member has just reported. */
+export function showCluster() {
   const members = collectMembers(state.memberId, state.views, state.members);
   const links = collectLinks(members);
   const own = members.find((member) => member.node === state.memberId)?.status;
-  if (!own) return;
-  byId("cluster").textContent = own.cluster;
-  document.title = `${own.cluster} – Holm`;
-  byId("role").textContent = `Role: ${state.role}`;
-  byId("log-out").hidden = !sessionStorage.getItem("token");
+  if (!own) throw new Error("The response lacks the member's own status.");
+  byId("cluster").textContent = escape(own.cluster);
+  document.title = `${escape(own.cluster)} – Holm`;
+  const limits = state.prefixes ? `, limited to ${state.prefixes.map(escape).join(", ")}` : "";
+  byId("role").textContent = `Role: ${state.role}${limits}`;
 
-  const problems = findProblems(state.memberId, members, links);
+  const problems = [...findProblems(state.memberId, members, links), ...showStore()];
+  problemsSince = problems.length ? (problemsSince ?? new Date()) : null;
   const up = members.filter((member) => !member.isDown).length;
-  if (problems.length === 0) state.problemsSince = null;
-  else state.problemsSince ??= new Date();
-  const verdict = byId("verdict");
-  verdict.className = problems.length ? "ill" : "well";
-  const summary = problems.length
-    ? `Degraded since ${state.problemsSince?.toLocaleTimeString()}`
+  const verdict = problemsSince
+    ? `Degraded since ${problemsSince.toLocaleTimeString()}`
     : `Healthy: member ${own.leader} is the leader, and ${up} of ${members.length} members respond`;
-  if (verdict.textContent !== summary) verdict.textContent = summary;
-  byId("troubles").replaceChildren(...problems.map((text) => element("li", { textContent: text })));
-
-  drawCluster(find("#islands", SVGSVGElement), members, links);
-  byId("islands").setAttribute("aria-label", `${summary}. The table below has the details.`);
-  showMembers(members);
-  applyRole();
+  show(verdict, problems.map(escape), members, links);
 }
 
-/** @param {Member[]} members */
-function showMembers(members) {
-  const rows = members.map(({ node, island, status, isDown, isLeader, standing, lag, roundTripUs }) => {
-    /** @param {unknown} text */
-    const cell = (text, name = "") => element("td", { textContent: String(text), className: name });
-    const role = isDown ? "unreachable" : isLeader ? "leader" : status?.role;
-    const learner = standing && standing !== "voter" ? ` (${standing})` : "";
-    const disk = status?.disk.state ?? "?";
-    /** @type {(text: string, run: (node: number) => void, needs?: string) => HTMLElement} */
-    const action = (text, run, needs = "admin") => element("button", {
-      type: "button", textContent: text, onclick: () => run(node), "data-needs": needs,
-      "aria-label": `${text} member ${node}`,
-    });
-    const actions = [];
-    if (!isDown && !isLeader) actions.push(action("Make leader", transfer));
-    actions.push(action("Replace", replace), action("Remove", remove));
-    return element("tr", { "data-member": node },
-      cell(node), cell(island), cell(role + learner, isDown ? "bad" : ""),
-      cell(lag ?? "", (lag ?? 0) > 1000 ? "warn" : ""),
-      cell(disk, disk === "ok" || isDown ? "" : "bad"),
-      cell(status ? formatBytes(status.log_bytes) : ""),
-      cell(node === state.memberId ? "(this member)" : roundTripUs ? formatMicros(roundTripUs) : ""),
-      element("td", {}, element("span", { className: "buttons" }, ...actions)));
-  });
+/** Shows the size of the store. Returns a problem if the store is nearly full. */
+function showStore() {
+  byId("store").hidden = !state.store;
+  if (!state.store) return [];
+  const { keys, bytes, limit_bytes: limit, limit_node: node } = state.store;
+  const percent = limit ? Math.floor((100 * bytes) / limit) : 0;
+  const size = formatBytes(bytes) + (limit ? ` of ${formatBytes(limit)}` : "");
+  byId("store").textContent =
+    `The store has ${count(keys, "key")} and uses ${size}${limit ? ` (${percent} %)` : ""}.`;
+  const isNearlyFull = percent >= STORE_WARNING_PERCENT;
+  byId("store").classList.toggle("warn", isNearlyFull);
+  const problem =
+    `The store is ${percent} % full (${size}, the limit of member ${node}). ` +
+    "Delete keys, or raise store_bytes_max.";
+  return isNearlyFull ? [problem] : [];
+}
+
+/**
+ * Replaces the last known state, which may no longer be true, with the reason for its absence.
+ * @param {string} source The name of the member that serves the page.
+ * @param {Error | null} failure
+ */
+export function showOutage(source, failure) {
+  const isRefused = failure instanceof ApiError;
+  const members = collectMembers(state.memberId, state.views, state.members).map((member) => ({
+    ...member,
+    status: undefined,
+    lag: null,
+    roundTripUs: null,
+    isLeader: false,
+    isDown: true,
+    isUnknown: isRefused || member.node !== state.memberId,
+  }));
+  const links = otherPages().map(({ node, url }) =>
+    element("a", { href: url }, `Open the page of member ${node}`),
+  );
+  const reason = escape((failure ?? new NoResponse("GET")).message);
+  const event = isRefused ? "refuses the page's requests" : "does not respond";
+  show(`State unknown: ${source.toLowerCase()} ${event}`, [reason, ...links], members, []);
+}
+
+/** Returns the URLs of the other members' pages, which don't lead through this page's proxy. */
+export function otherPages() {
+  /** @param {string} url */
+  const isLoopback = (url) => /^https?:\/\/(localhost|127(\.\d+){3}|\[::1\])[:/]/.test(url);
+  return (
+    state.views
+      .map(({ node, page }) => ({ node, url: `${page}/` }))
+      .filter(({ node, url }) => node !== state.memberId && /^https?:\/\//.test(url))
+      // A loopback address on another machine would lead to the browser's own machine.
+      .filter(({ url }) => !isLoopback(url) || isLoopback(location.href))
+  );
+}
+
+/**
+ * @param {string} verdict
+ * @param {(string | Node)[]} problems
+ * @param {Member[]} members
+ * @param {Link[]} links
+ */
+function show(verdict, problems, members, links) {
+  byId("verdict").className = problems.length ? "ill" : "well";
+  updateChildren(byId("verdict"), [new Text(verdict)]);
+  updateChildren(
+    byId("troubles"),
+    problems.map((problem) => element("li", {}, problem)),
+  );
+  const diagram = find("#islands", SVGSVGElement);
+  drawCluster(diagram, members, links);
+  diagram.ariaLabel = `${verdict}. The table below has the details.`;
   const body = find("#members tbody", HTMLElement);
   // Keep the keyboard focus on the same button when the rows are replaced.
-  const focused = body.contains(document.activeElement) ? document.activeElement?.getAttribute("aria-label") : null;
-  body.replaceChildren(...rows);
-  if (focused) [...body.querySelectorAll("button")].find((button) => button.ariaLabel === focused)?.focus();
+  const focused = body.contains(document.activeElement) ? document.activeElement?.ariaLabel : null;
+  body.replaceChildren(...members.map(memberRow));
+  applyRole();
+  [...body.querySelectorAll("button")].find((button) => button.ariaLabel === focused)?.focus();
+}
+
+/** @param {Member} member */
+function memberRow({
+  node,
+  island,
+  status,
+  isDown,
+  isUnknown,
+  isLeader,
+  standing,
+  lag,
+  roundTripUs,
+}) {
+  /** @param {string | number} text */
+  const cell = (text, className = "") => element("td", { className }, String(text));
+  /** @type {(text: string, run: (node: Id) => void) => HTMLElement} */
+  const action = (text, run) =>
+    element(
+      "button",
+      {
+        type: "button",
+        onclick: () => run(node),
+        "data-needs": "admin",
+        ariaLabel: `${text} member ${node}`,
+      },
+      text,
+    );
+  const actions = state.isStale ? [] : [action("Replace", replace), action("Remove", remove)];
+  if (!isDown && !isLeader) actions.unshift(action("Make leader", transfer));
+  const role = isUnknown
+    ? "unknown"
+    : isLeader && status
+      ? "leader"
+      : (status?.role ?? "unreachable");
+  const learner = standing && standing !== "voter" ? ` (${standing})` : "";
+  const disk = status?.disk.state ?? "?";
+  const roundTrip = roundTripUs && !isDown ? formatMicros(roundTripUs) : "";
+  return element(
+    "tr",
+    { "data-member": node },
+    cell(node),
+    cell(escape(island)),
+    cell(role + learner, isDown && !isUnknown ? "bad" : ""),
+    cell(lag ?? "", Number(lag) > 1000 ? "warn" : ""),
+    cell(disk, disk === "ok" || isDown ? "" : "bad"),
+    cell(status ? formatBytes(status.log_bytes) : ""),
+    cell(node === state.memberId ? "(this member)" : roundTrip),
+    element("td", {}, element("span", { className: "buttons" }, ...actions)),
+  );
 }
 
 /** @param {Courier[]} couriers */
-function showCouriers(couriers) {
-  /** @param {Courier} courier */
-  const row = (courier) => element("tr", {}, ...courierCells(courier).map((text) => element("td", {}, text)));
+export function showCouriers(couriers) {
   byId("couriers").hidden = couriers.length === 0;
-  find("#couriers tbody", HTMLElement).replaceChildren(...couriers.map(row));
+  find("#couriers tbody", HTMLElement).replaceChildren(...couriers.map(courierRow));
+}
+
+/** @param {Courier} courier */
+function courierRow({ name, terms, packed_at_ms: exportedAt, ...courier }) {
+  /** @param {string[]} all */
+  const prefixes = (all) =>
+    all.includes("") ? "all keys" : all.map(escape).join(" ") || "nothing";
+  const imported = `${count(courier.held_keys, "key")}, revision ${courier.held_revision}`;
+  // The sender's clock may be ahead.
+  const age = Date.now() - Math.min(Number(exportedAt), courier.imported_at_ms ?? Infinity);
+  const exported = age < 60000 ? "just now" : `${formatDuration(age)} ago`;
+  const remote = courier.given_revision
+    ? `revision ${courier.given_revision}`
+    : "nothing confirmed";
+  const cells = [
+    escape(name),
+    prefixes(terms.gives),
+    prefixes(terms.accepts),
+    ...(exportedAt === null ? ["nothing", ""] : [imported, exported]),
+    terms.one_way ? "unknown (one way)" : remote,
+    String(courier.open_requests),
+  ];
+  return element("tr", {}, ...cells.map((text) => element("td", {}, text)));
 }

@@ -1,27 +1,38 @@
 // The latest state of the cluster, which the other modules share, and the client's role.
 
 /** @import { MemberView, Membership } from "../cluster.js" */
+/** @import { Id } from "../picture.js" */
+/**
+ * The size of the store. `limit_node` is the member with the lowest limit.
+ * @typedef {{ keys: number, bytes: number, limit_bytes: number | null,
+ *   limit_node: Id | null }} StoreUsage
+ */
 
 export const POLL_INTERVAL_MS = 1000;
-export const ROLES = ["read", "write", "admin"];
+const ROLES = ["read", "write", "admin"];
 
 export const state = {
-  /** The time of the last response from this member. */
-  lastResponseAt: performance.now(),
-  memberId: /** @type {number | null} */ (null),
+  /** The member that serves the page. */
+  memberId: /** @type {Id | null} */ (null),
   role: "read",
+  /** The key prefixes to which the token is limited. */
+  prefixes: /** @type {string[] | null} */ (null),
   views: /** @type {MemberView[]} */ ([]),
   members: /** @type {Membership | null} */ (null),
-  /** The time at which the current problems were first seen. */
-  problemsSince: /** @type {Date | null} */ (null),
+  store: /** @type {StoreUsage | null} */ (null),
+  /** Whether the member has stopped reporting the state of the cluster. */
+  isStale: false,
 };
+
+/** @param {string} role */
+export const hasRole = (role) => ROLES.indexOf(state.role) >= ROLES.indexOf(role);
 
 /** Disables the buttons that the client's role does not permit. */
 export function applyRole() {
   for (const button of document.querySelectorAll("button")) {
-    if (!button.dataset.needs) continue;
-    const isAllowed = ROLES.indexOf(state.role) >= ROLES.indexOf(button.dataset.needs);
-    button.disabled = !isAllowed;
-    button.title = isAllowed ? "" : `Requires a token with the role ${button.dataset.needs}`;
+    const role = button.dataset.needs;
+    if (!role) continue;
+    button.disabled = !hasRole(role);
+    button.title = button.disabled ? `Requires a token with the role ${role}` : "";
   }
 }

@@ -1,0 +1,165 @@
+//! The page behind a reverse proxy, which serves a member under a sub-path and can replace the
+//! member's responses. The checks share one browser and one member.
+
+use super::IS_HEALTHY;
+use crate::browser::Browser;
+use crate::security::member::Member;
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+use std::sync::{Arc, Mutex};
+use tokio::net::TcpListener;
+
+const LOGIN_PAGE: &str = "<!doctype html><title>Sign in</title>";
+/// 2^53 + 1, the smallest integer that a JavaScript number can't represent.
+const LARGE: u64 = (1 << 53) + 1;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
+async fn page_behind_proxy_stays_truthful() {
+    let member = Member::start("").await;
+    let proxy = Arc::new(Proxy { member: member.address.clone(), ..Proxy::default() });
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/holm", listener.local_addr().unwrap());
+    let router = Router::new().fallback(forward).with_state(Arc::clone(&proxy));
+    tokio::spawn(async move { axum::serve(listener, router).await });
+
+    // The URL lacks its trailing slash.
+    let mut browser = Browser::open(&format!("{url}?from=wiki"));
+    browser.wait_until(IS_HEALTHY);
+    browser.click("Back up");
+    assert_eq!(browser.text("#command pre"), format!("holm backup holm.backup --endpoint {url}"));
+    login_page_is_no_success(&mut browser, &proxy);
+    invitation_is_quoted(&mut browser, &proxy);
+    large_revision_is_exact(&mut browser, &proxy);
+    reported_problems_are_shown(&mut browser, &proxy).await;
+    outage_is_shown_everywhere(&mut browser, &proxy);
+    assert_eq!(browser.evaluate("location.pathname"), "/holm/", "it does not bypass the proxy");
+    assert!(browser.errors().is_empty(), "{:?}", browser.errors());
+}
+
+#[derive(Default)]
+struct Proxy {
+    member: String,
+    /// Replacements by prefix of the path, newest first.
+    replacements: Mutex<Vec<(&'static str, Replacement)>>,
+    /// The path and query of each request.
+    requests: Mutex<Vec<String>>,
+}
+
+#[derive(Clone)]
+enum Replacement {
+    Respond(StatusCode, String),
+    Hang,
+}
+
+impl Proxy {
+    fn replace(&self, prefix: &'static str, replacement: Replacement) {
+        self.replacements.lock().unwrap().insert(0, (prefix, replacement));
+    }
+
+    fn respond(&self, prefix: &'static str, body: &(impl ToString + ?Sized)) {
+        self.replace(prefix, Replacement::Respond(StatusCode::OK, body.to_string()));
+    }
+
+    fn restore(&self) {
+        self.replacements.lock().unwrap().clear();
+    }
+}
+
+async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
+    let uri = request.uri().to_string();
+    let Some(path) = uri.strip_prefix("/holm") else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    proxy.requests.lock().unwrap().push(path.to_owned());
+    let replacements = proxy.replacements.lock().unwrap().clone();
+    match replacements.into_iter().find(|(prefix, _)| path.starts_with(prefix)) {
+        Some((_, Replacement::Respond(status, body))) => return (status, body).into_response(),
+        Some((_, Replacement::Hang)) => return std::future::pending().await,
+        None => {}
+    }
+    let (head, body) = request.into_parts();
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let request = client.request(head.method, format!("http://{}{path}", proxy.member));
+    let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+    let Ok(response) = request.headers(head.headers).body(body).send().await else {
+        return StatusCode::BAD_GATEWAY.into_response();
+    };
+    let (status, headers) = (response.status(), response.headers().clone());
+    (status, headers, response.bytes().await.unwrap_or_default()).into_response()
+}
+
+fn login_page_is_no_success(browser: &mut Browser, proxy: &Proxy) {
+    proxy.respond("/v1/backup", LOGIN_PAGE);
+    browser.click("Save the file");
+    browser.wait_for_text("#dialog-problem", "not from the member");
+    browser.click("Close");
+    proxy.respond("/v1/kv/", LOGIN_PAGE);
+    browser.click("New");
+    browser.fill("key", "k");
+    browser.click("Save");
+    browser.wait_for_text("#dialog-problem", "may or may not have been applied");
+    browser.click("Close");
+}
+
+fn invitation_is_quoted(browser: &mut Browser, proxy: &Proxy) {
+    proxy.respond("/v1/members/invite", &json!({ "ticket": "-R&D/2/x", "node": 2 }));
+    browser.click("Invite a member");
+    browser.click("Invite");
+    browser.wait_for_text("#command pre", "holm join '--ticket=-R&D/2/x' --member ");
+    assert!(browser.text("#command pre").contains(" --insecure "));
+    browser.click("Close");
+}
+
+fn large_revision_is_exact(browser: &mut Browser, proxy: &Proxy) {
+    let key = json!({ "key": "big", "revision": LARGE, "value": "" });
+    proxy.respond("/v1/kv?prefix=b&", &json!({ "since": "1", "more": false, "keys": [key] }));
+    proxy.replace("/v1/kv?prefix=b&since", Replacement::Hang);
+    proxy.respond("/v1/kv/", &json!({ "revision": 1 }));
+    browser.fill("prefix", "b");
+    browser.click("big");
+    browser.click("Remove the key");
+    browser.wait_until("!document.getElementById('dialog').open");
+    assert!(proxy.requests.lock().unwrap().contains(&format!("/v1/kv/big?expect={LARGE}")));
+}
+
+async fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy) {
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let response = client.get(format!("http://{}/v1/cluster", proxy.member)).send().await.unwrap();
+    let mut cluster: Value = serde_json::from_str(&response.text().await.unwrap()).unwrap();
+    cluster["members"][0]["status"]["role"] = "diverged".into();
+    cluster["store"] = json!({ "keys": 3, "bytes": 8e6, "limit_bytes": 1e7, "limit_node": 1 });
+    (cluster["role"], cluster["prefixes"]) = ("write".into(), json!(["app/\u{202e}"]));
+    // A member to which the page could fail over.
+    let other = json!({ "node": 2, "page": format!("http://{}", proxy.member) });
+    cluster["members"].as_array_mut().unwrap().push(other);
+    proxy.respond("/v1/cluster", &cluster);
+    browser.wait_for_text("#troubles", "Member 1 is diverged");
+    browser.wait_for_text("#troubles", "The store is 80 % full (8.0 MB of 10 MB");
+    assert_eq!(browser.text("#role"), "Role: write, limited to app/\\u{202e}");
+}
+
+fn outage_is_shown_everywhere(browser: &mut Browser, proxy: &Proxy) {
+    let faults = [
+        (Replacement::Respond(StatusCode::BAD_GATEWAY, "{}".into()), "status 502"),
+        (Replacement::Hang, "did not respond"),
+        (Replacement::Respond(StatusCode::OK, LOGIN_PAGE.into()), "status 200"),
+    ];
+    for (replacement, reason) in faults {
+        proxy.replace("/", replacement);
+        browser.wait_for_text("#troubles", reason);
+        assert_eq!(browser.text("#verdict"), "State unknown: member 1 does not respond");
+        assert_eq!(browser.text("#members tbody td:nth-child(3)"), "unreachable");
+        assert_eq!(browser.text(".member.down .trouble"), "unreachable");
+        assert!(browser.text("#asked").contains("stale"));
+        assert!(!browser.text("#found").contains("live"));
+    }
+    let link = browser.evaluate("document.querySelector('#troubles a').href");
+    assert_eq!(link, format!("http://{}/", proxy.member));
+    proxy.restore();
+    browser.wait_until(IS_HEALTHY);
+    browser.wait_for_text("#found", "0 keys, live");
+}
