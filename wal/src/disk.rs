@@ -96,6 +96,15 @@ pub trait Disk: Send + Sync {
     /// Any I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
 
+    /// Returns the total size of all files, in bytes. A file that is removed or renamed during the
+    /// call may be left out.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn used_bytes(&self) -> io::Result<u64> {
+        Ok(self.list()?.iter().flat_map(|name| self.open(name)).map(|file| file.len()).sum())
+    }
+
     /// Makes all creations, renames and removals durable.
     ///
     /// # Errors

@@ -137,7 +137,12 @@ impl RealDisk {
 
     /// Wraps an open file, and maps it on Linux. If the same inode is already open, returns the
     /// existing `RealFile`.
-    fn map_file(&self, file: fs::File, write_mode: WriteMode) -> io::Result<Arc<RealFile>> {
+    fn map_file(
+        &self,
+        name: &str,
+        file: fs::File,
+        write_mode: WriteMode,
+    ) -> io::Result<Arc<RealFile>> {
         let key = file_id(&file)?;
         let mut open_files = self.open_files.lock().unwrap_or_else(PoisonError::into_inner);
         open_files.retain(|_, file| file.strong_count() > 0);
@@ -147,9 +152,10 @@ impl RealDisk {
         let registration = Registration::for_map(key)?;
         let len = file.metadata()?.len();
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        let map = Arc::new(match self.platform {
-            Platform::Linux => Map::new(&file, len, registration)?,
-            Platform::Portable => Map::unmapped(len, registration),
+        let map = Arc::new(if self.platform.should_map(name) {
+            Map::new(&file, len, registration)?
+        } else {
+            Map::unmapped(len, registration)
         });
         let (platform, buffer) = (self.platform, WriteBuffer::default());
         let (bytes_written, _lock) = (Arc::clone(&self.bytes_written), Arc::clone(&self.lock));
@@ -181,7 +187,7 @@ impl RealDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true);
         let file = self.descriptors.open(|| options.open(&path))?;
-        let allocation_result = self.allocate_and_map(file, write_mode, bytes);
+        let allocation_result = self.allocate_and_map(name, file, write_mode, bytes);
         if allocation_result.is_err() {
             // Ignore a failed removal, because the allocation error is the one to report.
             let _ = fs::remove_file(&path);
@@ -196,6 +202,7 @@ impl RealDisk {
     /// beneficial, and maps it.
     fn allocate_and_map(
         &self,
+        name: &str,
         file: fs::File,
         write_mode: WriteMode,
         bytes: u64,
@@ -215,12 +222,12 @@ impl RealDisk {
             // Benchmarks only: the file is written through its memory map.
             #[cfg(feature = "floors")]
             (_, WriteMode::Stores) => {
-                let file = self.map_file(file, write_mode)?;
+                let file = self.map_file(name, file, write_mode)?;
                 file.map.populate();
                 return file.sync().map(|()| file);
             }
         }
-        self.map_file(file, write_mode)
+        self.map_file(name, file, write_mode)
     }
 }
 
@@ -309,7 +316,7 @@ impl Disk for RealDisk {
         {
             return Err(error);
         }
-        Ok(self.map_file(file, self.write_mode)?)
+        Ok(self.map_file(name, file, self.write_mode)?)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -332,6 +339,12 @@ impl Disk for RealDisk {
         names.retain(|name| name != DirectoryLock::NAME);
         names.sort_unstable();
         Ok(names)
+    }
+
+    fn used_bytes(&self) -> io::Result<u64> {
+        let names = self.list()?;
+        let files = names.iter().flat_map(|name| fs::metadata(self.path.join(name)));
+        Ok(files.map(|metadata| metadata.len()).sum())
     }
 
     fn sync_directory(&self) -> io::Result<()> {

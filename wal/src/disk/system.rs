@@ -15,6 +15,16 @@ pub(super) use windows::{
     FileExt, file_id, is_out_of_descriptors, open_directory, sync_open_directory,
 };
 
+#[cfg(target_os = "linux")]
+fn is_address_space_limited() -> bool {
+    rustix::process::getrlimit(rustix::process::Resource::As).current.is_some()
+}
+
+#[cfg(not(target_os = "linux"))]
+const fn is_address_space_limited() -> bool {
+    false
+}
+
 /// The set of system calls that a disk uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Platform {
@@ -37,6 +47,16 @@ impl Platform {
             return Self::Portable;
         }
         if cfg!(target_os = "linux") { Self::Linux } else { Self::Portable }
+    }
+
+    /// Returns whether the file `name` is read through a memory map.
+    ///
+    /// Maps count against a limit on the address space (`ulimit -v`), and the log grows to several
+    /// times the size of the state. Under such a limit, log entries are therefore read as copies. A
+    /// snapshot is still mapped, because its copy would take as much address space as its map.
+    pub(super) fn should_map(self, name: &str) -> bool {
+        let is_log = name.starts_with("segment") || name.starts_with("spare");
+        self == Self::Linux && !(is_log && is_address_space_limited())
     }
 
     /// Preallocates `bytes` bytes, if the file system supports it. New space reads as zeroes, and

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 /// The number of spare files that are created in advance. One file is enough for the next segment
 /// rollover. If the disk is then too full for another spare file, part of that segment is reserved
 /// for hard states and truncations.
-const PREALLOCATED_MAX: usize = 1;
+pub(super) const PREALLOCATED_MAX: usize = 1;
 /// The number of bytes that are zeroed at the start of a recycled file: the segment header, the
 /// state record and the next record header, rounded up to whole sectors.
 const ZEROED_PREFIX_BYTES: usize = (PREAMBLE_BYTES + RECORD_HEADER_BYTES).next_multiple_of(512);
@@ -76,7 +76,7 @@ struct Pool {
 /// The work of a maintenance job, in addition to creating spare files.
 #[derive(Default)]
 pub(crate) struct MaintenanceTasks {
-    /// Obsolete segments, oldest first.
+    /// Obsolete segments, oldest first, followed by any surplus spare files.
     pub(crate) obsolete_segments: Vec<Spare>,
     /// Obsolete segments are recycled until this many spare files exist; the rest are removed.
     pub(crate) spares_max: usize,
@@ -103,6 +103,12 @@ impl Spares {
 
     pub(crate) fn take(&self) -> Option<Spare> {
         self.shared.pool().files.pop_front()
+    }
+
+    /// Takes all spare files beyond the first `count`.
+    pub(crate) fn take_beyond(&self, count: usize) -> VecDeque<Spare> {
+        let files = &mut self.shared.pool().files;
+        files.split_off(count.min(files.len()))
     }
 
     /// Queues the rename of a spare file that has become a segment. The next sync performs the

@@ -4,7 +4,7 @@
 use crate::disk::{Disk, File, Job};
 use crate::error::Error;
 use crate::log::segment::{Segment, is_disk_full};
-use crate::log::spares::{MaintenanceTasks, PendingRenames, Spare};
+use crate::log::spares::{MaintenanceTasks, PREALLOCATED_MAX, PendingRenames, Spare};
 use crate::log::{DiskSpace, Health, Wal};
 use holm_raft_core::{Index, WriteNumber, bug};
 use std::collections::VecDeque;
@@ -180,14 +180,7 @@ impl Wal {
         if self.check_maintenance().is_err() || self.spares.is_job_in_flight() {
             return;
         }
-        let obsolete_count = self.obsolete_segment_count();
-        let obsolete_segments = self.segments.drain(..obsolete_count);
-        let into_spare = |segment: Segment| Spare {
-            name: segment.name(),
-            file: segment.file,
-            trailer: segment.trailer,
-        };
-        let obsolete_segments = obsolete_segments.map(into_spare).collect();
+        let obsolete_segments = self.take_obsolete_segments();
         let (segments, durable_end) = (&self.segments, self.durable_end);
         let footers = self.footers.take_ready(|sequence| {
             let segment = segments.iter().find(|segment| segment.sequence == sequence);
@@ -201,6 +194,37 @@ impl Wal {
             &self.disk,
             MaintenanceTasks { obsolete_segments, spares_max, leftover_names, footers },
         );
+    }
+
+    /// Starts a background job that removes the obsolete segments and all spare files but one,
+    /// which the log would otherwise keep for reuse. Returns `true` if nothing is left to remove.
+    /// Call this method repeatedly until then, while continuing to sync the log.
+    pub fn release_space(&mut self) -> bool {
+        if self.check_maintenance().is_err() || self.spares.is_job_in_flight() {
+            return false;
+        }
+        let mut obsolete_segments = self.take_obsolete_segments();
+        obsolete_segments.extend(self.spares.take_beyond(PREALLOCATED_MAX));
+        if obsolete_segments.is_empty() {
+            // A compaction makes segments obsolete only once the compaction is durable.
+            return self.durable_start == self.start().id.index || self.is_disk_full();
+        }
+        let spares_max = PREALLOCATED_MAX;
+        let tasks = MaintenanceTasks { obsolete_segments, spares_max, ..Default::default() };
+        self.spares.start_maintenance(&self.disk, tasks);
+        false
+    }
+
+    /// Removes the obsolete segments from the log, and returns their files.
+    fn take_obsolete_segments(&mut self) -> Vec<Spare> {
+        let obsolete_count = self.obsolete_segment_count();
+        let obsolete_segments = self.segments.drain(..obsolete_count);
+        let into_spare = |segment: Segment| Spare {
+            name: segment.name(),
+            file: segment.file,
+            trailer: segment.trailer,
+        };
+        obsolete_segments.map(into_spare).collect()
     }
 
     /// Counts the oldest segments that are obsolete: their entries are compacted, and both the
