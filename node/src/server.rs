@@ -26,6 +26,7 @@ mod demo;
 mod encoding;
 mod log;
 mod member_thread;
+mod memory;
 mod progress;
 mod serve;
 mod setup;

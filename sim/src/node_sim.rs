@@ -119,6 +119,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "silences confirmed",
     "sleepers among new members",
     "snapshots installed",
+    "snapshots on request",
     "snapshots taken",
     "starts on a disk that was damaged",
     "starts with own settings",

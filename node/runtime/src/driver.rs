@@ -37,12 +37,13 @@ mod trace;
 pub use crate::cluster::control::CallError;
 pub(crate) use removal_check::non_member_identity;
 pub(crate) use requests::{DriverRequest, Proposal, ReadMode};
-pub(crate) use rpc::INCOMING_CALLS_MAX;
 #[cfg(test)]
 pub(crate) use rpc::OUTGOING_CALLS_MAX;
 pub use rpc::{CallId, Cancellation, IncomingCall};
+pub(crate) use rpc::{INCOMING_CALLS_MAX, Service};
 
 use crate::cluster::control::{Call, ControlMessage, RpcResponse};
+use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::state::applier::Report;
 use crate::state::reply::RequestError;
@@ -53,7 +54,7 @@ use clock_entries::ClockEntries;
 use context::{Context, ContextParts, DiskEvent, SecretsUse};
 use formation::Formation;
 use holm_raft_core::{Body, Event, MemberId, Outbound, Ready, SnapshotMeta, bug};
-use holm_transport::Inbound;
+use holm_transport::{Inbound, KeyRing};
 use log_writer::LogWriter;
 use membership::{PendingChanges, readmit_restarted_members};
 use peer_access::PeerAccess;
@@ -297,6 +298,7 @@ impl Driver {
         self.log.check()?;
         let now = self.cx.env.clock.now();
         self.snapshots.defer_queued_chunk_retries(&mut self.cx);
+        self.snapshots.complete_requests(&mut self.log);
         self.cx.raft.handle(Event::Tick { now });
         // A lease promise is a period in which this member must not vote. Delete the files that
         // record the promises from before the restart, once those have expired.
@@ -447,19 +449,14 @@ impl Driver {
                 self.pending.start_local_read(&mut self.cx, &self.applier, from, deadline, serve);
             }
             DriverRequest::Watch(watcher) => self.applier.watch(watcher),
+            // A caller that has timed out can see the result in the status.
             DriverRequest::ChangeSecrets { ring, reply } => {
-                // The status lists the ids of the secrets only if they are used for links.
-                let result = self.cx.change_secrets(ring);
-                if result == Ok(SecretsUse::Links) {
-                    self.publish_status(None);
-                }
-                // A caller that has timed out can see the result in the status.
-                let _ = reply.send(result.map(drop));
+                drop(reply.send(self.change_secrets(ring)))
             }
             DriverRequest::Call { to, call, deadline, reply } => {
                 self.rpc.call(&self.cx, to, call, deadline, RpcCaller::Member(reply));
             }
-            DriverRequest::ServeCalls(service) => self.rpc.register_service(service),
+            DriverRequest::ServeCalls(service, calls) => self.rpc.register_service(service, calls),
             DriverRequest::RespondToCall(id, response) => {
                 self.rpc.on_service_response(&self.cx, id, response)
             }
@@ -488,7 +485,17 @@ impl Driver {
             DriverRequest::Copy { reply } => {
                 self.snapshots.copy_state(&self.cx, &self.log, &self.applier, reply)?
             }
+            DriverRequest::Snapshot(reply) => self.snapshots.request(&self.applier, reply),
+            DriverRequest::MeasureDisk(reply) => snapshots::measure_disk(&self.cx, reply),
             DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
+        }
+        Ok(())
+    }
+
+    /// Replaces the cluster secrets. The status lists their ids only if they are used for links.
+    fn change_secrets(&mut self, ring: KeyRing) -> Result<(), Error> {
+        if self.cx.change_secrets(ring)? == SecretsUse::Links {
+            self.publish_status(None);
         }
         Ok(())
     }
@@ -581,11 +588,16 @@ impl Driver {
     }
 
     /// Dispatches a call from another member: a request to the leader, a call for the application,
-    /// or a status request.
+    /// a maintenance request or a status request.
     fn on_call(&mut self, id: CallId, call: Call) {
         match call {
             Call::Leader(request) => self.membership.on_leader_call(&mut self.cx, id, request),
-            Call::Service(request) => self.rpc.serve_call(&self.cx, id, request),
+            Call::Service(request) => {
+                self.rpc.serve_call(&self.cx, Service::Application, id, request)
+            }
+            Call::Maintenance(request) => {
+                self.rpc.serve_call(&self.cx, Service::Maintenance, id, request)
+            }
             Call::Status => {
                 let status = self.status.encode_for_peer(&self.cx);
                 respond_to_call(&self.cx, id, RpcResponse::Service(Ok(status)));

@@ -4,6 +4,8 @@
 //! runs Raft for the member) and waits for the response. Where a retry is safe, the method retries
 //! until its deadline.
 
+mod admission;
+mod backup;
 mod builder;
 pub mod client;
 pub(crate) mod deadline;
@@ -11,13 +13,16 @@ pub(crate) mod extension;
 mod internals;
 pub mod join;
 mod keys;
+mod maintenance;
 pub(crate) mod membership;
 pub mod read;
 pub(crate) mod tickets;
 
+pub use backup::BackupStream;
 pub use builder::NodeBuilder;
 pub(crate) use deadline::Deadline;
 pub use internals::{NodeInternals, RpcError};
+pub use maintenance::SnapshotReport;
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
@@ -36,9 +41,9 @@ use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::{Applied, ProposalOutput, RequestError};
 use crate::state::system::{self, Command, LogPosition, Reply, State};
 use crate::state::{codec, replica};
-use crate::storage::backup::Backup;
+use backup::BackupState;
 use bytes::Bytes;
-use holm_raft_core::{MemberId, bug};
+use holm_raft_core::bug;
 use holm_transport::KeyRing;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -66,7 +71,7 @@ use tokio::time::Instant;
 /// - Membership: [`members`](Self::members), [`change_members`](Self::change_members),
 ///   [`invite`](Self::invite), [`transfer`](Self::transfer).
 /// - Operations: [`status`](Self::status), [`metrics`](Self::metrics), [`backup`](Self::backup),
-///   [`change_secrets`](Self::change_secrets).
+///   [`snapshot`](Self::snapshot), [`change_secrets`](Self::change_secrets).
 /// - Rendezvous: [`placement`](Self::placement), [`claim`](Self::claim).
 /// - Web users: [`sessions`](Self::sessions), [`tickets`](Self::tickets).
 ///
@@ -213,8 +218,12 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<ProposalOutput<S::Reply>, Error> {
         let pending = self.metrics.start_proposal(deadline.started_at);
         let reservation = self.command_budget.reserve(body.bytes().len());
-        let command =
-            Arc::new((body, reservation.ok_or(Error::Busy { limit: "waiting_bytes_max" })?));
+        let reservation = reservation.ok_or(Error::Busy { limit: "waiting_bytes_max" })?;
+        let charge = match self.admit_quickly(&body) {
+            Some(charge) => charge,
+            None => Box::pin(self.admit_exactly(body.bytes(), &dedup, deadline)).await?,
+        };
+        let command = Arc::new((body, reservation));
         // True once an earlier attempt may have taken effect.
         let mut maybe_applied = false;
         loop {
@@ -228,7 +237,10 @@ impl<S: StateMachine> Node<S> {
             };
             self.send_request(DriverRequest::Propose(proposal))?;
             let failure = match deadline.run(response).await {
-                Some(Ok(Ok(outcome))) => return Ok(pending.succeed(outcome)),
+                Some(Ok(Ok(outcome))) => {
+                    charge.settle();
+                    return Ok(pending.succeed(outcome));
+                }
                 Some(Ok(Err(failure))) => failure,
                 // The driver has stopped and dropped the reply channel.
                 Some(Err(_)) => return Err(self.stopped_error()),
@@ -420,60 +432,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// message.
 pub(crate) fn check_size(subject: &'static str, bytes: usize, limit: usize) -> Result<(), Error> {
     if bytes > limit { Err(Error::TooLarge { what: subject, bytes, limit }) } else { Ok(()) }
-}
-
-/// The data that [`Node::backup`] shares between all handles to a member.
-#[derive(Debug)]
-pub(crate) struct BackupState {
-    pub(crate) cluster: String,
-    pub(crate) member: MemberId,
-    /// Limits the member to one backup at a time.
-    pub(crate) budget: Arc<MemoryBudget>,
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Creates a backup of the whole replicated state at a single log index. With the default
-    /// options, the backup includes every write that any member acknowledged before the call. With
-    /// [`Consistency::Local`], the backup contains the possibly stale
-    /// state of this member, and no other member has to be reachable.
-    ///
-    /// The state is copied as for a snapshot and encoded in the background, so memory briefly holds
-    /// two copies. A member creates one backup at a time. Dropping the future cancels the backup.
-    ///
-    /// # Errors
-    /// As for [`read`](Self::read). Also [`Error::Busy`] (`backups_max`) while another backup is in
-    /// progress, and [`Error::Encode`] if the state cannot be encoded.
-    pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
-        let backups = Arc::clone(&self.backups);
-        // The budget has one unit, so the reservation excludes other backups.
-        let _reservation = backups.budget.reserve(1).ok_or(Error::Busy { limit: "backups_max" })?;
-        let deadline = Deadline::new(options.timeout.unwrap_or(self.request_timeout()));
-        // The read waits until the local state satisfies the requested consistency.
-        self.read_with(options, |_| ()).await?;
-        let (reply, response) = oneshot::channel();
-        self.send_request(DriverRequest::Copy { reply })?;
-        let snapshot = match deadline.run(response).await {
-            Some(Ok(Some(snapshot))) => snapshot,
-            // No copy of the state was made, or the deadline has passed.
-            Some(Ok(None)) | None => return Err(deadline.unavailable()),
-            Some(Err(_)) => return Err(self.stopped_error()),
-        };
-        #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
-        let encoded = tokio::task::spawn_blocking(move || {
-            // `u64::MAX` lets the encoder buffer a state of any size in memory.
-            let data =
-                (snapshot.encode)(u64::MAX).map_err(|error| Error::Encode(error.to_string()))?;
-            Ok(Backup::new(
-                backups.cluster.clone(),
-                backups.member,
-                snapshot.meta,
-                &data.into_bytes(),
-            ))
-        });
-        encoded.await.map_err(|_| {
-            Error::Encode("encoding the state panicked; see the panic message".into())
-        })?
-    }
 }
 
 impl<S: StateMachine> Node<S> {

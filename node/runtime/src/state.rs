@@ -3,6 +3,7 @@
 //! that applies them.
 
 pub(crate) mod applier;
+pub(crate) mod capacity;
 pub mod codec;
 pub(crate) mod compression;
 pub(crate) mod envelope;

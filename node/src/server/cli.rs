@@ -17,6 +17,7 @@ mod output;
 mod recover;
 mod rendezvous;
 mod serve;
+mod snapshot;
 mod status;
 mod token;
 mod usage;
@@ -112,6 +113,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
             block_on(rendezvous::run(&client_args, &action))
         }
         Command::Backup(args) => block_on(backup::backup(&args)),
+        Command::Snapshot(args) => block_on(snapshot::run(args)),
         Command::Restore(args) => block_on(backup::restore(&args)),
         Command::Recover(args) => block_on(recover::run(&args)),
         Command::Join(args) => block_on(join::run(&args)),
@@ -215,6 +217,9 @@ enum Command {
     /// Save a consistent snapshot of a running cluster to a file
     #[command(after_help = backup::BACKUP_EXAMPLES)]
     Backup(backup::BackupArgs),
+    /// Compact the members' logs now, to free disk space
+    #[command(after_help = snapshot::EXAMPLES)]
+    Snapshot(snapshot::SnapshotArgs),
     /// Create a new cluster from a backup
     #[command(after_help = backup::RESTORE_EXAMPLES)]
     Restore(backup::RestoreArgs),

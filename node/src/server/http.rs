@@ -23,18 +23,18 @@ mod quotas;
 mod rendezvous;
 mod selection;
 mod session_keys;
+mod snapshots;
 mod transactions;
 
 use crate::rendezvous::http::ClaimCache;
 #[doc(hidden)]
 pub use crate::web::response::{INDEX_HEADER, RETRY_AFTER_S, REVISION_HEADER};
-use crate::web::response::{LimitReached, NO_STORE, Problem, index_header};
+use crate::web::response::{LimitReached, NO_STORE, Problem};
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, MatchedPath, RawQuery, Request, State};
-use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderValue, Method, StatusCode};
+use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};
+use axum::http::{Method, StatusCode};
 use axum::middleware::{self, Next};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use axum::routing::{MethodRouter, delete, get, post, put};
 use couriers::bundles;
 pub(in crate::server) use dispatch::Dispatcher;
@@ -44,7 +44,6 @@ use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::handle::Node;
 use holm_runtime::handle::read::{ReadOptions, ReadResult};
 use holm_runtime::store::Store;
-use input::Query;
 pub(in crate::server) use long_polls::may_long_poll;
 use metrics::HttpMetrics;
 pub(in crate::server) use monitoring::RepairRoutes;
@@ -111,7 +110,8 @@ fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
         ("/v1/couriers/{name}/bundle", get(bundles::export)),
         ("/v1/bundles/packed", post(bundles::record_full_export)),
         ("/v1/bundles/pieces", post(bundles::import).layer(DefaultBodyLimit::max(CHUNK_BYTES_MAX))),
-        ("/v1/backup", get(backup)),
+        ("/v1/backup", get(snapshots::backup)),
+        ("/v1/snapshot", post(snapshots::take)),
         ("/v1/rendezvous/{key}", get(rendezvous::locate)),
         (
             "/v1/claims/{key}",
@@ -262,13 +262,3 @@ async fn method_not_allowed(matched: Option<MatchedPath>, request: Request) -> P
 
 #[cfg(test)]
 mod tests;
-
-/// Handles `GET /v1/backup`: returns the whole replicated state as a backup file.
-async fn backup(State(app): State<App>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
-    let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
-    let backup = app.node.backup(options).await;
-    let backup =
-        backup.map_err(|error| Problem::from_read_error_at(&error, options.consistency))?;
-    let content_type = (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    Ok(([content_type, index_header(backup.index())], backup.file().clone()).into_response())
-}

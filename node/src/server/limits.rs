@@ -48,8 +48,9 @@ pub const NAMES: [&str; 8] = [
     "http_header_timeout_ms",
     "http_requests_per_second",
 ];
-/// The names of the limits that apply only to `/v1/kv`.
-pub(super) const KEY_NAMES: [&str; 2] = ["http_changed_keys_max", "http_waiting_requests_max"];
+/// The names of the limits that apply only to keys and counters.
+pub(super) const KEY_NAMES: [&str; 3] =
+    ["http_changed_keys_max", "http_waiting_requests_max", "store_bytes_max"];
 /// The maximum number of headers in a request.
 #[doc(hidden)]
 pub const HEADERS_MAX: usize = 100;

@@ -78,11 +78,11 @@ pub(super) async fn serve(
     // `Guarded::No` means that no client certificate is required.
     let is_unauthenticated = serving.tokens.is_empty() && serving.guarded == Guarded::No;
     let gate = Gate::new(serving.tokens, serving.guarded, serving.limits);
-    let layout = http_options.thread_layout;
+    let (layout, store_bytes_max) = (http_options.thread_layout, http_options.store_bytes_max);
     let gate = Arc::new(http_options.apply(gate, bound_address));
     let tls = serving.tls.map(watch::Sender::new);
     let interface = (&http, &gate, tls.as_ref().map(watch::Sender::subscribe));
-    let node_or_stopped = open(&thread, config, interface, stop.clone()).await?;
+    let node_or_stopped = open(&thread, config, store_bytes_max, interface, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     match peer_address {
         Some(address) => tracing::info!("member {member_id} is listening for members on {address}"),
@@ -154,12 +154,15 @@ type Interface<'a> = (&'a TcpListener, &'a Arc<Gate>, Option<watch::Receiver<Arc
 async fn open(
     thread: &MemberThread,
     config: Config,
+    store_bytes_max: Option<u64>,
     interface: Interface<'_>,
     mut stop: watch::Receiver<bool>,
 ) -> Result<Option<Node<Store>>, ServeError> {
     let storage = config.storage.clone();
     let (progress, status) = watch::channel(Status::default());
-    let open = Node::builder(config).startup_status(progress).open(Store::default());
+    let limit = super::memory::store_limit(store_bytes_max, &config);
+    let builder = Node::builder(config).store_bytes_max(limit).startup_status(progress);
+    let open = builder.open(Store::default());
     let node = tokio::select! {
         node = thread.run(open) => node,
         _ = stop.wait_for(|stop| *stop) => return Ok(None),

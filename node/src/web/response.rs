@@ -252,6 +252,14 @@ impl Problem {
                 detail,
                 "free up space on its disk, or use another member; nothing was changed",
             ),
+            Error::StoreFull { .. } => Self::new(
+                StatusCode::INSUFFICIENT_STORAGE,
+                "store full",
+                detail,
+                "delete keys, or give that member more memory or a higher store_bytes_max; reads \
+                 and deletes still work",
+            )
+            .with_limit("store_bytes_max"),
             Error::Stopped { .. } => Self::unavailable(detail, "use another member"),
             Error::Unavailable { .. } | Error::Unknown { .. } => Self::unavailable(
                 detail,

@@ -27,6 +27,7 @@ mod session_cookie;
 mod session_layer;
 mod sessions;
 mod stopping;
+mod storage;
 mod support;
 mod tickets;
 mod undecodable;

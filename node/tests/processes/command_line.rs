@@ -176,7 +176,7 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 65] = [
+const FAILURES: [(&str, i32); 66] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
@@ -240,6 +240,7 @@ const FAILURES: [(&str, i32); 65] = [
     ("restore DIR/there --config DIR/sound.toml", 1),
     ("restore DIR/there --config DIR/nothing.toml", 2),
     ("serve --config DIR/sound.toml --http 127.0.0.1:PORT", 1),
+    ("snapshot --timeout 50ms", 1),
     ("status --cluster", 1),
     ("token new --name a --role read --out DIR/there", 1),
     ("transfer", 1),

@@ -19,6 +19,7 @@ mod init;
 mod islands;
 mod keys;
 mod members;
+mod memory;
 mod page;
 mod polling;
 mod proxies;

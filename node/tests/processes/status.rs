@@ -64,6 +64,8 @@ async fn healthy_start_matches_golden_shape() {
             &std::fs::read_to_string(cluster.directory().join(format!("node{id}.log"))).unwrap();
     }
     let lines = logs.lines().filter(|line| !SLOW_MACHINE.iter().any(|text| line.contains(text)));
+    // The line about the size limit depends on the machine's memory.
+    let lines = lines.filter(|line| !line.contains("INFO the store may grow to "));
     let without_time = lines.map(|line| line.split_once(' ').unwrap().1);
     assert_eq!(shapes(without_time), shapes(HEALTHY_LOG.lines()), "{logs}");
     let healthy = status(&cluster, follower);

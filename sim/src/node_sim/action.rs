@@ -131,4 +131,6 @@ actions! {
     Client "rotate-keys" RotateKeys { client, at }
     /// Backs up a member, and restores the backup as another cluster.
     Client "back-up" BackUp { client, at }
+    /// Makes a member take a snapshot and free disk space.
+    Client "snapshot" Snapshot { client, at }
 }

@@ -1,8 +1,10 @@
-//! The workloads for Holm's built-in services: tickets, claims, session tokens, backups and
-//! watches. This module dispatches client requests to them, and runs their final checks.
+//! The workloads for Holm's built-in services: tickets, claims, session tokens, backups,
+//! snapshots and watches. This module dispatches client requests to them, and runs their final
+//! checks.
 
 pub(super) mod backups;
 pub(super) mod claims;
+pub(super) mod snapshots;
 pub(super) mod tickets;
 pub(super) mod tokens;
 pub(super) mod watches;
@@ -24,6 +26,7 @@ pub(super) async fn dispatch(client: &NodeClient, number: u64, action: &Action) 
         Action::LogOut { at, .. } => client.log_out(at).await,
         Action::RotateKeys { at, .. } => client.rotate_keys(at).await,
         Action::BackUp { at, .. } => client.back_up(at).await,
+        Action::Snapshot { at, .. } => client.request_snapshot(at).await,
         _ => return false,
     }
     true

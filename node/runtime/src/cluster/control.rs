@@ -15,6 +15,7 @@
 //! 16  call                 │ boot │ number │ request
 //! 17  response             │ boot │ number │ 0 u8 │ response, or 1: not served, 2: busy
 //! 18  call for the status  │ boot │ number
+//! 18  maintenance call     │ boot │ number │ request (postcard)
 //! 19  call ended           │ boot │ number
 //! 32  chain request        │ the recipients' ids (postcard)
 //! 33  chain                │ Chain (postcard)
@@ -101,13 +102,16 @@ pub(crate) enum Call {
     Service(Bytes),
     /// A request for the called member's postcard-encoded `Status`.
     Status,
+    /// A non-empty request for the called member's maintenance task. It has the kind byte of
+    /// `Status`, so that versions 0.1.0 and 0.1.1 respond with their status instead of ignoring it.
+    Maintenance(Bytes),
 }
 
 /// The response to a remote procedure call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RpcResponse {
     Leader(LeaderResponse),
-    /// The response to a `Call::Service` or a `Call::Status`.
+    /// The response to any other call.
     Service(Result<Bytes, CallError>),
 }
 
@@ -194,6 +198,10 @@ impl ControlMessage {
                 }
             }
             Self::Call(number, Call::Status) => number.encode_into(18, &mut buffer),
+            Self::Call(number, Call::Maintenance(request)) => {
+                number.encode_into(18, &mut buffer);
+                buffer.put_slice(request);
+            }
             Self::CallCancelled(number) => number.encode_into(19, &mut buffer),
         }
         buffer.freeze()
@@ -229,7 +237,12 @@ impl ControlMessage {
                 };
                 Some(Self::Response(call, RpcResponse::Service(response)))
             }),
-            18 => CallNumber::decode(&mut buffer).map(|call| Self::Call(call, Call::Status)),
+            18 => CallNumber::decode(&mut buffer).map(|call| {
+                Self::Call(
+                    call,
+                    if buffer.is_empty() { Call::Status } else { Call::Maintenance(buffer) },
+                )
+            }),
             19 => CallNumber::decode(&mut buffer).map(Self::CallCancelled),
             32 => postcard::from_bytes(&buffer).ok().map(Self::ChainRequest),
             33 => postcard::from_bytes(&buffer).ok().map(Self::Chain),
@@ -420,6 +433,7 @@ mod tests {
             (response(Err(CallError::Unserved)), bytes(17, &[300, 1], &[1])),
             (response(Err(CallError::Busy)), bytes(17, &[300, 1], &[2])),
             (call(Call::Status), bytes(18, &[300, 1], b"")),
+            (call(Call::Maintenance(Bytes::from_static(b"?"))), bytes(18, &[300, 1], b"?")),
             (ControlMessage::CallCancelled(number), bytes(19, &[300, 1], b"")),
         ]
     }
@@ -441,7 +455,10 @@ mod tests {
                     Err(error) => assert_eq!(error, ControlMessageError::Malformed),
                     Ok(shorter) => {
                         assert_eq!(shorter.encode(), truncated, "{message:?}");
-                        assert!([1, 4, 6, 16, 17].contains(&bytes[0]), "{message:?} was truncated");
+                        assert!(
+                            [1, 4, 6, 16, 17, 18].contains(&bytes[0]),
+                            "{message:?} was truncated"
+                        );
                     }
                 }
             }

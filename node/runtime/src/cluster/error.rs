@@ -74,6 +74,19 @@ pub enum Error {
     },
     /// The member's disk is full, so it accepts no proposals. The command had no effect.
     DiskFull,
+    /// The command would grow the built-in store beyond its
+    /// [size limit](crate::NodeBuilder::store_bytes_max). The command had no effect.
+    #[non_exhaustive]
+    StoreFull {
+        /// The store's size, in bytes.
+        bytes: u64,
+        /// The number of bytes that the command would add.
+        growth: u64,
+        /// The lowest limit among the members, in bytes.
+        limit: u64,
+        /// The id of the member that has that limit.
+        node: u64,
+    },
     /// The node's links are insecure, so it has no secrets to use or replace. The request had no
     /// effect.
     Insecure,
@@ -150,6 +163,15 @@ impl Error {
                 "this member's disk is full",
                 "free some space, or use another member",
             ),
+            Self::StoreFull { bytes, growth, limit, node } => ErrorMessage::new(
+                format!(
+                    "the store holds {}, and {growth} more bytes would exceed the limit of {} on \
+                     member {node}",
+                    Mebibytes(*bytes),
+                    Mebibytes(*limit)
+                ),
+                "delete keys, or add memory and raise store_bytes_max",
+            ),
             Self::Insecure => ErrorMessage::new(
                 "links between members are insecure and use no secrets",
                 "open the node with encrypted links",
@@ -161,6 +183,16 @@ impl Error {
                 ErrorMessage::without_hint(format!("the node has stopped: {why}"))
             }
         }
+    }
+}
+
+/// Displays a number of bytes in MiB, with one decimal place.
+pub(crate) struct Mebibytes(pub(crate) u64);
+
+impl fmt::Display for Mebibytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tenths = (u128::from(self.0) * 10 + (1 << 19)) >> 20;
+        write!(f, "{}.{} MiB", tenths / 10, tenths % 10)
     }
 }
 

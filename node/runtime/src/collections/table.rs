@@ -137,6 +137,11 @@ impl<K: Ord, V> Table<K, V> {
         Some(changes.map(|(revision, key)| TableEntry { key, revision, value: self.get(key) }))
     }
 
+    /// Returns the number of tombstones, and the total encoded size of their keys in bytes.
+    pub(crate) fn tombstone_size(&self) -> (u64, u64) {
+        (self.tombstones.keys.len() as u64, self.tombstones.bytes as u64)
+    }
+
     /// Returns the log time at which the next key expires.
     pub fn due(&self) -> Option<Duration> {
         self.expiry.first().map(Duration::from_millis)

@@ -112,6 +112,12 @@ impl LogWriter {
         self.entry_cache.evict_through(index);
     }
 
+    /// Removes obsolete segments and surplus spare files in the background. Returns `true` if none
+    /// are left.
+    pub(super) fn release_space(&mut self) -> bool {
+        self.wal.release_space()
+    }
+
     /// Evicts all cached entries, because a snapshot replaces the log.
     pub(super) fn clear_cache(&mut self) {
         self.entry_cache.clear();

@@ -72,6 +72,10 @@ pub(crate) enum DriverRequest {
     Copy {
         reply: oneshot::Sender<Option<StateCopy>>,
     },
+    /// Takes a snapshot of the applied state, and removes the files that are no longer needed.
+    Snapshot(super::snapshots::SnapshotReply),
+    /// Returns the total size of the member's files, in bytes.
+    MeasureDisk(oneshot::Sender<u64>),
     /// Sends a remote procedure call to another member.
     Call {
         to: NodeId,
@@ -81,7 +85,7 @@ pub(crate) enum DriverRequest {
         reply: oneshot::Sender<Result<Bytes, CallError>>,
     },
     /// Registers the channel that receives calls from other members.
-    ServeCalls(mpsc::Sender<IncomingCall>),
+    ServeCalls(super::Service, mpsc::Sender<IncomingCall>),
     /// Sends the response to a call from another member.
     RespondToCall(CallId, Bytes),
     Shutdown,

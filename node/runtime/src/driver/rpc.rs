@@ -49,15 +49,24 @@ pub struct CallId {
     pub(super) number: CallNumber,
 }
 
+/// A recipient of incoming calls outside the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Service {
+    /// The embedding application, for `Call::Service`.
+    Application,
+    /// The handle's maintenance task, for `Call::Maintenance`.
+    Maintenance,
+}
+
 /// The remote procedure calls that are in flight, in both directions.
 #[derive(Default)]
 pub(super) struct Rpc {
     last_number: u64,
     /// The outgoing calls, by call number.
     calls: BTreeMap<u64, OutgoingCall>,
-    /// The channel through which the application receives incoming calls.
-    service: Option<mpsc::Sender<IncomingCall>>,
-    /// The incoming calls that the application is serving. Dropping a sender cancels the call.
+    /// The channel through which each service receives incoming calls.
+    services: BTreeMap<Service, mpsc::Sender<IncomingCall>>,
+    /// The incoming calls that the services are handling. Dropping a sender cancels the call.
     serving: BTreeMap<CallId, oneshot::Sender<Infallible>>,
 }
 
@@ -147,12 +156,18 @@ impl Rpc {
         Ok(number)
     }
 
-    /// Passes an incoming call to the application. Responds with an error if no service is
+    /// Passes an incoming call to a service. Responds with an error if the service is not
     /// registered or its queue is full.
-    pub(super) fn serve_call(&mut self, cx: &Context, id: CallId, request: Bytes) {
+    pub(super) fn serve_call(
+        &mut self,
+        cx: &Context,
+        service: Service,
+        id: CallId,
+        request: Bytes,
+    ) {
         let (cancel_sender, cancellation) = oneshot::channel();
         let call = IncomingCall { request, id, cancellation: Cancellation(cancellation) };
-        let failure = match self.service.as_ref().map(|service| service.try_send(call)) {
+        let failure = match self.services.get(&service).map(|calls| calls.try_send(call)) {
             Some(Ok(())) => {
                 self.serving.insert(id, cancel_sender);
                 return;
@@ -163,9 +178,9 @@ impl Rpc {
         respond_to_call(cx, id, RpcResponse::Service(Err(failure)));
     }
 
-    /// Registers the channel through which the application receives calls from other members.
-    pub(super) fn register_service(&mut self, service: mpsc::Sender<IncomingCall>) {
-        self.service = Some(service);
+    /// Registers the channel through which a service receives calls from other members.
+    pub(super) fn register_service(&mut self, service: Service, calls: mpsc::Sender<IncomingCall>) {
+        self.services.insert(service, calls);
     }
 
     /// Sends the application's response to an incoming call.

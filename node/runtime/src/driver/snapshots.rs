@@ -5,6 +5,7 @@
 use super::applier::ApplierHandle;
 use super::context::{Context, DiskEvent};
 use super::log_writer::{LogWriter, wal_failure};
+use crate::cluster::error::Error;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::state::applier::StateCopy;
@@ -22,6 +23,8 @@ use tokio::sync::oneshot;
 
 /// The number of ticks before a snapshot that did not fit on the disk is retried.
 const RETRY_TICKS: u64 = 100;
+/// The number of ticks before a snapshot that did not fit into the address space is retried.
+const RETRY_UNMAPPED_TICKS: u64 = 1_000;
 /// The number of ticks before the next snapshot attempt, after an encoded snapshot has failed the
 /// check that it can be decoded. By then, the state may no longer contain the offending value.
 const RETRY_UNREADABLE_TICKS: u64 = 6_000;
@@ -55,7 +58,12 @@ pub(super) struct SnapshotManager {
     /// The snapshot that is being sent to each follower. A transfer keeps its snapshot until it
     /// completes, even if a newer snapshot exists.
     outgoing: BTreeMap<NodeId, OutgoingSnapshot>,
+    /// The callers that wait for a snapshot, each with the index that the snapshot must reach.
+    requests: Vec<(Index, SnapshotReply)>,
 }
+
+/// Receives the last index and the size in bytes of a requested snapshot.
+pub(crate) type SnapshotReply = oneshot::Sender<Result<(Index, u64), Error>>;
 
 /// A snapshot that is being sent to a follower.
 struct OutgoingSnapshot {
@@ -126,6 +134,25 @@ impl SnapshotManager {
             incoming,
             store,
             outgoing,
+            requests: Vec::new(),
+        }
+    }
+
+    /// Requests a snapshot of all entries that were sent to the applier so far.
+    pub(super) fn request(&mut self, applier: &ApplierHandle, reply: SnapshotReply) {
+        self.requests.push((applier.sent(), reply));
+    }
+
+    /// Responds to the callers whose snapshot is durable, once the log has removed the files that
+    /// it no longer needs. Called on each tick.
+    pub(super) fn complete_requests(&mut self, log: &mut LogWriter) {
+        let index = Index(self.index());
+        if self.requests.iter().any(|(needed, _)| *needed <= index) && log.release_space() {
+            let bytes = self.newest.as_ref().map_or(0, |snapshot| snapshot.data.len() as u64);
+            for (_, reply) in self.requests.extract_if(.., |(needed, _)| *needed <= index) {
+                // The send fails if the caller has stopped waiting.
+                let _ = reply.send(Ok((index, bytes)));
+            }
         }
     }
 
@@ -165,7 +192,8 @@ impl SnapshotManager {
     /// Starts a snapshot if one is due and none is in progress.
     ///
     /// A snapshot is due when the log has exceeded a configured threshold and has also grown in
-    /// proportion to the size of the last snapshot, or when a corrupt snapshot must be replaced.
+    /// proportion to the size of the last snapshot, when a corrupt snapshot must be replaced, or
+    /// when a caller has requested one.
     pub(super) fn start_if_due(
         &mut self,
         cx: &Context,
@@ -183,7 +211,8 @@ impl SnapshotManager {
             self.corrupt_index.is_some_and(|corrupt_index| last >= corrupt_index);
         let is_due =
             new_entries > 0 && (has_grown_enough || replaces_corrupt) && cx.ticks >= self.retry_at;
-        if self.save_state != SaveState::Idle || !is_due {
+        let is_requested = self.requests.iter().any(|(needed, _)| needed.0 > self.index());
+        if self.save_state != SaveState::Idle || !(is_due || is_requested) {
             return Ok(());
         }
         let entry = log.wal().entry(last).map_err(|error| wal_failure(&error))?;
@@ -229,10 +258,14 @@ impl SnapshotManager {
         // estimate of the uncompressed size.
         let uncompressed_bytes =
             self.newest.as_ref().map_or(0, |newest| uncompressed_bytes(&newest.data));
+        let mut buffer_bytes = BUFFERED_BYTES_MAX.max(uncompressed_bytes / BUFFERED_RATIO);
+        if self.newest.as_ref().is_some_and(|newest| newest.data.len() as u64 > buffer_bytes) {
+            // This snapshot would probably fill the buffer in vain, when memory is scarcest.
+            buffer_bytes = 0;
+        }
         let encode_snapshot = move || {
             let unreadable = |error| io::Error::new(ErrorKind::InvalidData, error);
-            let data = encode(BUFFERED_BYTES_MAX.max(uncompressed_bytes / BUFFERED_RATIO))
-                .map_err(unreadable)?;
+            let data = encode(buffer_bytes).map_err(unreadable)?;
             Ok((data.len(), |writer: &mut dyn io::Write| data.write(writer)))
         };
         let on_done = cx.disk_callback(DiskEvent::SnapshotSaved);
@@ -243,8 +276,6 @@ impl SnapshotManager {
     /// Handles the completion of a snapshot save. Compacts the log up to the previous snapshot, so
     /// that the previous snapshot and the log can still restore the state if the new snapshot
     /// becomes corrupt.
-    ///
-    /// A full disk or an undecodable state schedules a retry. Any other error stops the member.
     pub(super) fn on_saved(
         &mut self,
         cx: &mut Context,
@@ -255,38 +286,11 @@ impl SnapshotManager {
         let SaveState::Busy(last, bytes) = save_state else {
             unreachable!("a snapshot save is in flight")
         };
-        // `bytes` is the log growth that made this snapshot due. After a failure, it counts again.
-        if result.is_err() {
+        if let Err(error) = result {
+            // `bytes` is the log growth that made this snapshot due, which now counts again.
             applier.on_snapshot_failed(bytes);
+            return self.schedule_retry(cx, &error);
         }
-        if let Err(error) = &result
-            && error.kind() == ErrorKind::InvalidData
-        {
-            // No data is lost, because the log still has the entries.
-            if !std::mem::replace(&mut self.has_logged_failure, true) {
-                tracing::error!(
-                    node = cx.config.node,
-                    "the log cannot be compacted: {error}; it grows until a snapshot succeeds"
-                );
-            }
-            self.retry_at = cx.ticks + RETRY_UNREADABLE_TICKS;
-            return Ok(());
-        }
-        if let Err(error) = &result
-            && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-        {
-            // The older snapshots and the log are unchanged.
-            if !std::mem::replace(&mut self.has_logged_failure, true) {
-                tracing::warn!(
-                    node = cx.config.node,
-                    "no space for a snapshot: {error}; free disk space, so that the log can be \
-                     compacted"
-                );
-            }
-            self.retry_at = cx.ticks + RETRY_TICKS;
-            return Ok(());
-        }
-        result.map_err(|error| save_failure(&error))?;
         let saved = self.files.take_saved().expect("the job has saved a snapshot");
         self.corrupt_index = self.files.newest_corrupt();
         // A snapshot from the leader may have superseded this one in the meantime.
@@ -303,6 +307,38 @@ impl SnapshotManager {
                 Ok(())
             };
             cx.env.disk.run(Box::new(drop_older), Box::new(drop));
+        }
+        Ok(())
+    }
+
+    /// Handles a failed save, which leaves the older snapshots and the log unchanged. A lack of
+    /// disk space or memory, or an undecodable state, schedules a retry. Any other error stops the
+    /// member.
+    fn schedule_retry(&mut self, cx: &Context, error: &io::Error) -> Result<(), Stop> {
+        let (ticks, failure) = match error.kind() {
+            ErrorKind::InvalidData => (RETRY_UNREADABLE_TICKS, Error::Encode(error.to_string())),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (RETRY_TICKS, Error::DiskFull),
+            // The file can't be mapped. Stopping would prevent the deletions that make room.
+            ErrorKind::OutOfMemory => (RETRY_UNMAPPED_TICKS, Error::Busy { limit: "ulimit -v" }),
+            _ => return Err(save_failure(error)),
+        };
+        self.retry_at = cx.ticks + ticks;
+        for (_, reply) in self.requests.drain(..) {
+            let _ = reply.send(Err(failure.clone()));
+        }
+        let node = cx.config.node;
+        match failure {
+            _ if std::mem::replace(&mut self.has_logged_failure, true) => {}
+            Error::Encode(_) => tracing::error!(
+                node,
+                "the log cannot be compacted: {error}; it grows until a snapshot succeeds"
+            ),
+            Error::DiskFull => tracing::warn!(
+                node,
+                "no space for a snapshot: {error}; free disk space, so that the log can be \
+                 compacted"
+            ),
+            _ => tracing::warn!(node, "no memory for a snapshot: {error}; delete data"),
         }
         Ok(())
     }
@@ -457,6 +493,17 @@ impl SnapshotManager {
 ///   well. The full uncompressed size would double the log replay time after a restart.
 fn log_bytes_min(snapshot: &Snapshot) -> u64 {
     (snapshot.data.len() as u64).max(uncompressed_bytes(&snapshot.data) / 2)
+}
+
+/// Measures the total size of the member's files in the background. Replies with 0 if the disk
+/// can't list them.
+pub(super) fn measure_disk(cx: &Context, reply: oneshot::Sender<u64>) {
+    let disk = Arc::clone(&cx.env.disk);
+    let job = move || {
+        let _ = reply.send(disk.used_bytes().unwrap_or(0));
+        Ok(())
+    };
+    cx.env.disk.run(Box::new(job), Box::new(drop));
 }
 
 fn save_failure(error: &io::Error) -> Stop {

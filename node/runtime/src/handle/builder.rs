@@ -1,11 +1,13 @@
 //! [`NodeBuilder`], which starts a member, and the constructors of [`Node`].
 
-use super::BackupState;
 use super::Node;
 use super::WeakNode;
+use super::admission::spawn_limit_monitor;
+use super::backup::BackupState;
 use super::deadline::Settings;
 use super::extension::spawn_upgrade;
 use super::join::server::serve_non_members;
+use super::maintenance::spawn_maintenance;
 use super::read::WATCHES_MAX;
 use crate::StateMachine;
 use crate::cluster::status::Status;
@@ -13,6 +15,7 @@ use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::driver::memory_budget::MemoryBudget;
 use crate::driver::open::{BootstrapPolicy, DriverHandle, start};
+use crate::kv::store::Store;
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};
@@ -40,6 +43,7 @@ pub struct NodeBuilder<S: StateMachine> {
     form_if_new: bool,
     env: Option<Environment>,
     startup_status: watch::Sender<Status>,
+    store_bytes_max: Option<u64>,
     state_machine: PhantomData<fn() -> S>,
 }
 
@@ -51,6 +55,7 @@ impl<S: StateMachine> Node<S> {
             form_if_new: false,
             env: None,
             startup_status: watch::Sender::default(),
+            store_bytes_max: None,
             state_machine: PhantomData,
         }
     }
@@ -80,6 +85,19 @@ impl<S: StateMachine> Node<S> {
     /// As for [`NodeBuilder::open`].
     pub async fn open_with(config: Config, env: Environment, state: S) -> Result<Self, OpenError> {
         Self::builder(config).environment(env).open(state).await
+    }
+}
+
+impl NodeBuilder<Store> {
+    /// Limits the size of the store, as counted by [`Store::bytes`]. The member rejects a command
+    /// with [`Error::StoreFull`](crate::Error::StoreFull) if the command would grow the store
+    /// beyond this limit, or beyond a lower limit of another member. Reads, and commands that do
+    /// not grow the store, always work. Default: no limit.
+    ///
+    /// Commands are checked before they are proposed, so set a limit on every member. Concurrent
+    /// writes through several members can exceed the limit by the size of the writes in flight.
+    pub fn store_bytes_max(self, bytes: u64) -> Self {
+        Self { store_bytes_max: Some(bytes), ..self }
     }
 }
 
@@ -124,7 +142,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// # Errors
     /// If the configuration, the storage or the listen address is unusable.
     pub async fn open(self, state: S) -> Result<Node<S>, OpenError> {
-        let Self { config, form_if_new, env, startup_status, .. } = self;
+        let Self { config, form_if_new, env, startup_status, store_bytes_max, .. } = self;
         // Validate first, so that an invalid configuration creates no data directory.
         config.check().map_err(OpenError::Config)?;
         let env = env.map_or_else(|| system_environment(&config.storage), Ok)?;
@@ -166,10 +184,14 @@ impl<S: StateMachine> NodeBuilder<S> {
             metrics,
             state_machine: PhantomData,
         };
-        // Start two background tasks. One serves nodes that ask to join, and the other upgrades the
-        // built-in store to newer command formats.
+        // Background tasks serve nodes that ask to join, serve maintenance calls, upgrade the
+        // built-in store to newer command formats, and track its size limit.
         tokio::task::spawn(serve_non_members(non_members, WeakNode::downgrade(&node), links));
         spawn_upgrade(&node);
+        if let Some(limit) = store_bytes_max {
+            spawn_limit_monitor(&node, limit);
+        }
+        spawn_maintenance(&node).await;
         Ok(node)
     }
 }

@@ -16,10 +16,10 @@ use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
 use crate::cluster::status::Status;
 use crate::config::environment::Clock;
 use crate::config::metrics::Distribution;
-use crate::driver::{CallError, CallId, DriverRequest, INCOMING_CALLS_MAX, IncomingCall};
+use crate::driver::{CallError, CallId, DriverRequest, INCOMING_CALLS_MAX, IncomingCall, Service};
 use crate::handle::deadline::Deadline;
-use crate::handle::read::Consistency;
-use crate::handle::{Node, check_size};
+use crate::handle::read::{Consistency, ReadOptions};
+use crate::handle::{BackupStream, Node, SnapshotReport, check_size};
 use crate::state::envelope::{Body, Dedup, IdempotencyKey};
 use crate::state::replica;
 use crate::state::system::tickets::{self, TicketHash};
@@ -101,6 +101,16 @@ pub trait NodeInternals<S: StateMachine> {
         to: u64,
         timeout: Duration,
     ) -> impl Future<Output = Result<(Status, String), String>> + Send;
+
+    /// Runs [`snapshot`](Node::snapshot) on the member `to`, which may be this member. The error is
+    /// a message for operators.
+    fn snapshot_on(&self, to: u64) -> impl Future<Output = Result<SnapshotReport, String>> + Send;
+
+    /// Like [`backup`](Node::backup), but encodes the file while it is read.
+    fn stream_backup(
+        &self,
+        options: ReadOptions,
+    ) -> impl Future<Output = Result<BackupStream, Error>> + Send;
 
     /// Returns a channel that receives the RPCs of other members, and replaces any earlier such
     /// channel. The channel buffers at most `INCOMING_CALLS_MAX` calls; further calls are refused.
@@ -203,9 +213,17 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         Ok((status, page.unwrap_or_default().to_owned()))
     }
 
+    async fn snapshot_on(&self, to: u64) -> Result<SnapshotReport, String> {
+        self.request_snapshot(to).await
+    }
+
+    async fn stream_backup(&self, options: ReadOptions) -> Result<BackupStream, Error> {
+        self.start_backup_stream(options).await
+    }
+
     async fn serve_calls(&self) -> mpsc::Receiver<IncomingCall> {
         let (sender, calls) = mpsc::channel(INCOMING_CALLS_MAX);
-        self.notify_driver(DriverRequest::ServeCalls(sender)).await;
+        self.notify_driver(DriverRequest::ServeCalls(Service::Application, sender)).await;
         calls
     }
 

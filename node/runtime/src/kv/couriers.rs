@@ -11,6 +11,7 @@ pub(crate) mod limits;
 pub(crate) mod policy;
 mod queue;
 mod served;
+mod size;
 
 use crate::collections::table::{Table, encoded_size};
 use crate::collections::tree::Tree;

@@ -6,9 +6,11 @@ mod keyspace;
 #[doc(hidden)]
 pub mod page;
 pub mod remote;
+mod size;
 mod stored;
 pub(crate) mod upgrade;
 
+pub use crate::state::capacity::StoreUsage;
 pub use edit::{Renewal, RenewalReply, Transaction, TransactionReply};
 
 use crate::cluster::status::Extension;
@@ -43,6 +45,8 @@ pub type Key = SmolStr;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Store {
     counters: Tree<Key, i64>,
+    /// The share of `counters` in [`Store::bytes`].
+    counter_bytes: u64,
     keys: Keyspace,
     /// The log time of the latest command.
     now: Duration,
@@ -52,6 +56,8 @@ pub struct Store {
     /// The extension that the latest upgrade command enabled.
     upgraded_to: Extension,
     couriers: Couriers<Versioned, remote::Request, remote::RemoteReply>,
+    /// The share of `couriers` in [`Store::bytes`].
+    courier_bytes: u64,
 }
 
 /// A key's value and the revision of the change that wrote it.
@@ -188,7 +194,9 @@ impl Store {
         let value = self.counter(name);
         match value.checked_add(by) {
             Some(sum) => {
-                self.counters.insert(name.into(), sum);
+                if self.counters.insert(name.into(), sum).is_none() {
+                    self.counter_bytes += size::counter_bytes(name);
+                }
                 Reply::Added { value: sum }
             }
             None => Reply::Overflow { value },
@@ -280,6 +288,9 @@ impl StateMachine for Store {
         // No check is needed: a test proves that every command can be decoded.
         check_encoded: |_| Ok(()),
         apply_encoded: Self::apply_encoded,
+        size: |store| (store.keys.len() as u64, store.bytes()),
+        clear: |store| *store = Self::default(),
+        borrows_little: true,
         prefetch_encoded: |store, commands| store.prefetch_encoded(commands),
         is_slow: edit::is_transaction,
         is_extension: Self::is_extension,

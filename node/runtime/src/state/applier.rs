@@ -134,6 +134,7 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
     }
 
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()> {
+        self.publish_size();
         tokio::task::spawn(
             Applier { replica: *self, applied, watchers: Vec::new(), channels }.run(),
         )
@@ -292,6 +293,7 @@ impl<S: StateMachine> Applier<S> {
         self.channels.shared.current_index.store(index.0, Ordering::Relaxed);
         let outcome = self.replica.apply(&envelope, index, time)?;
         self.applied = index;
+        self.replica.publish_size();
         if let Some(reply) = reply {
             self.release_caller();
             send_result(reply, outcome);
@@ -305,6 +307,7 @@ impl<S: StateMachine> Applier<S> {
         let last = snapshot.meta.last.index;
         self.replica.restore(&snapshot.data, last, snapshot.meta.time)?;
         self.applied = last;
+        self.replica.publish_size();
         self.poll_watchers();
         self.report(Report::Applied { to: last, bytes: 0 });
         Ok(())

@@ -74,8 +74,8 @@ pub(super) fn round_trip_error<T>(length: u64, error: &postcard::Error) -> Strin
     format!("{name} can't be decoded from its own {length} bytes ({error}); {}", hint_for(error))
 }
 
-/// Decodes a value from a stream of `length` bytes. The outer error means that memory for the
-/// scratch buffer could not be reserved.
+/// Decodes a value from a stream, with `length` bytes of scratch space. The outer error means that
+/// the scratch space could not be reserved.
 pub(super) fn read<T: DeserializeOwned>(
     reader: impl Read,
     length: u64,

@@ -188,6 +188,13 @@ pub struct Hooks<S: StateMachine + ?Sized> {
     pub(crate) check_encoded: fn(&[u8]) -> Result<(), String>,
     /// Decodes a command and applies it. The built-in store does so without copying the command.
     pub(crate) apply_encoded: fn(&mut S, &[u8]) -> postcard::Result<S::Reply>,
+    /// Returns the number of keys and the size in bytes.
+    pub(crate) size: fn(&S) -> (u64, u64),
+    /// Frees the state before a snapshot replaces it, so that memory never holds both.
+    pub(crate) clear: fn(&mut S),
+    /// Whether a snapshot may be decoded with little scratch space first. The state's decoder must
+    /// then fail if that space runs out.
+    pub(crate) borrows_little: bool,
     /// Announces the next commands, so that the state machine can prefetch their memory.
     pub(crate) prefetch_encoded: fn(&S, &mut dyn Iterator<Item = &[u8]>),
     /// Returns whether an encoded command may take long enough to delay a heartbeat.
@@ -210,6 +217,9 @@ impl<S: StateMachine + ?Sized> Hooks<S> {
         apply_encoded: |state, command| {
             postcard::from_bytes(command).map(|command| state.apply(command))
         },
+        size: |_| (0, 0),
+        clear: |_| (),
+        borrows_little: false,
         prefetch_encoded: |_, _| (),
         is_slow: |_| false,
         is_extension: |_| false,

@@ -13,7 +13,7 @@
 
 use crate::collections::expiring::{Entry, Expiring};
 use crate::collections::tree::Tree;
-use crate::state::envelope::{IdempotencyKey, SessionPosition};
+use crate::state::envelope::{Dedup, IdempotencyKey, SessionPosition};
 use crate::state::reply::RequestError;
 use bytes::Bytes;
 use holm_raft_core::{Index, LogTime};
@@ -226,6 +226,16 @@ impl RetryCache {
     /// Returns the milliseconds from `now` until the next key expires, or 0 if there are no keys.
     pub fn next_expiry_in_ms(&self, now: LogTime) -> u64 {
         self.keys.next_expiry().map_or(0, |expiry| expiry.0.saturating_sub(now.0))
+    }
+
+    /// Returns whether a command with this deduplication mode would find a cached reply.
+    pub(crate) fn has_reply(&self, dedup: &Dedup) -> bool {
+        match dedup {
+            Dedup::Keyed(key) => self.contains_key(&key.bytes),
+            Dedup::InSession(position) => (self.sessions.get(&position.session.0))
+                .is_some_and(|session| session.replies.contains_key(&position.number)),
+            Dedup::None | Dedup::Idempotent | Dedup::OpensSession { .. } => false,
+        }
     }
 
     /// Returns whether a reply is cached under this idempotency key.

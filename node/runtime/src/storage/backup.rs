@@ -15,12 +15,12 @@
 //! Integers are little-endian. The data has the format of a snapshot, and contains the sessions,
 //! the keys and the state machine.
 
-use crate::cluster::digest::hash;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
     Configuration, EntryId, Incarnation, Index, LogTime, MemberId, NodeId, SnapshotMeta, Term,
 };
 use orion::hazardous::hash::blake2::blake2b::Blake2b;
+use std::io::{self, Write};
 
 const MAGIC: &[u8; 8] = b"HOLMBACK";
 const VERSION: u32 = 1;
@@ -74,33 +74,88 @@ pub enum BackupError {
     Altered,
 }
 
+/// Writes a backup file around data whose length is known in advance.
+pub(crate) struct BackupWriter {
+    /// All bytes before the data.
+    header: BytesMut,
+    data_bytes: u64,
+}
+
+impl BackupWriter {
+    /// Encodes the header. `source` is the member that takes the backup.
+    pub(crate) fn new(
+        cluster: &str,
+        source: MemberId,
+        meta: &SnapshotMeta,
+        data_bytes: u64,
+    ) -> Self {
+        let configuration = meta.configuration.encode();
+        let header_length = HEADER_BYTES + cluster.len() + configuration.len();
+        let mut header = BytesMut::with_capacity(PREFIX_BYTES + header_length);
+        header.put_slice(MAGIC);
+        header.put_u32_le(VERSION);
+        header.put_u32_le(u32::try_from(header_length).expect("a configuration is short"));
+        header.put_u64_le(meta.last.index.0);
+        header.put_u64_le(meta.last.term.0);
+        header.put_u64_le(meta.time.0);
+        header.put_u64_le(source.node.0);
+        header.put_u64_le(source.incarnation.0);
+        header.put_u64_le(data_bytes);
+        header.put_u8(u8::try_from(cluster.len()).expect("64 bytes at most"));
+        header.put_slice(cluster.as_bytes());
+        header.put_slice(&configuration);
+        Self { header, data_bytes }
+    }
+
+    /// Returns the length of the file, in bytes.
+    pub(crate) fn len(&self) -> u64 {
+        (self.header.len() + DIGEST_BYTES) as u64 + self.data_bytes
+    }
+
+    /// Writes the header, the data that `write_data` produces, and the hash.
+    pub(crate) fn write(
+        self,
+        file: &mut dyn Write,
+        write_data: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let hash = Blake2b::new(DIGEST_BYTES).expect("32 is a valid BLAKE2b output length");
+        let mut writer = HashingWriter { file, hash };
+        writer.write_all(&self.header)?;
+        write_data(&mut writer)?;
+        let hash = writer.hash.finalize().expect("the hash is finalized only once");
+        writer.file.write_all(hash.as_ref())
+    }
+}
+
+struct HashingWriter<'a> {
+    file: &'a mut dyn Write,
+    hash: Blake2b,
+}
+
+impl Write for HashingWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = self.file.write(bytes)?;
+        self.hash.update(&bytes[..count]).expect("the hash is not finalized yet");
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
 impl Backup {
     /// Encodes a backup file from a snapshot's metadata and data. `source` is the member that took
     /// the backup.
     #[doc(hidden)]
     #[must_use]
     pub fn new(cluster: String, source: MemberId, meta: SnapshotMeta, data: &[u8]) -> Self {
-        let configuration = meta.configuration.encode();
-        let header_length = HEADER_BYTES + cluster.len() + configuration.len();
-        let mut file =
-            BytesMut::with_capacity(PREFIX_BYTES + header_length + data.len() + DIGEST_BYTES);
-        file.put_slice(MAGIC);
-        file.put_u32_le(VERSION);
-        file.put_u32_le(u32::try_from(header_length).expect("a configuration is short"));
-        file.put_u64_le(meta.last.index.0);
-        file.put_u64_le(meta.last.term.0);
-        file.put_u64_le(meta.time.0);
-        file.put_u64_le(source.node.0);
-        file.put_u64_le(source.incarnation.0);
-        file.put_u64_le(data.len() as u64);
-        file.put_u8(u8::try_from(cluster.len()).expect("64 bytes at most"));
-        file.put_slice(cluster.as_bytes());
-        file.put_slice(&configuration);
-        file.put_slice(data);
-        let hash = hash(&file);
-        file.put_slice(&hash);
-        let file = file.freeze();
-        let data = file.slice(PREFIX_BYTES + header_length..file.len() - DIGEST_BYTES);
+        let writer = BackupWriter::new(&cluster, source, &meta, data.len() as u64);
+        let data_start = writer.header.len();
+        let mut file = Vec::with_capacity(data_start + data.len() + DIGEST_BYTES);
+        writer.write(&mut file, |file| file.write_all(data)).expect("a vector accepts all bytes");
+        let file = Bytes::from(file);
+        let data = file.slice(data_start..file.len() - DIGEST_BYTES);
         let header = BackupHeader::new(cluster, source, meta, file.len() as u64);
         Self { header, file, data }
     }

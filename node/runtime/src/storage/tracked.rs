@@ -84,6 +84,10 @@ impl Disk for TrackedDisk {
         self.disk.list()
     }
 
+    fn used_bytes(&self) -> io::Result<u64> {
+        self.disk.used_bytes()
+    }
+
     fn sync_directory(&self) -> io::Result<()> {
         self.disk.sync_directory()
     }

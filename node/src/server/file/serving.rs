@@ -239,6 +239,7 @@ pub(in crate::server) struct HttpOptions {
     /// Set by `auth = "off"`: a request without an `Origin` header may use any host name.
     allows_any_host: bool,
     pub(in crate::server) thread_layout: ThreadLayout,
+    pub(in crate::server) store_bytes_max: Option<u64>,
 }
 
 impl HttpOptions {
@@ -263,6 +264,7 @@ impl HttpOptions {
             known_hosts,
             allows_any_host: settings.auth == Some(Off::Off),
             thread_layout: settings.thread_layout.unwrap_or_default(),
+            store_bytes_max: settings.store_bytes_max,
         }
     }
 

@@ -226,9 +226,13 @@ settings! {
         hosts_redirect: Option<String>;
     }
 
-    /// HTTP flags added after the first release. They can't be in `ServingOverrides`, which
-    /// released programs construct field by field.
+    /// Flags added after the first release. They can't be in the structs above, which released
+    /// programs construct field by field.
     pub(in crate::server) struct HttpOverrides {
+        /// Size limit of the store, such as 2GiB [default: derived from the available memory]
+        #[arg(value_name = "BYTES", value_parser = units::parse_size)]
+        #[serde(deserialize_with = "units::deserialize_size")]
+        store_bytes_max: Option<u64>;
         /// Timeout for idle HTTP connections, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
@@ -282,6 +286,7 @@ impl Settings {
         overrides.override_in(&mut settings);
         http.override_in(&mut settings);
         settings.check_bounds()?;
+        check_range("store_bytes_max", settings.store_bytes_max, &(1 << 10..=1 << 50))?;
         Ok(settings)
     }
 

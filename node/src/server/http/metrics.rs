@@ -7,6 +7,7 @@ use axum::http::{Method, StatusCode};
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};
 use holm_runtime::config::metrics::{Distribution, Metrics};
 use holm_runtime::courier::Summary;
+use holm_runtime::store::StoreUsage;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::{Mutex, PoisonError};
@@ -70,7 +71,7 @@ impl HttpMetrics {
         proposal_latency: &Distribution,
         rejections: &BTreeMap<&'static str, u64>,
         corruptions: &[(&str, u64)],
-        couriers: &[Summary],
+        (store, couriers): (&StoreUsage, &[Summary]),
     ) -> String {
         let mut text = PrometheusWriter::default();
         write_gauges(&mut text, status);
@@ -79,6 +80,7 @@ impl HttpMetrics {
         write_histograms(&mut text, node_metrics, proposal_latency);
         write_peers(&mut text, status, node_metrics);
         write_links(&mut text, status);
+        write_store(&mut text, store);
         write_couriers(&mut text, couriers);
         self.write_http_metrics(&mut text, rejections);
         let help = "Log lines dropped because standard error was blocked.";
@@ -186,6 +188,15 @@ fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
             text.sample(&[("node", &member.node.to_string())], lag);
         }
     }
+}
+
+/// Appends the store's number of keys, size and size limit.
+fn write_store(text: &mut PrometheusWriter, store: &StoreUsage) {
+    text.single("holm_store_keys", "gauge", "Keys in the store.", store.keys);
+    let help = "Size of the store, as counted against its limit.";
+    text.single("holm_store_bytes", "gauge", help, store.bytes);
+    text.family("holm_store_limit_bytes", "gauge", "The lowest store_bytes_max of any member.");
+    store.limit_bytes.iter().for_each(|limit| text.sample(&[], limit));
 }
 
 /// Appends the number of pending proposals, and the counters of events since the member started.

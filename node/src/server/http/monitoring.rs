@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use holm_runtime::cluster::status::{self, Status};
 use holm_runtime::handle::read::{Consistency, ReadOptions};
 use holm_runtime::handle::{Node, NodeInternals};
+use holm_runtime::store::StoreUsage;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,13 +42,21 @@ pub(super) fn diverged_error(node: u64) -> Problem {
     Problem::unavailable(detail, "try another member; empty this member's data_dir and replace it")
 }
 
-/// Handles `GET /v1/status`: returns this member's status.
+#[derive(serde::Serialize)]
+struct StatusJson {
+    #[serde(flatten)]
+    status: Status,
+    store: StoreUsage,
+}
+
+/// Handles `GET /v1/status`: returns this member's status, and the size of its store.
 pub(super) async fn status(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
-    Ok(json_response(StatusCode::OK, &*app.node.status().borrow()))
+    let body = StatusJson { status: app.node.status_now(), store: app.node.store_usage() };
+    Ok(json_response(StatusCode::OK, &body))
 }
 
 /// Handles `GET /v1/cluster`: returns each member's status and web page URL, or an error for
@@ -61,14 +70,15 @@ pub(super) async fn cluster(
     // Wait for at most half of the client's timeout, so that the response arrives in time even if a
     // member is down.
     let wait = timeout.map_or(CLUSTER_TIMEOUT, |timeout| (timeout / 2).min(CLUSTER_TIMEOUT));
-    Ok(cluster_response(app.node.id(), &grant, &collect_member_views(&app, wait).await))
+    let mut body = cluster_body(app.node.id(), &grant, &collect_member_views(&app, wait).await);
+    body["store"] = json!(app.node.store_usage());
+    Ok(json_response(StatusCode::OK, &body))
 }
 
-/// Builds the response to `GET /v1/cluster`, as served by the member `own_id`.
-fn cluster_response(own_id: u64, grant: &Grant, members: &[Value]) -> Response {
-    let body = json!({ "asked": own_id, "role": grant.role(), "prefixes": grant.prefixes(),
-        "members": members });
-    json_response(StatusCode::OK, &body)
+/// Builds the body of `GET /v1/cluster`, as served by the member `own_id`.
+fn cluster_body(own_id: u64, grant: &Grant, members: &[Value]) -> Value {
+    json!({ "asked": own_id, "role": grant.role(), "prefixes": grant.prefixes(),
+        "members": members })
 }
 
 /// Requests the status and web page URL of all members concurrently. Returns one JSON object per
@@ -178,7 +188,7 @@ pub(super) async fn metrics(
         &proposal_latency,
         &rejections,
         &corruptions,
-        &couriers,
+        (&app.node.store_usage(), &couriers),
     );
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
 }
@@ -208,7 +218,7 @@ impl RepairRoutes {
             Some("/v1/status") => json_response(StatusCode::OK, &*status),
             Some("/v1/cluster") => {
                 let members = [json!({ "node": status.node, "status": *status, "page": null })];
-                cluster_response(status.node, &grant, &members)
+                json_response(StatusCode::OK, &cluster_body(status.node, &grant, &members))
             }
             _ => repairing_error(status.node).into_response(),
         }

@@ -21,6 +21,15 @@ const PARTS: [&str; 8] = [
     include_str!("openapi/rendezvous.json"),
     include_str!("openapi/session_keys.json"),
 ];
+/// The operations that can grow the store, by method and route pattern.
+const GROWING: [(&str, &str); 5] = [
+    ("post", "/v1/bundles/pieces"),
+    ("post", "/v1/counters/{name}"),
+    ("post", "/v1/kv"),
+    ("put", "/v1/kv/{key}"),
+    // With `of`, a deletion is queued as a request.
+    ("delete", "/v1/kv/{key}"),
+];
 /// The fields of an OpenAPI path item that are operations.
 const METHODS: [&str; 7] = ["get", "head", "post", "put", "delete", "patch", "options"];
 
@@ -90,6 +99,10 @@ impl Document {
                     std::mem::replace(&mut document["components"]["schemas"][&name], schema);
                 assert!(previous.is_null(), "the schema {name} appears twice");
             }
+        }
+        for (method, path) in GROWING {
+            paths[path][method]["responses"]["507"] =
+                json!({ "$ref": "#/components/responses/507" });
         }
         let required_roles =
             paths.iter().map(|(path, operations)| (path.clone(), roles_by_method(operations)));

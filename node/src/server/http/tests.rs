@@ -14,6 +14,7 @@ mod openapi;
 mod permissions;
 mod prefixes;
 mod session_keys;
+mod storage;
 mod ttls;
 
 use super::*;

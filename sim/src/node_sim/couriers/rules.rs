@@ -14,6 +14,7 @@ use std::ops::Bound::Unbounded;
 use std::time::SystemTime;
 
 const REPLICATED: &str = "couriers are replicated";
+const STORE_SIZE: &str = "tracked size matches the store";
 pub(super) const ONLY_SHARED_KEYS: &str = "only shared keys are exported";
 pub(super) const LOSS_RECOVERY: &str = "later bundles replace lost ones";
 pub(super) const REPLICA_MATCHES: &str = "replica matches its source";
@@ -214,6 +215,8 @@ impl ClusterModel {
         ensure(store.couriers().get(COURIER_NAME).is_ok(), REPLICATED, || {
             "the courier is gone".into()
         })?;
+        let (tracked, counted) = (store.bytes(), store.count_bytes());
+        ensure(tracked == counted, STORE_SIZE, || format!("{tracked} bytes instead of {counted}"))?;
         let rejected_keys = KeysAtRevision::collect(&store, None, |key, _| {
             key.starts_with(STALE_PREFIX) || key.starts_with(FORBIDDEN_PREFIX)
         });

@@ -87,7 +87,7 @@ impl NodeClient {
 
 impl Observations {
     /// The highest log index that a client has seen in a reply.
-    fn highest_index(&self) -> u64 {
+    pub(super) fn highest_index(&self) -> u64 {
         self.completed.borrow().iter().map(|completed| completed.applied.index.0).max().unwrap_or(0)
     }
 

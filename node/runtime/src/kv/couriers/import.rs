@@ -47,7 +47,7 @@ pub(super) struct Import<V> {
     manifest: Manifest,
     /// The copy of the imported keys that the bundle's changes are applied to. `None` once the copy
     /// has replaced the imported keys, or if the bundle's keys are not newer than those.
-    staged: Option<Staged<V>>,
+    pub(super) staged: Option<Staged<V>>,
     is_switched: bool,
     #[serde(rename = "taken")]
     status: ImportStatus,
@@ -637,7 +637,7 @@ pub(super) struct Imported<V> {
     pub(super) generation: u64,
     pub(super) packed_at_ms: u64,
     pub(super) keys: Table<SmolStr, V>,
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 /// A copy of the imported keys, with the changes of the current bundle applied so far.

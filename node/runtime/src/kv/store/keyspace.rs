@@ -4,6 +4,7 @@
 mod journal;
 mod prefixes;
 
+use super::size::key_bytes;
 use super::{Key, Versioned};
 use crate::collections::packed::{Builder, NEVER, PackedMap, PackedValue, varint};
 use crate::collections::table::{self, Listing, TableView, Tombstones, expiry_ms};
@@ -25,7 +26,7 @@ pub(super) const CACHED_KEYS_MAX: usize = 100_000;
 ///
 /// Invariants: every key of `rows` has an entry in `journal` (the keys in write order), at the slot
 /// that is stored in the row's `Stamp`. No key is in both `rows` and `tombstones`. `unpacked`
-/// holds no stale values.
+/// holds no stale values. `bytes` equals [`count_bytes`](Self::count_bytes).
 #[derive(Clone)]
 pub(super) struct Keyspace {
     /// The keys and values. Each value is prefixed with its [`Stamp`].
@@ -34,6 +35,8 @@ pub(super) struct Keyspace {
     tombstones: Tombstones<Key>,
     /// The number of rows that have a TTL.
     expiring_count: usize,
+    /// The rows' share in `Store::bytes`.
+    bytes: u64,
     revision: u64,
     unpacked: UnpackedCache,
     /// A reusable buffer for encoding a row. The buffer is empty between writes, so a clone copies
@@ -45,6 +48,19 @@ impl Keyspace {
     /// Returns the revision of the latest change, or 0 before the first change.
     pub(super) const fn revision(&self) -> u64 {
         self.revision
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Computes [`bytes`](Self::bytes) from all rows.
+    pub(super) fn count_bytes(&self) -> u64 {
+        self.contents().map(|(key, value, ..)| key_bytes(key.len(), value.len())).sum()
     }
 
     pub(super) fn get(&self, key: &str) -> Option<Versioned> {
@@ -100,13 +116,14 @@ impl Keyspace {
     pub(super) fn put(&mut self, key: &str, value: &[u8], revision: u64, expiry: Option<Duration>) {
         let slot = self.journal.push(revision, key.as_bytes());
         Stamp { slot, expiry_ms: expiry.map(expiry_ms) }.write(value, &mut self.row_buffer);
-        match self.rows.replace(key.as_bytes(), &self.row_buffer, |row| Stamp::split(row).0) {
-            Some(old_stamp) => self.unindex(key, old_stamp),
+        match self.rows.replace(key.as_bytes(), &self.row_buffer, Stamp::with_value_len) {
+            Some(old_row) => self.unindex(key, old_row),
             // The key is new. If it was removed earlier, its tombstone is now obsolete.
             None => drop(self.tombstones.remove(&key.into())),
         }
         self.row_buffer.clear();
         self.expiring_count += usize::from(expiry.is_some());
+        self.bytes += key_bytes(key.len(), value.len());
         self.set_revision(revision);
     }
 
@@ -124,10 +141,10 @@ impl Keyspace {
 
     /// Removes a key without leaving a tombstone. Returns whether the key existed.
     fn remove_row(&mut self, key: &str) -> bool {
-        let Some(old_stamp) = self.rows.remove(key.as_bytes(), |row| Stamp::split(row).0) else {
+        let Some(old_row) = self.rows.remove(key.as_bytes(), Stamp::with_value_len) else {
             return false;
         };
-        self.unindex(key, old_stamp);
+        self.unindex(key, old_row);
         true
     }
 
@@ -165,8 +182,9 @@ impl Keyspace {
         self.unpacked = UnpackedCache::default();
     }
 
-    /// Removes the journal entry and the TTL count of a value that was overwritten or deleted.
-    fn unindex(&mut self, key: &str, stamp: Stamp) {
+    /// Removes the journal entry, the TTL count and the size of an overwritten or deleted value.
+    fn unindex(&mut self, key: &str, (stamp, value_len): (Stamp, usize)) {
+        self.bytes -= key_bytes(key.len(), value_len);
         self.journal.remove(stamp.slot, key.as_bytes());
         self.expiring_count -= usize::from(stamp.expiry_ms.is_some());
     }
@@ -229,7 +247,8 @@ impl Default for Keyspace {
 
 impl PartialEq for Keyspace {
     fn eq(&self, other: &Self) -> bool {
-        (self.revision, &self.tombstones) == (other.revision, &other.tombstones)
+        (self.revision, self.bytes, &self.tombstones)
+            == (other.revision, other.bytes, &other.tombstones)
             && self.contents().eq(other.contents())
     }
 }
@@ -296,6 +315,12 @@ impl Stamp {
         let expiry_ms =
             (tagged_nth % 2 == 1).then(|| varint::read(row, &mut offset).wrapping_sub(LONG_BIAS));
         (Self { slot: Slot { revision, nth: tagged_nth / 2 }, expiry_ms }, &row[offset..])
+    }
+
+    /// Returns a row's stamp and the length of its value.
+    fn with_value_len(row: &[u8]) -> (Self, usize) {
+        let (stamp, value) = Self::split(row);
+        (stamp, value.len())
     }
 
     fn expiry_of(row: &[u8]) -> u64 {
@@ -396,8 +421,10 @@ impl Keyspace {
         let Lifetimes { forgotten, removed, due: ExpiryTimes(times) } = lifetimes;
         let (journal, slots_and_keys) = build_journal(&rows);
         let (mut offset, mut times, mut expiring) = (0, times.iter().peekable(), 0);
+        let mut bytes = 0;
         let rows = rows.rewrite_prefixes(Stamp::expiry_of, |(key, row), buffer| {
             let (mut stamp, value) = Stamp::split(row);
+            bytes += key_bytes(key.len(), value.len());
             // `slots_and_keys` lists the keys in the same order, each preceded by its journal
             // position as a `u64`.
             stamp.slot.nth = read_u64(&slots_and_keys[offset..]);
@@ -424,6 +451,7 @@ impl Keyspace {
             journal,
             tombstones: removed,
             expiring_count: expiring,
+            bytes,
             revision,
             unpacked: <_>::default(),
             row_buffer: Vec::new(),

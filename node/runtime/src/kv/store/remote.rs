@@ -150,6 +150,7 @@ impl Store {
             if reply.took_effect() { Ok(reply) } else { Err(reply) }
         });
         self.couriers = couriers;
+        self.courier_bytes = self.couriers.bytes();
         result
     }
 

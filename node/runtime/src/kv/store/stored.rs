@@ -12,7 +12,7 @@
 
 use super::keyspace::{Keyspace, Lifetimes, Values};
 use super::remote::{RemoteReply, Request};
-use super::{Key, Store, Versioned, upgrade};
+use super::{Key, Store, Versioned, size, upgrade};
 use crate::cluster::status::Extension;
 use crate::collections::tree::Tree;
 use crate::kv::couriers::Couriers;
@@ -97,7 +97,18 @@ impl<'de> Deserialize<'de> for Store {
             });
         let (keys, now) =
             (Keyspace::from_snapshot(revision, keys, lifetimes), Duration::from_millis(now_ms));
-        Ok(Self { counters, keys, now, has_changes, upgraded_to, couriers })
+        let (counter_bytes, courier_bytes) =
+            (size::total_counter_bytes(&counters), couriers.bytes());
+        Ok(Self {
+            counters,
+            counter_bytes,
+            keys,
+            now,
+            has_changes,
+            upgraded_to,
+            couriers,
+            courier_bytes,
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use super::{Command, Reply, State};
 use crate::cluster::digest::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
 use crate::config::environment::{Clock, Entropy};
+use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
 use crate::state::system::wrapping::KeyWrapper;
 use holm_raft_core::{Index, LogTime, bug};
@@ -47,6 +48,10 @@ pub struct SharedState {
     epoch: AtomicU64,
     /// The newest `Extension` of the store that every member is known to support.
     pub(crate) extension: AtomicU8,
+    /// The size and the size limit of the built-in store.
+    pub(crate) capacity: Capacity,
+    /// Held during `Node::snapshot`, so that concurrent calls run one after the other.
+    pub(crate) snapshot_lock: tokio::sync::Mutex<()>,
     /// The URL of this member's web page, if the member serves one.
     page_url: OnceLock<String>,
 }
@@ -90,6 +95,8 @@ impl SharedState {
             epoch,
             // 0 means that the store uses no commands beyond those of the first release.
             extension: AtomicU8::new(0),
+            capacity: Capacity::default(),
+            snapshot_lock: tokio::sync::Mutex::default(),
             page_url: OnceLock::new(),
         }
     }

@@ -28,7 +28,7 @@ pub(super) async fn export_chunks(from: &Dispatcher) -> Vec<Chunk> {
     std::iter::from_fn(|| bundles::decode_frame(&mut buffer).expect("pieces")).collect()
 }
 
-async fn deliver(to: &Dispatcher, number: u64, chunk: Chunk) -> TestResponse {
+pub(super) async fn deliver(to: &Dispatcher, number: u64, chunk: Chunk) -> TestResponse {
     let delivery =
         Delivery { from: KEY, bundle: 1, number, new_origin: NewOrigin::Reset, piece: chunk };
     send(to, "POST", "/v1/bundles/pieces", postcard::to_stdvec(&delivery).expect("plain")).await

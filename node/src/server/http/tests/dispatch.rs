@@ -79,7 +79,7 @@ async fn direct_dispatch_matches_router() {
             &app.node.proposal_latencies(),
             &app.gate.rejections(),
             &[],
-            &[],
+            (&app.node.store_usage(), &[]),
         );
         let lines = text.lines().filter(|line| line.starts_with("holm_http_") && !is_timing(line));
         lines.map(str::to_owned).collect()

@@ -217,7 +217,9 @@ fn render_sample() -> String {
         "open_requests": 2, "unconfirmed_answers": 1 });
     let couriers = [serde_json::from_value(courier).expect("a summary")];
     let (refused, corruptions) = (Gate::default().rejections(), [("log", 1)]);
-    metrics.render(&status(), &node_metrics, &node_metrics.turns, &refused, &corruptions, &couriers)
+    let store = json!({ "keys": 2, "bytes": 900, "limit_bytes": 1_024, "limit_node": 1 });
+    let state = (&serde_json::from_value(store).expect("a usage"), &couriers[..]);
+    metrics.render(&status(), &node_metrics, &node_metrics.turns, &refused, &corruptions, state)
 }
 
 #[test]

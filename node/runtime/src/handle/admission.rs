@@ -1,0 +1,176 @@
+//! Admission control for the built-in store: a member rejects a command that would grow the store
+//! beyond the lowest size limit among the members.
+//!
+//! Members have different limits and versions, so `apply` can't enforce a limit deterministically.
+//! The proposing member checks each command instead, in one of two ways:
+//!
+//! - Far from the limit, the member charges an upper bound of the command's growth, which it
+//!   computes from the encoded command alone.
+//! - If that bound does not fit, the member catches up with a linearizable read, and applies the
+//!   command to a clone of the store to measure the growth exactly.
+
+use crate::StateMachine;
+use crate::cluster::error::{Error, Mebibytes};
+use crate::handle::maintenance::Request;
+use crate::handle::{Deadline, Node, WeakNode};
+use crate::kv::store::Store;
+use crate::state::capacity::{Capacity, Charge, Limits, StoreUsage};
+use crate::state::envelope::{Body, Dedup};
+use bytes::Bytes;
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The interval at which a member requests the other members' limits and checks the store's size.
+const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of a request for another member's limits.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The percentage of the limit below which the warning ends. It lies below the 80% at which the
+/// warning begins, so that a store near that mark does not flood the log.
+const ALL_CLEAR_PERCENT: u64 = 75;
+
+impl Node<Store> {
+    /// Returns the size of the store as applied on this member, and the limit that this member
+    /// enforces. See [`NodeBuilder::store_bytes_max`](crate::NodeBuilder::store_bytes_max).
+    #[must_use]
+    pub fn store_usage(&self) -> StoreUsage {
+        self.system.capacity.usage()
+    }
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Admits a command without reading the store. Returns `None` if the command may not fit.
+    pub(super) fn admit_quickly(&self, body: &Body) -> Option<Charge<'_>> {
+        let capacity = &self.system.capacity;
+        let growth_max = match body {
+            Body::Command(command) | Body::Fenced(_, command) if capacity.has_limit() => {
+                Store::growth_max(command)
+            }
+            _ => 0,
+        };
+        match growth_max {
+            0 => Some(capacity.no_charge()),
+            _ if !capacity.is_current.load(Relaxed) => None,
+            _ => capacity.try_charge(growth_max),
+        }
+    }
+
+    /// Admits a command if it fits, does not grow the store, or is the retry of an applied command.
+    /// Waits if the answer depends on other writes in flight.
+    pub(super) async fn admit_exactly(
+        &self,
+        command: &Bytes,
+        dedup: &Dedup,
+        deadline: &Deadline,
+    ) -> Result<Charge<'_>, Error> {
+        let capacity = &self.system.capacity;
+        loop {
+            let store = self.current_store(deadline.remaining()).await;
+            let store = store.map_err(|error| deadline.not_proposed(error))?;
+            // The retry gets the cached reply of the first attempt.
+            if self.system.retries().has_reply(dedup) {
+                return Ok(capacity.no_charge());
+            }
+            let (bytes, growth) = (store.bytes(), measure(capacity, store, command.clone()).await);
+            let usage = StoreUsage { bytes, ..capacity.usage() };
+            let (Some(limit), Some(node), 1..) = (usage.limit_bytes, usage.limit_node, growth)
+            else {
+                return Ok(capacity.no_charge());
+            };
+            log_usage(capacity, self.id());
+            if bytes + growth > limit {
+                let error = Error::StoreFull { bytes, growth, limit, node };
+                if !capacity.has_rejected.swap(true, Relaxed) {
+                    tracing::warn!(node = self.id(), "rejecting writes: {error}");
+                }
+                return Err(error);
+            }
+            if let Some(charge) = capacity.try_charge(growth) {
+                return Ok(charge);
+            }
+            if !self.pause_before_retry(deadline).await {
+                return Err(Error::Busy { limit: "store_bytes_max" });
+            }
+        }
+    }
+
+    /// Returns a clone of the store that includes every committed write, and therefore settles the
+    /// charges of the writes whose outcome this member did not see.
+    async fn current_store(&self, timeout: Duration) -> Result<Store, Error> {
+        let unsettled = self.system.capacity.take_unsettled();
+        let clone = |state: &S| (state as &dyn Any).downcast_ref::<Store>().cloned();
+        let store = self.read_within(timeout, clone).await?;
+        unsettled.settle();
+        Ok(store.expect("only the built-in store can have a limit"))
+    }
+
+    /// Requests the size limits from all other members, and forgets those of removed members.
+    async fn refresh_limits(&self) {
+        let capacity = &self.system.capacity;
+        let mut members: BTreeSet<u64> =
+            self.status.borrow().members.iter().map(|member| member.node).collect();
+        members.insert(self.id());
+        capacity.set_members(&members);
+        for node in members.iter().copied().filter(|node| *node != self.id()) {
+            let response = self.call_member::<Limits>(node, Request::StoreLimits, CALL_TIMEOUT);
+            if let Ok(limits) = response.await {
+                // A member of an older version has no limit.
+                let mut limits = limits.unwrap_or_default();
+                limits.retain(|node, _| members.contains(node));
+                capacity.learn_limits(node, limits);
+            }
+        }
+    }
+}
+
+/// Measures a command's growth on a blocking thread, because a command may change many keys.
+async fn measure(capacity: &Capacity, store: Store, command: Bytes) -> u64 {
+    let _exclusive = capacity.trial_lock.lock().await;
+    #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
+    let growth = tokio::task::spawn_blocking(move || store.growth(&command));
+    // The task fails only if the runtime is shutting down, or if `apply` would panic too.
+    growth.await.unwrap_or(0)
+}
+
+/// Logs a warning when the store becomes nearly full, and an all-clear when it has room again.
+fn log_usage(capacity: &Capacity, node: u64) {
+    let usage = capacity.usage();
+    let (Some(percent), Some(limit), Some(limit_node)) =
+        (usage.percent(), usage.limit_bytes, usage.limit_node)
+    else {
+        return;
+    };
+    let describe = || {
+        let (bytes, limit) = (Mebibytes(usage.bytes), Mebibytes(limit));
+        format!("{percent}% full ({bytes} of {limit}, the limit of member {limit_node})")
+    };
+    if usage.is_nearly_full() && !capacity.has_warned.swap(true, Relaxed) {
+        let hint = "delete keys, or add memory and raise store_bytes_max";
+        tracing::warn!(node, "the store is {}; {hint}", describe());
+    } else if percent < ALL_CLEAR_PERCENT && capacity.has_warned.swap(false, Relaxed) {
+        capacity.has_rejected.store(false, Relaxed);
+        tracing::info!(node, "the store has room again: it is {}", describe());
+    }
+}
+
+/// Sets this member's limit, and spawns the task that learns the other members' limits and logs
+/// when the store is nearly full.
+pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
+    node.system.capacity.learn_limits(node.id(), [(node.id(), Some(limit))].into());
+    let weak = WeakNode::downgrade(node);
+    tokio::task::spawn(async move {
+        while let Some(node) = weak.upgrade().filter(|node| node.status.borrow().stopped.is_none())
+        {
+            let capacity = &node.system.capacity;
+            let needs_read = !capacity.is_current.load(Relaxed) || capacity.has_unsettled();
+            let has_read = needs_read && node.current_store(node.request_timeout()).await.is_ok();
+            node.refresh_limits().await;
+            capacity.is_current.fetch_or(has_read, Relaxed);
+            log_usage(capacity, node.id());
+            // The handle must not keep the member running during the pause.
+            drop(node);
+            tokio::time::sleep(MONITOR_INTERVAL).await;
+        }
+    });
+}

@@ -1,0 +1,133 @@
+//! Taking backups: [`Node::backup`] builds the file in memory, and [`BackupStream`] delivers the
+//! file in chunks.
+
+use crate::StateMachine;
+use crate::cluster::error::Error;
+use crate::driver::DriverRequest;
+use crate::driver::memory_budget::{MemoryBudget, Reservation};
+use crate::handle::read::ReadOptions;
+use crate::handle::{Deadline, Node};
+use crate::state::applier::StateCopy;
+use crate::state::replica::Encoded;
+use crate::storage::backup::{Backup, BackupWriter};
+use bytes::Bytes;
+use holm_raft_core::{Index, MemberId};
+use std::io::{self, ErrorKind, Write};
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+
+/// The size up to which a [`BackupStream`] is encoded in one pass and buffered, in bytes.
+const BUFFERED_BYTES_MAX: u64 = 4 << 20;
+/// The maximum size of a chunk of a [`BackupStream`], in bytes.
+const CHUNK_BYTES_MAX: usize = 256 << 10;
+/// The maximum number of chunks that wait for the reader.
+const QUEUED_CHUNKS_MAX: usize = 8;
+
+/// A backup file that is encoded while it is read. Dropping the stream cancels the backup.
+#[derive(Debug)]
+pub struct BackupStream {
+    /// The log index of the backup.
+    pub index: Index,
+    /// The length of the file, in bytes.
+    pub length: u64,
+    /// The bytes of the file. If the encoding fails, the channel closes before `length` is reached.
+    pub chunks: mpsc::Receiver<Bytes>,
+}
+
+/// The data that [`Node::backup`] shares between all handles to a member.
+#[derive(Debug)]
+pub(crate) struct BackupState {
+    pub(crate) cluster: String,
+    pub(crate) member: MemberId,
+    /// Limits the member to one backup at a time.
+    pub(crate) budget: Arc<MemoryBudget>,
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Creates a backup of the whole replicated state at a single log index. With the default
+    /// options, the backup includes every write that any member acknowledged before the call. With
+    /// [`Consistency::Local`](crate::Consistency::Local), the backup contains the possibly stale
+    /// state of this member, and no other member has to be reachable.
+    ///
+    /// The state is copied as for a snapshot and encoded in the background, so memory briefly holds
+    /// two copies. A member creates one backup at a time. Dropping the future cancels the backup.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read). Also [`Error::Busy`] (`backups_max`) while another backup is in
+    /// progress, and [`Error::Encode`] if the state cannot be encoded.
+    pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
+        let (StateCopy { meta, encode }, _reservation) = self.copy_state(options).await?;
+        let backups = Arc::clone(&self.backups);
+        #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
+        let encoded = tokio::task::spawn_blocking(move || {
+            // `u64::MAX` lets the encoder buffer a state of any size in memory.
+            let data = encode(u64::MAX).map_err(|error| Error::Encode(error.to_string()))?;
+            Ok(Backup::new(backups.cluster.clone(), backups.member, meta, &data.into_bytes()))
+        });
+        encoded.await.map_err(|_| panic_error())?
+    }
+
+    /// Like [`backup`](Self::backup), but does not hold a large file in memory. Such a state is
+    /// encoded twice: once to measure its length, and once while the stream is read.
+    pub(super) async fn start_backup_stream(
+        &self,
+        options: ReadOptions,
+    ) -> Result<BackupStream, Error> {
+        let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
+        let (backups, (reply, response)) = (Arc::clone(&self.backups), oneshot::channel());
+        #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
+        tokio::task::spawn_blocking(move || {
+            let data = match encode(BUFFERED_BYTES_MAX) {
+                Ok(data) => data,
+                Err(error) => return drop(reply.send(Err(Error::Encode(error.to_string())))),
+            };
+            // The next backup may start as soon as the copy of the state is freed.
+            let reservation = matches!(data, Encoded::Deferred { .. }).then_some(reservation);
+            let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
+            let file = BackupWriter::new(&backups.cluster, backups.member, &meta, data.len());
+            let stream = BackupStream { index: meta.last.index, length: file.len(), chunks };
+            // Both calls fail if the reader is gone.
+            drop(reply.send(Ok(stream)));
+            drop(file.write(&mut ChunkSender(sender), |writer| {
+                data.write(writer).inspect(|()| drop(reservation))
+            }));
+        });
+        response.await.map_err(|_| panic_error())?
+    }
+
+    /// Returns a frozen copy of the state, and a reservation that excludes other backups.
+    async fn copy_state(&self, options: ReadOptions) -> Result<(StateCopy, Reservation), Error> {
+        let reservation = self.backups.budget.reserve(1);
+        let reservation = reservation.ok_or(Error::Busy { limit: "backups_max" })?;
+        let deadline = Deadline::new(options.timeout.unwrap_or(self.request_timeout()));
+        // The read waits until the local state satisfies the requested consistency.
+        self.read_with(options, |_| ()).await?;
+        let (reply, response) = oneshot::channel();
+        self.send_request(DriverRequest::Copy { reply })?;
+        match deadline.run(response).await {
+            Some(Ok(Some(copy))) => Ok((copy, reservation)),
+            // No copy of the state was made, or the deadline has passed.
+            Some(Ok(None)) | None => Err(deadline.unavailable()),
+            Some(Err(_)) => Err(self.stopped_error()),
+        }
+    }
+}
+
+fn panic_error() -> Error {
+    Error::Encode("encoding the state panicked; see the panic message".into())
+}
+
+/// Sends the written bytes to a channel, and blocks while the channel is full.
+struct ChunkSender(mpsc::Sender<Bytes>);
+
+impl Write for ChunkSender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES_MAX)];
+        self.0.blocking_send(Bytes::copy_from_slice(chunk)).map_err(|_| ErrorKind::BrokenPipe)?;
+        Ok(chunk.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,160 @@
+//! Compaction on request ([`Node::snapshot`]), and the task that serves the maintenance calls of
+//! other members: requests for a snapshot, and for the size limits of the store.
+
+use crate::StateMachine;
+use crate::cluster::control::{Call, CallError};
+use crate::cluster::error::Error;
+use crate::driver::{DriverRequest, INCOMING_CALLS_MAX, IncomingCall, Service};
+use crate::handle::{Node, NodeInternals, RpcError, WeakNode};
+use crate::state::system::Command;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// The longest wait for another member's snapshot. The wait ends earlier if the link fails.
+const REMOTE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The first byte of a response. Older versions respond with their status, which begins with the
+/// length of the cluster's name.
+const RESPONSE_TAG: u8 = u8::MAX;
+
+/// The result of [`Node::snapshot`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SnapshotReport {
+    /// The index of the last entry in the member's newest snapshot.
+    pub index: u64,
+    /// The size of that snapshot, in bytes.
+    pub snapshot_bytes: u64,
+    /// The total size of the member's files before the call, in bytes.
+    pub disk_bytes_before: u64,
+    /// The total size of the member's files after the call, in bytes.
+    pub disk_bytes_after: u64,
+    /// Whether all earlier snapshots and log entries were replaced. That requires a quorum.
+    /// Otherwise the member keeps its previous snapshot, and the log after that snapshot.
+    pub complete: bool,
+}
+
+/// A maintenance call. Variants must keep their order.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// The response is a `Result<SnapshotReport, String>`.
+    Snapshot,
+    /// The response has the store's size limit of each member that the called member knows.
+    StoreLimits,
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Takes a snapshot on this member, compacts its log, and frees the disk space of older
+    /// snapshots and log segments. Members also compact by themselves as the log grows, so call
+    /// this method only to get space back at once, for example after deleting much data.
+    ///
+    /// A member always keeps two snapshots and the log between them, in case the newer one becomes
+    /// corrupt. To replace both, this method twice commits an empty entry and takes a snapshot. A
+    /// follower that lacks the compacted entries later catches up from a snapshot.
+    ///
+    /// Writes continue meanwhile. Only the wait for a quorum has a timeout. If the future is
+    /// dropped, a snapshot that was already requested is still saved.
+    ///
+    /// # Errors
+    /// [`Error::DiskFull`] if the snapshot does not fit on the disk, [`Error::Encode`] if the state
+    /// cannot be encoded, or [`Error::Stopped`].
+    pub async fn snapshot(&self) -> Result<SnapshotReport, Error> {
+        let _exclusive = self.system.snapshot_lock.lock().await;
+        let disk_bytes_before = self.ask_driver(DriverRequest::MeasureDisk).await?;
+        let (mut complete, mut newest) = (true, Default::default());
+        for _ in 0..holm_wal::Snapshots::KEPT {
+            // The entry gives the snapshot an index of its own, and makes a follower catch up.
+            complete &= self.propose_system(&Command::AdvanceClock).await.is_ok();
+            newest = self.ask_driver(DriverRequest::Snapshot).await??;
+        }
+        let disk_bytes_after = self.ask_driver(DriverRequest::MeasureDisk).await?;
+        let (index, snapshot_bytes) = newest;
+        let index = index.0;
+        Ok(SnapshotReport { index, snapshot_bytes, disk_bytes_before, disk_bytes_after, complete })
+    }
+
+    /// Sends a request to the driver, and waits for the response without a timeout.
+    async fn ask_driver<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> DriverRequest,
+    ) -> Result<T, Error> {
+        let (reply, response) = oneshot::channel();
+        self.requests.send(request(reply)).await.map_err(|_| self.stopped_error())?;
+        response.await.map_err(|_| self.stopped_error())
+    }
+
+    /// Runs [`snapshot`](Self::snapshot) on the member `to`. The error is a message for operators.
+    pub(super) async fn request_snapshot(&self, to: u64) -> Result<SnapshotReport, String> {
+        if to == self.id() {
+            return self.snapshot().await.map_err(|error| error.to_string());
+        }
+        let problem = match self.call_member(to, Request::Snapshot, REMOTE_SNAPSHOT_TIMEOUT).await {
+            Ok(Some(result)) => return result,
+            Ok(None) => "the member runs an older version of holm; upgrade it",
+            Err(RpcError::Refused(CallError::Unreachable)) => {
+                "the member is not connected; start it, or check its links"
+            }
+            Err(RpcError::Refused(_)) => "the member is busy; try again",
+            Err(RpcError::Unknown) => "the member did not respond; try again",
+        };
+        Err(problem.to_owned())
+    }
+
+    /// Sends a maintenance call to the member `to`. Returns `None` if that member's version does
+    /// not support the request.
+    pub(super) async fn call_member<T: DeserializeOwned>(
+        &self,
+        to: u64,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Option<T>, RpcError> {
+        let request = postcard::to_stdvec(&request).expect("a request is always serializable");
+        let response = self.send_call(Call::Maintenance(request.into()), to, timeout).await?;
+        Ok(response.strip_prefix(&[RESPONSE_TAG]).and_then(|body| postcard::from_bytes(body).ok()))
+    }
+
+    /// Responds to a maintenance call, unless the caller stops waiting first.
+    async fn serve_maintenance_call(
+        self,
+        IncomingCall { request, id, cancellation }: IncomingCall,
+    ) {
+        let respond = async {
+            let response = match postcard::from_bytes(&request) {
+                Ok(Request::Snapshot) => {
+                    encode_response(&self.snapshot().await.map_err(|error| error.to_string()))
+                }
+                Ok(Request::StoreLimits) => encode_response(&self.system.capacity.known_limits()),
+                // The request comes from a later version.
+                Err(_) => Bytes::new(),
+            };
+            self.respond_to_call(id, response).await;
+        };
+        tokio::select! {
+            biased;
+            () = respond => {}
+            () = cancellation.wait() => {}
+        }
+    }
+}
+
+fn encode_response(response: &impl Serialize) -> Bytes {
+    let encoded = postcard::to_extend(response, vec![RESPONSE_TAG]);
+    encoded.expect("a response is always serializable").into()
+}
+
+/// Spawns the task that serves maintenance calls until the member stops.
+pub(super) async fn spawn_maintenance<S: StateMachine>(node: &Node<S>) {
+    let (sender, mut calls) = mpsc::channel(INCOMING_CALLS_MAX);
+    // Sending fails only if the driver has stopped, which also ends the task.
+    let _ = node.requests.send(DriverRequest::ServeCalls(Service::Maintenance, sender)).await;
+    let weak = WeakNode::downgrade(node);
+    tokio::task::spawn(async move {
+        while let Some(call) = calls.recv().await
+            && let Some(node) = weak.upgrade()
+        {
+            tokio::task::spawn(node.serve_maintenance_call(call));
+        }
+    });
+}

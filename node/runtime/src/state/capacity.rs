@@ -1,0 +1,219 @@
+//! [`Capacity`]: the size of the built-in store on this member, the members' limits on that size,
+//! and the growth that this member's writes in flight will add. None of this state is replicated.
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The size of the built-in store on one member, and the limit that the member enforces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoreUsage {
+    /// The number of keys, without counters and without the keys that couriers have imported.
+    pub keys: u64,
+    /// The store's size in bytes, as counted against the limit.
+    pub bytes: u64,
+    /// The lowest limit among the members, in bytes. `None` if this member has no limit.
+    pub limit_bytes: Option<u64>,
+    /// The id of the member that has that limit.
+    pub limit_node: Option<u64>,
+}
+
+impl StoreUsage {
+    /// Returns the size as a percentage of the limit, rounded down.
+    #[must_use]
+    pub fn percent(&self) -> Option<u64> {
+        self.limit_bytes.map(|limit| self.bytes.saturating_mul(100) / limit.max(1))
+    }
+
+    /// Returns whether the size has reached 80% of the limit.
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        self.percent().is_some_and(|percent| percent >= 80)
+    }
+}
+
+/// The size limit of each member in bytes, by member id. `None` stands for a member without a
+/// limit.
+pub(crate) type Limits = BTreeMap<u64, Option<u64>>;
+
+/// The state of the admission control for writes to the store.
+///
+/// Invariant: `in_flight` is the sum of `unsettled` and of all live [`Charge`]s.
+#[derive(Default)]
+pub(crate) struct Capacity {
+    keys: AtomicU64,
+    bytes: AtomicU64,
+    limits: Mutex<Limits>,
+    /// The lowest of `limits`, or 0 if this member has no limit.
+    limit: AtomicU64,
+    member_count: AtomicU64,
+    in_flight: AtomicU64,
+    /// The charges of writes that failed or were abandoned, and may still have been committed.
+    unsettled: AtomicU64,
+    /// Whether this member has caught up since it started. Until then, `bytes` may be far too low.
+    pub(crate) is_current: AtomicBool,
+    /// Whether the log has a warning that the store is nearly full, and no all-clear since.
+    pub(crate) has_warned: AtomicBool,
+    /// Whether the log has a warning about rejected writes, and no all-clear since.
+    pub(crate) has_rejected: AtomicBool,
+    /// Held during a trial run of a command, so that trials occupy at most one thread.
+    pub(crate) trial_lock: tokio::sync::Mutex<()>,
+}
+
+/// The growth that one write in flight may cause. A charge that is dropped without
+/// [`settle`](Self::settle) still counts, until a read has shown the outcome of the write.
+pub(crate) struct Charge<'a> {
+    capacity: &'a Capacity,
+    bytes: u64,
+}
+
+impl Capacity {
+    /// Publishes the store's number of keys and size in bytes.
+    pub(crate) fn set_size(&self, (keys, bytes): (u64, u64)) {
+        self.keys.store(keys, Relaxed);
+        self.bytes.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn has_limit(&self) -> bool {
+        self.limit.load(Relaxed) != 0
+    }
+
+    pub(crate) fn usage(&self) -> StoreUsage {
+        let (limit_bytes, limit_node) = lowest(&self.limits()).unzip();
+        let (keys, bytes) = (self.keys.load(Relaxed), self.bytes.load(Relaxed));
+        StoreUsage { keys, bytes, limit_bytes, limit_node }
+    }
+
+    pub(crate) fn known_limits(&self) -> Limits {
+        self.limits().clone()
+    }
+
+    /// Records the limits that the member `from` knows. Only a member's own report replaces its
+    /// limit. The reports of others supply the limit of a member that is down.
+    pub(crate) fn learn_limits(&self, from: u64, mut reported: Limits) {
+        let mut limits = self.limits();
+        limits.insert(from, reported.remove(&from).flatten());
+        for (node, limit) in reported {
+            limits.entry(node).or_insert(limit);
+        }
+        self.publish_limit(&limits);
+    }
+
+    /// Forgets the limits of all nodes other than `members`, which must include this member.
+    pub(crate) fn set_members(&self, members: &BTreeSet<u64>) {
+        let mut limits = self.limits();
+        limits.retain(|node, _| members.contains(node));
+        self.member_count.store(members.len() as u64, Relaxed);
+        self.publish_limit(&limits);
+    }
+
+    fn publish_limit(&self, limits: &Limits) {
+        self.limit.store(lowest(limits).map_or(0, |(limit, _)| limit.max(1)), Relaxed);
+    }
+
+    fn limits(&self) -> MutexGuard<'_, Limits> {
+        self.limits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the charge of a write that does not grow the store.
+    pub(crate) const fn no_charge(&self) -> Charge<'_> {
+        Charge { capacity: self, bytes: 0 }
+    }
+
+    /// Charges a write that grows the store by `bytes`, if the write fits. The writes in flight
+    /// count once for each member, because the other members may have admitted as much.
+    pub(crate) fn try_charge(&self, bytes: u64) -> Option<Charge<'_>> {
+        let add = |in_flight: u64| {
+            let expected = in_flight.saturating_mul(self.member_count.load(Relaxed).max(1));
+            let size = self.bytes.load(Relaxed).saturating_add(expected).saturating_add(bytes);
+            (size <= self.limit.load(Relaxed)).then(|| in_flight + bytes)
+        };
+        // `Acquire` makes the size include every write whose charge was settled.
+        self.in_flight.fetch_update(AcqRel, Acquire, add).ok()?;
+        Some(Charge { capacity: self, bytes })
+    }
+
+    pub(crate) fn has_unsettled(&self) -> bool {
+        self.unsettled.load(Relaxed) > 0
+    }
+
+    /// Takes the charges of failed writes. Settle the result after a linearizable read.
+    pub(crate) fn take_unsettled(&self) -> Charge<'_> {
+        Charge { capacity: self, bytes: self.unsettled.swap(0, Relaxed) }
+    }
+}
+
+/// Returns the lowest limit, and the id of the member that has it.
+fn lowest(limits: &Limits) -> Option<(u64, u64)> {
+    limits.iter().filter_map(|(node, limit)| Some(((*limit)?, *node))).min()
+}
+
+impl Charge<'_> {
+    const fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Releases the charge, because the published size now includes the write.
+    pub(crate) fn settle(mut self) {
+        if !self.is_empty() {
+            self.capacity.in_flight.fetch_sub(std::mem::take(&mut self.bytes), Release);
+        }
+    }
+}
+
+impl Drop for Charge<'_> {
+    fn drop(&mut self) {
+        if !self.is_empty() {
+            self.capacity.unsettled.fetch_add(self.bytes, Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn capacity(limit: u64, members: &[u64]) -> Capacity {
+        let capacity = Capacity::default();
+        capacity.learn_limits(1, [(1, Some(limit))].into());
+        capacity.set_members(&members.iter().copied().collect());
+        capacity
+    }
+
+    #[test]
+    fn charges_count_once_per_member() {
+        let capacity = capacity(100, &[1, 2, 3]);
+        capacity.set_size((1, 10));
+        let first = capacity.try_charge(20).expect("the write fits");
+        assert!(capacity.try_charge(31).is_none());
+        capacity.try_charge(30).expect("10 + 3 * 20 + 30 fit").settle();
+        first.settle();
+        assert!(capacity.try_charge(91).is_none() && capacity.try_charge(90).is_some());
+    }
+
+    #[test]
+    fn abandoned_charge_counts_until_settled() {
+        let capacity = capacity(100, &[1]);
+        drop(capacity.try_charge(60));
+        drop(capacity.take_unsettled());
+        assert!(capacity.try_charge(60).is_none());
+        capacity.take_unsettled().settle();
+        assert!(capacity.try_charge(100).is_some());
+    }
+
+    #[test]
+    fn lowest_limit_of_members_applies() {
+        let capacity = capacity(100, &[1, 2, 3]);
+        let limit = || capacity.usage().limit_node.zip(capacity.usage().limit_bytes);
+        capacity.learn_limits(2, [(1, Some(1)), (2, Some(90)), (3, Some(50))].into());
+        assert_eq!(limit(), Some((3, 50)), "member 3 is down, and member 2 knows its limit");
+        capacity.learn_limits(3, [(3, Some(200))].into());
+        capacity.learn_limits(2, [(2, Some(90)), (3, Some(50))].into());
+        assert_eq!(limit(), Some((2, 90)), "member 3 has restarted with a higher limit");
+        capacity.set_members(&[1, 3].into());
+        assert_eq!(limit(), Some((1, 100)), "member 2 was removed");
+    }
+}

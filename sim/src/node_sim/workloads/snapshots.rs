@@ -1,0 +1,34 @@
+//! The snapshot workload: a running member is told to compact its log at an arbitrary time. The
+//! other checkers then show that compaction loses nothing, whatever fault follows.
+//!
+//! Invariant: the reported snapshot includes every entry that the member had applied before the
+//! request. After a complete compaction, it includes every command that any client saw completed.
+
+use crate::node_sim::clients::NodeClient;
+use crate::node_sim::findings::{count_event, report_violation};
+use std::time::Duration;
+
+const SNAPSHOT_IS_CURRENT: &str = "requested snapshot is current";
+/// The longest wait for a snapshot, which has no timeout of its own while a disk is stalled.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+impl NodeClient {
+    /// Requests a snapshot on a member, and checks the report.
+    pub(in crate::node_sim) async fn request_snapshot(&self, member_id: u64) {
+        let member = self.member(member_id);
+        let Some(node) = member.running() else { return };
+        let (applied, completed) = (node.status_now().applied, self.observations().highest_index());
+        match tokio::time::timeout(TIMEOUT, node.snapshot()).await {
+            Ok(Ok(report)) => {
+                count_event("snapshots on request");
+                let needed = if report.complete { applied.max(completed) } else { applied };
+                if report.index < needed {
+                    let message = format!("member {member_id} lacks entry {needed}: {report:?}");
+                    report_violation(SNAPSHOT_IS_CURRENT, message);
+                }
+            }
+            Ok(Err(error)) => self.check_error(member.node, &error),
+            Err(_) => count_event("snapshot requests abandoned"),
+        }
+    }
+}
