@@ -21,6 +21,8 @@ mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzz;
 mod medium;
+mod names;
+mod parts;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -41,7 +43,7 @@ pub use format::{Label, PART_BYTES_MIN};
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub use fuzz::fuzz_bundles;
-pub use medium::{Directory, InMemory, Medium};
+pub use medium::{Directory, DirectoryTree, InMemory, Medium, printable_name};
 pub use read::{Bundle, find};
 pub use write::{Writer, WrittenBundle};
 
@@ -53,13 +55,24 @@ const LISTED_PARTS_MAX: usize = 20;
 
 /// A failure to write or read a bundle, with the name of the affected file.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {flaw}", file.escape_debug())]
+#[error("{}: {flaw}", printable_name(file))]
 #[non_exhaustive]
 pub struct BundleError {
     /// The name of the file.
     pub file: String,
     /// The cause of the failure.
     pub flaw: BundleErrorKind,
+    /// The label of the bundle that a corrupt or truncated file belongs to, if [`find`] could
+    /// identify the bundle. The label is not authenticated.
+    pub label: Option<Box<Label>>,
+}
+
+impl BundleError {
+    /// Returns the sender's revision according to the file's name, unless the file was renamed.
+    #[must_use]
+    pub fn revision_in_name(&self) -> Option<u64> {
+        names::parse(&self.file).map(|(revision, _)| revision)
+    }
 }
 
 /// The cause of a [`BundleError`].
@@ -104,7 +117,7 @@ pub enum BundleErrorKind {
 impl BundleErrorKind {
     /// Attaches the name of the affected file.
     fn in_file(self, file: &str) -> BundleError {
-        BundleError { file: file.to_owned(), flaw: self }
+        BundleError { file: file.to_owned(), flaw: self, label: None }
     }
 }
 

@@ -31,8 +31,6 @@ pub(super) const DIGEST_BYTES: usize = 16;
 pub(super) const HEADER_BYTES: usize = 157;
 /// The size of the two length fields before each chunk.
 pub(super) const LENGTHS_BYTES: usize = 8;
-/// The file name extension of bundles.
-pub(super) const EXTENSION: &str = ".bundle";
 /// The smallest allowed size limit for a part, in bytes.
 pub const PART_BYTES_MIN: u64 = 256;
 
@@ -68,6 +66,11 @@ impl Label {
         (&self.ephemeral.0[..]).get_u64_le()
     }
 
+    /// Returns the 48 bits of the id that appear in file names.
+    pub(super) fn short_id(&self) -> u64 {
+        self.id() >> 16
+    }
+
     /// Encodes the label, preceded by the magic bytes and the format version.
     fn encode(&self) -> Vec<u8> {
         let mut bytes = [MAGIC, &[VERSION], &self.from.0, &self.to.0, &self.ephemeral.0].concat();
@@ -87,6 +90,24 @@ impl Header {
         bytes.put_u64_le(self.body_bytes);
         bytes.extend(digest(&bytes));
         bytes
+    }
+
+    /// Returns whether a file that starts with `bytes` is a part of a bundle: the file has the
+    /// magic bytes, or a header in which nothing else is corrupt.
+    pub(super) fn is_recognized(bytes: &[u8]) -> bool {
+        let is_repairable = |rest| Self::decode(&[MAGIC, rest].concat()).is_ok();
+        bytes.starts_with(MAGIC) || bytes.get(MAGIC.len()..).is_some_and(is_repairable)
+    }
+
+    /// Returns whether `bytes` can be the remains of a header: zeros, or a part of the magic bytes.
+    pub(super) fn is_blank(bytes: &[u8]) -> bool {
+        MAGIC.starts_with(bytes) || bytes.iter().all(|byte| *byte == 0)
+    }
+
+    /// Returns the ephemeral key in a header that may be corrupt.
+    pub(super) fn ephemeral_key(bytes: &[u8]) -> Option<PublicKey> {
+        // The version and two public keys follow the magic bytes.
+        bytes.get(MAGIC.len() + 1 + 2 * 32..)?.first_chunk().copied().map(PublicKey)
     }
 
     /// Decodes and validates the header of a part, one of the files that a bundle is split into.
@@ -180,7 +201,8 @@ impl ChunkCipher {
     }
 
     /// Reads, decrypts and decompresses the next chunk. `read` must return exactly the requested
-    /// number of bytes.
+    /// number of bytes. After a failed read or authentication, the same chunk can be read again
+    /// (RFC 9180, section 5.2).
     pub(super) fn decrypt(
         &mut self,
         mut read: impl FnMut(usize) -> Result<Vec<u8>, BundleErrorKind>,

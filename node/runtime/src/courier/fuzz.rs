@@ -39,8 +39,8 @@ fn fuzz_file(mut file: Vec<u8>) -> bool {
     }
     let medium = InMemory([("a.bundle".to_owned(), file)].into());
     let (bundles, errors) = find(&medium).expect("an in-memory medium cannot fail");
-    // The single file yields either a bundle or an error.
-    assert_eq!(bundles.len() + errors.len(), 1);
+    // The single file yields a bundle or an error, unless it belongs to another program.
+    assert!(bundles.len() + errors.len() <= 1);
     // `KEYS[1]` is the recipient's key pair.
     bundles.iter().any(|bundle| bundle.check(&KEYS[1], |_: Chunk| ()).is_ok())
 }

@@ -1,8 +1,10 @@
 //! Reading bundles. [`find`] groups the files of a medium into [`Bundle`]s, which can be verified
 //! and imported with only one chunk in memory at a time.
 
-use super::format::{ChunkCipher, EXTENSION, HEADER_BYTES, Header, Label};
+use super::format::{ChunkCipher, HEADER_BYTES, Header, Label};
 use super::medium::Medium;
+use super::names;
+use super::parts::{PartFile, PartReader};
 use super::{
     BundleError, BundleErrorKind, Chunk, Delivery, History, ImportStatus, Manifest, NewOrigin,
     Payload,
@@ -10,7 +12,7 @@ use super::{
 use crate::state::codec;
 use holm_raft_core::bug;
 use holm_transport::KeyPair;
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -20,73 +22,116 @@ pub struct Bundle<'a> {
     medium: &'a dyn Medium,
     label: Label,
     parts: u16,
-    /// The parts present on the medium: part number to file name and body length.
-    present_parts: BTreeMap<u16, (String, u64)>,
+    /// The parts present on the medium, by number, with one or more copies of each.
+    present_parts: BTreeMap<u16, Vec<PartFile>>,
 }
 
-/// Finds the bundles among the files whose names end in `.bundle`. A bundle may be split into
-/// several files, its *parts*. Returns the bundles in the order in which to import them, and an
-/// error for each `.bundle` file that is not an intact part.
+/// Finds the bundles on a medium by the contents of its files, whatever their names are. A bundle
+/// may be split into several files, its *parts*. Only the first 157 bytes of each file are read.
+///
+/// Returns the bundles in the order in which to import them, and an error for each part that is
+/// truncated or has a corrupt header. Files of other programs are ignored, as are incomplete files
+/// that are hidden or have an extension such as `.part`.
 ///
 /// # Errors
 /// Fails if the files cannot be listed.
 pub fn find(medium: &dyn Medium) -> io::Result<(Vec<Bundle<'_>>, Vec<BundleError>)> {
     let mut names = medium.names()?;
-    // macOS creates a hidden `._NAME` file beside each file on removable media.
-    names.retain(|name| !name.starts_with('.') && name.to_lowercase().ends_with(EXTENSION));
-    names.sort_unstable();
-    let (mut bundles, mut errors) = (BTreeMap::new(), Vec::new());
+    names.retain(|name| !names::is_temporary(name));
+    // An original precedes its copies, such as `NAME (1).bundle`.
+    names.sort_unstable_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
+    let (mut bundles, mut invalid) = (BTreeMap::new(), Vec::new());
     for name in names {
-        match Bundle::from_part(medium, &name) {
-            Ok(Bundle { label, parts, present_parts, .. }) => {
+        let mut start = Vec::new();
+        match read_header(medium, &name, &mut start) {
+            Ok(Header { label, part, parts, body_bytes }) => {
                 // Parts of one bundle have the same map key. The key sorts bundles by the revision
                 // after which their changes start (`since`), then newest first.
                 let order = (label.since, Reverse(label.revision), label, parts);
                 let empty = Bundle { medium, label, parts, present_parts: BTreeMap::new() };
-                bundles.entry(order).or_insert(empty).present_parts.extend(present_parts);
+                let copies = bundles.entry(order).or_insert(empty).present_parts.entry(part);
+                copies.or_default().push(PartFile { name, body_bytes });
             }
-            Err(kind) => errors.push(kind.in_file(&name)),
+            Err(kind) if is_reported(&name, &start, &kind) => {
+                invalid.push((kind.in_file(&name), start));
+            }
+            Err(_) => {}
         }
     }
+    let labels = bundles.values().map(|bundle| (bundle.label.short_id(), bundle.label)).collect();
+    let errors = invalid.into_iter().map(|(error, start)| {
+        let label = identify(&error, &start, &labels).map(Box::new);
+        BundleError { label, ..error }
+    });
+    let errors = errors.collect();
     Ok((bundles.into_values().collect(), errors))
 }
 
+/// Reads the beginning of a file into `start`, decodes the header, and checks the file's length
+/// against the header.
+fn read_header(
+    medium: &dyn Medium,
+    name: &str,
+    start: &mut Vec<u8>,
+) -> Result<Header, BundleErrorKind> {
+    let length = medium.length(name)?;
+    start.resize(HEADER_BYTES.min(usize::try_from(length).unwrap_or(usize::MAX)), 0);
+    medium.read(name, 0, start)?;
+    let header = Header::decode(start)?;
+    // `decode` has rejected a file that is shorter than a header.
+    match (length - HEADER_BYTES as u64).cmp(&header.body_bytes) {
+        Ordering::Less => Err(BundleErrorKind::Cut),
+        Ordering::Greater => Err(BundleErrorKind::Altered),
+        Ordering::Equal => Ok(header),
+    }
+}
+
+/// Returns whether a file that begins with `start` and is not a valid part is worth an error.
+fn is_reported(name: &str, start: &[u8], kind: &BundleErrorKind) -> bool {
+    // The contents of an unreadable file are unknown, so its extension has to decide.
+    let is_unreadable_bundle =
+        matches!(kind, BundleErrorKind::Io(_)) && name.to_lowercase().ends_with(names::EXTENSION);
+    !names::may_be_incomplete(name)
+        && (Header::is_recognized(start) || names::is_bundle_name(name) || is_unreadable_bundle)
+}
+
+/// Returns the label of the bundle that an invalid file belongs to. No field of a corrupt header is
+/// reliable, so such a file is matched by its random id against the `labels` of the valid parts.
+fn identify(error: &BundleError, start: &[u8], labels: &BTreeMap<u64, Label>) -> Option<Label> {
+    if matches!(error.flaw, BundleErrorKind::Io(_) | BundleErrorKind::Version(_)) {
+        return None;
+    }
+    let by_header = Header::decode(start).ok().map(|header| header.label);
+    let by_key = || {
+        let ephemeral = Header::ephemeral_key(start)?;
+        labels.values().find(|label| label.ephemeral == ephemeral)
+    };
+    let by_name = || {
+        let (_, short_id) = names::parse(&error.file)?;
+        labels.get(&short_id).filter(|_| Header::is_blank(start) || Header::is_recognized(start))
+    };
+    by_header.or_else(|| by_key().or_else(by_name).copied())
+}
+
 impl<'a> Bundle<'a> {
-    /// Returns the bundle that the file `name` is a part of. The name need not end in `.bundle`.
+    /// Returns the bundle that the file `name` is a part of.
     ///
     /// # Errors
     /// Fails if the file is not an intact part of a bundle.
     pub fn with_file(medium: &'a dyn Medium, name: &str) -> Result<Self, BundleError> {
-        let mut bundle = Self::from_part(medium, name).map_err(|kind| kind.in_file(name))?;
-        if bundle.parts > 1 {
+        let Header { label, part, parts, body_bytes } =
+            read_header(medium, name, &mut Vec::new()).map_err(|kind| kind.in_file(name))?;
+        let mut bundle = Self { medium, label, parts, present_parts: BTreeMap::new() };
+        if parts > 1 {
             let (all, _) =
                 find(medium).map_err(|error| BundleErrorKind::Io(error).in_file(name))?;
-            let identity = (bundle.label, bundle.parts);
-            let others = all.into_iter().filter(|other| (other.label, other.parts) == identity);
-            bundle.present_parts =
-                others.flat_map(|other| other.present_parts).chain(bundle.present_parts).collect();
+            let same = all.into_iter().find(|other| (other.label, other.parts) == (label, parts));
+            bundle = same.unwrap_or(bundle);
         }
+        let copies = bundle.present_parts.entry(part).or_default();
+        copies.retain(|copy| copy.name != name);
+        copies.insert(0, PartFile { name: name.to_owned(), body_bytes });
         Ok(bundle)
-    }
-
-    /// Reads the header of the file `name`, checks the file's length against the header, and
-    /// returns a bundle that consists of this part alone.
-    fn from_part(medium: &'a dyn Medium, name: &str) -> Result<Self, BundleErrorKind> {
-        let length = medium.length(name)?;
-        let mut header = vec![0; HEADER_BYTES.min(usize::try_from(length).unwrap_or(usize::MAX))];
-        medium.read(name, 0, &mut header)?;
-        let Header { label, part, parts, body_bytes } = Header::decode(&header)?;
-        // `decode` has rejected a file that is shorter than a header. `Cut` means truncated.
-        match length - HEADER_BYTES as u64 {
-            body_len if body_len < body_bytes => Err(BundleErrorKind::Cut),
-            body_len if body_len > body_bytes => Err(BundleErrorKind::Altered),
-            _ => Ok(Self {
-                medium,
-                label,
-                parts,
-                present_parts: [(part, (name.into(), body_bytes))].into(),
-            }),
-        }
     }
 
     /// Returns the bundle's cleartext metadata.
@@ -97,7 +142,12 @@ impl<'a> Bundle<'a> {
 
     /// Returns the file names of the parts that are present, in order.
     pub fn files(&self) -> impl Iterator<Item = &str> {
-        self.present_parts.values().map(|(name, _)| name.as_str())
+        self.present_parts.values().map(|copies| copies[0].name.as_str())
+    }
+
+    /// Like [`files`](Self::files), but includes every copy of each part.
+    pub fn copies(&self) -> impl Iterator<Item = &str> {
+        self.present_parts.values().flatten().map(|copy| copy.name.as_str())
     }
 
     /// Returns the file name of the first part that is present.
@@ -125,7 +175,7 @@ impl<'a> Bundle<'a> {
     /// each chunk between the manifest and the end marker. Returns the manifest.
     ///
     /// # Errors
-    /// Fails at the first missing part, corrupt chunk or undecodable chunk.
+    /// Fails at the first missing part, undecodable chunk, or chunk that is corrupt in all copies.
     pub fn check<V: Payload, Q: Payload, A: Payload>(
         &self,
         key_pair: &KeyPair,
@@ -138,7 +188,7 @@ impl<'a> Bundle<'a> {
             match chunks.next()? {
                 Chunk::End if chunks.stream.has_ended() => return Ok(manifest),
                 // Data after the end marker means that the bundle was altered.
-                Chunk::End => return Err(BundleErrorKind::Altered.in_file(chunks.stream.file)),
+                Chunk::End => return Err(BundleErrorKind::Altered.in_file(chunks.stream.file())),
                 chunk => visit(chunk),
             }
         }
@@ -222,8 +272,7 @@ impl<'a> Bundle<'a> {
         let cipher = ChunkCipher::for_recipient(&self.label, key_pair)
             .map_err(|kind| kind.in_file(self.name()))?;
         self.check_parts()?;
-        let (medium, parts) = (self.medium, self.present_parts.values());
-        let stream = PartReader { medium, parts, file: self.name(), offset: 0, end: 0 };
+        let stream = PartReader::new(self.medium, self.present_parts.values().map(Vec::as_slice));
         let mut chunks = ChunkReader { cipher, stream };
         // The manifest contains none of the state machine's types, so any type arguments work.
         match chunks.next::<u8, u8, u8>()? {
@@ -242,46 +291,10 @@ struct ChunkReader<'a> {
 impl ChunkReader<'_> {
     /// Reads, decrypts and decodes the next chunk. An error names the file in which it occurred.
     fn next<V: Payload, Q: Payload, A: Payload>(&mut self) -> Result<Chunk<V, Q, A>, BundleError> {
-        let plaintext = self.cipher.decrypt(|len| self.stream.read(len));
+        let plaintext =
+            self.stream.try_copies(|stream| self.cipher.decrypt(|len| stream.read(len)));
         let chunk = plaintext
             .and_then(|plaintext| codec::decode(&plaintext).map_err(BundleErrorKind::Unknown));
-        chunk.map_err(|kind| kind.in_file(self.stream.file))
-    }
-}
-
-/// Reads the bodies of a bundle's parts as one continuous stream.
-struct PartReader<'a> {
-    medium: &'a dyn Medium,
-    /// The parts after the current file.
-    parts: std::collections::btree_map::Values<'a, u16, (String, u64)>,
-    file: &'a str,
-    offset: u64,
-    end: u64,
-}
-
-impl PartReader<'_> {
-    /// Reads exactly `len` bytes, continuing in the next part at the end of each file.
-    fn read(&mut self, len: usize) -> Result<Vec<u8>, BundleErrorKind> {
-        let mut buffer = vec![0; len];
-        let mut rest = &mut buffer[..];
-        while !rest.is_empty() {
-            if self.offset == self.end {
-                // Each file's length was already checked against its header, so no file is
-                // truncated. Running out of parts therefore means that a chunk length or a header
-                // was altered.
-                let (file, body_len) = self.parts.next().ok_or(BundleErrorKind::Altered)?;
-                (self.file, self.offset, self.end) = (file, 0, *body_len);
-            }
-            let remaining = usize::try_from(self.end - self.offset).unwrap_or(usize::MAX);
-            let (target, tail) = rest.split_at_mut(remaining.min(rest.len()));
-            self.medium.read(self.file, HEADER_BYTES as u64 + self.offset, target)?;
-            self.offset += target.len() as u64;
-            rest = tail;
-        }
-        Ok(buffer)
-    }
-
-    fn has_ended(&self) -> bool {
-        self.offset == self.end && self.parts.len() == 0
+        chunk.map_err(|kind| kind.in_file(self.stream.file()))
     }
 }

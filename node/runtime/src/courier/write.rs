@@ -1,8 +1,9 @@
 //! [`Writer`] encrypts the chunks of a bundle into files. The files keep hidden temporary names
 //! until all parts are complete.
 
-use super::format::{ChunkCipher, EXTENSION, HEADER_BYTES, Header, Label, PART_BYTES_MIN};
+use super::format::{ChunkCipher, HEADER_BYTES, Header, Label, PART_BYTES_MIN};
 use super::medium::Medium;
+use super::names::EXTENSION;
 use super::{BundleError, BundleErrorKind, Chunk, Manifest, Payload};
 use crate::state::codec;
 use holm_transport::KeyPair;
@@ -131,7 +132,7 @@ impl<'a> Writer<'a> {
         }
         let label = Label { from, to, ephemeral, packed_at_ms, since, revision };
         // Append the revision, and 48 bits of the bundle's random id as 12 hex digits.
-        self.parts.stem += &format!("-{revision}-{:012x}", label.id() >> 16);
+        self.parts.stem += &format!("-{revision}-{:012x}", label.short_id());
         self.stream = Some((
             manifest.clone(),
             label,
