@@ -99,8 +99,10 @@ impl Side {
     /// contents.
     async fn import_bundles(&self, medium: &Directory) -> Result<(), Error> {
         let epoch = self.node.epoch().await?;
+        let now_ms = u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?;
         let propose = |delivery, history| async move {
-            match self.step(Step::TakeChecked { epoch, delivery, history, force: false }).await? {
+            let step = Step::TakeChecked { epoch, delivery, history, force: false, now_ms };
+            match self.step(step).await? {
                 StepReply::Taken(taken) => Ok(taken),
                 other => Err(Error::from(format!("unexpected: {other:?}"))),
             }

@@ -35,7 +35,7 @@ pub use crate::kv::couriers::error::CourierError;
 pub use crate::kv::couriers::export::Contents;
 pub use crate::kv::couriers::history::{Basis, Checkpoint, History};
 pub use crate::kv::couriers::import::ImportStatus;
-pub use crate::kv::couriers::limits::{CHUNK_BYTES, CHUNK_BYTES_MAX, Limit};
+pub use crate::kv::couriers::limits::{CHUNK_BYTES, CHUNK_BYTES_MAX, CLOCK_SKEW_MS_MAX, Limit};
 pub use crate::kv::couriers::policy::Policy;
 pub use crate::kv::couriers::{Courier, Couriers, Outcome, Payload, Step, StepReply, Summary};
 pub use crate::renamed::courier::*;

@@ -36,7 +36,7 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::{MethodRouter, delete, get, post, put};
-use couriers::bundles;
+use couriers::{bundles, details};
 pub(in crate::server) use dispatch::Dispatcher;
 pub(in crate::server) use gate::ClientInfo;
 pub use gate::{Gate, Guarded};
@@ -105,7 +105,9 @@ fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
         ("/v1/kv", get(changes::changes).post(transactions::apply).delete(transactions::delete)),
         ("/v1/kv/{key}", get(keys::read).put(keys::put).patch(keys::renew).delete(keys::delete)),
         ("/v1/couriers", get(couriers::list)),
-        ("/v1/couriers/{name}", put(couriers::add).delete(couriers::remove)),
+        ("/v1/couriers/{name}", get(details::read).put(couriers::add).delete(couriers::remove)),
+        ("/v1/couriers/{name}/key", put(couriers::replace_key)),
+        ("/v1/couriers/{name}/requests", get(couriers::requests::list)),
         ("/v1/couriers/{name}/requests/{number}", get(couriers::get_response)),
         ("/v1/couriers/{name}/bundle", get(bundles::export)),
         ("/v1/bundles/packed", post(bundles::record_full_export)),

@@ -1,7 +1,7 @@
 //! `holm courier` between real clusters, with bundles in real directories.
 
 use crate::browser::Browser;
-use crate::polling::WAIT_TIMEOUT;
+use crate::polling::{WAIT_TIMEOUT, wait_until};
 use holm::server::client::ClientRequest;
 use holm::server::cluster::Cluster;
 use std::fs;
@@ -48,6 +48,22 @@ impl Site {
         assert!(output.status.code() == Some(1) && is_named, "{line}: {output:?}");
     }
 
+    /// Runs a command that must succeed with a warning that contains `expected`.
+    #[track_caller]
+    fn warns(&self, line: &str, expected: &str) {
+        let output = self.run(line);
+        let is_named = String::from_utf8_lossy(&output.stderr).contains(expected);
+        assert!(output.status.success() && is_named, "{line}: {output:?}");
+    }
+
+    /// Returns the sorted names of the files on the medium.
+    fn files(&self) -> Vec<String> {
+        let names = fs::read_dir(&self.medium).unwrap().map(|file| file.unwrap().file_name());
+        let mut names: Vec<_> = names.map(|name| name.into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
     async fn restart_after(&mut self, work: impl FnOnce()) {
         self.cluster.kill(1).unwrap();
         work();
@@ -58,7 +74,7 @@ impl Site {
     /// Exports a bundle for the plant, and returns the path of its first file.
     fn export(&self, flags: &str) -> String {
         let output_text = self.holm(&format!("courier export plant STICK {flags}"));
-        output_text.split(' ').find(|word| word.ends_with(".bundle")).unwrap().to_owned()
+        output_text.split_whitespace().find(|word| word.ends_with(".bundle")).unwrap().to_owned()
     }
 }
 
@@ -105,18 +121,26 @@ async fn rule_1_single_member_islands_exchange() {
     let output_text = harbour.holm("courier import STICK");
     assert_eq!(output_text, "plant: no keys; 1 request took effect; 11 requests refused");
     harbour.export("");
-    assert_eq!(plant.holm("courier import STICK"), "harbour: nothing new in config/; 12 answers");
+    let output_text = plant.holm("courier import STICK");
+    let lines: Vec<_> = output_text.lines().collect();
+    assert_eq!(lines[0], "harbour: nothing new in config/; 12 answers");
+    assert!(lines[1].starts_with("harbour refused request 2 (put orders/7): 409 "), "{lines:?}");
+    assert!(lines[11].starts_with("harbour refused 1 more request; see "), "{lines:?}");
     assert_eq!(plant.holm("courier import STICK"), "harbour: nothing new in config/");
     assert!(plant.holm("courier answer harbour 1").starts_with("200 "));
-    assert!(plant.holm("courier answer harbour 2").starts_with("409 "));
+    assert!(plant.run("courier answer harbour 2").stdout.starts_with(b"409 "));
+    plant.fails("courier answer harbour 2", "harbour refused request 2 (put orders/7)");
+    assert!(plant.holm("courier requests harbour").contains("put orders/7  applied at revision 2"));
+    assert_eq!(plant.holm("courier requests harbour --refused -o json").lines().count(), 11);
 }
 
 #[tokio::test]
 async fn one_way_import_skips_invalid_bundle() {
     let (harbour, plant, medium) = start_sites("--one-way").await;
     plant.fails("kv put a b --of harbour", "one way");
-    let (part, late) = (harbour.export("--whole --part-bytes 256"), medium.path().join("late"));
-    fs::rename(&part, &late).unwrap();
+    let part = harbour.export("--whole --part-bytes 256");
+    let late = fs::read(&part).unwrap();
+    fs::remove_file(part).unwrap();
     let [cut, _] = ["a", "b"].map(|key| {
         harbour.holm(&format!("kv put config/{key} v"));
         harbour.export("")
@@ -126,11 +150,101 @@ async fn one_way_import_skips_invalid_bundle() {
         plant.fails("courier import STICK --delete", expected);
     }
     assert_eq!(plant.holm("kv list --of harbour"), "");
-    fs::rename(late, part).unwrap();
-    plant.fails("courier import STICK --delete", "truncated");
+    plant.warns("kv list --of harbour", "no bundle from harbour has been imported yet");
+    fs::write(medium.path().join("LATE.BUN"), late).unwrap();
+    assert!(plant.holm("courier import STICK --delete").contains("deleted 1 obsolete file"));
     assert_eq!(plant.holm("kv list --of harbour").lines().count(), 3);
-    fs::remove_file(cut).unwrap();
+    plant.warns("kv list orders/ --of harbour", "it gives config/");
+    assert_eq!(plant.files(), [""; 0]);
     assert!(plant.holm("courier import STICK").starts_with("no bundle for this cluster"));
+}
+
+#[tokio::test]
+async fn import_deletes_only_obsolete_parts() {
+    let (harbour, plant, medium) = start_sites("--one-way").await;
+    let export_incomplete = || fs::remove_file(harbour.export("--whole --part-bytes 256")).unwrap();
+    fs::write(medium.path().join("firmware.bundle"), "# v2 git bundle\n").unwrap();
+    harbour.holm("kv put config/a v");
+    export_incomplete();
+    let obsolete = plant.files();
+    harbour.holm("kv put config/b v");
+    let complete = harbour.export("--whole");
+    plant.warns("courier import STICK", "obsolete; --delete removes it");
+    fs::remove_file(complete).unwrap();
+    harbour.holm("kv put config/c v");
+    export_incomplete();
+    let mut kept = plant.files();
+    kept.retain(|name| name == "firmware.bundle" || !obsolete.contains(name));
+    plant.fails("courier import STICK --delete", "missing part 1 of");
+    assert!(kept.len() > 1 && plant.files() == kept, "{kept:?}");
+}
+
+#[tokio::test]
+async fn export_deletes_only_covered_bundles() {
+    let (harbour, _plant, _medium) = start_sites("--one-way").await;
+    let full = harbour.export("--whole");
+    harbour.holm("kv put config/a v --ttl 1h");
+    harbour.warns("courier export plant STICK", "plant will lack `config/a`");
+    harbour.warns("courier export plant STICK", "holds 1 obsolete bundle");
+    let latest = harbour.export("--delete");
+    let names = [full, latest].map(|path| path.rsplit('/').next().unwrap().to_owned());
+    assert_eq!(harbour.files(), names);
+    harbour.export("--whole --delete");
+    assert_eq!(harbour.files().len(), 1);
+}
+
+#[tokio::test]
+async fn replaced_key_gets_advice_on_both_sides() {
+    let (harbour, plant, _medium) = start_sites("--accepts orders/").await;
+    plant.holm("kv put orders/7 pump --of harbour");
+    plant.holm("courier export harbour STICK");
+    harbour.export("");
+    let lost = plant.cluster.directory().join("lost.key");
+    fs::rename(plant.cluster.directory().join("courier.key"), &lost).unwrap();
+    harbour.fails(
+        &format!("courier import STICK --key-file {}", lost.display()),
+        "the remote cluster plant",
+    );
+    let key = plant.holm("keygen --out courier.key");
+    assert_eq!(plant.holm("courier key"), key);
+    plant.fails("courier import STICK", "have harbour run `holm courier rekey`");
+    harbour.holm(&format!("courier rekey plant --key {key}"));
+    harbour.fails("courier import STICK --delete", "a replaced key of `plant`, and may be forged");
+    plant.warns("courier export harbour STICK", "but earlier bundles used");
+    let output_text = harbour.holm("courier import STICK --delete");
+    assert!(
+        output_text.contains("1 request took effect\ndeleted 1 obsolete file"),
+        "{output_text}"
+    );
+    let undo =
+        format!("`holm courier add plant --replace --key {key} --gives config/ --accepts orders/`");
+    harbour.warns(&format!("courier add plant --replace --key {key}"), &undo);
+}
+
+/// Adds the courier `marker`, and returns the member's log once the log mentions that courier.
+async fn wait_for_log(site: &Site, marker: &str) -> String {
+    let key = site.holm(&format!("keygen --out {marker}.key"));
+    site.holm(&format!("courier add {marker} --key {key}"));
+    let read = || fs::read_to_string(site.cluster.directory().join("node1.log")).unwrap();
+    wait_until(&site.cluster, 1, |_| Some(read()).filter(|log| log.contains(&key))).await
+}
+
+#[tokio::test]
+async fn member_logs_each_import_only_once() {
+    let (harbour, mut plant, _medium) = start_sites("").await;
+    harbour.export("");
+    plant.holm("courier import STICK --delete");
+    harbour.holm(&format!("courier add plant --replace --key {} --gives c", plant.key));
+    harbour.export("");
+    plant.fails("courier import STICK", "harbour now gives c instead of config/");
+    plant.holm("courier import STICK --reset");
+    wait_for_log(&plant, "first").await;
+    plant.restart_after(|| ()).await;
+    plant.holm("courier import STICK");
+    let log = wait_for_log(&plant, "second").await;
+    let counts =
+        ["harbour: imported a bundle", "harbour: reset"].map(|text| log.matches(text).count());
+    assert_eq!(counts, [2, 1], "{log}");
 }
 
 #[tokio::test]
@@ -193,6 +307,7 @@ async fn metrics_show_courier_status() {
         plant.cluster.send(1, &ClientRequest::get("/metrics"), WAIT_TIMEOUT).await.unwrap().body;
     let metrics = String::from_utf8_lossy(&metrics);
     assert!(metrics.contains("\nholm_courier_held_age_seconds{courier=\"harbour\"} "));
+    assert!(metrics.contains("\nholm_courier_last_import_age_seconds{courier=\"harbour\"} "));
     assert!(metrics.contains("\nholm_courier_open_requests{courier=\"harbour\"} 1\n"));
 }
 

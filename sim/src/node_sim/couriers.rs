@@ -1,8 +1,8 @@
 //! The courier simulation: two clusters without a network link exchange bundles (encrypted files of
 //! keys, requests and responses). The simulated courier drops, duplicates, reorders, truncates,
 //! alters and forges the bundles. Meanwhile machines fail, even during an import, and either
-//! cluster may be recovered, restored from a backup, or rolled back to a copy of its disks. The
-//! checkers are named after the rules in the manual's page on couriers.
+//! cluster may be recovered, restored from a backup, or rolled back to a copy of its disks, or may
+//! get a new key. The checkers are named after the rules in the manual's page on couriers.
 //!
 //! A single operator performs one step at a time, and the whole state is checked after each log
 //! entry.
@@ -36,12 +36,14 @@ pub const EXPECTED: &[&str] = &[
     "bundles refused as maybe older",
     "bundles refused for a fork",
     "bundles refused for a gap",
+    "bundles refused for a replaced key",
     "bundles refused for their origin",
     "bundles taken again",
     "bundles taken out of order",
     "bundles without a part",
     "couriers removed and added",
     "expects that matched",
+    "keys replaced",
     "power cuts amid a take",
     "prefixes deleted",
     "recoveries",
@@ -101,7 +103,7 @@ async fn run_scenario(sides: &[Side; 2], random: &mut Random) -> Check {
         // The width of each range in the match below is the weight of its operation.
         let index = random.pick(&[0, 1]);
         let (side, other) = (&sides[index], &sides[1 - index]);
-        match random.below(44) {
+        match random.below(45) {
             0..7 => side.write(random).await?,
             7..9 => edits::transact(side, random).await?,
             9 => edits::renew(side, random).await?,
@@ -117,6 +119,7 @@ async fn run_scenario(sides: &[Side; 2], random: &mut Random) -> Check {
                 roll_back((side, other), &mut bundles[1 - index], random).await?
             }
             43 if has_disasters => side.replace_origin(random).await?,
+            44 if other.has_checkpoints => side.replace_key(other, random).await?,
             _ => {}
         }
         sleep(Duration::from_millis(random.below(100))).await;
@@ -177,6 +180,9 @@ async fn deliver_unreliably(
         count_event("bundles lost");
         bundles.remove(index);
         return Ok(());
+    }
+    if bundles[index].keys != (from.public_key(), to.public_key()) {
+        return bundles::import_with_replaced_key(&bundles.remove(index), to).await;
     }
     if random.one_in(4) {
         return bundles::import_corrupted(&bundles[index], to, random).await;

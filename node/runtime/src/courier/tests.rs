@@ -1,6 +1,7 @@
 //! Tests with two stores that exchange bundles in memory. Each store exports `out/` and accepts
 //! requests under `in/`.
 
+mod activity;
 mod files;
 mod limits;
 mod rollbacks;

@@ -84,9 +84,9 @@ impl Node<Store> {
     /// steps.
     ///
     /// A [`Step::Request`] is assigned an id. While any member may still run version 0.1.1,
-    /// requests and bundle chunks are proposed in the format of that version, and a
-    /// [`Step::Checkpoint`] fails with [`Error::OldMember`]. The old format does not protect
-    /// against a rollback of a cluster to an older copy of its data.
+    /// requests and bundle chunks are proposed in the format of that version, and
+    /// [`Step::Checkpoint`] and [`Step::ReplaceKey`] fail with [`Error::OldMember`]. The old format
+    /// does not protect against a rollback of a cluster to an older copy of its data.
     ///
     /// # Errors
     /// [`Error::OldMember`], or as for [`propose`](Self::propose).
@@ -99,7 +99,7 @@ impl Node<Store> {
         // An extension is a level of store commands. `supported` is the newest level that all
         // members can decode, and version 0.1.1 supports only levels below `Checkpoints`.
         let needed = match step {
-            Step::Checkpoint { .. } => Extension::Checkpoints,
+            Step::Checkpoint { .. } | Step::ReplaceKey { .. } => Extension::Checkpoints,
             _ => Extension::Couriers,
         };
         let supported = self.cluster_extension(needed, &deadline).await?;

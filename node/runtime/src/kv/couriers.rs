@@ -2,6 +2,7 @@
 //! exchanges bundles, and the [`Step`]s that change this state. Bundle files and encryption are in
 //! `crate::courier`.
 
+mod activity;
 pub(crate) mod chunk;
 pub(crate) mod error;
 pub(crate) mod export;
@@ -15,6 +16,7 @@ mod size;
 
 use crate::collections::table::{Table, encoded_size};
 use crate::collections::tree::Tree;
+use activity::{Activity, Event};
 use chunk::{Delivery, Manifest, Origin};
 use error::CourierError;
 use history::{Basis, Checkpoint, History, Lineage, RemoteVersion, RequestInfo};
@@ -28,6 +30,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use served::{Details, Served};
 use smol_str::SmolStr;
+use std::ops::RangeInclusive;
 
 /// A type that can be sent in a bundle. The trait is implemented for every cloneable serde type,
 /// but postcard must be able to decode the type.
@@ -48,6 +51,7 @@ pub struct Couriers<V, Q, A> {
     served: Served,
     /// Counts added couriers, removed couriers and switches of imported keys.
     changes: u64,
+    event: Event,
 }
 
 /// The replicated state for one remote cluster: the imported keys, and the requests and replies in
@@ -90,14 +94,16 @@ pub struct Courier<V, Q, A> {
     verification: Option<Verification>,
     #[serde(skip)]
     lineage: Lineage,
+    #[serde(skip)]
+    activity: Activity<Q>,
 }
 
 /// A command for [`Couriers::apply`] or [`Couriers::apply_checked`]. All steps are idempotent
 /// except requests and `Remove`, which need an idempotency key to be retried safely.
 ///
 /// `RequestWithId`, `Checkpoint` and `TakeChecked` protect a courier against a rollback of either
-/// cluster to an older copy of its data. Holm 0.1.1 cannot decode these steps, so propose them only
-/// once no member runs that release.
+/// cluster to an older copy of its data. Holm 0.1.1 cannot decode these steps or `ReplaceKey`, so
+/// propose them only once no member runs that release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Step<V, Q, A> {
@@ -110,7 +116,7 @@ pub enum Step<V, Q, A> {
         /// A random number from `Node::random`, which becomes part of the courier's [`Origin`].
         drawn: u64,
         /// Whether to replace the policy of an existing courier. Requests and imported keys are
-        /// kept. If the exported prefixes (`gives`) change, the next bundle has a new `Origin`,
+        /// kept. If `gives` covers other keys than before, the next bundle has a new `Origin`,
         /// and the remote cluster must import it with a reset.
         replace: bool,
     },
@@ -162,6 +168,8 @@ pub enum Step<V, Q, A> {
         to: PublicKey,
         /// The checkpoint.
         checkpoint: Checkpoint,
+        /// This cluster's public key, if known.
+        from: Option<PublicKey>,
     },
     /// Like `Take`, but also detects forks, and rejects a reset to a history that may be older.
     TakeChecked {
@@ -173,6 +181,16 @@ pub enum Step<V, Q, A> {
         history: Option<History>,
         /// Whether a reset overrides [`CourierError::MaybeOlder`].
         force: bool,
+        /// The proposer's wall clock, in milliseconds since the Unix epoch.
+        now_ms: u64,
+    },
+    /// Replaces the remote cluster's public key. The prefixes, the imported keys, the requests and
+    /// the replies are kept. The next bundle is a full one, and needs no reset.
+    ReplaceKey {
+        /// The courier's name.
+        name: String,
+        /// The new key.
+        key: PublicKey,
     },
 }
 
@@ -244,6 +262,18 @@ pub struct Summary {
     /// remote cluster then holds a state that this cluster has lost, and needs a reset.
     #[serde(default)]
     pub rolled_back: bool,
+    /// The time at which the newest bundle was imported, by this cluster's clock, in milliseconds
+    /// since the Unix epoch. Importing a bundle again does not change the time. `None` before the
+    /// first [`Step::TakeChecked`].
+    #[serde(default)]
+    pub imported_at_ms: Option<u64>,
+    /// The prefixes that the remote cluster exports, according to that bundle.
+    #[serde(default)]
+    pub remote_gives: Option<Vec<String>>,
+    /// This cluster's public key: the recipient of that bundle, or else the sender of the latest
+    /// export.
+    #[serde(default)]
+    pub own_key: Option<PublicKey>,
 }
 
 impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
@@ -266,7 +296,8 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         // The rollback checks need the current revision and a way to compare values. This method
         // has neither, so pass placeholders that never signal a rollback: no bundle can acknowledge
         // a revision above `u64::MAX`, and all values compare as equal.
-        self.apply_with_host(step, Host { revision: u64::MAX, is_equal: |_, _| true, serve })
+        let host = Host { revision: u64::MAX, is_equal: |_, _| true, outline: None, serve };
+        self.apply_with_host(step, host)
     }
 
     /// Like [`apply`](Self::apply), but also detects that a cluster was rolled back to an older
@@ -285,20 +316,31 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
     where
         V: PartialEq,
     {
-        self.apply_with_host(step, Host { revision, is_equal: V::eq, serve: &mut serve })
+        self.apply_with_host(
+            step,
+            Host { revision, is_equal: V::eq, outline: None, serve: &mut serve },
+        )
+    }
+
+    /// Takes the log message about the latest step, if the step is of interest to operators.
+    pub(crate) const fn take_event(&mut self) -> Option<String> {
+        self.event.0.take()
     }
 
     /// Applies a step; `host` gives access to the state machine that owns the couriers. Once a step
     /// that Holm 0.1.1 cannot decode has succeeded, no member runs that release. From then on the
     /// ids of served requests are tracked, which needs the newer snapshot format.
-    fn apply_with_host(
+    pub(crate) fn apply_with_host(
         &mut self,
         step: Step<V, Q, A>,
         host: Host<V, Q, A>,
     ) -> Result<StepReply, CourierError> {
         let is_checked = matches!(
             step,
-            Step::RequestWithId { .. } | Step::Checkpoint { .. } | Step::TakeChecked { .. }
+            Step::RequestWithId { .. }
+                | Step::Checkpoint { .. }
+                | Step::TakeChecked { .. }
+                | Step::ReplaceKey { .. }
         );
         let reply = self.dispatch(step, host)?;
         if is_checked {
@@ -321,7 +363,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                     // The courier exists with a different policy.
                     return Err(CourierError::OtherTerms { name });
                 }
-                self.add(name, policy, nonce)?;
+                self.add(name, policy, nonce, self.format())?;
             }
             Step::Remove { name, force } => {
                 let open = self.get(&name)?.open_requests.len();
@@ -330,12 +372,11 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                 }
                 self.by_name.remove(&name);
                 self.changes += 1;
+                self.event.set(&name, "removed, with its imported keys");
             }
             Step::Request { name, epoch, request } => {
-                return self.get_mut(&name)?.request(epoch, request).map(StepReply::Requested);
+                return self.get_mut(&name)?.enqueue(epoch, request).map(StepReply::Requested);
             }
-            // A bundle was exported with this manifest. `since == 0` marks a full bundle, one with
-            // all exported keys.
             Step::Packed(manifest) => {
                 let courier = self.get_mut(&self.name_for_key(manifest.to)?)?;
                 // A one-way courier gets no acknowledgements, so assume that a full bundle arrives,
@@ -347,29 +388,50 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                     courier.base = Some((manifest.origin, manifest.revision));
                 }
             }
-            // Import one chunk of a bundle. `None` disables the rollback checks.
             Step::Take { epoch, delivery } => {
                 return self.import_chunk(epoch, delivery, None, host).map(StepReply::Taken);
             }
             Step::RequestWithId { name, epoch, id, request } => {
                 let courier = self.get_mut(&name)?;
-                let number = courier.request(epoch, request)?;
+                let number = courier.enqueue(epoch, request)?;
                 courier
                     .lineage
                     .requests
                     .insert(number, RequestInfo { id, remote_version: courier.imported_version() });
                 return Ok(StepReply::Requested(number));
             }
-            // Record a new export in `lineage`, the list of export ids that reveals a rollback.
-            Step::Checkpoint { to, checkpoint } => {
-                self.get_mut(&self.name_for_key(to)?)?.lineage.append(checkpoint)?;
+            Step::Checkpoint { to, checkpoint, from } => {
+                self.record_export((from, to), checkpoint, host.revision)?;
             }
-            Step::TakeChecked { epoch, delivery, history, force } => {
-                let checks = Some(ImportChecks { history, force });
+            Step::TakeChecked { epoch, delivery, history, force, now_ms } => {
+                let checks = Some(ImportChecks { history, force, now_ms });
                 return self.import_chunk(epoch, delivery, checks, host).map(StepReply::Taken);
+            }
+            Step::ReplaceKey { name, key } => {
+                let Courier { policy, nonce, .. } = self.get(&name)?;
+                let (policy, nonce) = (Policy { key, ..policy.clone() }, *nonce);
+                self.add(name, policy, nonce, Format::Extended)?;
             }
         }
         Ok(StepReply::Changed)
+    }
+
+    /// Records the checkpoint of an export at `revision`, which will reveal a later rollback.
+    fn record_export(
+        &mut self,
+        (from, to): (Option<PublicKey>, PublicKey),
+        checkpoint: Checkpoint,
+        revision: u64,
+    ) -> Result<(), CourierError> {
+        let name = self.name_for_key(to)?;
+        let courier = self.get_mut(&name)?;
+        let is_new = courier.lineage.next(checkpoint.id) == checkpoint;
+        courier.lineage.append(checkpoint)?;
+        courier.activity.export_key = from.or(courier.activity.export_key);
+        if is_new {
+            self.event.set(&name, format_args!("exporting a bundle of revision {revision}"));
+        }
+        Ok(())
     }
 
     /// Returns the courier with this name.
@@ -382,23 +444,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
 
     /// Returns the status of all couriers, sorted by name. `epoch` is the cluster's current epoch.
     pub fn list(&self, epoch: u64) -> Vec<Summary> {
-        // In `Summary`, "held" means imported from the remote cluster, "given" means exported to
-        // it, and `packed_at_ms` is the export time of the imported keys, whose `origin` is `None`
-        // before the first import. Requests leave the queue when their replies arrive, so `dropped`
-        // is the last answered number.
-        let summary = |(name, courier): (&String, &Courier<V, Q, A>)| Summary {
-            name: name.clone(),
-            terms: courier.policy.clone(),
-            held_keys: courier.imported.keys.len() as u64,
-            held_revision: courier.imported.keys.revision(),
-            packed_at_ms: courier.imported.origin.map(|_| courier.imported.packed_at_ms),
-            given_revision: courier.base_revision(epoch),
-            answered: courier.open_requests.dropped(),
-            open_requests: courier.open_requests.len(),
-            unconfirmed_answers: courier.unconfirmed_replies.len(),
-            rolled_back: courier.lineage.is_rolled_back,
-        };
-        self.by_name.iter().map(summary).collect()
+        self.by_name.iter().map(|(name, courier)| courier.summary(name, epoch)).collect()
     }
 
     /// Returns a counter that increases whenever imported keys may have changed. The counter is 0
@@ -421,10 +467,33 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         entry.map(|(name, _)| name.clone()).ok_or(CourierError::UnknownSender { key })
     }
 
+    /// Returns the name of the courier that imports the bundles of the sender with this public key.
+    ///
+    /// # Errors
+    /// [`CourierError::ReplacedKey`] or [`CourierError::UnknownSender`].
+    pub fn name_for_sender(&self, key: PublicKey) -> Result<String, CourierError> {
+        self.name_for_key(key).map_err(|unknown| {
+            let mut couriers = self.by_name.iter();
+            let former =
+                couriers.find(|(_, courier)| courier.activity.replaced_keys.contains(&key));
+            former.map_or(unknown, |(name, _)| CourierError::ReplacedKey { name: name.clone() })
+        })
+    }
+
+    const fn format(&self) -> Format {
+        if self.served.details.is_some() { Format::Extended } else { Format::Released }
+    }
+
     /// Adds a courier (the state for one remote cluster), or replaces the policy of an existing
     /// courier and aborts its import in progress. `nonce` is the random number for a new
     /// `Origin`.
-    fn add(&mut self, name: String, policy: Policy, nonce: u64) -> Result<(), CourierError> {
+    fn add(
+        &mut self,
+        name: String,
+        policy: Policy,
+        nonce: u64,
+        format: Format,
+    ) -> Result<(), CourierError> {
         policy.check(&name)?;
         // Two couriers must not share a remote public key, because that key identifies a bundle's
         // sender.
@@ -436,6 +505,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             // The new value of the change counter also serves as the first generation of the
             // imported keys.
             self.changes += 1;
+            self.event.set(&name, format_args!("added, with the key {}", policy.key));
             self.by_name.insert(name, Courier::new(policy, nonce, self.changes));
             return Ok(());
         };
@@ -446,14 +516,34 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         // If the exported prefixes (`gives`) or the direction change, a bundle with only the latest
         // changes cannot bring the remote cluster's copy up to date. A new nonce starts a new
         // origin (history id), which makes the next bundle a full one.
-        if (&policy.gives, policy.one_way) != (&courier.policy.gives, courier.policy.one_way) {
+        let exports_same_keys = match format {
+            Format::Released => policy.gives == courier.policy.gives,
+            Format::Extended => policy.exported_prefixes() == courier.policy.exported_prefixes(),
+        };
+        if !exports_same_keys || policy.one_way != courier.policy.one_way {
             courier.nonce = nonce;
         }
+        if format == Format::Extended && policy.key != courier.policy.key {
+            courier.activity.replace_key(courier.policy.key, policy.key);
+            // The bundle that `base` refers to may be encrypted for a lost key, and a confirmation
+            // may have been forged with a stolen key.
+            courier.base = None;
+        }
         if policy != courier.policy {
+            self.event.set(&name, format_args!("changed; its key is {}", policy.key));
             (courier.policy, courier.import) = (policy, None);
         }
         Ok(())
     }
+}
+
+/// Whether a member that runs Holm 0.1.1 may be applying the same steps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Format {
+    /// Such a member may exist, so each step must have the same effect as in that release.
+    Released,
+    /// A step that the release cannot decode has been committed.
+    Extended,
 }
 
 impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
@@ -471,6 +561,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             import: None,
             verification: None,
             lineage: Lineage::default(),
+            activity: Activity::default(),
         }
     }
 
@@ -504,9 +595,55 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         }
     }
 
+    /// Returns the numbers of the open requests, and of the answered requests whose replies are
+    /// still kept.
+    pub const fn request_numbers(&self) -> RangeInclusive<u64> {
+        self.replies.dropped() + 1..=self.open_requests.last()
+    }
+
+    /// Returns the open request with this number. The built-in store also keeps its latest answered
+    /// requests, without their values.
+    pub fn request(&self, number: u64) -> Option<&Q> {
+        let open = self.open_requests.get(number).map(|(_, request)| request);
+        open.or_else(|| self.activity.outlines.get(number))
+    }
+
+    /// Returns the prefixes that the remote cluster exports. See [`Summary::remote_gives`].
+    pub fn remote_gives(&self) -> Option<&[String]> {
+        self.activity.last_import.as_ref().map(|import| &import.gives[..])
+    }
+
+    /// Returns whether a bundle from the remote cluster has been imported.
+    pub const fn has_imported(&self) -> bool {
+        self.imported.origin.is_some()
+    }
+
+    /// Returns the courier's status. "Held" means imported, and "given" means exported.
+    fn summary(&self, name: &str, epoch: u64) -> Summary {
+        let Activity { last_import, export_key, .. } = &self.activity;
+        let last_import = last_import.as_ref();
+        let packed_at_ms = last_import.map_or(self.imported.packed_at_ms, |last| last.packed_at_ms);
+        Summary {
+            name: name.to_owned(),
+            terms: self.policy.clone(),
+            held_keys: self.imported.keys.len() as u64,
+            held_revision: self.imported.keys.revision(),
+            packed_at_ms: self.has_imported().then_some(packed_at_ms),
+            given_revision: self.base_revision(epoch),
+            // Requests leave the queue when their replies arrive.
+            answered: self.open_requests.dropped(),
+            open_requests: self.open_requests.len(),
+            unconfirmed_answers: self.unconfirmed_replies.len(),
+            rolled_back: self.lineage.is_rolled_back,
+            imported_at_ms: last_import.map(|last| last.imported_at_ms),
+            remote_gives: self.remote_gives().map(<[String]>::to_vec),
+            own_key: last_import.map(|last| last.to).or(*export_key),
+        }
+    }
+
     /// Queues a request for the remote cluster, subject to the size limits. Returns the request's
     /// number.
-    fn request(&mut self, epoch: u64, request: Q) -> Result<u64, CourierError> {
+    fn enqueue(&mut self, epoch: u64, request: Q) -> Result<u64, CourierError> {
         // Mutation testing only: a one-way courier pretends to queue the request.
         bug!(CourierQueuesOneWay => if self.policy.one_way { return Ok(1) });
         // A one-way courier only sends keys, and cannot carry requests.
@@ -554,7 +691,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 
 impl<V, Q, A> Default for Couriers<V, Q, A> {
     fn default() -> Self {
-        Self { by_name: Tree::default(), served: Served::default(), changes: 0 }
+        let (by_name, served, event) = Default::default();
+        Self { by_name, served, changes: 0, event }
     }
 }
 
@@ -566,7 +704,7 @@ impl<V, Q, A> Default for Couriers<V, Q, A> {
 enum StoredCouriers<V, Q, A> {
     First(Common<V, Q, A>),
     /// Adds the fields that a [`Courier`] skips in its own serialization, ordered by courier name.
-    Second(Common<V, Q, A>, Details, Vec<(Lineage, Option<Verification>)>),
+    Second(Common<V, Q, A>, Details, Vec<(Lineage, Option<Verification>, Activity<Q>)>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -581,13 +719,12 @@ impl<V: Payload, Q: Payload, A: Payload> From<Couriers<V, Q, A>> for StoredCouri
     /// Selects the oldest snapshot format that can represent the couriers. `Second` is needed once
     /// `served.details` exists, and adds the rollback detection fields that a `Courier` does not
     /// serialize itself.
-    fn from(Couriers { by_name, served, changes }: Couriers<V, Q, A>) -> Self {
+    fn from(Couriers { by_name, served, changes, .. }: Couriers<V, Q, A>) -> Self {
         let common = Common { by_name, served: served.highest, changes };
         let Some(details) = served.details else { return Self::First(common) };
-        let skipped_fields = common
-            .by_name
-            .values()
-            .map(|courier| (courier.lineage.clone(), courier.verification.clone()));
+        let skipped_fields = common.by_name.values().map(|courier| {
+            (courier.lineage.clone(), courier.verification.clone(), courier.activity.clone())
+        });
         let skipped_fields = skipped_fields.collect();
         Self::Second(common, details, skipped_fields)
     }
@@ -605,8 +742,10 @@ impl<V: Payload, Q: Payload, A: Payload> From<StoredCouriers<V, Q, A>> for Couri
         };
         let mut skipped_fields = skipped_fields.into_iter();
         by_name.for_each_mut(|courier| {
-            (courier.lineage, courier.verification) = skipped_fields.next().unwrap_or_default();
+            (courier.lineage, courier.verification, courier.activity) =
+                skipped_fields.next().unwrap_or_default();
         });
-        Self { by_name, served: Served { highest: served, details }, changes }
+        let served = Served { highest: served, details };
+        Self { by_name, served, changes, event: Event::default() }
     }
 }

@@ -296,6 +296,7 @@ impl StateMachine for Store {
         is_extension: Self::is_extension,
         apply_extension: Self::apply_extension,
         required_extension: |store| store.extension() as u8,
+        take_event: |store| store.couriers.take_event(),
     };
 }
 

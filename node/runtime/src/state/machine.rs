@@ -205,6 +205,8 @@ pub struct Hooks<S: StateMachine + ?Sized> {
     pub(crate) apply_extension: fn(&mut S, &[u8], Index) -> ExtensionResult,
     /// Returns the number of the newest extension that a binary must support to run this state.
     pub(crate) required_extension: fn(&S) -> u8,
+    /// Takes the message that operators should see about the latest extension, if there is one.
+    pub(crate) take_event: fn(&mut S) -> Option<String>,
 }
 
 /// The encoded reply to an extension, or the reason why the extension cannot be decoded.
@@ -225,6 +227,7 @@ impl<S: StateMachine + ?Sized> Hooks<S> {
         is_extension: |_| false,
         apply_extension: |_, _, _| Err("this state machine has no extensions".to_owned()),
         required_extension: |_| 0,
+        take_event: |_| None,
     };
 }
 

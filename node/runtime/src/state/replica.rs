@@ -313,6 +313,7 @@ impl<S: StateMachine> Replica<S> {
                 let reply = (S::HOLM_HOOKS.apply_extension)(&mut self.state, command, index);
                 let reply = reply.map_err(|reason| CodecError::Command { index, reason })?;
                 self.publish_extension();
+                self.log_event(index);
                 self.cache_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::Extension(Applied { reply, index })))
             }
@@ -349,6 +350,15 @@ impl<S: StateMachine> Replica<S> {
     /// state has used, and that every member must therefore support.
     fn publish_extension(&self) {
         self.system.extension.fetch_max(self.required_extension(), Ordering::Relaxed);
+    }
+
+    /// Logs the effect of the extension at `index`, unless the member may have logged the effect
+    /// before its restart.
+    fn log_event(&mut self, index: Index) {
+        let event = (S::HOLM_HOOKS.take_event)(&mut self.state);
+        if let Some(event) = event.filter(|_| !self.system.may_have_applied(index)) {
+            tracing::info!("{event}");
+        }
     }
 
     fn is_fence_valid(&self, fence: &Fence, now: LogTime) -> bool {

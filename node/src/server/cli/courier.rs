@@ -1,4 +1,4 @@
-//! `holm courier`: adds, lists and removes couriers, and prints the responses to remote requests.
+//! `holm courier`: the subcommands, the list of couriers, and the formatting that they share.
 //!
 //! A courier connects this cluster to an air-gapped remote cluster through bundle files, which are
 //! exported on one side and imported on the other.
@@ -6,19 +6,24 @@
 mod export;
 mod import;
 pub(super) mod inspect;
+mod leftovers;
+mod policy;
+mod requests;
 
-use super::client::{NOT_HOLM_ERROR, consistency_query, fetch_json, send_request};
-use super::{ClientArgs, Consistency, Failure, Output, print, print_output, table_cell};
+use super::client::{consistency_query, fetch_json, send_request};
+use super::{
+    ClientArgs, Consistency, Failure, Output, print, print_error, print_output, table_cell,
+};
 use crate::server::client::{ClientRequest, percent_encode};
 use crate::server::file::secrets;
-use crate::server::http::couriers::bundle_age;
+use crate::server::http::couriers::details::CourierDetails;
+use crate::server::http::couriers::now_ms;
 use crate::server::terminal::align_columns;
-use axum::http::{Method, StatusCode};
+use axum::http::Method;
 use clap::{Args, Subcommand};
-use holm_runtime::courier::{Manifest, Policy, Summary};
+use holm_runtime::courier::{CLOCK_SKEW_MS_MAX, Manifest, Summary};
 use holm_transport::{KeyPair, PublicKey};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::path::{Path, PathBuf};
 
 pub(super) const EXAMPLES: &str = "\
@@ -28,12 +33,24 @@ Examples:
   holm courier export plant /media/stick
   holm courier import /media/stick
   holm kv put orders/7 pump --of harbour
-  holm courier answer harbour 1";
+  holm courier answer harbour 1
+  holm courier requests harbour --refused
+  holm courier rekey plant --key holm-public-…";
 
 #[derive(Subcommand)]
 pub(super) enum CourierAction {
     /// Register a remote cluster, and the key prefixes it may read and write
-    Add(AddArgs),
+    Add(policy::AddArgs),
+    /// Replace a remote cluster's public key; keeps the prefixes, imported keys and requests
+    Rekey {
+        /// Courier name
+        name: String,
+        /// New public key of the remote cluster
+        #[arg(long)]
+        key: PublicKey,
+    },
+    /// Print this cluster's public key, from its private key file
+    Key(KeyArgs),
     /// Show each courier's replication progress and pending requests
     List {
         /// Output format
@@ -63,7 +80,9 @@ pub(super) enum CourierAction {
     /// Former name of `import`
     #[command(hide = true)]
     Take(import::ImportArgs),
-    /// Print the response to a remote request; fails if it has not arrived yet
+    /// List the requests to a remote cluster, with their keys and outcomes
+    Requests(requests::RequestsArgs),
+    /// Print the response to a remote request; fails if the request is pending or was refused
     Answer {
         /// Courier name
         name: String,
@@ -72,32 +91,10 @@ pub(super) enum CourierAction {
     },
 }
 
-#[derive(Args)]
-pub(super) struct AddArgs {
-    /// Local name for the remote cluster
-    name: String,
-    /// Public key of the remote cluster, as printed by `holm keygen` there
-    #[arg(long)]
-    key: PublicKey,
-    /// Export keys with this prefix to the remote cluster; may be repeated
-    #[arg(long, value_name = "PREFIX")]
-    gives: Vec<String>,
-    /// Allow the remote cluster to write keys with this prefix; may be repeated
-    #[arg(long, value_name = "PREFIX")]
-    accepts: Vec<String>,
-    /// Bundles travel in one direction only, as through a data diode; set on both sides
-    #[arg(long, conflicts_with = "accepts")]
-    one_way: bool,
-    /// Replace an existing courier's settings; a changed --gives requires `import --reset` on the
-    /// remote side
-    #[arg(long)]
-    replace: bool,
-}
-
 const KEY_FILE: &str = "courier.key";
 
 #[derive(Args)]
-struct KeyArgs {
+pub(super) struct KeyArgs {
     /// This cluster's private key file; must be readable only by its owner [default: courier.key]
     #[arg(long, env = "HOLM_COURIER_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
@@ -129,7 +126,9 @@ struct CourierList {
 /// Runs a `holm courier` command.
 pub(super) async fn run(client_args: &ClientArgs, action: &CourierAction) -> Result<(), Failure> {
     match action {
-        CourierAction::Add(args) => add(client_args, args).await,
+        CourierAction::Add(args) => policy::add(client_args, args).await,
+        CourierAction::Rekey { name, key } => policy::rekey(client_args, name, *key).await,
+        CourierAction::Key(args) => print(format!("{}\n", args.read()?.public()).as_bytes()),
         CourierAction::List { output, consistency } => {
             let request =
                 ClientRequest::get(format!("/v1/couriers{}", consistency_query(*consistency)));
@@ -147,8 +146,9 @@ pub(super) async fn run(client_args: &ClientArgs, action: &CourierAction) -> Res
         CourierAction::Import(args) | CourierAction::Take(args) => {
             import::run(client_args, args).await
         }
+        CourierAction::Requests(args) => requests::list(client_args, args).await,
         CourierAction::Answer { name, request } => {
-            print_response(client_args, name, *request).await
+            requests::answer(client_args, name, *request).await
         }
     }
 }
@@ -164,38 +164,35 @@ fn postcard_request(path: &str, body: &impl Serialize) -> ClientRequest {
     ClientRequest { method: Method::POST, path: path.to_owned(), key: None, body }
 }
 
-/// Runs `holm courier add`: registers an air-gapped remote cluster, and prints the key prefixes
-/// that the remote cluster may read (`gives`) and write (`accepts`).
-async fn add(client_args: &ClientArgs, args: &AddArgs) -> Result<(), Failure> {
-    let AddArgs { name, key, gives, accepts, one_way, replace } = args;
-    let settings =
-        Policy { key: *key, gives: gives.clone(), accepts: accepts.clone(), one_way: *one_way };
-    let path = format!("{}?replace={replace}", courier_path(name));
-    send_request(
-        client_args,
-        &ClientRequest::idempotent(Method::PUT, path, serde_json::to_vec(&settings)?),
-    )
-    .await?;
-    let (gives, accepts) = (format_prefixes(gives), format_prefixes(accepts));
-    print(format!("{name} gets {gives}, and may change {accepts}\n").as_bytes())
+async fn fetch_couriers(client_args: &ClientArgs) -> Result<Vec<Summary>, Failure> {
+    let list: CourierList = fetch_json(client_args, &ClientRequest::get("/v1/couriers")).await?;
+    Ok(list.couriers)
 }
 
-/// Runs `holm courier answer`: prints the status and body of the remote cluster's response to the
-/// write request `number`, which was queued for the courier `name`. Fails while the request is
-/// pending.
-async fn print_response(client_args: &ClientArgs, name: &str, number: u64) -> Result<(), Failure> {
-    let response = send_request(
-        client_args,
-        &ClientRequest::get(format!("{}/requests/{number}", courier_path(name))),
-    )
-    .await?;
-    // Status 202 means that the remote cluster's response has not been imported yet.
-    if response.status == StatusCode::ACCEPTED {
-        let hint = format!("export a bundle to {name}, then import a bundle from there");
-        return Err(format!("request {number} waits for a courier; {hint}").into());
+/// Fetches the details of a courier. Returns `None` if the member refuses, as version 0.1.1 does.
+async fn fetch_details(
+    client_args: &ClientArgs,
+    name: &str,
+) -> Result<Option<CourierDetails>, Failure> {
+    Ok(client_args.send(&ClientRequest::get(courier_path(name))).await?.json())
+}
+
+/// Explains on standard error why the courier `name` has imported no keys under `prefix`, if there
+/// is a reason other than that the remote cluster has none.
+pub(super) async fn explain_empty_listing(client_args: &ClientArgs, name: &str, prefix: &str) {
+    let couriers = fetch_couriers(client_args).await.unwrap_or_default();
+    let Some(courier) = couriers.iter().find(|courier| courier.name == name) else { return };
+    let overlaps = |given: &String| given.starts_with(prefix) || prefix.starts_with(given);
+    if courier.packed_at_ms.is_none() {
+        print_error(&format!("no bundle from {name} has been imported yet"));
+    } else if let Some(gives) = &courier.remote_gives
+        && !gives.iter().any(overlaps)
+    {
+        print_error(&format!(
+            "{name} does not export these keys; it gives {}",
+            format_prefixes(gives)
+        ));
     }
-    let response: Value = response.json().ok_or(NOT_HOLM_ERROR)?;
-    print(format!("{} {}\n", response["status"], response["body"]).as_bytes())
 }
 
 /// Formats the table that `holm courier list` prints.
@@ -203,8 +200,16 @@ fn table(couriers: &[Summary]) -> String {
     if couriers.is_empty() {
         return "no couriers\n".to_owned();
     }
-    let header =
-        ["courier", "gives", "accepts", "imported", "exported", "remote has", "pending requests"];
+    let header = [
+        "courier",
+        "gives",
+        "accepts",
+        "imported",
+        "exported",
+        "last import",
+        "remote has",
+        "pending requests",
+    ];
     let rows = [header.map(String::from).to_vec()].into_iter().chain(couriers.iter().map(row));
     align_columns(&rows.collect::<Vec<_>>()).join("\n") + "\n"
 }
@@ -244,6 +249,7 @@ fn row(courier: &Summary) -> Vec<String> {
         format_prefixes(&settings.accepts),
         imported,
         export_age,
+        courier.imported_at_ms.map_or_else(|| "-".to_owned(), format_age),
         remote_progress,
         pending,
     ]
@@ -256,12 +262,23 @@ fn pluralize(number: u64, noun: &str) -> String {
 
 /// Formats the age of a Unix timestamp in milliseconds, such as `2 days ago`.
 fn format_age(at_ms: u64) -> String {
-    let seconds = bundle_age(at_ms).as_secs();
-    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
-    match units.into_iter().find(|(unit_seconds, _)| seconds >= *unit_seconds) {
-        Some((unit_seconds, unit)) => format!("{} ago", pluralize(seconds / unit_seconds, unit)),
-        None => "just now".to_owned(),
+    if let Some(ahead) = format_time_ahead(at_ms) {
+        return format!("{ahead} in the future");
     }
+    let age = format_duration(now_ms().saturating_sub(at_ms));
+    age.map_or_else(|| "just now".to_owned(), |age| format!("{age} ago"))
+}
+
+/// Formats the time by which a Unix timestamp is in the future, if a clock must be wrong.
+fn format_time_ahead(at_ms: u64) -> Option<String> {
+    at_ms.checked_sub(now_ms()).filter(|ms| *ms > CLOCK_SKEW_MS_MAX).and_then(format_duration)
+}
+
+/// Formats a duration in its largest unit, or returns `None` for less than a minute.
+fn format_duration(millis: u64) -> Option<String> {
+    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
+    let (unit_millis, unit) = units.into_iter().find(|(unit_millis, _)| millis >= *unit_millis)?;
+    Some(pluralize(millis / unit_millis, unit))
 }
 
 /// Formats a list of key prefixes. An empty prefix matches all keys.

@@ -77,14 +77,13 @@ async fn run_steps() -> Result<(), Failure> {
 /// and each cluster has an exact copy of the other's shared keys.
 async fn verify(harbour: &Side, plant: &Side) -> Result<(), Failure> {
     print_heading("Verifying both clusters.")?;
-    // `courier answer harbour N` prints harbour's response to the plant's Nth request. Request 1
-    // was the order, and request 2 the unauthorized write to `payroll/ada`.
+    // Request 1 was the order, and request 2 the unauthorized write to `payroll/ada`.
     let order = plant.holm("courier answer harbour 1").await?;
     let revision = harbour.holm("kv get orders/7 --revision").await?;
     // The order was applied once if the key still has the revision that the response reports.
     let applied_once =
         order.starts_with("200 ") && order.ends_with(&format!("\"revision\":{revision}}}"));
-    let was_rejected = plant.holm("courier answer harbour 2").await?.starts_with("403 ")
+    let was_rejected = plant.holm("courier requests harbour").await?.contains("refused: 403 ")
         && harbour.holm("kv get payroll/ada").await? == "5000";
     let copies_match = harbour.holm("kv list config/").await?
         == plant.holm("kv list --of harbour").await?

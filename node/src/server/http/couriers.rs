@@ -6,11 +6,14 @@
 //! that response.
 
 pub(in crate::server) mod bundles;
+pub(in crate::server) mod details;
+pub(in crate::server) mod requests;
 
 use super::counters::unexpected_reply;
 use super::idempotency::{IdempotencyKey, resolve_key};
 use super::input::{self, BodyInput, PathInput, Query};
 use super::{App, NAME_BYTES_MAX, conditions};
+use crate::server::encoding::from_json;
 use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::extract::rejection::PathRejection;
@@ -22,14 +25,18 @@ use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::remote::{self, RemoteReply, Request};
 use holm_runtime::store::{Changed, Reply, Store};
 use holm_runtime::{Applied, Node, ProposeOptions, ReadOptions};
+use holm_transport::PublicKey;
+use requests::RequestEntry;
+use serde::Deserialize;
 use serde_json::{Value, json};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 /// The values of the `error` field that `holm courier import` handles specially.
 pub(in crate::server) const OTHER_ORIGIN: &str = "other origin";
 pub(in crate::server) const OLD_BUNDLE: &str = "old bundle";
 pub(in crate::server) const FORK: &str = "fork";
 pub(in crate::server) const MAYBE_OLDER: &str = "maybe older";
+pub(in crate::server) const REPLACED_KEY: &str = "replaced key";
 
 /// Handles `GET /v1/couriers`: returns a summary of each courier.
 pub(super) async fn list(
@@ -53,10 +60,18 @@ pub(super) async fn read_summaries(
     Ok(app.read(options, move |store| store.couriers().list(epoch)).await?.value)
 }
 
-/// Returns the time since a bundle was exported, or zero if the sender's clock is ahead.
-pub(in crate::server) fn bundle_age(packed_at_ms: u64) -> Duration {
+/// Returns this machine's wall clock, in milliseconds since the Unix epoch.
+pub(in crate::server) fn now_ms() -> u64 {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    now.saturating_sub(Duration::from_millis(packed_at_ms))
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns the age of a courier's imported keys at `now_ms`, in seconds. An export precedes its
+/// import, whatever the sender's clock says. If both times are in the future, the age is unknown,
+/// and the distance is returned so that an alert fires.
+pub(super) fn imported_keys_age(courier: &Summary, now_ms: u64) -> Option<u64> {
+    let exported_at_ms = courier.packed_at_ms?.min(courier.imported_at_ms.unwrap_or(u64::MAX));
+    Some(now_ms.abs_diff(exported_at_ms) / 1000)
 }
 
 /// Handles `PUT /v1/couriers/{name}`: adds a courier (a file-based link to an air-gapped remote
@@ -76,7 +91,7 @@ pub(super) async fn add(
     conditions::reject_conditional_headers(&headers)?;
     // `terms` is the courier's policy: the remote cluster's public key, and the key prefixes that
     // the remote cluster may read (`gives`) and write (`accepts`).
-    let terms = serde_json::from_slice(&input::read_body(body)?).map_err(|error| {
+    let terms = from_json(&input::read_body(body)?).map_err(|error| {
         let hint = r#"send {"key":KEY,"gives":[PREFIX],"accepts":[PREFIX],"one_way":false}"#;
         Problem::bad_request(format!("invalid body: {error}"), hint)
     })?;
@@ -84,6 +99,30 @@ pub(super) async fn add(
     // command has no idempotency key.
     propose_and_respond(&node, &Step::Add { name, terms, drawn: node.random(), replace }, None)
         .await
+}
+
+/// Handles `PUT /v1/couriers/{name}/key`: replaces the remote cluster's public key.
+pub(super) async fn replace_key(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Body {
+        key: PublicKey,
+    }
+    let name = input::path_name(path, NAME_BYTES_MAX)?;
+    let node = app.node_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
+    conditions::reject_conditional_headers(&headers)?;
+    let Body { key } = from_json(&input::read_body(body)?).map_err(|error| {
+        Problem::bad_request(format!("invalid body: {error}"), r#"send {"key":KEY}"#)
+    })?;
+    // As in `add`, the idempotency key is only validated.
+    IdempotencyKey::from_headers(&headers)?;
+    propose_and_respond(&node, &Step::ReplaceKey { name, key }, None).await
 }
 
 /// Handles `DELETE /v1/couriers/{name}`. With `force=true`, the courier is removed even if it has
@@ -150,7 +189,9 @@ impl From<CourierError> for Problem {
             CourierError::Invalid { .. } => Self::bad_request(detail, hint),
             // A courier of this name exists with a different policy.
             CourierError::OtherTerms { .. } => {
-                conflict("conflict", "change the policy with `holm courier add --replace`")
+                let hint = "replace only the key with `holm courier rekey`, or all settings with \
+                            `holm courier add --replace`";
+                conflict("conflict", hint)
             }
             CourierError::OpenRequests { .. } => conflict(
                 "conflict",
@@ -163,7 +204,12 @@ impl From<CourierError> for Problem {
                 conflict(OTHER_ORIGIN, "if this is expected, run `holm courier import --reset`")
             }
             // The bundle belongs to a history that a reset has already replaced.
-            CourierError::OldOrigin { .. } => conflict(OLD_BUNDLE, hint),
+            CourierError::OldOrigin { name } => {
+                conflict(OLD_BUNDLE, hint).with_field("courier", name)
+            }
+            CourierError::ReplacedKey { name } => {
+                conflict(REPLACED_KEY, hint).with_field("courier", name)
+            }
             CourierError::Forked { .. } => conflict(
                 FORK,
                 "run `holm courier export --whole` on the remote cluster, and \
@@ -206,7 +252,9 @@ pub(super) async fn enqueue(
     // The request is tagged with this cluster's epoch, which changes with each recovery or restore.
     let command = Step::Request { name, epoch: read_epoch(&node).await?, request };
     match propose(&node, &command, key).await?.reply {
-        StepReply::Requested(number) => Ok(pending_response(number)),
+        StepReply::Requested(number) => {
+            Ok(json_response(StatusCode::ACCEPTED, &json!({ "request": number })))
+        }
         other => Err(unexpected_reply(&other)),
     }
 }
@@ -224,18 +272,17 @@ pub(super) async fn get_response(
     let Path((name, number)) =
         path.map_err(|rejection| Problem::bad_request(rejection.body_text(), hint))?;
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
-    let read =
-        move |store: &Store| store.couriers().get(&name).map(|courier| courier.outcome(number));
-    match app.read(options, read).await?.value? {
-        Outcome::Open => Ok(pending_response(number)),
-        Outcome::Answered(response) => {
-            grant.check_remote_reply(&response)?;
-            let (status, body) = match to_http_result(response) {
-                Ok(body) => (StatusCode::OK, body),
-                Err(problem) => (problem.status(), json!(problem)),
-            };
-            let body = json!({ "request": number, "status": status.as_u16(), "body": body });
-            Ok(json_response(StatusCode::OK, &body))
+    let read = move |store: &Store| store.couriers().get(&name).cloned();
+    let courier = app.read(options, read).await?.value?;
+    if let Some(request) = courier.request(number) {
+        grant.check_remote_request(request)?;
+    }
+    let respond = |status| Ok(json_response(status, &RequestEntry::new(&courier, number)));
+    match courier.outcome(number) {
+        Outcome::Open => respond(StatusCode::ACCEPTED),
+        Outcome::Answered(reply) => {
+            grant.check_remote_reply(&reply)?;
+            respond(StatusCode::OK)
         }
         Outcome::NotMade => {
             let detail = format!("request {number} does not exist");
@@ -250,10 +297,6 @@ pub(super) async fn get_response(
             "read the affected keys on the remote cluster before retrying",
         )),
     }
-}
-
-fn pending_response(number: u64) -> Response {
-    json_response(StatusCode::ACCEPTED, &json!({ "request": number }))
 }
 
 /// Converts a remote response into the JSON body or error that a direct client of the remote

@@ -133,6 +133,11 @@ impl Query {
         })
     }
 
+    /// Returns the text of an optional parameter.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
     /// Returns the optional `of` parameter, the name of a courier.
     pub(super) fn courier(&self) -> Option<String> {
         self.0.get("of").cloned()

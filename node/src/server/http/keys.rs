@@ -2,6 +2,7 @@
 
 use super::conditions::Conditions;
 use super::counters::unexpected_reply;
+use super::couriers::details::missing_key;
 use super::idempotency::{IdempotencyKey, resolve_key};
 use super::input::{self, BodyInput, PathInput, Query};
 use super::{App, KEY_BYTES_MAX, couriers};
@@ -37,18 +38,16 @@ pub(super) async fn read(
     let query = Query::parse(query.as_deref(), &["consistency", "at_least", "of", "timeout_ms"])?;
     let (options, courier) = (query.read_options()?, query.courier());
     let conditions = Conditions::from_headers(&headers)?;
-    let key_name = key.clone();
     let read_result = app.read(options, move |store| {
         // Couriers carry only permanent keys.
-        let expiry = courier.is_none().then(|| store.expires_at(&key_name)).flatten();
+        let expiry = courier.is_none().then(|| store.expires_at(&key)).flatten();
         // With `of=NAME`, read the keys imported from the air-gapped remote cluster `NAME`.
-        store
-            .keys_of(courier.as_deref())
-            .map(|keys| (keys.value(&key_name).map(Cow::into_owned), expiry))
+        let entry = store.keys_of(courier.as_deref())?.value(&key).map(Cow::into_owned);
+        let entry = entry.ok_or_else(|| missing_key(store, courier.as_deref(), &key));
+        entry.map(|entry| (entry, expiry))
     });
     let read_result = read_result.await?;
     let (entry, expiry) = read_result.value?;
-    let entry = entry.ok_or_else(|| Problem::no_such_key(&key))?;
     let revision = entry.revision;
     if !conditions.if_match(revision) {
         return Err(Problem::condition_failed(revision));

@@ -1,7 +1,7 @@
 //! The Prometheus output of `/metrics`. [`HttpMetrics`] records HTTP requests, and all other values
 //! come from the node. Metric names follow etcd's where etcd has an equivalent.
 
-use super::couriers::bundle_age;
+use super::couriers::{imported_keys_age, now_ms};
 use crate::server::log;
 use axum::http::{Method, StatusCode};
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};
@@ -136,9 +136,11 @@ fn write_couriers(text: &mut PrometheusWriter, couriers: &[Summary]) {
             }
         }
     };
-    let help = "Time since the imported keys were exported; depends on both clusters' clocks.";
-    gauge("holm_courier_held_age_seconds", help, |summary| {
-        Some(bundle_age(summary.packed_at_ms?).as_secs())
+    let help = "Time since the imported keys were exported, and at least since their import.";
+    gauge("holm_courier_held_age_seconds", help, |summary| imported_keys_age(summary, now_ms()));
+    let help = "Time since the newest bundle was imported; independent of the sender's clock.";
+    gauge("holm_courier_last_import_age_seconds", help, |summary| {
+        Some(now_ms().abs_diff(summary.imported_at_ms?) / 1000)
     });
     gauge("holm_courier_held_keys", "Keys imported from the remote cluster.", |summary| {
         Some(summary.held_keys)

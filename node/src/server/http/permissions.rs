@@ -9,8 +9,9 @@ use crate::web::access::{Grant, Role, TokenRole};
 use crate::web::response::Problem;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
+use holm_runtime::courier::CourierError;
 use holm_runtime::handle::Node;
-use holm_runtime::store::remote::RemoteReply;
+use holm_runtime::store::remote::{self, RemoteReply};
 use holm_runtime::store::{Changed, Store};
 use holm_transport::PublicKey;
 use percent_encoding::percent_decode_str;
@@ -137,6 +138,13 @@ impl Grant {
         if is_allowed { Ok(()) } else { Err(self.prefix_error("the keys of this request")) }
     }
 
+    /// Like [`Self::check_remote_reply`], for the keys that a queued request changes.
+    pub(super) fn check_remote_request(&self, request: &remote::Request) -> Result<(), Problem> {
+        let (put, delete) = request.keys();
+        let is_allowed = put.iter().chain(&delete).all(|key| self.allows_name(key));
+        if is_allowed { Ok(()) } else { Err(self.prefix_error("the keys of this request")) }
+    }
+
     /// Returns the allowed parts of a listing of `prefix`, as sorted and disjoint prefixes. Fails
     /// with 403 if no part is allowed.
     pub(super) fn narrow(&self, prefix: &str) -> Result<Vec<String>, Problem> {
@@ -158,13 +166,17 @@ impl Grant {
         node: &Node<Store>,
         key: PublicKey,
     ) -> Result<(), Problem> {
-        let Some(names) = self.couriers().map(<[String]>::to_vec) else { return Ok(()) };
-        let is_allowed = node.read(move |store| {
-            let mut couriers = names.iter().filter_map(|name| store.couriers().get(name).ok());
-            couriers.any(|courier| courier.policy().key == key)
-        });
-        let is_allowed = is_allowed.await.map_err(|error| Problem::from_read_error(&error))?;
-        if is_allowed { Ok(()) } else { Err(self.courier_error()) }
+        if self.couriers().is_none() {
+            return Ok(());
+        }
+        let name = node.read(move |store| store.couriers().name_for_sender(key)).await;
+        match name.map_err(|error| Problem::from_read_error(&error))? {
+            Ok(name) => self.check_courier(&name),
+            Err(CourierError::ReplacedKey { name }) if self.allows_courier(&name) => {
+                Err(CourierError::ReplacedKey { name }.into())
+            }
+            Err(_) => Err(self.courier_error()),
+        }
     }
 
     /// Builds the 403 response for a courier that is not among the token's couriers.

@@ -6,10 +6,10 @@ use super::side::Side;
 use crate::checkers::{Check, Violation};
 use crate::core_sim::random::Random;
 use crate::node_sim::findings::{count_event, now, trace_note};
-use holm::config::KeyPair;
+use holm::config::{KeyPair, PublicKey};
 use holm::courier::{
-    BundleError, CourierError, ImportStatus, InMemory, Manifest, NewOrigin, Outcome,
-    PART_BYTES_MIN, Step, StepReply, Writer, find,
+    BundleError, BundleErrorKind, CourierError, ImportStatus, InMemory, Manifest, NewOrigin,
+    Outcome, PART_BYTES_MIN, Step, StepReply, Writer, find,
 };
 use holm::store::remote::Chunk;
 use std::time::{Duration, SystemTime};
@@ -31,6 +31,10 @@ pub(super) struct ExportedBundle {
     /// All keys that the sender shared at the time of the export.
     pub(super) shared_keys: KeysAtRevision,
     pub(super) was_imported: bool,
+    /// The public keys of the sender and the recipient.
+    pub(super) keys: (PublicKey, PublicKey),
+    /// The true time of the export, whatever the manifest says.
+    exported_at_ms: u64,
 }
 
 impl ExportedBundle {
@@ -82,9 +86,20 @@ impl ExportedBundle {
         let micros = if side.has_clock { now() } else { random.below(1 << 52) };
         let pieces = contents.chunks(SystemTime::UNIX_EPOCH + Duration::from_micros(micros));
         let pieces: Vec<_> = pieces.expect("within the limits").collect();
-        let ((files, manifest), model) = (encrypt(&pieces, &side.key, random), side.model());
+        let ((files, manifest), model) =
+            (encrypt(&pieces, &side.key.borrow(), random), side.model());
         let (history, shared_keys) = (model.history, model.shared_keys());
-        Ok(Self { files, manifest, pieces, history, shared_keys, was_imported: false })
+        let (keys, exported_at_ms) = ((side.public_key(), manifest.to), now() / 1000);
+        Ok(Self {
+            files,
+            manifest,
+            pieces,
+            history,
+            shared_keys,
+            was_imported: false,
+            keys,
+            exported_at_ms,
+        })
     }
 
     /// Returns a truncated, forged, incomplete or altered copy of the bundle's files, and a list of
@@ -130,7 +145,7 @@ fn encrypt(pieces: &[Chunk], key: &KeyPair, random: &mut Random) -> (InMemory, M
     (files, written.manifest)
 }
 
-fn random_key_pair(random: &mut Random) -> KeyPair {
+pub(super) fn random_key_pair(random: &mut Random) -> KeyPair {
     KeyPair::generate(&mut |bytes| bytes.fill_with(|| random.next().to_le_bytes()[0]))
 }
 
@@ -237,7 +252,44 @@ pub(super) async fn import(
         message,
     )?;
     ensure(after.history() >= before.history(), rules::NEWER_HISTORY_WINS, message)?;
+    if result.is_ok() && side.has_checkpoints {
+        check_import_time(bundle, (from, side)).await?;
+    }
     Ok(result.map(drop))
+}
+
+/// Checks the time of the last import after `side` has imported `bundle`. Whatever the sender's
+/// clock says, that time is not before the true export time, and a repeated import keeps it.
+async fn check_import_time(bundle: &ExportedBundle, (from, side): (&Side, &Side)) -> Check {
+    let (imported_at_ms, exported_at_ms) = (side.model().imported_at_ms(), bundle.exported_at_ms);
+    let message = || format!("exported at {exported_at_ms}, imported at {imported_at_ms:?}");
+    ensure(imported_at_ms >= Some(exported_at_ms), rules::IMPORT_TIME, message)?;
+    if exported_at_ms.is_multiple_of(4) {
+        _ = deliver(bundle, &bundle.files, side, Flags::None, u64::MAX).await?;
+        let after = side.model().imported_at_ms();
+        ensure(after == imported_at_ms, rules::IMPORT_TIME, || {
+            format!("a repeated bundle of {} changed {imported_at_ms:?} to {after:?}", from.name)
+        })?;
+    }
+    Ok(())
+}
+
+/// Checks that a bundle from or to a replaced key is rejected, with an error that names the cause.
+pub(super) async fn import_with_replaced_key(bundle: &ExportedBundle, side: &Side) -> Check {
+    let result = deliver(bundle, &bundle.files, side, Flags::Force, u64::MAX).await?;
+    let is_named = match &result {
+        Err(ImportError::Corrupt(error)) => matches!(error.flaw, BundleErrorKind::ForAnother(_)),
+        Err(ImportError::Refused(CourierError::ReplacedKey { .. })) => {
+            count_event("bundles refused for a replaced key");
+            true
+        }
+        // The record of a replaced key may be lost together with an earlier history.
+        Err(ImportError::Refused(CourierError::UnknownSender { key })) => {
+            !side.model().replaced_keys.contains(key)
+        }
+        _ => false,
+    };
+    ensure(is_named, rules::KEY_REPLACEMENT, || format!("a replaced key gave {result:?}"))
 }
 
 /// Corrupts a bundle, and checks that its import fails with an error that names the cause.
@@ -280,7 +332,7 @@ async fn deliver(
         // Propose about a fifth of the chunks twice, as if the first response had been lost.
         let is_repeated = (delivery.bundle ^ delivery.number).is_multiple_of(5);
         let step = if side.has_checkpoints {
-            Step::TakeChecked { epoch, delivery, history: checkpoints, force }
+            Step::TakeChecked { epoch, delivery, history: checkpoints, force, now_ms: now() / 1000 }
         } else {
             Step::Take { epoch, delivery }
         };
@@ -300,9 +352,10 @@ async fn deliver(
     // `find` groups the files into bundles. The files hold at most one bundle.
     let (bundles, mut errors) = find(files).expect("the data is in memory");
     let new_origin = if flags == Flags::None { NewOrigin::Refuse } else { NewOrigin::Reset };
+    let key_pair = side.key.borrow().clone();
     let result = match errors.pop() {
         Some(error) => Err(error.into()),
-        None => bundles[0].import_checked(&side.key, new_origin, propose).await,
+        None => bundles[0].import_checked(&key_pair, new_origin, propose).await,
     };
     let (history, revision) = (bundle.history, bundle.shared_keys.revision);
     trace_note(|| {

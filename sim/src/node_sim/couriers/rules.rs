@@ -6,6 +6,7 @@ use crate::checkers::{Check, Violation};
 use crate::node_sim::findings::count_event;
 use crate::node_sim::workloads::backups::UNIQUE_INDEXES;
 use bytes::Bytes;
+use holm::config::PublicKey;
 use holm::courier::{Chunk, Courier, Outcome};
 use holm::store::remote::{RemoteReply, Request};
 use holm::store::{Changed, Reply, Store, Versioned};
@@ -29,6 +30,9 @@ pub(super) const RETRIES: &str = "retry gets the original response";
 pub(super) const NEWER_HISTORY_WINS: &str = "a reset never retires the newer history";
 pub(super) const ONE_WAY: &str = "one way";
 pub(super) const CORRUPT_BUNDLES: &str = "corrupt bundles are rejected";
+pub(super) const KEY_REPLACEMENT: &str = "a new key changes nothing else";
+pub(super) const IMPORT_TIME: &str = "only a new bundle renews the age";
+const REQUEST_LIST: &str = "listed requests name their keys";
 
 /// The name under which each cluster knows its courier to the other cluster.
 pub(super) const COURIER_NAME: &str = "other";
@@ -69,6 +73,8 @@ pub(super) struct ClusterModel {
     pub(super) last_full_revision: u64,
     /// The keys of the requests that were open in the current history, by request number.
     pub(super) requests: BTreeMap<u64, String>,
+    /// The other cluster's public keys that were replaced in the current history.
+    pub(super) replaced_keys: Vec<PublicKey>,
     /// The keys that requests have written in this cluster in any history, with their revisions.
     effects: BTreeMap<String, BTreeSet<u64>>,
 }
@@ -144,6 +150,18 @@ impl ClusterModel {
         self.store.couriers().get(COURIER_NAME).expect("checked after each entry")
     }
 
+    /// Returns the imported keys, their generation, and the outcomes of all requests.
+    pub(super) fn courier_state(&self) -> (KeysAtRevision, u64, Vec<Outcome<RemoteReply>>) {
+        let courier = self.courier();
+        let outcomes = courier.request_numbers().map(|number| courier.outcome(number));
+        (self.replica_keys(), courier.generation(), outcomes.collect())
+    }
+
+    /// Returns the time at which the newest bundle was imported.
+    pub(super) fn imported_at_ms(&self) -> Option<u64> {
+        self.store.couriers().list(self.epoch)[0].imported_at_ms
+    }
+
     /// Returns whether the state `later` of this cluster equals the state `earlier` or descends
     /// from it. Restores and rollbacks make the cluster's histories a tree, so this walks from the
     /// history of `later` towards the root.
@@ -189,6 +207,7 @@ impl ClusterModel {
         self.histories.insert(self.history, HistoryStart { parent, origin });
         (self.store, self.ordered_after) = (store.clone(), store.revision());
         self.requests.clear();
+        self.replaced_keys.clear();
         self.advance(store)?;
         // The open requests are read from the chunks of an export, whose timestamp is irrelevant.
         let contents = self.store.contents(COURIER_NAME, epoch).expect("just checked");
@@ -299,6 +318,14 @@ pub(super) fn check_converged(side: &Side, other: &Side) -> Check {
         let (outcome, effects) = (local.courier().outcome(*number), remote.effects.get(key));
         let message = || format!("request {number} of {}, for {key}, is {outcome:?}", side.name);
         ensure(outcome != Outcome::Open, LOSS_RECOVERY, message)?;
+        // An import in the format of version 0.1.1 keeps no answered requests.
+        let listed = local.courier().request(*number).map(|request| request.keys().0);
+        let is_listed = listed == side.has_checkpoints.then(|| vec![key.as_str()]);
+        ensure(
+            is_listed && local.courier().request_numbers().contains(number),
+            REQUEST_LIST,
+            message,
+        )?;
         ensure(effects.is_some() == key.starts_with(VALID_PREFIX), ONCE_IN_ORDER, message)?;
         let is_correct = match &outcome {
             Outcome::Answered(RemoteReply::Written { key: response_key, reply, .. })

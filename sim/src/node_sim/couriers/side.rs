@@ -1,6 +1,7 @@
 //! One of the two clusters in the courier simulation, with the operations that its clients and its
 //! operator perform.
 
+use super::bundles::random_key_pair;
 use super::rules::{COURIER_NAME, ClusterModel, HISTORY_KEY, HistoryCause, ensure};
 use super::{FAULTS_END, rules};
 use crate::check::Sweep;
@@ -10,7 +11,7 @@ use crate::node_sim::check::{FaultInjector, Machine, Machines};
 use crate::node_sim::findings::{count_event, trace_note};
 use bytes::Bytes;
 use holm::backup::{Backup, Recovery};
-use holm::config::KeyPair;
+use holm::config::{KeyPair, PublicKey};
 use holm::courier::{CourierError, Policy, Step, StepReply};
 use holm::store::remote::{Request, Write};
 use holm::store::{Change, Put, Store, remote};
@@ -26,7 +27,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Side {
     pub(super) name: &'static str,
     pub(super) machines: Machines<Node<Store>>,
-    pub(super) key: KeyPair,
+    pub(super) key: RefCell<KeyPair>,
+    /// The other cluster's current public key, which overrides the one in `terms`.
+    pub(super) remote_key: Cell<PublicKey>,
     pub(super) terms: Policy,
     model: RefCell<ClusterModel>,
     /// Whether this cluster uses checkpoints in bundles. If not, it exports and imports like
@@ -79,7 +82,8 @@ impl Side {
             Self {
                 name,
                 machines: Machines::start(random.next(), &sweep, service),
-                key: key(number),
+                key: RefCell::new(key(number)),
+                remote_key: Cell::new(key(3 - number).public()),
                 // The courier's policy: the other cluster's public key (`3 - number` swaps 1 and
                 // 2), and the key prefixes that this cluster exports (`gives`) and accepts writes
                 // to.
@@ -173,10 +177,44 @@ impl Side {
     /// `terms` is the policy for sharing keys, and `drawn` is a random part of the courier's
     /// identity.
     async fn add_courier(&self, random: &mut Random) {
-        let (name, terms, random_id) = (COURIER_NAME.into(), self.terms.clone(), random.next());
-        self.propose(Step::Add { name, terms, drawn: random_id, replace: false })
+        let terms = Policy { key: self.remote_key.get(), ..self.terms.clone() };
+        // A restored courier may have a former key of the other cluster.
+        let (name, drawn) = (COURIER_NAME.into(), random.next());
+        self.propose(Step::Add { name, terms, drawn, replace: true })
             .await
             .expect("the terms are valid");
+    }
+
+    pub(super) fn public_key(&self) -> PublicKey {
+        self.key.borrow().public()
+    }
+
+    /// Gives this cluster a new key pair, and tells the cluster `other`.
+    pub(super) async fn replace_key(&self, other: &Self, random: &mut Random) -> Check {
+        count_event("keys replaced");
+        trace_note(|| format!("{} gets a new key", self.name));
+        self.key.replace(random_key_pair(random));
+        other.remote_key.set(self.public_key());
+        other.update_remote_key().await
+    }
+
+    /// Replaces the courier's key if it is outdated, and checks that nothing else changes.
+    async fn update_remote_key(&self) -> Check {
+        let (key, old_key) = (self.remote_key.get(), self.model().courier().policy().key);
+        if key == old_key {
+            return Ok(());
+        }
+        let before = self.model().courier_state();
+        let reply = self.step(Step::ReplaceKey { name: COURIER_NAME.into(), key }).await?;
+        let mut model = self.model();
+        // Until the next full export, every bundle is full.
+        model.last_full_revision = 0;
+        model.replaced_keys.push(old_key);
+        let (after, policy) = (model.courier_state(), model.courier().policy());
+        let is_kept = after == before && *policy == Policy { key, ..self.terms.clone() };
+        ensure(is_kept, rules::KEY_REPLACEMENT, || {
+            format!("{reply:?}: {before:?} became {after:?}")
+        })
     }
 
     /// Writes or deletes up to three random keys, both shared with the other cluster (`out/`) and
@@ -307,6 +345,7 @@ impl Side {
         trace_note(|| format!("{} is rolled back", self.name));
         self.start_history(HistoryCause::Rollback).await?;
         self.model().last_full_revision = image.last_full_revision;
+        self.update_remote_key().await?;
         self.retry(image.request).await
     }
 

@@ -11,7 +11,7 @@ thread_local!(static COUNTER: Cell<u64> = const { Cell::new(1_000_000) });
 
 /// Returns a number that no rollback can repeat. Tests use the number both as a random id and as a
 /// clock.
-fn next() -> u64 {
+pub(super) fn next() -> u64 {
     COUNTER.replace(COUNTER.get() + 1)
 }
 
@@ -28,25 +28,25 @@ fn old() -> Result<ImportStatus, CourierError> {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Flags {
+pub(super) enum Flags {
     None,
     Reset,
     Force,
 }
 
 impl Site {
-    fn submit(&mut self, request: Request) {
+    pub(super) fn submit(&mut self, request: Request) {
         let step =
             Step::RequestWithId { name: OTHER.into(), epoch: self.epoch, id: next(), request };
         self.step(step).unwrap();
     }
 
-    fn submit_put(&mut self, key: &str, expect: Option<u64>) {
+    pub(super) fn submit_put(&mut self, key: &str, expect: Option<u64>) {
         let value = Some("asked".into());
         self.submit(Request::Write(Write { key: key.into(), value, ttl_ms: None, expect }));
     }
 
-    fn write_bundle(&self, chunks: impl Iterator<Item = remote::Chunk>) -> InMemory {
+    pub(super) fn write_bundle(&self, chunks: impl Iterator<Item = remote::Chunk>) -> InMemory {
         let mut medium = InMemory::default();
         Writer::new(&mut medium, OTHER, &self.key).write_all(chunks).unwrap();
         medium
@@ -61,11 +61,11 @@ impl Site {
     }
 
     /// Exports a full bundle with a checkpoint.
-    fn export(&mut self) -> InMemory {
+    pub(super) fn export(&mut self) -> InMemory {
         self.export_at(next())
     }
 
-    fn export_at(&mut self, seconds: u64) -> InMemory {
+    pub(super) fn export_at(&mut self, seconds: u64) -> InMemory {
         let mut contents = self.store.contents(OTHER, self.epoch).unwrap().full();
         self.step(contents.checkpoint(next())).unwrap();
         self.write_bundle(
@@ -75,12 +75,16 @@ impl Site {
 
     /// Imports a bundle with all rollback checks, and verifies a snapshot round trip after each
     /// chunk.
-    fn import(&mut self, medium: &InMemory, flags: Flags) -> Result<ImportStatus, CourierError> {
+    pub(super) fn import(
+        &mut self,
+        medium: &InMemory,
+        flags: Flags,
+    ) -> Result<ImportStatus, CourierError> {
         let (key, force) = (self.key.clone(), flags == Flags::Force);
         let new_origin = if flags == Flags::None { NewOrigin::Refuse } else { NewOrigin::Reset };
         let mut propose = |delivery, history| -> Result<ImportStatus, Box<dyn Error>> {
-            let reply =
-                self.step(Step::TakeChecked { epoch: self.epoch, delivery, history, force })?;
+            let (epoch, now_ms) = (self.epoch, next() * 1000);
+            let reply = self.step(Step::TakeChecked { epoch, delivery, history, force, now_ms })?;
             let restored = codec::decode(&codec::encode(&self.store, Vec::new())?)?;
             assert_eq!(self.store, restored);
             let StepReply::Taken(status) = reply else { panic!("unexpected reply") };
@@ -95,7 +99,7 @@ impl Site {
         }
     }
 
-    fn receive(&mut self, from: &mut Self) -> ImportStatus {
+    pub(super) fn receive(&mut self, from: &mut Self) -> ImportStatus {
         self.import(&from.export(), Flags::None).unwrap()
     }
 

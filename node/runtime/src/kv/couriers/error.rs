@@ -94,6 +94,11 @@ pub enum CourierError {
     },
     /// Another checkpoint was committed since the contents of this bundle were read.
     ConcurrentPack,
+    /// The bundle was authenticated with a former key of the remote cluster.
+    ReplacedKey {
+        /// The courier.
+        name: String,
+    },
 }
 
 impl CourierError {
@@ -109,78 +114,78 @@ impl CourierError {
         self.message().hint
     }
 
-    /// Returns the description of the error, with a hint for fixing it. A courier is this cluster's
-    /// state for exchanging bundles (data files) with one remote cluster. In the hints, "there" is
+    /// Returns the description of the error, with a hint for fixing it. In the hints, "there" is
     /// the remote cluster, and a "reset" replaces the keys imported from it.
     fn message(&self) -> ErrorMessage {
-        match self {
+        let (detail, hint) = match self {
             Self::NoSuchCourier { name } => {
-                ErrorMessage::new(format!("courier `{name}` does not exist"), "add it first")
+                (format!("courier `{name}` does not exist"), "add it first")
             }
-            Self::Invalid { why } => ErrorMessage::new(why, "correct the input"),
-            Self::OtherTerms { name } => ErrorMessage::new(
+            Self::Invalid { why } => (why.clone(), "correct the input"),
+            Self::OtherTerms { name } => (
                 format!("courier `{name}` already exists with a different policy"),
                 "add it with `replace`",
             ),
-            Self::KeyInUse { name } => ErrorMessage::new(
-                format!("courier `{name}` already uses this key"),
-                "give each cluster its own key",
-            ),
-            Self::OpenRequests { name, open } => ErrorMessage::new(
-                format!("courier `{name}` has open requests ({open})"),
-                "exchange bundles first",
-            ),
-            Self::OneWay => ErrorMessage::new(
-                "this courier is one-way and cannot carry requests",
+            Self::KeyInUse { name } => {
+                (format!("courier `{name}` already uses this key"), "give each cluster its own key")
+            }
+            Self::OpenRequests { name, open } => {
+                (format!("courier `{name}` has open requests ({open})"), "exchange bundles first")
+            }
+            Self::OneWay => (
+                "this courier is one-way and cannot carry requests".to_owned(),
                 "write in the remote cluster instead",
             ),
-            Self::UnknownSender { key } => ErrorMessage::new(
+            Self::UnknownSender { key } => (
                 format!("no courier has the key {key}"),
-                "add one if you trust its owner",
+                "if you trust its owner, add a courier or replace a courier's key",
             ),
-            Self::OtherWay { name } => ErrorMessage::new(
+            Self::OtherWay { name } => (
                 format!("courier `{name}` is one-way on one side only"),
                 "use the same setting in both clusters",
             ),
-            Self::OtherOrigin { name } => ErrorMessage::new(
-                format!("`{name}` was recovered or restored, or its courier was set up again"),
+            Self::OtherOrigin { name } => (
+                format!("`{name}` changed its prefixes or courier, or was recovered or restored"),
                 "if that is expected, import the bundle with a reset",
             ),
-            Self::OldOrigin { name } => ErrorMessage::new(
-                format!("the bundle predates the last reset of `{name}`"),
-                "delete it",
-            ),
-            Self::Gap { name, since, held } => ErrorMessage::new(
+            Self::OldOrigin { name } => {
+                (format!("the bundle predates the last reset of `{name}`"), "delete it")
+            }
+            Self::Gap { name, since, held } => (
                 format!(
                     "the bundle starts after revision {since}, but this cluster has imported \
                      `{name}` only up to revision {held}"
                 ),
                 "export a full bundle there",
             ),
-            Self::Interrupted => ErrorMessage::new(
-                "another import for this courier has started meanwhile",
+            Self::Interrupted => (
+                "another import for this courier has started meanwhile".to_owned(),
                 "import this bundle again",
             ),
-            Self::Limit { limit, needed } => ErrorMessage::new(
-                format!("{needed} exceeds {} = {}", limit.name(), limit.max()),
-                limit.hint(),
-            ),
-            Self::Forked { name } => ErrorMessage::new(
+            Self::Limit { limit, needed } => {
+                (format!("{needed} exceeds {} = {}", limit.name(), limit.max()), limit.hint())
+            }
+            Self::Forked { name } => (
                 format!("the history of `{name}` has forked: it was rolled back to an older copy"),
                 "export a full bundle there, and import it with a reset",
             ),
-            Self::MaybeOlder { name } => ErrorMessage::new(
+            Self::MaybeOlder { name } => (
                 format!(
                     "the bundle and the imported keys come from different histories of \
                      `{name}`, and the bundle may be older"
                 ),
                 "delete it, export a new one there, and force a reset only if that is rejected too",
             ),
-            Self::ConcurrentPack => ErrorMessage::new(
-                "another bundle for this courier was exported concurrently",
+            Self::ConcurrentPack => (
+                "another bundle for this courier was exported concurrently".to_owned(),
                 "retry the export",
             ),
-        }
+            Self::ReplacedKey { name } => (
+                format!("the bundle was made with a replaced key of `{name}`, and may be forged"),
+                "delete it, and export a new bundle there with the new key",
+            ),
+        };
+        ErrorMessage::new(detail, hint)
     }
 }
 

@@ -8,6 +8,7 @@ use super::limits::{CHUNK_BYTES, Limit};
 use super::{Courier, Couriers, Payload, Step};
 use crate::collections::table::{Listing, Table, TableView, encoded_size};
 use holm_raft_core::bug;
+use holm_transport::PublicKey;
 use serde::Serialize;
 use std::borrow::{Borrow, Cow};
 use std::iter;
@@ -29,6 +30,7 @@ pub struct Contents<K, V, Q, A> {
     chunk_bytes: usize,
     /// `None` unless [`checkpoint`](Self::checkpoint) was called.
     history: Option<History>,
+    sender: Option<PublicKey>,
 }
 
 /// The frozen keys from which a bundle is exported.
@@ -62,7 +64,8 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
     ) -> Result<Contents<K, V, Q, A>, CourierError> {
         let courier = self.get(name)?.clone();
         let base = courier.base_revision(epoch);
-        Ok(Contents { base, courier, source, epoch, chunk_bytes: CHUNK_BYTES, history: None })
+        let chunk_bytes = CHUNK_BYTES;
+        Ok(Contents { base, courier, source, epoch, chunk_bytes, history: None, sender: None })
     }
 }
 
@@ -81,6 +84,13 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
         Self { chunk_bytes: bytes.min(CHUNK_BYTES), ..self }
     }
 
+    /// States the public key with which the bundle will be authenticated. The
+    /// [checkpoint](Self::checkpoint) records the key for [`Summary::own_key`](super::Summary).
+    #[must_use]
+    pub fn with_sender(self, key: PublicKey) -> Self {
+        Self { sender: Some(key), ..self }
+    }
+
     /// Adds a checkpoint to the bundle: a sequence number with the random `id`, which comes from
     /// `Node::random`. Checkpoints let both clusters detect if this cluster is later rolled back to
     /// an older copy of its data.
@@ -94,7 +104,7 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
         let checkpoint = lineage.next(id);
         lineage.append(checkpoint).expect("the checkpoint is the next in sequence");
         self.history = Some(lineage.history(&self.courier.policy));
-        Step::Checkpoint { to: self.courier.policy.key, checkpoint }
+        Step::Checkpoint { to: self.courier.policy.key, checkpoint, from: self.sender }
     }
 
     /// Returns a lazy iterator over the bundle's chunks. This method scans all exported keys, so
@@ -211,12 +221,7 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
 
     /// Returns all keys under the exported prefixes in key order, except keys with a TTL.
     fn all_keys(&self) -> impl Iterator<Item = (&str, u64, Cow<'_, V>)> {
-        let mut prefixes: Vec<&str> =
-            self.courier.policy.gives.iter().map(String::as_str).collect();
-        prefixes.sort_unstable();
-        // Drop each prefix that a shorter prefix covers, so that no key is listed twice.
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
-        let rows = prefixes.into_iter().flat_map(|prefix| {
+        let rows = self.courier.policy.exported_prefixes().into_iter().flat_map(|prefix| {
             let rows = self.table().rows(Included(prefix));
             rows.take_while(move |(key, ..)| key.starts_with(prefix))
         });

@@ -5,6 +5,7 @@
 //! The progress of an import is part of the replicated state. Therefore any chunk may be proposed
 //! twice, and an interrupted import can resume through any member.
 
+use super::activity::ImportRecord;
 use super::chunk::{Chunk, Delivery, KeyChange, Manifest, NewOrigin, Origin, Receipt};
 use super::error::CourierError;
 use super::history::{Ancestry, Basis, Chain, History, RemoteVersion};
@@ -17,6 +18,7 @@ use crate::collections::table::{Table, encoded_size};
 use holm_raft_core::bug;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
+use std::cmp::Ordering;
 use std::ops::Bound::{self, Excluded, Unbounded};
 
 /// The progress of a bundle's import, and the changes that the import has made so far.
@@ -67,14 +69,20 @@ pub(super) struct Verification {
     pub(super) on_difference: Option<Result<(), CourierError>>,
     /// Whether the switch is a reset within the same origin.
     pub(super) is_fork: bool,
+    /// The record of the bundle, which is kept if the bundle is new or causes a reset.
+    record: ImportRecord,
+    /// Whether the bundle is newer than all imported bundles.
+    is_new: bool,
 }
 
 /// The interface to the state machine that owns the couriers.
-pub(super) struct Host<'a, V, Q, A> {
+pub(crate) struct Host<'a, V, Q, A> {
     /// The current revision of the state machine's own keys.
-    pub(super) revision: u64,
-    pub(super) is_equal: fn(&V, &V) -> bool,
-    pub(super) serve: &'a mut dyn FnMut(&Policy, Q, Basis) -> Result<A, A>,
+    pub(crate) revision: u64,
+    pub(crate) is_equal: fn(&V, &V) -> bool,
+    /// Copies a request without its values. If `None`, answered requests are not kept.
+    pub(crate) outline: Option<fn(&Q) -> Q>,
+    pub(crate) serve: &'a mut dyn FnMut(&Policy, Q, Basis) -> Result<A, A>,
 }
 
 impl Verification {
@@ -102,10 +110,9 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         mut host: Host<V, Q, A>,
     ) -> Result<ImportStatus, CourierError> {
         let Delivery { from, bundle, number, new_origin, piece: chunk } = delivery;
-        let name = self.name_for_key(from)?;
+        let name = self.name_for_sender(from)?;
         let courier = self.by_name.get_mut(&name).expect("the name was just looked up");
-        // `from` is the sender's public key, `bundle` the bundle's id, and `number` the chunk's
-        // position. `progress` is the status of an earlier import of the same bundle, if any.
+        // The status of an earlier import of the same bundle, if any.
         let progress = courier.import.as_ref().filter(|import| import.bundle == bundle);
         let progress = progress.map(|import| import.status.clone());
         if let Chunk::Begin(manifest) = &chunk {
@@ -113,15 +120,16 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                 IncomingBundle { name: &name, manifest, new_origin, checks: checks.as_ref() };
             let admission = courier.admit(&incoming)?;
             // Start a new import, unless this bundle is partly imported and can resume.
-            // `status.next` is the number of the next chunk needed, or `None` once an import is
-            // complete.
             if progress.as_ref().is_none_or(|status| status.next.is_none()) {
-                return Ok(courier.begin_import(
-                    &incoming,
-                    admission,
-                    bundle,
-                    (epoch, host.revision),
-                ));
+                let before = (courier.activity.last_import.clone(), courier.imported.packed_at_ms);
+                let status =
+                    courier.begin_import(&incoming, admission, bundle, (epoch, host.revision));
+                // A new bundle without new data is complete after its manifest.
+                let after = (courier.activity.last_import.clone(), courier.imported.packed_at_ms);
+                if status.next.is_none() && before != after {
+                    self.event.set_imported(&status, manifest.revision);
+                }
+                return Ok(status);
             }
         }
         let mut import = match progress {
@@ -136,6 +144,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             _ => return Err(CourierError::Interrupted),
         };
         import.status.next = Some(number + 1);
+        let revision = import.manifest.revision;
         match (chunk, import.is_switched) {
             (Chunk::Keys(keys), false) => courier.stage(keys, &mut import, host.is_equal)?,
             (Chunk::Switch, false) => {
@@ -143,19 +152,26 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                 // replaces them.
                 self.changes += 1;
                 courier.switch(&mut import, self.changes)?;
-                // Record what the bundle acknowledges of this cluster's exports.
                 courier.confirm(epoch, &import.manifest);
+                if import.status.reset {
+                    self.event.set(&name, format_args!("reset to the keys of revision {revision}"));
+                }
             }
             (Chunk::Answers(replies), true) => {
                 // Replies count only if the bundle acknowledges this cluster's current history.
                 if courier.receipt(epoch, &import.manifest).is_some() {
-                    import.status.answers += courier.store_replies(replies);
+                    import.status.answers += courier.store_replies(replies, host.outline);
                 }
             }
             (Chunk::Requests(requests), true) if !courier.policy.one_way => {
                 courier.serve(requests, epoch, &mut self.served, &mut host, &mut import.status)?;
             }
-            (Chunk::End, true) => import.status.next = None,
+            (Chunk::End, true) => {
+                import.status.next = None;
+                if courier.has_news(&import.status) {
+                    self.event.set_imported(&import.status, revision);
+                }
+            }
             _ => return Err(CourierError::malformed("a piece out of place")),
         }
         Ok(courier.import.insert(import).status.clone())
@@ -207,6 +223,9 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         if staged.is_none() && !has_requests && !has_replies {
             // Record the bundle's checkpoints, unless they were imported already (`Ancestor`).
             let verification = verification.filter(|checks| checks.ancestry != Ancestry::Ancestor);
+            if let Some(checks) = verification.as_ref().filter(|checks| checks.is_new) {
+                self.activity.last_import = Some(checks.record.clone());
+            }
             if let Some(history) = verification.and_then(|checks| checks.history) {
                 self.lineage.record_import(&history.checkpoints);
                 // The last imported checkpoint has just changed. Another import that is still
@@ -222,6 +241,13 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         let status = ImportStatus { name, next: Some(1), ..ImportStatus::default() };
         let import = Import { bundle, manifest, staged, is_switched: false, status };
         self.import.insert(import).status.clone()
+    }
+
+    /// Returns whether a completed import was more than a repetition.
+    fn has_news(&self, status: &ImportStatus) -> bool {
+        status.reset
+            || status.keys + status.requests + status.refused + status.answers > 0
+            || self.verification.as_ref().is_none_or(|checks| checks.is_new)
     }
 
     /// Detects that this cluster was rolled back to an older copy of its data. The bundle's receipt
@@ -332,6 +358,12 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             self.base = self.base.filter(|_| self.policy.one_way);
             self.unconfirmed_replies = Queue::default();
         }
+        match &self.verification {
+            Some(checks) if !checks.is_new && !import.status.reset => {}
+            checks => {
+                self.activity.last_import = checks.as_ref().map(|checks| checks.record.clone())
+            }
+        }
         match self.verification.as_ref().and_then(|checks| checks.history.as_ref()) {
             Some(history) => self.lineage.record_import(&history.checkpoints),
             None if import.status.reset => {
@@ -370,12 +402,21 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 
     /// Stores the remote cluster's replies to this cluster's unanswered requests, in order, and
     /// evicts the oldest replies beyond the limits. Returns the number of requests completed.
-    fn store_replies(&mut self, replies: Vec<(u64, Option<A>)>) -> u64 {
+    fn store_replies(
+        &mut self,
+        replies: Vec<(u64, Option<A>)>,
+        outline: Option<fn(&Q) -> Q>,
+    ) -> u64 {
         let completed_before = self.open_requests.dropped();
+        // An import without verification must have the same effect as in Holm 0.1.1.
+        let outline = outline.filter(|_| self.verification.is_some());
         for (number, reply) in replies {
             // Accept only the reply to the oldest open request, whose number follows `dropped`.
             // Duplicates and replies to requests that were never made are skipped.
             if number == self.open_requests.dropped() + 1 && self.open_requests.len() > 0 {
+                if let Some((outline, (_, request))) = outline.zip(self.open_requests.get(number)) {
+                    self.activity.push_outline(number, outline(request));
+                }
                 self.open_requests.drop_through(number);
                 self.lineage.requests.remove(&number);
                 self.replies.push(reply);
@@ -453,6 +494,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 pub(super) struct ImportChecks {
     pub(super) history: Option<History>,
     pub(super) force: bool,
+    pub(super) now_ms: u64,
 }
 
 /// The effect of an admitted bundle on the imported keys.
@@ -613,12 +655,26 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         // comes from a fork, caused by a rollback.
         let is_fork =
             admission == Admission::Replaces && self.imported.origin == Some(manifest.origin);
+        let mut record = ImportRecord::new(manifest, bundle.checks?.now_ms);
+        let is_new = admission == Admission::Replaces
+            || match manifest.revision.cmp(&self.imported.keys.revision()) {
+                Ordering::Equal if ancestry == Ancestry::Unknown => {
+                    match &self.activity.last_import {
+                        Some(last) => record.follows(last),
+                        None => manifest.packed_at_ms > self.imported.packed_at_ms,
+                    }
+                }
+                Ordering::Equal => ancestry == Ancestry::Descendant,
+                order => order.is_gt(),
+            };
         Some(Verification {
             history,
             ancestry,
             remote_version: remote_view,
             on_difference,
             is_fork,
+            record,
+            is_new,
         })
     }
 }

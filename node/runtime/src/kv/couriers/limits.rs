@@ -12,6 +12,13 @@ pub const CHUNK_BYTES_MAX: usize = ITEM_BYTES_MAX + 1024;
 const ITEM_BYTES_MAX: usize = 2 << 20;
 /// The number of replies to its own requests that a cluster keeps per courier.
 pub(super) const REPLIES_KEPT: u64 = 100_000;
+/// The total size of the answered requests, without their values, that a courier keeps.
+pub(super) const OUTLINE_BYTES_KEPT: u64 = 16 << 20;
+/// The number of the remote cluster's former public keys that a courier keeps.
+pub(super) const REPLACED_KEYS_KEPT: usize = 64;
+/// The time by which a bundle's export time may lie in the future before the sender's clock counts
+/// as wrong, in milliseconds.
+pub const CLOCK_SKEW_MS_MAX: u64 = 300_000;
 /// The number of ids of served requests that a cluster keeps.
 pub(super) const REQUEST_IDS_KEPT: u64 = 100_000;
 /// The number of checkpoints that a courier keeps for each of the two clusters.

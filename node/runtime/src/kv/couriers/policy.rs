@@ -48,6 +48,16 @@ impl Policy {
         self.accepts.iter().any(|prefix| key.starts_with(prefix))
     }
 
+    /// Returns the exported prefixes in order, without those that another prefix covers. Two
+    /// policies export the same keys exactly if the results are equal.
+    #[must_use]
+    pub fn exported_prefixes(&self) -> Vec<&str> {
+        let mut prefixes: Vec<&str> = self.gives.iter().map(String::as_str).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
+        prefixes
+    }
+
     /// Validates the policy and the courier's `name`. `gives` lists the key prefixes that are
     /// exported to the remote cluster, and `accepts` lists those that the remote cluster may
     /// change.

@@ -40,6 +40,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         imported_bytes(&self.imported, sum).max(staged_bytes)
             + queue_bytes(&self.open_requests, sum)
             + queue_bytes(&self.replies, sum)
+            + queue_bytes(&self.activity.outlines, sum)
             + queue_bytes(&self.unconfirmed_replies, sum)
     }
 }

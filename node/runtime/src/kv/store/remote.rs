@@ -9,6 +9,7 @@ use super::{Change, Changed, Key, Put, Reply, Store, Versioned};
 use crate::kv::couriers::error::CourierError;
 use crate::kv::couriers::export::{Contents, Source};
 use crate::kv::couriers::history::Basis;
+use crate::kv::couriers::import::Host;
 use crate::kv::couriers::policy::Policy;
 use crate::kv::couriers::{self, Couriers, StepReply, chunk};
 use bytes::Bytes;
@@ -100,6 +101,31 @@ impl RemoteReply {
 }
 
 impl Request {
+    /// Returns the keys that the request writes, and the keys that it removes.
+    #[must_use]
+    pub fn keys(&self) -> (Vec<&str>, Vec<&str>) {
+        match self {
+            Self::Write(Write { key, value: Some(_), .. }) => (vec![key], Vec::new()),
+            Self::Write(Write { key, value: None, .. }) => (Vec::new(), vec![key]),
+            Self::Change(Change { put, delete, .. }) => (
+                put.keys().map(String::as_str).collect(),
+                delete.iter().map(String::as_str).collect(),
+            ),
+        }
+    }
+
+    /// Returns a copy of the request in which all values are empty.
+    fn outline(&self) -> Self {
+        let mut outline = self.clone();
+        match &mut outline {
+            Self::Write(write) => write.value.iter_mut().for_each(|value| *value = Bytes::new()),
+            Self::Change(change) => {
+                change.put.values_mut().for_each(|put| put.value = Bytes::new())
+            }
+        }
+        outline
+    }
+
     /// Returns the first key of a remote cluster's request that `policy` forbids. The request may
     /// write or delete only keys that the policy `accepts`. Its expected revisions may also refer
     /// to keys that the policy exports (`gives`).
@@ -145,10 +171,14 @@ impl Store {
     ) -> Result<StepReply, CourierError> {
         // Move the couriers out temporarily, so that the closure can borrow the store mutably.
         let mut couriers = std::mem::take(&mut self.couriers);
-        let result = couriers.apply_checked(step, self.revision(), |policy, request, basis| {
+        let revision = self.revision();
+        let serve = &mut |policy: &Policy, request, basis| {
             let reply = self.serve(policy, request, basis, index.0);
             if reply.took_effect() { Ok(reply) } else { Err(reply) }
-        });
+        };
+        let host =
+            Host { revision, is_equal: Versioned::eq, outline: Some(Request::outline), serve };
+        let result = couriers.apply_with_host(step, host);
         self.couriers = couriers;
         self.courier_bytes = self.couriers.bytes();
         result

@@ -122,6 +122,11 @@ impl SharedState {
         before > 0 && self.read().position.index.0 < before
     }
 
+    /// Returns whether this member may have applied the entry at `index` before it restarted.
+    pub(crate) fn may_have_applied(&self, index: Index) -> bool {
+        index.0 <= self.applied_before_restart.load(Ordering::Relaxed)
+    }
+
     /// Sets the URL of this member's web page, which is advertised to the other members.
     pub fn set_page_url(&self, url: String) {
         // The URL never changes while the process runs, so later calls are ignored.

@@ -1,36 +1,47 @@
 //! `holm courier import`: decrypts the bundles in a directory and sends their chunks to a member. A
 //! rejected bundle does not prevent the import of the others.
 
-use super::{CourierList, KeyArgs, format_age, format_prefixes, pluralize, postcard_request};
-use crate::server::cli::client::{NOT_HOLM_ERROR, check_status, fetch_json};
-use crate::server::cli::{ClientArgs, Failure, print};
+use super::leftovers::{Cause, Context, Leftover, Verdict};
+use super::requests::report_refusals;
+use super::{
+    KeyArgs, fetch_couriers, format_age, format_prefixes, format_time_ahead, pluralize,
+    postcard_request,
+};
+use crate::server::cli::client::{NOT_HOLM_ERROR, check_status};
+use crate::server::cli::{ClientArgs, Failure, print, print_error};
 use crate::server::client::ClientRequest;
 use crate::server::http::couriers::bundles::ImportChecks;
-use crate::server::http::couriers::{FORK, MAYBE_OLDER, OLD_BUNDLE, OTHER_ORIGIN};
+use crate::server::http::couriers::{
+    FORK, MAYBE_OLDER, OLD_BUNDLE, OTHER_ORIGIN, REPLACED_KEY, now_ms,
+};
 use crate::server::progress::Spinner;
 use crate::server::setup::parent_directory;
 use axum::http::StatusCode;
 use holm_runtime::courier::{
-    Bundle, BundleError, BundleErrorKind, Directory, History, ImportStatus, Manifest, Medium,
-    NewOrigin, find,
+    Bundle, BundleError, Directory, DirectoryTree, History, ImportStatus, Label, Manifest, Medium,
+    NewOrigin, Summary, find, printable_name,
 };
 use holm_runtime::store::remote::Delivery;
-use holm_transport::KeyPair;
+use holm_transport::{KeyPair, PublicKey};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+/// The number of levels of subdirectories that are searched for bundles.
+const DIRECTORY_DEPTH_MAX: usize = 4;
+
 #[derive(clap::Args)]
 pub(in crate::server::cli) struct ImportArgs {
-    /// A directory containing .bundle files, or a single bundle file
+    /// A directory, which is searched 4 levels deep for bundles of any name, or a single file
     path: PathBuf,
-    /// Accept that the remote cluster was recovered, restored, rolled back or re-created
+    /// Accept that the remote cluster has changed its --gives, or was recovered, restored, rolled
+    /// back or re-created
     #[arg(long)]
     reset: bool,
     /// Reset to this single file even if it appears older than the keys already imported
     #[arg(long, requires = "reset")]
     force: bool,
-    /// Delete each bundle after importing it
+    /// Delete each imported bundle, and the remains of bundles that newer ones made obsolete
     #[arg(long)]
     delete: bool,
     #[command(flatten)]
@@ -40,8 +51,8 @@ pub(in crate::server::cli) struct ImportArgs {
 /// The reason why a bundle was not imported.
 enum ImportError {
     Invalid(BundleError),
-    /// A member rejected the bundle. Holds the `error` field of the response and the full message.
-    Rejected(String, String),
+    /// A member rejected the bundle. Holds the body of the response and the full message.
+    Rejected(Value, String),
     /// No member responded, so the remaining bundles can't be imported either.
     NoResponse(String),
 }
@@ -57,14 +68,23 @@ struct Importer<'a> {
     client_args: &'a ClientArgs,
     args: &'a ImportArgs,
     key_pair: KeyPair,
-    directory: Directory,
-    /// The couriers with at least one imported bundle. The value is a summary line to print at the
-    /// end if none of the courier's bundles contained new data.
-    couriers: BTreeMap<String, Option<String>>,
+    directory: DirectoryTree,
+    /// The labels of the imported bundles.
+    imported: BTreeSet<Label>,
+    /// The couriers with at least one imported bundle, by name.
+    couriers: BTreeMap<String, Progress>,
+    leftovers: Vec<Leftover>,
+    /// The prefixes that each sender exports under a new origin that was rejected.
+    new_prefixes: BTreeMap<PublicKey, Vec<String>>,
     errors: Vec<String>,
-    /// Messages about bundles that are addressed to another cluster or predate a reset. They count
-    /// as errors only if no bundle was imported.
-    skipped: Vec<String>,
+}
+
+/// What one run has imported from one remote cluster.
+struct Progress {
+    /// The summary to print at the end, if no bundle had new data.
+    deferred_summary: Option<String>,
+    /// The number of new responses.
+    responses: u64,
 }
 
 /// Imports all bundles (files exported by air-gapped remote clusters) at the given path.
@@ -81,26 +101,35 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ImportArgs) -> Result<(
     let directory = bundle_directory(&args.path);
     let (mut bundles, invalid_files) = find_bundles(&directory, &args.path)?;
     let key_pair = args.key.read()?;
+    let is_empty = bundles.is_empty() && invalid_files.is_empty();
     // Skip this cluster's own bundles, which remain on a USB stick that travels in both directions.
     // A file that the user named explicitly is never skipped.
-    bundles.retain(|bundle| bundle.label().from != key_pair.public() || !args.path.is_dir());
-    let errors = invalid_files.iter().map(ToString::to_string).collect();
-    let (couriers, skipped) = (BTreeMap::new(), Vec::new());
+    let is_own = |label: &Label| label.from == key_pair.public() && args.path.is_dir();
+    bundles.retain(|bundle| !is_own(bundle.label()));
+    let leftovers = invalid_files
+        .iter()
+        .filter(|error| !error.label.as_deref().is_some_and(is_own))
+        .map(|error| {
+            Leftover::new(vec![error.file.clone()], error.label.as_deref().copied(), error)
+        })
+        .collect();
     let mut importer = Importer {
         client_args,
         args,
         key_pair,
         directory: directory.clone(),
-        couriers,
-        errors,
-        skipped,
+        imported: BTreeSet::new(),
+        couriers: BTreeMap::new(),
+        leftovers,
+        new_prefixes: BTreeMap::new(),
+        errors: Vec::new(),
     };
     // The rejected bundles to import again as a reset, by the sender's public key.
     let mut to_reset = BTreeMap::<_, Vec<_>>::new();
     for bundle in &bundles {
         // First pass: `Refuse` rejects a bundle whose sender has a new history.
         match importer.import(bundle, NewOrigin::Refuse).await {
-            Err(ImportError::Rejected(kind, _)) if args.allows_reset(&kind) => {
+            Err(ImportError::Rejected(body, _)) if args.allows_reset(&body["error"]) => {
                 to_reset.entry(bundle.label().from).or_default().push(bundle);
             }
             result => importer.record_result(bundle, result)?,
@@ -109,8 +138,15 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ImportArgs) -> Result<(
     for bundles in to_reset.values() {
         importer.reset(bundles).await?;
     }
-    importer.warn_if_rolled_back().await;
-    importer.finish()
+    // The imports have already succeeded, so a failure of this read must not fail the command.
+    let couriers =
+        if is_empty { Vec::new() } else { fetch_couriers(client_args).await.unwrap_or_default() };
+    importer.report_couriers(&couriers).await?;
+    importer.handle_leftovers(&couriers)?;
+    if importer.imported.is_empty() && importer.errors.is_empty() {
+        print(format!("no bundle for this cluster in {}\n", args.path.display()).as_bytes())?;
+    }
+    report_errors(importer.errors)
 }
 
 impl ImportArgs {
@@ -118,28 +154,33 @@ impl ImportArgs {
     /// retried as a reset, which replaces the keys imported from its sender. `--reset` covers a
     /// sender with a new or rolled-back history. `--force` covers a bundle that may be older than
     /// the imported keys.
-    fn allows_reset(&self, kind: &str) -> bool {
+    fn allows_reset(&self, kind: &Value) -> bool {
+        let kind = kind.as_str().unwrap_or_default();
         self.reset && [OTHER_ORIGIN, FORK].contains(&kind)
             || self.force && [MAYBE_OLDER, OLD_BUNDLE].contains(&kind)
     }
 }
 
-/// Returns `path` if it is a directory, and its parent directory otherwise.
-pub(super) fn bundle_directory(path: &Path) -> Directory {
-    Directory(if path.is_dir() { path } else { parent_directory(path) }.to_owned())
+/// Returns the tree below `path` if `path` is a directory, and its parent directory otherwise.
+pub(super) fn bundle_directory(path: &Path) -> DirectoryTree {
+    if path.is_dir() {
+        DirectoryTree::new(path.to_owned(), DIRECTORY_DEPTH_MAX)
+    } else {
+        DirectoryTree::new(parent_directory(path).to_owned(), 0)
+    }
 }
 
 /// If `path` is a directory, returns all its bundles and an error for each invalid file. Otherwise
 /// returns the bundle that the file belongs to.
 pub(super) fn find_bundles<'a>(
-    directory: &'a Directory,
+    directory: &'a DirectoryTree,
     path: &Path,
 ) -> Result<(Vec<Bundle<'a>>, Vec<BundleError>), Failure> {
     let read_error = |error| format!("{} cannot be read: {error}; is it mounted?", path.display());
     if path.metadata().map_err(read_error)?.is_dir() {
         return Ok(find(directory).map_err(read_error)?);
     }
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let name = Directory::name_of(path.file_name().unwrap_or_default());
     Ok((vec![Bundle::with_file(directory, &name)?], Vec::new()))
 }
 
@@ -147,7 +188,7 @@ pub(super) fn find_bundles<'a>(
 /// failure. Succeeds if there are no errors.
 pub(super) fn report_errors(mut errors: Vec<String>) -> Result<(), Failure> {
     let last = errors.pop();
-    errors.iter().for_each(|error| eprintln!("holm: {error}"));
+    errors.iter().for_each(|error| print_error(error));
     last.map_or(Ok(()), |last| Err(last.into()))
 }
 
@@ -160,7 +201,7 @@ impl Importer<'_> {
         bundle: &Bundle<'_>,
         on_new_origin: NewOrigin,
     ) -> Result<ImportStatus, ImportError> {
-        let _progress = Spinner::indefinite(format!("importing {}", bundle.name().escape_debug()));
+        let _progress = Spinner::indefinite(format!("importing {}", printable_name(bundle.name())));
         bundle
             .import_checked(&self.key_pair, on_new_origin, |chunk, history| {
                 self.send_chunk(chunk, history)
@@ -199,9 +240,7 @@ impl Importer<'_> {
             None => send(plain_request).await?,
         };
         let body = response.json::<Value>().unwrap_or_default();
-        let field = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
-        let response =
-            check_status(response).map_err(|text| ImportError::Rejected(field("error"), text))?;
+        let response = check_status(response).map_err(|text| ImportError::Rejected(body, text))?;
         response.json().ok_or_else(|| ImportError::NoResponse(NOT_HOLM_ERROR.to_owned()))
     }
 
@@ -211,10 +250,11 @@ impl Importer<'_> {
     async fn reset(&mut self, bundles: &[&Bundle<'_>]) -> Result<(), Failure> {
         let origins = bundles.iter().map(|bundle| Ok(bundle.manifest(&self.key_pair)?.origin));
         if origins.collect::<Result<BTreeSet<_>, BundleError>>()?.len() > 1 {
-            let names: Vec<_> = bundles.iter().map(|bundle| bundle.name()).collect();
+            let names: Vec<_> =
+                bundles.iter().map(|bundle| printable_name(bundle.name())).collect();
             let hint = "specify the most recently exported file: `holm inspect bundle` shows the \
                         export time";
-            self.errors.push(format!("{names:?} have different new origins; {hint}"));
+            self.errors.push(format!("{} have different new origins; {hint}", names.join(", ")));
             return Ok(());
         }
         for bundle in bundles {
@@ -224,91 +264,142 @@ impl Importer<'_> {
         Ok(())
     }
 
-    /// Records the outcome of one bundle as imported, skipped or failed. Aborts the command only if
-    /// no member responded or a successful import can't be reported.
+    /// Records the outcome of one bundle. Aborts the command only if no member responded or a
+    /// successful import can't be reported.
     fn record_result(
         &mut self,
         bundle: &Bundle,
         result: Result<ImportStatus, ImportError>,
     ) -> Result<(), Failure> {
-        let name = bundle.name().escape_debug();
-        let (is_skipped, reason) = match result {
-            Ok(summary) => return self.record_success(bundle, &summary),
+        let (name, label) = (printable_name(bundle.name()), *bundle.label());
+        let files: Vec<_> = bundle.copies().map(String::from).collect();
+        let leftover = match result {
+            Ok(status) => return self.record_success(bundle, &status, &files),
             Err(ImportError::NoResponse(reason)) => {
                 return Err(format!("{name}: {reason}; import it again to resume").into());
             }
-            Err(ImportError::Rejected(kind, text)) => {
-                // `OLD_BUNDLE`: the bundle predates a reset of the imported keys.
-                (kind == OLD_BUNDLE, format!("{name}: {text}"))
-            }
-            Err(ImportError::Invalid(error)) => {
-                // `ForAnother`: the bundle is addressed to another cluster.
-                (matches!(error.flaw, BundleErrorKind::ForAnother(_)), error.to_string())
+            Err(ImportError::Invalid(error)) => Leftover::new(files, Some(label), &error),
+            Err(ImportError::Rejected(body, text)) => {
+                if body["error"] == OTHER_ORIGIN {
+                    self.new_prefixes.insert(label.from, bundle.manifest(&self.key_pair)?.gives);
+                }
+                let cause = if body["error"] == OLD_BUNDLE || body["error"] == REPLACED_KEY {
+                    Cause::Superseded(body["courier"].as_str().unwrap_or_default().to_owned())
+                } else {
+                    Cause::Other
+                };
+                Leftover { files, label: Some(label), cause, message: format!("{name}: {text}") }
             }
         };
-        if is_skipped { &mut self.skipped } else { &mut self.errors }.push(reason);
+        self.leftovers.push(leftover);
         Ok(())
     }
 
     /// Prints the summary of an imported bundle, or defers the summary if the bundle had no new
-    /// data. Deletes the bundle's files if `--delete` is set.
-    fn record_success(&mut self, bundle: &Bundle, status: &ImportStatus) -> Result<(), Failure> {
-        let (name, line) =
-            (status.name.clone(), format_summary(status, &bundle.manifest(&self.key_pair)?));
-        // The bundle had new data if it was a reset, or if any key, request or response was
-        // processed.
+    /// data. Deletes the bundle's `files` if `--delete` is set.
+    fn record_success(
+        &mut self,
+        bundle: &Bundle,
+        status: &ImportStatus,
+        files: &[String],
+    ) -> Result<(), Failure> {
+        let line = format_summary(status, &bundle.manifest(&self.key_pair)?);
+        let progress = self.couriers.entry(status.name.clone());
+        let progress = progress
+            .or_insert_with(|| Progress { deferred_summary: Some(line.clone()), responses: 0 });
+        progress.responses += status.answers;
         if status.reset || status.keys + status.requests + status.refused + status.answers > 0 {
+            progress.deferred_summary = None;
             print(line.as_bytes())?;
-            // `None` discards any deferred summary for this sender.
-            self.couriers.insert(name, None);
-        } else {
-            self.couriers.entry(name).or_insert(Some(line));
         }
-        for file in bundle.files().filter(|_| self.args.delete) {
+        self.imported.insert(*bundle.label());
+        if self.args.delete {
+            self.delete(files);
+        }
+        Ok(())
+    }
+
+    /// Deletes `files`, and returns whether all of them are gone.
+    fn delete(&mut self, files: &[String]) -> bool {
+        let errors_before = self.errors.len();
+        for file in files {
             if let Err(error) = self.directory.remove(file) {
-                self.errors.push(format!("{file:?} was imported, but can't be deleted: {error}"));
+                let file = printable_name(file);
+                self.errors
+                    .push(format!("{file} is no longer needed, but can't be deleted: {error}"));
+            }
+        }
+        self.errors.len() == errors_before
+    }
+
+    /// Prints the deferred summaries, and for each sender the refused requests and any warnings.
+    async fn report_couriers(&self, couriers: &[Summary]) -> Result<(), Failure> {
+        let mut summaries = self.couriers.values().flat_map(|progress| &progress.deferred_summary);
+        summaries.try_for_each(|line| print(line.as_bytes()))?;
+        for courier in couriers {
+            let name = &courier.name;
+            let new_prefixes = self.new_prefixes.get(&courier.terms.key);
+            if let Some((new, old)) = new_prefixes.zip(courier.remote_gives.as_ref())
+                && new != old
+            {
+                let (new, old) = (format_prefixes(new), format_prefixes(old));
+                print_error(&format!(
+                    "{name} now gives {new} instead of {old}; a reset removes all other keys \
+                     imported from {name}"
+                ));
+            }
+            let Some(progress) = self.couriers.get(name) else { continue };
+            if progress.responses > 0 {
+                let after = courier.answered.saturating_sub(progress.responses);
+                if let Err(failure) = report_refusals(self.client_args, name, after).await {
+                    print_error(&format!("can't check for refused requests: {}", failure.message));
+                }
+            }
+            if let Some(ahead) = courier.packed_at_ms.and_then(format_time_ahead) {
+                print_error(&format!("the clock of {name} is {ahead} ahead of this machine's"));
+            }
+            if courier.rolled_back {
+                print_error(&format!(
+                    "the history of this cluster has forked: it was rolled back, and `{name}` \
+                     holds data that this cluster has lost; export a bundle, and import it there \
+                     with --reset"
+                ));
             }
         }
         Ok(())
     }
 
-    /// Prints a warning for each sender of an imported bundle that holds data which this cluster
-    /// has lost in a rollback. The cluster detects the rollback during the import, and sets
-    /// `rolled_back` in the status of that sender's courier (its file-based link).
-    async fn warn_if_rolled_back(&self) {
-        // `self.couriers` lists the senders from which a bundle was imported in this run.
-        if self.couriers.is_empty() {
-            return;
-        }
-        // The import has already succeeded, so a failure of this read must not fail the command.
-        let list =
-            fetch_json::<CourierList>(self.client_args, &ClientRequest::get("/v1/couriers")).await;
-        for courier in list.iter().flat_map(|list| &list.couriers) {
-            if courier.rolled_back && self.couriers.contains_key(&courier.name) {
-                eprintln!(
-                    "holm: the history of this cluster has forked: it was rolled back, and \
-                     `{}` holds data that this cluster has lost; export a bundle, and import \
-                     it there with --reset",
-                    courier.name
-                );
+    /// Deletes or mentions each file that was not imported, or records an error for the file.
+    fn handle_leftovers(&mut self, couriers: &[Summary]) -> Result<(), Failure> {
+        let (own_key, imported) = (self.key_pair.public(), &self.imported.clone());
+        let context = Context { own_key, couriers, imported, now_ms: now_ms() };
+        for leftover in std::mem::take(&mut self.leftovers) {
+            let message = context.explain(&leftover);
+            match context.judge(&leftover) {
+                // A file that the user named explicitly is not a leftover of another run.
+                _ if !self.args.path.is_dir() && imported.is_empty() => self.errors.push(message),
+                Verdict::Obsolete if self.args.delete => {
+                    if self.delete(&leftover.files) {
+                        let files = pluralize(leftover.files.len() as u64, "obsolete file");
+                        print(format!("deleted {files}: {}\n", leftover.name()).as_bytes())?;
+                    }
+                }
+                Verdict::Obsolete if matches!(leftover.cause, Cause::Corrupt(_)) => {
+                    let reason = "corrupt or incomplete, but obsolete; --delete removes it";
+                    print_error(&format!("skipped {}: {reason}", leftover.name()));
+                }
+                Verdict::Failed => self.errors.push(message),
+                Verdict::Skipped if imported.is_empty() => self.errors.push(message),
+                _ => print_error(&format!("skipped {message}")),
             }
         }
-    }
-
-    /// Prints the deferred summaries and the skipped bundles, and returns the command's result.
-    fn finish(mut self) -> Result<(), Failure> {
-        // `couriers` lists the senders from which a bundle was imported. If there are none, skipped
-        // bundles count as errors.
-        if self.couriers.is_empty() {
-            self.errors.append(&mut self.skipped);
-            if self.errors.is_empty() {
-                let path = self.args.path.display();
-                return print(format!("no bundle for this cluster in {path}\n").as_bytes());
-            }
+        if let Some(Summary { name, .. }) = context.courier(own_key).filter(|_| imported.is_empty())
+        {
+            let hint = "specify this cluster's own key with --key-file";
+            self.errors
+                .push(format!("the key file has the key of the remote cluster {name}; {hint}"));
         }
-        self.couriers.values().flatten().try_for_each(|line| print(line.as_bytes()))?;
-        self.skipped.iter().for_each(|reason| eprintln!("holm: skipped {reason}"));
-        report_errors(self.errors)
+        Ok(())
     }
 }
 

@@ -4,7 +4,7 @@
 use super::import::{bundle_directory, find_bundles, report_errors};
 use super::{KeyArgs, format_age, format_contents, format_prefixes, format_revisions, pluralize};
 use crate::server::cli::{Failure, print, table_cell};
-use holm_runtime::courier::{Bundle, Label};
+use holm_runtime::courier::{Bundle, Label, printable_name};
 use holm_runtime::store::remote::{Chunk, Request};
 use holm_transport::KeyPair;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ pub(in crate::server::cli) fn run(args: &BundleArgs) -> Result<(), Failure> {
     let (bundles, invalid_files) = find_bundles(&directory, &args.path)?;
     if bundles.is_empty() && invalid_files.is_empty() {
         let path = args.path.display();
-        return Err(format!("{path} contains no .bundle file; specify the file directly").into());
+        return Err(format!("{path} contains no bundle; check that the medium is mounted").into());
     }
     let key_pair = args.key.read_if_present()?;
     let failures =
@@ -56,7 +56,7 @@ fn print_bundle(
 ) -> Result<(), Failure> {
     let Label { from, to, packed_at_ms, since, revision, .. } = *bundle.label();
     let parts = pluralize(bundle.files().count() as u64, "part");
-    print(format!("{} ({parts})\n", bundle.name().escape_debug()).as_bytes())?;
+    print(format!("{} ({parts})\n", printable_name(bundle.name())).as_bytes())?;
     print_field("from", &from.to_string())?;
     print_field("to", &to.to_string())?;
     print_field(

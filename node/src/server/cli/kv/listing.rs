@@ -2,6 +2,7 @@
 
 use super::with_courier;
 use crate::server::cli::client::{consistency_query, fetch_json};
+use crate::server::cli::courier::explain_empty_listing;
 use crate::server::cli::{ClientArgs, Consistency, Failure, Output, print, table_cell};
 use crate::server::client::{ClientRequest, percent_encode};
 use crate::server::terminal::align_columns;
@@ -26,6 +27,9 @@ pub(super) async fn list(
         // Applying a page also advances the cursor.
         mirror.apply(page);
         if !more {
+            if let Some(name) = courier.filter(|_| mirror.keys().next().is_none()) {
+                explain_empty_listing(client_args, name, prefix).await;
+            }
             return print(format_changes(mirror.keys(), output)?.as_bytes());
         }
     }

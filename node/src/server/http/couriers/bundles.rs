@@ -2,7 +2,7 @@
 //! bundle (the data exchanged with an air-gapped cluster) in postcard encoding. The CLI encrypts
 //! and decrypts the bundle files, because members never hold the private key.
 
-use super::{propose_and_respond, read_epoch};
+use super::{now_ms, propose_and_respond, read_epoch};
 use crate::server::http::counters::unexpected_reply;
 use crate::server::http::input::{self, BodyInput, PathInput, Query, TTL_MS_MAX};
 use crate::server::http::{App, KEY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX, transactions};
@@ -21,6 +21,7 @@ use holm_runtime::state::codec;
 use holm_runtime::store::remote::{Chunk, Delivery, RemoteReply, Request};
 use holm_runtime::store::{Change, Key, Store, Versioned};
 use holm_runtime::{Error, Node, ProposeOptions};
+use holm_transport::PublicKey;
 use hyper::body::Frame;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,16 +44,20 @@ pub(in crate::server) struct ImportChecks {
 
 /// Handles `GET /v1/couriers/{name}/bundle`: streams the chunks of the next bundle (the export for
 /// an air-gapped remote cluster), each prefixed with its length as a little-endian `u32`. With
-/// `whole=true`, the bundle has all exported keys instead of only the changes.
+/// `whole=true`, the bundle has all exported keys instead of only the changes. `from` is the public
+/// key with which the client will authenticate the bundle.
 pub(in crate::server::http) async fn export(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
-    let query = Query::parse(query.as_deref(), &["whole", "timeout_ms"])?;
+    let query = Query::parse(query.as_deref(), &["whole", "from", "timeout_ms"])?;
     let (node, whole) = (app.node_with_timeout(query.timeout()?), query.flag("whole")?);
-    let contents = contents_with_checkpoint(&node, &name).await?;
+    let from = query.get("from").map(str::parse).transpose().map_err(|_| {
+        Problem::bad_request("from is not a public key", "use the output of `holm courier key`")
+    })?;
+    let contents = contents_with_checkpoint(&node, &name, from).await?;
     let contents = if whole { contents.full() } else { contents };
     let (sender, mut rest) = mpsc::channel(1);
     // Encode the chunks on a blocking thread, because `chunks` scans all exported keys. The task
@@ -78,6 +83,7 @@ pub(in crate::server::http) async fn export(
 async fn contents_with_checkpoint(
     node: &Node<Store>,
     name: &str,
+    from: Option<PublicKey>,
 ) -> Result<Contents<Key, Versioned, Request, RemoteReply>, Problem> {
     // The epoch identifies this cluster's history, and changes with each recovery or restore.
     let epoch = read_epoch(node).await?;
@@ -89,6 +95,9 @@ async fn contents_with_checkpoint(
     };
     for _ in 0..EXPORT_ATTEMPTS_MAX {
         let mut contents = read().await?;
+        if let Some(key) = from {
+            contents = contents.with_sender(key);
+        }
         // `checkpoint` adds the random id to `contents`, and returns the command that stores the id
         // in the replicated state. `node.courier` proposes that command.
         let command = contents.checkpoint(node.random());
@@ -100,7 +109,10 @@ async fn contents_with_checkpoint(
             // The checkpoint can't be committed: a member may be too old to support the command, or
             // the disk is full. Export without a checkpoint, as Holm 0.1.1 does. Read again,
             // because `contents` already includes the uncommitted checkpoint.
-            Err(Error::OldMember { .. } | Error::DiskFull) => return read().await,
+            Err(Error::OldMember { .. } | Error::DiskFull) => {
+                tracing::info!("courier {name}: exporting a bundle without a checkpoint");
+                return read().await;
+            }
             // For the client an export is a read, so even an unknown outcome is safe to retry.
             Err(error) => return Err(Problem::from_read_error(&error)),
         }
@@ -151,7 +163,8 @@ pub(in crate::server::http) async fn import(
     // `TakeChecked` is the command that imports the chunk. `history` holds the ids of the sender's
     // recent exports, by which a rollback is detected. `epoch` identifies this cluster's own
     // history, and `force` is the `--force` flag of `holm courier import`.
-    let command = Step::TakeChecked { epoch: read_epoch(&node).await?, delivery, history, force };
+    let epoch = read_epoch(&node).await?;
+    let command = Step::TakeChecked { epoch, delivery, history, force, now_ms: now_ms() };
     // Importing a chunk is idempotent, so an unknown outcome is reported like a failed read: the
     // client can simply retry.
     let applied = node.courier(&command, ProposeOptions::default()).await;

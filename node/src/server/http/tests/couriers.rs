@@ -58,6 +58,16 @@ pub(super) async fn special_statuses(stopped: &Dispatcher, path: &str, method: &
                 responses.push(send(side, method, &uri, terms(gives)).await);
             }
         }
+        ("GET", "/v1/couriers/{name}" | "/v1/couriers/{name}/requests") => {
+            responses.push(send(&local, method, &uri, "").await);
+        }
+        (_, "/v1/couriers/{name}/key") => {
+            let body = json!({ "key": PublicKey([8; 32]) }).to_string();
+            send(&local, "PUT", "/v1/couriers/third", body.clone()).await;
+            for side in [&local, &side().await, &leader_api().await, stopped] {
+                responses.push(send(side, method, &uri, body.clone()).await);
+            }
+        }
         ("DELETE", "/v1/couriers/{name}") => {
             responses.push(send(&local, method, &uri, "").await);
             responses.push(send(&local, method, &format!("{uri}?force=true"), "").await);
@@ -124,6 +134,10 @@ async fn remote_response_matches_direct_response() {
     }
     transfer_bundle(&plant, &harbour).await;
     transfer_bundle(&harbour, &plant).await;
+    let listed = send(&plant, "GET", &format!("{COURIER}/requests"), "").await.json();
+    let (refused, deleted) = (&listed["requests"][1], &listed["requests"][4]);
+    assert_eq!((&refused["outcome"], &deleted["outcome"]), (&json!("refused"), &json!("applied")));
+    assert_eq!(deleted["keys"], json!({ "put": [], "delete": ["in"] }));
     for (number, (method, uri, body)) in (1..).zip(writes) {
         let response =
             send(&plant, "GET", &format!("{COURIER}/requests/{number}"), "").await.json();
@@ -132,7 +146,8 @@ async fn remote_response_matches_direct_response() {
         if let Some(index) = body.get_mut("index") {
             *index = response["body"]["index"].as_u64().expect("an index").into();
         }
-        assert_eq!(response, json!({ "request": number, "status": remote.status, "body": body }));
+        assert_eq!((&response["status"], &response["body"]), (&json!(remote.status), &body));
+        assert_eq!(response, listed["requests"][number - 1]);
     }
     assert_eq!(send(&plant, "PUT", "/v1/kv/in?of=other&claim=k&token=1", "").await.status, 400);
 }
@@ -172,4 +187,68 @@ async fn import_rejects_oversized_key() {
         deliver(&side().await, 1, export_chunks(&harbour).await.remove(1)).await.status,
         400
     );
+}
+
+#[tokio::test]
+async fn request_pages_are_bounded_by_keys() {
+    let plant = side().await;
+    let keys: Vec<_> = (0..125).map(|number| format!("in{number}")).collect();
+    for _ in 0..9 {
+        send(&plant, "POST", "/v1/kv?of=other", json!({ "delete": keys }).to_string()).await;
+    }
+    for (after, count, more) in [(0, 8, true), (1, 8, false), (8, 1, false), (u64::MAX, 0, false)] {
+        let page =
+            send(&plant, "GET", &format!("{COURIER}/requests?after={after}"), "").await.json();
+        let requests = page["requests"].as_array().expect("requests");
+        assert_eq!((requests.len(), &page["more"]), (count, &json!(more)), "{after}");
+        assert!(requests.iter().all(|request| request["outcome"] == "pending"));
+    }
+}
+
+#[tokio::test]
+async fn missing_imported_key_names_cause() {
+    let (harbour, plant) = (side().await, side().await);
+    let detail = async |key: &str| {
+        let response = send(&plant, "GET", &format!("/v1/kv/{key}?of=other"), "").await;
+        assert_eq!((response.status, &response.json()["error"]), (404, &json!("no such key")));
+        response.json()["detail"].to_string()
+    };
+    assert!(detail("out").await.contains("no bundle from `other` has been imported yet"));
+    transfer_bundle(&harbour, &plant).await;
+    assert!(detail("out").await.contains("do not include `out`"));
+    assert!(detail("in").await.contains("`other` does not export `in`"));
+}
+
+#[tokio::test]
+async fn details_name_the_omitted_keys() {
+    let (harbour, plant) = (side().await, side().await);
+    send(&harbour, "PUT", "/v1/kv/out1", "").await;
+    transfer_bundle(&harbour, &plant).await;
+    for uri in ["/v1/kv/own1", "/v1/kv/own2?ttl_ms=600000", "/v1/kv/private?ttl_ms=600000"] {
+        send(&plant, "PUT", uri, "").await;
+    }
+    let policy = json!({ "key": PublicKey([8; 32]), "gives": ["own", "out", "none"] });
+    send(&plant, "PUT", "/v1/couriers/third", policy.to_string()).await;
+    let details = send(&plant, "GET", "/v1/couriers/third", "").await.json();
+    assert_eq!((&details["ttl_keys"], &details["first_ttl_key"]), (&json!(1), &json!("own2")));
+    let empty = json!([
+        { "prefix": "none", "imported_from": null },
+        { "prefix": "out", "imported_from": "other" },
+    ]);
+    assert_eq!(details["empty_prefixes"], empty);
+}
+
+#[tokio::test]
+async fn age_grows_if_sender_clock_is_ahead() {
+    let (harbour, plant) = (side().await, side().await);
+    let mut chunks = export_chunks(&harbour).await;
+    let Chunk::Begin(manifest) = &mut chunks[0] else { panic!("no manifest") };
+    manifest.packed_at_ms *= 2;
+    for (number, chunk) in (0..).zip(chunks) {
+        deliver(&plant, number, chunk).await;
+    }
+    let summary = serde_json::from_value(send(&plant, "GET", COURIER, "").await.json());
+    let summary: holm_runtime::courier::Summary = summary.expect("a summary");
+    let later_ms = summary.imported_at_ms.expect("imported") + 7_000;
+    assert_eq!(crate::server::http::couriers::imported_keys_age(&summary, later_ms), Some(7));
 }

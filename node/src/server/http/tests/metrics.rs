@@ -214,7 +214,7 @@ fn render_sample() -> String {
     let node_metrics = sample_metrics();
     let courier = json!({ "name": "plant", "terms": { "key": crate::PublicKey([7; 32]) },
         "held_keys": 3, "held_revision": 9, "packed_at_ms": 1, "given_revision": 0, "answered": 0,
-        "open_requests": 2, "unconfirmed_answers": 1 });
+        "open_requests": 2, "unconfirmed_answers": 1, "imported_at_ms": 2 });
     let couriers = [serde_json::from_value(courier).expect("a summary")];
     let (refused, corruptions) = (Gate::default().rejections(), [("log", 1)]);
     let store = json!({ "keys": 2, "bytes": 900, "limit_bytes": 1_024, "limit_node": 1 });

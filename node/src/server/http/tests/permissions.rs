@@ -113,6 +113,9 @@ const DECISIONS: &[(&str, &str)] = &[
     ("PUT /v1/claims/{key}", "waW"),
     ("DELETE /v1/claims/{key}", "waW"),
     ("GET /v1/couriers", "rwac"),
+    ("GET /v1/couriers/{name}", "rwac"),
+    ("GET /v1/couriers/{name}/requests", "rwac"),
+    ("PUT /v1/couriers/{name}/key", "a"),
     ("PUT /v1/couriers/{name}", "a"),
     ("DELETE /v1/couriers/{name}", "a"),
     ("GET /v1/couriers/{name}/requests/{number}", "rwaRWF"),
@@ -323,6 +326,7 @@ async fn prefixes_apply_to_remote_keys() {
     send(&local, "DELETE", "/v1/kv/in%2Fsecret?of=other", "").await;
     send(&local, "POST", "/v1/kv?of=other", r#"{"expect":{"in/secret":7}}"#).await;
     send(&local, "PUT", "/v1/kv/secret?of=other", "").await;
+    assert_eq!(client.status("GET", "/v1/couriers/other/requests/2").await, 403, "while pending");
     transfer_bundle(&local, &remote).await;
     transfer_bundle(&remote, &local).await;
     assert_eq!(names(&client.page("of=other", &Value::Null).await["keys"], "key"), ["out/a"]);
@@ -358,6 +362,14 @@ async fn courier_token_keeps_to_its_couriers() {
             client.send("POST", "/v1/bundles/pieces", delivery.clone()).await.status,
             status
         );
+    }
+    let new_key = json!({ "key": PublicKey([9; 32]) }).to_string();
+    assert_eq!(send(&admin, "PUT", "/v1/couriers/other/key", new_key).await.status, 200);
+    for (courier, error) in [("second", "forbidden"), ("other", "replaced key")] {
+        let grant = Grant::new(TokenRole::Courier, None, list(&[courier])).expect("valid");
+        let client = Client::new(&admin.app().node, grant);
+        let response = client.send("POST", "/v1/bundles/pieces", delivery.clone()).await;
+        assert_eq!(response.json()["error"], error);
     }
 }
 

@@ -1,0 +1,125 @@
+//! [`Activity`]: what a courier records for its operators, such as the time of the last import and
+//! the keys that were replaced. None of this data affects imported keys or requests.
+
+use super::Payload;
+use super::chunk::Manifest;
+use super::import::ImportStatus;
+use super::limits::{CLOCK_SKEW_MS_MAX, OUTLINE_BYTES_KEPT, REPLACED_KEYS_KEPT, REPLIES_KEPT};
+use super::queue::Queue;
+use holm_transport::PublicKey;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Empty as long as the cluster has applied only steps that exist in Holm 0.1.1.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(bound = "Q: Payload")]
+pub(super) struct Activity<Q> {
+    /// The newest imported bundle.
+    pub(super) last_import: Option<ImportRecord>,
+    /// The public key with which the latest export was authenticated, if the exporter stated it.
+    pub(super) export_key: Option<PublicKey>,
+    /// The remote cluster's former public keys, oldest first.
+    pub(super) replaced_keys: Vec<PublicKey>,
+    /// The latest answered requests, without their values.
+    pub(super) outlines: Queue<Q>,
+}
+
+/// Describes an imported bundle that was newer than all earlier ones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ImportRecord {
+    /// The export time by the remote cluster's clock, in milliseconds since the Unix epoch.
+    pub(super) packed_at_ms: u64,
+    /// The highest export time among the imported bundles of this revision.
+    highest_ms: u64,
+    /// The import time by the clock of the member that proposed the import.
+    pub(super) imported_at_ms: u64,
+    /// The prefixes that the remote cluster exports.
+    pub(super) gives: Vec<String>,
+    /// The public key by which the remote cluster addresses this cluster.
+    pub(super) to: PublicKey,
+}
+
+impl ImportRecord {
+    pub(super) fn new(manifest: &Manifest, imported_at_ms: u64) -> Self {
+        let Manifest { packed_at_ms, to, .. } = *manifest;
+        Self {
+            packed_at_ms,
+            highest_ms: packed_at_ms,
+            imported_at_ms,
+            gives: manifest.gives.clone(),
+            to,
+        }
+    }
+
+    /// Returns whether the export times show that this bundle is newer than the `last` one, which
+    /// has the same revision. This comparison is the fallback for bundles without checkpoints.
+    pub(super) fn follows(&mut self, last: &Self) -> bool {
+        self.highest_ms = self.highest_ms.max(last.highest_ms);
+        let is_future = |at_ms| at_ms > self.imported_at_ms.saturating_add(CLOCK_SKEW_MS_MAX);
+        match (is_future(last.packed_at_ms), is_future(self.packed_at_ms)) {
+            // The sender's clock was ahead, and has been corrected.
+            (true, false) => true,
+            (false, false) => self.packed_at_ms > last.packed_at_ms,
+            (_, true) => self.packed_at_ms > last.highest_ms,
+        }
+    }
+}
+
+impl<Q: Payload> Activity<Q> {
+    /// Records that the remote cluster's key changes from `old` to `new`.
+    pub(super) fn replace_key(&mut self, old: PublicKey, new: PublicKey) {
+        self.replaced_keys.retain(|key| *key != new);
+        self.replaced_keys.push(old);
+        if self.replaced_keys.len() > REPLACED_KEYS_KEPT {
+            self.replaced_keys.remove(0);
+        }
+    }
+
+    /// Keeps the outline of the answered request `number`, and evicts the oldest outlines beyond
+    /// the limits.
+    pub(super) fn push_outline(&mut self, number: u64, outline: Q) {
+        let outlines = &mut self.outlines;
+        if outlines.last() + 1 != number {
+            // The earlier requests were answered before outlines were kept.
+            outlines.drop_through(number - 1);
+        }
+        outlines.push(outline);
+        while outlines.len() > REPLIES_KEPT || outlines.bytes() > OUTLINE_BYTES_KEPT {
+            outlines.drop_through(outlines.dropped() + 1);
+        }
+    }
+}
+
+impl<Q> Default for Activity<Q> {
+    fn default() -> Self {
+        let outlines = Queue::default();
+        Self { last_import: None, export_key: None, replaced_keys: Vec::new(), outlines }
+    }
+}
+
+/// The log message about the latest step, until the member takes the message. The message is not
+/// part of the replicated state, so all values compare as equal.
+#[derive(Clone, Debug, Default, Eq)]
+pub(super) struct Event(pub(super) Option<String>);
+
+impl Event {
+    pub(super) fn set(&mut self, courier: &str, message: impl fmt::Display) {
+        self.0 = Some(format!("courier {courier}: {message}"));
+    }
+
+    /// Describes a completed import of the remote cluster's `revision`.
+    pub(super) fn set_imported(&mut self, status: &ImportStatus, revision: u64) {
+        let ImportStatus { name, keys, requests, refused, answers, .. } = status;
+        let counts = format!(
+            "keys changed: {keys}, requests applied: {requests}, requests refused: {refused}, \
+             responses: {answers}"
+        );
+        self.set(name, format_args!("imported a bundle of revision {revision} ({counts})"));
+    }
+}
+
+impl PartialEq for Event {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
