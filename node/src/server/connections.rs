@@ -101,7 +101,7 @@ impl HttpServer {
         let thread = std::thread::current();
         tracing::debug!("accepting HTTP on thread {}", thread.name().unwrap_or_default());
         let (open_guard, mut all_closed) = mpsc::channel(1);
-        let (mut stop, mut failures) = (self.stop.clone(), 0_u64);
+        let (mut stop, mut failures, mut has_warned) = (self.stop.clone(), 0_u64, false);
         let mut acceptor = Acceptor {
             slots: Slots::new(self.gate.limits()),
             server: self,
@@ -122,10 +122,10 @@ impl HttpServer {
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => continue,
                 Err(error) => {
                     failures += 1;
-                    // Log only the 1st, 2nd, 4th, 8th… failure, to avoid flooding the log.
-                    if failures.is_power_of_two() {
+                    // Successes and failures may alternate, so the warnings must also thin out.
+                    if !has_warned && failures.is_power_of_two() {
+                        has_warned = true;
                         tracing::warn!(
-                            failures,
                             "can't accept HTTP connections: {error}; check the limit of open files"
                         );
                     }
@@ -133,6 +133,9 @@ impl HttpServer {
                     continue;
                 }
             };
+            if std::mem::take(&mut has_warned) {
+                tracing::info!("accepting HTTP connections again");
+            }
             acceptor.admit(stream, peer.ip());
         }
         // Closing the listener would reset the queued connections, whose requests are already sent.

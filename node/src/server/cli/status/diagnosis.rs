@@ -4,8 +4,11 @@
 //! also holds counters and errors since startup, which count only if they describe the present.
 
 use super::survey::{Reporter, Survey, authority};
+use crate::server::http::VALUE_BYTES_MAX;
+use bytesize::ByteSize;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Role, Status};
+use holm_runtime::store::StoreUsage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of entries by which a member that makes progress may be behind the leader.
@@ -89,6 +92,7 @@ impl<'a> Cluster<'a> {
             problems.extend(self.find_role_problem(status).or_else(|| self.find_lag(status)));
             problems.extend(find_disk_problem(status));
         }
+        problems.extend(self.survey.store.as_ref().and_then(find_full_store));
         problems.extend(self.find_missing_routes());
         problems.extend(self.find_broken_links());
         problems.extend(self.find_clone());
@@ -372,6 +376,27 @@ impl<'a> Cluster<'a> {
             let description = format!("{endpoint} is member {id} of another cluster, named {name}");
             (!is_listed).then(|| Severity::Persistent.problem(description, "correct --endpoint"))
         })
+    }
+}
+
+/// Warns about a store that is nearly full. Once a value of the maximum size no longer fits, writes
+/// may fail, which is a problem.
+fn find_full_store(store: &StoreUsage) -> Option<Problem> {
+    let free_bytes = store.limit_bytes?.saturating_sub(store.bytes);
+    let is_full = free_bytes < VALUE_BYTES_MAX as u64;
+    let severity = if is_full { Severity::Persistent } else { Severity::Warning };
+    let hint = "delete keys, or raise store_bytes_max; writes beyond the limit are rejected";
+    store.is_nearly_full().then(|| severity.problem(describe_store(store), hint))
+}
+
+/// Describes the size of the store, and its limit.
+pub(super) fn describe_store(store: &StoreUsage) -> String {
+    let size = ByteSize(store.bytes);
+    match (store.percent(), store.limit_bytes.map(ByteSize), store.limit_node) {
+        (Some(percent), Some(limit), Some(id)) => {
+            format!("the store is {percent} % full ({size} of {limit}, the limit of member {id})")
+        }
+        _ => format!("the store holds {size}, and has no limit"),
     }
 }
 

@@ -9,6 +9,7 @@ use crate::server::client::{ClientRequest, Endpoint};
 use futures_util::future::join_all;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
+use holm_runtime::store::StoreUsage;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -31,6 +32,8 @@ pub(super) struct Survey {
     pub(super) collector: Option<u64>,
     /// Each member's role in the configuration. Empty if the collector does not know the roles.
     pub(super) roles: BTreeMap<u64, MemberRole>,
+    /// The size of the collector's store. Members of older versions do not report it.
+    pub(super) store: Option<StoreUsage>,
     /// The statuses at the start of the survey, against which progress is measured.
     pub(super) baseline: BTreeMap<u64, Status>,
 }
@@ -59,6 +62,7 @@ struct ClusterStatus {
     /// The id of the member that served the request.
     asked: u64,
     members: Vec<MemberView>,
+    store: Option<StoreUsage>,
 }
 
 #[derive(Deserialize)]
@@ -125,7 +129,7 @@ impl Survey {
             (Reporter::Member(node), status.ok_or_else(|| error.unwrap_or_default()))
         };
         self.members = cluster.members.into_iter().map(view).collect();
-        self.collector = Some(cluster.asked);
+        (self.collector, self.store) = (Some(cluster.asked), cluster.store);
     }
 
     /// Iterates over the responses of the endpoints, and then over those of the members.

@@ -229,6 +229,21 @@ fn lag_counts_if_large_or_stuck() {
 }
 
 #[test]
+fn filling_store_warns_then_degrades() {
+    let with_mib = |mib: u64| {
+        let store =
+            json!({ "keys": 1, "bytes": mib << 20, "limit_bytes": 100 << 20, "limit_node": 2 });
+        Survey { store: serde_json::from_value(store).expect("valid"), ..Survey::healthy() }
+    };
+    assert_eq!(with_mib(79).summary(), Survey::healthy().summary());
+    assert!(format_report(&with_mib(79), Detail::Verbose).contains("the store is 79 % full"));
+    with_mib(80).assert("healthy", &[]);
+    let warning = "warning: the store is 80 % full (80.0 MiB of 100.0 MiB, the limit of member 2)";
+    assert!(with_mib(80).summary().contains(warning), "{}", with_mib(80).summary());
+    with_mib(100).assert("degraded", &["the store is 100 % full"]);
+}
+
+#[test]
 fn relays_are_normal_only_between_islands() {
     let relayed = || Survey::healthy().route(1, 3, "via 2");
     relayed().assert("degraded", &["member 3 reaches member 1 only via 2"]);

@@ -1,7 +1,7 @@
 //! The text output of `holm status`: the verdict, the member table and the problems.
 
 use super::details::format_details;
-use super::diagnosis::{Cluster, Problem, Severity, Verdict, find_endpoint_errors};
+use super::diagnosis::{Cluster, Problem, Severity, Verdict, describe_store, find_endpoint_errors};
 use super::survey::Survey;
 use crate::server::terminal::{align_columns, escape};
 use holm_runtime::cluster::members::MemberRole;
@@ -39,6 +39,9 @@ pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
     append_problems(&mut text, &problems);
     if detail == Detail::Verbose {
         text.push_str(&format_details(&cluster.statuses, cluster.latest));
+        if let Some(store) = &survey.store {
+            append_wrapped(&mut text, &describe_store(store));
+        }
     }
     text
 }
