@@ -167,7 +167,7 @@ impl<'a> Retry<'a> {
         &mut self,
         on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Option<Result<ClientResponse, ClientError>> {
-        let Some(head) = self.final_head().await else { return Some(self.give_up()) };
+        let Some(head) = self.final_head().await else { return Some(self.best_failure()) };
         let endpoint = self.targets[self.current].endpoint;
         let body = head.stream_body(self.stall_timeout(), on_chunk);
         let result = match self.mode {
@@ -311,7 +311,7 @@ impl<'a> Retry<'a> {
     }
 
     /// Returns the most informative failure.
-    fn give_up(&mut self) -> Result<ClientResponse, ClientError> {
+    fn best_failure(&mut self) -> Result<ClientResponse, ClientError> {
         let Some(failure) = &self.failure else {
             let problem = "no endpoint was specified".into();
             return Err(ClientError { endpoint: Endpoint::none(), problem, sent: Sent::No });

@@ -28,10 +28,14 @@ impl Abort {
         drain_timeout: Duration,
         input_closed: impl Future<Output = ()>,
     ) -> Self {
+        let half_closed = async {
+            input_closed.await;
+            sleep(HALF_CLOSED_TIMEOUT).await;
+        };
         tokio::select! {
             biased;
             () = async { stopping.await; sleep(drain_timeout).await } => Self::Shutdown,
-            () = async { input_closed.await; sleep(HALF_CLOSED_TIMEOUT).await } => Self::InputClosed,
+            () = half_closed => Self::InputClosed,
         }
     }
 

@@ -24,16 +24,16 @@ fn write() -> ClientRequest {
 #[tokio::test]
 async fn failed_write_says_if_outcome_unknown() {
     // The last reaction of each script ends the retries at once.
-    let give_up = Reaction::RetryAfter("600");
+    let long_wait = Reaction::RetryAfter("600");
     for (script, is_unknown) in [
-        ([Proxy(502), give_up], true),
-        ([Proxy(503), give_up], true),
-        ([Member(504), give_up], true),
+        ([Proxy(502), long_wait], true),
+        ([Proxy(503), long_wait], true),
+        ([Member(504), long_wait], true),
         ([Disconnect, Member(401)], true),
         ([Disconnect, Proxy(404)], true),
         ([Disconnect, Member(409)], false),
-        ([Member(503), give_up], false),
-        ([Proxy(429), give_up], false),
+        ([Member(503), long_wait], false),
+        ([Proxy(429), long_wait], false),
         ([Proxy(408), Member(401)], false),
     ] {
         let mock = MockServer::start(&script).await;
