@@ -283,13 +283,8 @@ async fn failed_backup_download_leaves_no_file() {
     let cut = whole[..whole.len() - 7].to_vec();
     let letter = b"an unrelated document".to_vec();
     let address =
-        serve_bodies(vec![(cut.clone(), 7), (cut, 0), (altered, 0), (letter, 0), (whole, 0)]);
-    for expected in [
-        "the response was truncated",
-        "it was truncated or extended",
-        "was altered",
-        "not a Holm backup",
-    ] {
+        serve_bodies(vec![(cut.clone(), 0), (altered, 0), (letter, 0), (cut, 7), (whole, 0)]);
+    for expected in ["it was truncated or extended", "was altered", "not a Holm backup"] {
         let backup_output = holm(&["backup", text(&file), "--endpoint", &address]);
         assert_eq!(backup_output.status.code(), Some(1), "{}", output_text(&backup_output));
         assert!(
@@ -299,7 +294,9 @@ async fn failed_backup_download_leaves_no_file() {
         );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "{expected}");
     }
+    // The download is interrupted once, and starts again.
     let backup_output = holm(&["backup", text(&file), "--endpoint", &address]);
     assert!(backup_output.status.success(), "{}", output_text(&backup_output));
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     assert!(holm(&["inspect", "backup", text(&file)]).status.success());
 }
