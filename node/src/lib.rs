@@ -139,9 +139,9 @@ mod web;
 pub use holm_raft_core::Index;
 #[doc(inline)]
 pub use holm_runtime::{
-    Applied, Client, Config, Consistency, Error, Node, NodeBuilder, OpenError, Position,
-    ProposeOptions, ReadOptions, ReadResult, SnapshotReport, StateMachine, Stop, Table, TableEntry,
-    Watch,
+    Applied, Client, Config, Consistency, Error, Leadership, Node, NodeBuilder, OpenError,
+    Position, ProposeOptions, ReadOptions, ReadResult, SnapshotReport, StateMachine, Stop, Table,
+    TableEntry, Watch,
 };
 #[doc(inline)]
 pub use holm_runtime::{courier, join, members, store, topology};

@@ -80,6 +80,8 @@ pub(crate) const EXPECTED: &[&str] = &[
     "claims renewed",
     "commands asked for again of a backup",
     "commands in sessions",
+    "commands of deposed leaders refused",
+    "commands of leaders' jobs",
     "connection attempts that nobody answered",
     "disks that were lost",
     "effects in a claim's name",

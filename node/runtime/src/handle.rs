@@ -13,6 +13,7 @@ pub(crate) mod extension;
 mod internals;
 pub mod join;
 mod keys;
+mod leadership;
 mod maintenance;
 pub(crate) mod membership;
 pub mod read;
@@ -22,6 +23,7 @@ pub use backup::BackupStream;
 pub use builder::NodeBuilder;
 pub(crate) use deadline::Deadline;
 pub use internals::{NodeInternals, RpcError};
+pub use leadership::Leadership;
 pub use maintenance::SnapshotReport;
 
 use crate::StateMachine;
@@ -65,7 +67,7 @@ use tokio::time::Instant;
 /// [`Client`].
 ///
 /// - Write: [`propose`](Self::propose), [`propose_with`](Self::propose_with),
-///   [`client`](Self::client).
+///   [`client`](Self::client), [`lead`](Self::lead).
 /// - Read: [`read`](Self::read), [`read_lease`](Self::read_lease), [`read_from`](Self::read_from),
 ///   [`read_local`](Self::read_local), [`watch`](Self::watch).
 /// - Membership: [`members`](Self::members), [`change_members`](Self::change_members),
@@ -110,7 +112,7 @@ pub struct Node<S: StateMachine> {
     status: watch::Receiver<Status>,
     placement: watch::Receiver<Placement>,
     stopped: watch::Receiver<Option<Stop>>,
-    /// Notified whenever the known leader changes. The status channel is not used for this purpose,
+    /// Notified when the known leader changes or the member stops. The status channel is not used for this purpose,
     /// because the order in which a `watch` channel wakes its waiters depends on process-wide
     /// state, and a simulation could not reproduce that order from a seed.
     leader_changed: Arc<Notify>,
@@ -233,6 +235,7 @@ impl<S: StateMachine> Node<S> {
                 command: Arc::clone(&command),
                 deduplication: dedup.clone(),
                 deadline: deadline.expires_at,
+                leader_term: self.settings.leader_term,
                 reply: Box::new(reply),
             };
             self.send_request(DriverRequest::Propose(proposal))?;

@@ -40,7 +40,7 @@ pub use handle::client::Client;
 pub use handle::join;
 pub use handle::read::Watch;
 pub use handle::read::{Consistency, ReadOptions, ReadResult};
-pub use handle::{Node, NodeBuilder, ProposeOptions, SnapshotReport};
+pub use handle::{Leadership, Node, NodeBuilder, ProposeOptions, SnapshotReport};
 pub use kv::store;
 pub use state::machine::{Position, StateMachine};
 pub use state::reply::Applied;

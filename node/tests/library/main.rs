@@ -13,6 +13,7 @@ mod disk_rollback;
 mod embedding;
 mod examples;
 mod expiry;
+mod leadership;
 mod leases;
 mod membership;
 mod metrics;

@@ -319,12 +319,13 @@ impl Place {
 type Actions = Vec<(u64, Action)>;
 
 /// Generates the client requests to Holm's built-in services: one-time tickets, claims on keys,
-/// session tokens, backups and snapshots. Each service is exercised in about half of the plans.
+/// session tokens, backups, snapshots and leaders' jobs. Each service is exercised in about half of
+/// the plans.
 fn requests(plan: &Plan) -> Actions {
     let mut random = Random::new(plan.settings.seed, 8);
     let random = &mut random;
     let mut actions = Actions::new();
-    for generate in [tickets, claims, sessions, backups, snapshots] {
+    for generate in [tickets, claims, sessions, backups, snapshots, leader_jobs] {
         if random.one_in(2) {
             actions.extend(generate(plan, random));
         }
@@ -381,6 +382,23 @@ fn claims(plan: &Plan, random: &mut Random) -> Actions {
             let duration = random.between(100_000, 1_500_000);
             actions.push((time, Action::Claim { client, key, millis, at, lasting: duration }));
             time += duration + random.below(200_000);
+        }
+    }
+    actions
+}
+
+/// The client that runs the jobs of member N has this number plus N.
+const JOB_RUNNERS: u64 = 60;
+
+/// Generates consecutive jobs for each member, which run whenever the member is the leader.
+fn leader_jobs(plan: &Plan, random: &mut Random) -> Actions {
+    let mut actions = Actions::new();
+    for at in 1..=plan.settings.members {
+        let mut time = 0;
+        while time < plan.settings.faults_end {
+            let lasting = random.between(1_000_000, 4_000_000);
+            actions.push((time, Action::Lead { client: JOB_RUNNERS + at, at, lasting }));
+            time += lasting;
         }
     }
     actions

@@ -47,7 +47,7 @@ pub(super) struct Command {
 pub(super) enum Change {
     Put(u64),
     Add(u64),
-    /// A write under the claim with this fencing token.
+    /// A write under the claim or the leadership with this fencing token.
     Fenced(u64),
 }
 
@@ -131,7 +131,7 @@ impl StateMachine for Register {
             // far.
             Change::Fenced(token) if token < *value => {
                 let message =
-                    format!("an effect of claim {token} comes after one of claim {value}");
+                    format!("a write with token {token} comes after one with token {value}");
                 report_violation("stale fencing tokens are rejected", message);
                 (0, token)
             }

@@ -1,9 +1,10 @@
 //! The workloads for Holm's built-in services: tickets, claims, session tokens, backups,
-//! snapshots and watches. This module dispatches client requests to them, and runs their final
-//! checks.
+//! snapshots, leaders' jobs and watches. This module dispatches client requests to them, and runs
+//! their final checks.
 
 pub(super) mod backups;
 pub(super) mod claims;
+mod leaders;
 pub(super) mod snapshots;
 pub(super) mod tickets;
 pub(super) mod tokens;
@@ -22,6 +23,7 @@ pub(super) async fn dispatch(client: &NodeClient, number: u64, action: &Action) 
         Action::Claim { key, millis, at, lasting: duration, .. } => {
             client.claim(number, (key, millis), at, duration).await;
         }
+        Action::Lead { at, lasting, .. } => client.lead(number, at, lasting).await,
         Action::Browse { at, .. } => client.update_session(at).await,
         Action::LogOut { at, .. } => client.log_out(at).await,
         Action::RotateKeys { at, .. } => client.rotate_keys(at).await,

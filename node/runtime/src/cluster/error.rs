@@ -51,6 +51,12 @@ pub enum Error {
     /// the command's log entry. The command had no effect, and no later command under this claim
     /// can take effect.
     ClaimOver,
+    /// The command was proposed through a [`Leadership`](crate::Leadership) that has ended. The
+    /// command had no effect.
+    NotLeader {
+        /// The term of that leadership.
+        term: u64,
+    },
     /// The command or the idempotency key is too large. The command had no effect.
     TooLarge {
         /// The name of the item that is too large.
@@ -147,6 +153,10 @@ impl Error {
             Self::ClaimOver => ErrorMessage::new(
                 "the claim is over",
                 "discard any state that depends on it, and claim the key again",
+            ),
+            Self::NotLeader { term } => ErrorMessage::new(
+                format!("this member is no longer the leader of term {term}"),
+                "stop the leader's work, and wait for `Node::lead` again",
             ),
             Self::TooLarge { what, bytes, limit } => ErrorMessage::new(
                 format!("{what} of {bytes} bytes is over the limit of {limit}"),

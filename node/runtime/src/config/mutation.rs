@@ -51,6 +51,10 @@ holm_raft_core::mutations! {
     ClaimCountedFromItsAnswer,
     /// `Claim::keep_alive` waits for a renewal in flight after the claim has expired.
     KeepWaitsForRenewal,
+    /// A proposal through a `Leadership` that has ended is forwarded to the new leader.
+    DeposedLeaderForwards,
+    /// `Node::lead` returns before the entries of earlier terms are applied.
+    LeadsBeforeCatchingUp,
     /// An idle leader records log time only once a minute, so each new leader restarts a TTL.
     MarkOnlyOnceAMinute,
     /// A fence accepts every command.

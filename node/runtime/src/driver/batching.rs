@@ -172,7 +172,13 @@ mod tests {
         ));
         let (once, deadline) = (Dedup::None, tokio::time::Instant::now());
         let reply: ReplyTo<()> = tokio::sync::oneshot::channel().0;
-        Proposal { command, deduplication: once, deadline, reply: Box::new(reply) }
+        Proposal {
+            command,
+            deduplication: once,
+            deadline,
+            leader_term: None,
+            reply: Box::new(reply),
+        }
     }
 
     #[test]

@@ -252,8 +252,8 @@ fn log_start(config: &Config, me: MemberId, configuration: &Configuration) {
 /// Runs the driver on a new task. `stopped` receives the stop reason once the disk is closed.
 fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<Stop>>) {
     // Create the guard outside the task, because the task may be dropped before its first poll.
-    let guard =
-        StopGuard { status: driver.status.status_sender(), stopped, stop: None, is_polling: false };
+    let (status, leader_changed) = driver.status.channels();
+    let guard = StopGuard { status, leader_changed, stopped, stop: None, is_polling: false };
     tokio::task::spawn(async move {
         // The guard is declared first, so it is dropped after the driver.
         let mut guard = guard;
@@ -275,6 +275,7 @@ fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<S
 /// A guard that reports the stop reason to the node's handles when it is dropped.
 struct StopGuard {
     status: watch::Sender<Status>,
+    leader_changed: Arc<Notify>,
     stopped: watch::Sender<Option<Stop>>,
     /// The driver's result, once the driver has returned.
     stop: Option<Stop>,
@@ -297,6 +298,7 @@ impl Drop for StopGuard {
                 (status.role, status.leader) = ("stopped".into(), None);
                 status.stopped.get_or_insert_with(|| reason.into());
             });
+            self.leader_changed.notify_waiters();
             stop
         });
         self.stopped.send_replace(Some(stop));

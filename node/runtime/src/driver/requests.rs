@@ -16,6 +16,7 @@ use crate::state::reply::{AnyProposer, BoxedRead, RequestError, Watcher};
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::{
     Configuration, EntryId, Event, Index, MemberId, NodeId, ProposalOutcome, RequestNumber, Term,
+    bug,
 };
 use holm_transport::{KeyRing, PublicKey};
 use std::collections::BTreeMap;
@@ -99,6 +100,8 @@ pub(crate) struct Proposal {
     pub(crate) deduplication: Dedup,
     /// The time at which the caller times out.
     pub(crate) deadline: Instant,
+    /// If set, the command is appended only while this member is the leader of this term.
+    pub(crate) leader_term: Option<Term>,
     pub(crate) reply: AnyProposer,
 }
 
@@ -264,8 +267,17 @@ impl PendingRequests {
 
     /// Encodes a batch of proposals and submits them to the Raft core. The encoded commands share
     /// one allocation.
-    pub(super) fn propose(&mut self, cx: &mut Context, proposals: Vec<Proposal>) {
+    pub(super) fn propose(&mut self, cx: &mut Context, mut proposals: Vec<Proposal>) {
         self.proposals_total += proposals.len() as u64;
+        let term = cx.raft.status_summary().term;
+        let own_term = (cx.raft.leader() == Some(cx.me)).then_some(term);
+        let is_deposed = |proposal: &mut Proposal| {
+            bug!(DeposedLeaderForwards => return false);
+            proposal.leader_term.is_some_and(|required| Some(required) != own_term)
+        };
+        for Proposal { leader_term, reply, .. } in proposals.extract_if(.., is_deposed) {
+            reply.fail(RequestError::NotLeader(leader_term.unwrap_or(term)));
+        }
         if cx.raft.leader().is_none() {
             // Without a leader, the Raft core would refuse the proposals too, but only after they
             // were copied into a buffer. Callers retry until there is a leader, so refuse early and
@@ -275,12 +287,11 @@ impl PendingRequests {
                 .for_each(|proposal| proposal.reply.fail(RequestError::Refused));
         }
         let (now, now_instant) = (cx.read_clock(), Instant::now());
-        let term = cx.raft.status_summary().term;
         // `command.0` is the command's body. `command.1` is its share of the memory budget.
         let encoded_bytes_max =
             |proposal: &Proposal| Envelope::bytes_max(&proposal.deduplication, &proposal.command.0);
         let mut buffer = BytesMut::with_capacity(proposals.iter().map(encoded_bytes_max).sum());
-        for Proposal { command, deduplication, deadline, reply } in proposals {
+        for Proposal { command, deduplication, deadline, reply, .. } in proposals {
             let number = cx.next_request_number();
             let retry = if deduplication.is_retryable() { Retry::Safe } else { Retry::Never };
             let deadline_ms =

@@ -97,9 +97,10 @@ impl StatusPublisher {
         Self { overview: Default::default(), placement, status, leader_changed, health_log }
     }
 
-    /// Returns another sender for the status, which can report a stop after the driver is gone.
-    pub(super) fn status_sender(&self) -> watch::Sender<Status> {
-        self.status.clone()
+    /// Returns the status channel and the notification of leader changes, which can report a stop
+    /// after the driver is gone.
+    pub(super) fn channels(&self) -> (watch::Sender<Status>, Arc<Notify>) {
+        (self.status.clone(), Arc::clone(&self.leader_changed))
     }
 
     pub(super) fn publish_placement(&self, placement: Placement) {
@@ -184,9 +185,17 @@ impl StatusPublisher {
             let now = millis(cx.config.tick).saturating_mul(cx.ticks);
             self.health_log.observe(&status, &view.wiped_members(cx), now);
         }
+        // A member may be elected again between two statuses, so a leader's term counts too.
+        let leadership = |status: &Status| {
+            (
+                status.leader.map(|leader| (leader, status.term)),
+                status.formed,
+                status.stopped.is_some(),
+            )
+        };
         let mut has_new_leader = false;
         self.status.send_if_modified(|published| {
-            has_new_leader = (published.leader, published.formed) != (status.leader, status.formed);
+            has_new_leader = leadership(published) != leadership(&status);
             let changed = *published != status;
             *published = status;
             changed

@@ -5,6 +5,7 @@ use crate::cluster::error::Error;
 use crate::config::Config;
 use crate::config::time::{millis, saturating_add};
 use crate::state::reply::RequestError;
+use holm_raft_core::Term;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -28,6 +29,8 @@ pub(crate) struct Settings {
     pub(crate) transfer_timeout: Duration,
     pub(crate) retention_ms: u64,
     pub(crate) command_bytes_max: usize,
+    /// If set, proposals succeed only while this member is the leader of this term.
+    pub(crate) leader_term: Option<Term>,
 }
 
 impl Settings {
@@ -41,6 +44,7 @@ impl Settings {
             transfer_timeout: (config.tick * config.election_ticks).saturating_mul(4),
             retention_ms: millis(config.idempotency_retention),
             command_bytes_max: config.command_bytes_max,
+            leader_term: None,
         }
     }
 }
@@ -100,6 +104,7 @@ impl Deadline {
             RequestError::ReplyLost => Error::ReplyLost,
             RequestError::KeyReused => Error::KeyReused,
             RequestError::Fenced => Error::ClaimOver,
+            RequestError::NotLeader(term) => Error::NotLeader { term: term.0 },
             RequestError::KeysFull { limit } => Error::KeysFull { limit },
             RequestError::SessionExpired => Error::SessionExpired,
             RequestError::SessionsFull { limit } => Error::SessionsFull { limit },

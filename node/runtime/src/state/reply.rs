@@ -7,7 +7,7 @@
 //! type for that purpose.
 
 use crate::state::system;
-use holm_raft_core::Index;
+use holm_raft_core::{Index, Term};
 use std::any::Any;
 use tokio::sync::oneshot;
 
@@ -33,6 +33,8 @@ pub(crate) enum RequestError {
     KeyReused,
     /// The command is fenced by a claim that is no longer valid.
     Fenced,
+    /// The command requires this member to be the leader of this term.
+    NotLeader(Term),
     /// The named limit on idempotency keys is reached.
     KeysFull {
         limit: &'static str,

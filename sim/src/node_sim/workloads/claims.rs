@@ -55,6 +55,21 @@ pub(in crate::node_sim) fn fenced_commands() -> (u64, u64) {
     with_claims(|claims| (claims.applied, claims.uncertain))
 }
 
+/// Awaits the proposal of a fenced command, and counts it for [`fenced_commands`].
+pub(super) async fn count_outcome<T, E>(
+    proposal: impl Future<Output = Result<T, E>>,
+    is_unknown: fn(&E) -> bool,
+) -> Result<T, E> {
+    // Count the outcome as unknown first, because this task may be killed while it waits.
+    with_claims(|claims| claims.uncertain += 1);
+    let result = proposal.await;
+    with_claims(|claims| {
+        claims.uncertain -= u64::from(!result.as_ref().is_err_and(is_unknown));
+        claims.applied += u64::from(result.is_ok());
+    });
+    result
+}
+
 /// Clears all claims after a run.
 pub(in crate::node_sim) fn clear() {
     with_claims(|claims| claims.held.clear());
@@ -253,9 +268,6 @@ impl Holder {
     /// Proposes a write under the fencing token in `fence`. The cluster must reject the write with
     /// `ClaimError::Lost` if the token's claim (exclusive ownership of a key) has ended. Returns
     /// the write's log index if the write is known to have been applied.
-    ///
-    /// Also counts the applied writes and those with an unknown outcome, for the exactly-once check
-    /// at the end of the run.
     async fn run_fenced(&mut self, fence: &Fence) -> Option<u64> {
         self.number += 1;
         // Each claimed key has its own register. The write stores the token there, so that the
@@ -267,18 +279,14 @@ impl Holder {
         // Half of the writes also carry an idempotency key.
         let key = self.random.one_in(2).then(|| format!("claim {client} {number}").into());
         let options = ProposeOptions { key, timeout: None };
-        // Count the outcome as unknown first, because this task may be killed while it waits.
-        with_claims(|claims| claims.uncertain += 1);
-        let result = self.node.propose_fenced(fence.clone(), command, options).await;
-        let is_unknown =
-            matches!(result, Err(ClaimError::Node(Error::Unknown { .. } | Error::Stopped { .. })));
-        if !is_unknown {
-            with_claims(|claims| claims.uncertain -= 1);
-        }
+        let proposal = self.node.propose_fenced(fence.clone(), command, options);
+        let is_unknown = |error: &ClaimError| {
+            matches!(error, ClaimError::Node(Error::Unknown { .. } | Error::Stopped { .. }))
+        };
+        let result = count_outcome(proposal, is_unknown).await;
         match result {
             Ok(applied) => {
                 count_event("effects in a claim's name");
-                with_claims(|claims| claims.applied += 1);
                 return Some(applied.index.0);
             }
             Err(ClaimError::Lost) => count_event("effects of late owners refused"),

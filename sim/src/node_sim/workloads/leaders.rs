@@ -1,0 +1,77 @@
+//! The workload for `Node::lead`. A job on each member waits for the leadership, and then proposes
+//! its term at intervals without checking whether it still leads.
+//!
+//! Invariants:
+//! - No command of a job is applied after one of a later term. (`Register` compares the terms.)
+//! - When a job starts, its member has applied the commands of all earlier terms.
+//! - `Leadership::ended` returns once a proposal has failed with `NotLeader`.
+
+use super::claims::count_outcome;
+use crate::core_sim::random::Random;
+use crate::node_sim::clients::{NodeClient, check_error};
+use crate::node_sim::findings::{count_event, now, report_violation};
+use crate::node_sim::register::{Change, Command, Register};
+use holm::{Error, Node, ProposeOptions};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const NAME: &str = "leader-only work";
+/// The register to which only the jobs write.
+const REGISTER: u64 = 999;
+/// The number of command numbers that are reserved for one job.
+const COMMANDS_MAX: u64 = 1_000;
+/// Longer than any pause of a machine.
+const ENDED_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl NodeClient {
+    /// Runs a job on a member for `duration` microseconds. `number` is the request's position in
+    /// the client's schedule.
+    pub(in crate::node_sim) async fn lead(&self, number: u64, member_id: u64, duration: u64) {
+        let member = self.member(member_id);
+        let Some(node) = member.running() else { return };
+        let operation = self.trace_request("lead", REGISTER, 0, member_id);
+        let random = Random::new(self.next_random(), 1);
+        let job = run_job(node, self.id(), number * COMMANDS_MAX, duration, random);
+        // Joining the task fails if the machine was stopped in the meantime.
+        let has_finished = member.host.spawn(job).await.is_ok();
+        self.trace_response(operation, u64::from(has_finished));
+    }
+}
+
+async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, mut random: Random) {
+    let end = now() + duration;
+    let Ok(Ok(leadership)) = timeout(Duration::from_micros(duration), node.lead()).await else {
+        return;
+    };
+    let term = leadership.term();
+    let Ok(seen) = node.read_local(|state| state.value(REGISTER)).await else { return };
+    for number in (first..first + COMMANDS_MAX).take_while(|_| now() < end) {
+        sleep(Duration::from_millis(random.pick(&[5, 50, 200]))).await;
+        let change = Change::Fenced(term);
+        let command = Command { client, number, register: REGISTER, change, padding: Vec::new() };
+        let key = random.one_in(2).then(|| format!("job {client} {number}").into());
+        let proposal = leadership.propose_with(command, ProposeOptions { key, timeout: None });
+        let is_unknown =
+            |error: &Error| matches!(error, Error::Unknown { .. } | Error::Stopped { .. });
+        match count_outcome(proposal, is_unknown).await {
+            // The reply is the term of the previous command.
+            Ok(applied) if ![seen.value, term].contains(&applied.reply) => {
+                let message = format!(
+                    "member {} began term {term} without a command of term {}",
+                    node.id(),
+                    applied.reply
+                );
+                return report_violation(NAME, message);
+            }
+            Ok(_) => count_event("commands of leaders' jobs"),
+            Err(Error::NotLeader { .. }) => {
+                count_event("commands of deposed leaders refused");
+                if timeout(ENDED_TIMEOUT, leadership.ended()).await.is_err() {
+                    report_violation(NAME, format!("the leadership of term {term} never ended"));
+                }
+                return;
+            }
+            Err(error) => check_error(client, node.id(), &error),
+        }
+    }
+}
