@@ -72,7 +72,11 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
     let mut command = Cli::command().version(version);
     let arguments: Vec<_> = std::env::args_os().collect();
     let parsed = command.try_get_matches_from_mut(&arguments).and_then(|matches| {
-        Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+        let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+        if let Command::Kv { action: kv::KvAction::Put { value, .. }, .. } = &cli.command {
+            usage::check_put_value(value, &arguments)?;
+        }
+        Ok(cli)
     });
     let cli = match parsed {
         Ok(cli) => cli,

@@ -4,7 +4,7 @@
 use super::EXIT_USAGE;
 use crate::server::terminal::{escape, escape_lines, hide_secrets};
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -42,10 +42,26 @@ fn render(mut error: Error, arguments: &[OsString]) -> String {
     escape_lines(&hide_secrets(&error.render().to_string())).into_owned()
 }
 
+/// Refuses a value of `holm kv put` that looks like a long flag, unless `--` ends the flags. The
+/// command accepts other values that begin with a dash, such as PEM text.
+pub(super) fn check_put_value(value: &OsStr, arguments: &[OsString]) -> Result<(), Error> {
+    let name = value.to_str().and_then(|value| value.split('=').next()?.strip_prefix("--"));
+    let is_long_flag =
+        name.is_some_and(|name| name.starts_with(char::is_alphabetic) && is_name(name));
+    if !is_long_flag || arguments.iter().any(|word| word == "--") {
+        return Ok(());
+    }
+    let message = "the value looks like a misspelt flag; to store it, write -- before the key\n";
+    Err(Error::raw(ErrorKind::UnknownArgument, message))
+}
+
 /// Returns whether `argument` looks like a misspelt flag.
 fn is_flag(argument: &str) -> bool {
-    let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
     argument.strip_prefix('-').is_some_and(is_name)
+}
+
+fn is_name(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-')
 }
 
 #[cfg(test)]
@@ -73,6 +89,18 @@ mod tests {
             assert!(message.contains('…') && !message.contains("0123abcd"), "{message}");
         }
         assert!(message("holm kv put k v --tll 5s").contains("'--tll'"));
+    }
+
+    #[test]
+    fn put_value_is_not_a_misspelt_flag() {
+        let is_accepted =
+            |value: &str, word: &str| check_put_value(value.as_ref(), &[word.into()]).is_ok();
+        for value in ["--keep-tll", "--tll=5s"] {
+            assert!(!is_accepted(value, "k") && is_accepted(value, "--"), "{value}");
+        }
+        for value in ["-----BEGIN KEY-----", "-5", "-abc", "---", "--Xy7"] {
+            assert!(is_accepted(value, "k"), "{value}");
+        }
     }
 
     #[test]
