@@ -31,7 +31,7 @@ pub(super) struct CompatArgs {
     /// are built from the repository's history.
     #[arg(long, value_name = "VERSION=PATH", value_parser = parse_binary)]
     binary: Vec<(&'static str, PathBuf)>,
-    /// Check only the public API.
+    /// Check only the public API, and that its documentation has no warnings.
     #[arg(long)]
     api: bool,
 }
@@ -101,8 +101,9 @@ fn replace_in(file: &Path, from: &str, to: &str) -> Result<(), String> {
 /// facts that a release added. If the environment has `RELEASE=VERSION`, that file is first written
 /// from the current API.
 fn check_api() -> Result<(), String> {
-    let with_hidden = documented_api(&unhidden_copy()?)?;
-    let current = documented_api(root())?;
+    let with_hidden = documented_api(&unhidden_copy()?, "--cap-lints allow")?;
+    // This run also checks the documentation, so that CI needs no other.
+    let current = documented_api(root(), "-D warnings")?;
     let renames = Renames::read(root())?;
     let canonical: BTreeSet<String> =
         current.union(&with_hidden).map(|fact| renames.canonical(fact)).collect();
@@ -128,13 +129,13 @@ fn check_api() -> Result<(), String> {
 }
 
 /// Documents the workspace in `source`, and lists the API on the resulting pages.
-fn documented_api(source: &Path) -> Result<BTreeSet<String>, String> {
+fn documented_api(source: &Path, rustdoc_flags: &str) -> Result<BTreeSet<String>, String> {
     let pages = target().join("doc");
     // Cargo would not notice that the pages were generated from another copy of the source.
     remove_directory(&pages)?;
     let mut doc = cargo(&["doc", "--quiet", "--locked", "--workspace", "--no-deps"]);
     doc.arg("--target-dir").arg(target()).current_dir(source);
-    doc.env("RUSTDOCFLAGS", "--cap-lints allow");
+    doc.env("RUSTDOCFLAGS", rustdoc_flags);
     run(doc)?;
     api::listing(&pages)
 }
