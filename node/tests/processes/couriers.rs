@@ -99,6 +99,16 @@ async fn start_sites(flags: &str) -> (Site, Site, TempDir) {
 }
 
 #[tokio::test]
+async fn import_delete_keeps_subdirectories() {
+    let (harbour, plant, medium) = start_sites("").await;
+    let archive = medium.path().join("done");
+    fs::create_dir(&archive).unwrap();
+    fs::rename(harbour.export(""), archive.join("OLD.BUN")).unwrap();
+    assert!(plant.holm("courier import STICK --delete").contains("searches no subdirectories"));
+    assert!(plant.holm("courier import STICK").starts_with("harbour: 1 key"));
+}
+
+#[tokio::test]
 async fn rule_1_single_member_islands_exchange() {
     let (harbour, mut plant, _medium) = start_sites("--accepts orders/").await;
     harbour.export("");

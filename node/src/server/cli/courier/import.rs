@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The number of levels of subdirectories that are searched for bundles.
-const DIRECTORY_DEPTH_MAX: usize = 4;
+pub(super) const DIRECTORY_DEPTH_MAX: usize = 4;
 
 #[derive(clap::Args)]
 pub(in crate::server::cli) struct ImportArgs {
@@ -41,7 +41,7 @@ pub(in crate::server::cli) struct ImportArgs {
     /// Reset to this single file even if it appears older than the keys already imported
     #[arg(long, requires = "reset")]
     force: bool,
-    /// Delete each imported bundle, and the remains of bundles that newer ones made obsolete
+    /// Delete each imported bundle, and the remains of obsolete ones; search no subdirectories
     #[arg(long)]
     delete: bool,
     #[command(flatten)]
@@ -98,7 +98,8 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ImportArgs) -> Result<(
             "--force requires a single file; specify the most recently exported bundle".into()
         );
     }
-    let directory = bundle_directory(&args.path);
+    // A subdirectory may be an archive, which `--delete` must not empty.
+    let directory = bundle_directory(&args.path, if args.delete { 0 } else { DIRECTORY_DEPTH_MAX });
     let (mut bundles, invalid_files) = find_bundles(&directory, &args.path)?;
     let key_pair = args.key.read()?;
     let is_empty = bundles.is_empty() && invalid_files.is_empty();
@@ -144,7 +145,8 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ImportArgs) -> Result<(
     importer.report_couriers(&couriers).await?;
     importer.handle_leftovers(&couriers)?;
     if importer.imported.is_empty() && importer.errors.is_empty() {
-        print(format!("no bundle for this cluster in {}\n", args.path.display()).as_bytes())?;
+        let hint = if args.delete { " (--delete searches no subdirectories)" } else { "" };
+        print(format!("no bundle for this cluster in {}{hint}\n", args.path.display()).as_bytes())?;
     }
     report_errors(importer.errors)
 }
@@ -161,10 +163,11 @@ impl ImportArgs {
     }
 }
 
-/// Returns the tree below `path` if `path` is a directory, and its parent directory otherwise.
-pub(super) fn bundle_directory(path: &Path) -> DirectoryTree {
+/// Returns `depth` levels of the tree below `path` if `path` is a directory, and its parent
+/// directory otherwise.
+pub(super) fn bundle_directory(path: &Path, depth: usize) -> DirectoryTree {
     if path.is_dir() {
-        DirectoryTree::new(path.to_owned(), DIRECTORY_DEPTH_MAX)
+        DirectoryTree::new(path.to_owned(), depth)
     } else {
         DirectoryTree::new(parent_directory(path).to_owned(), 0)
     }

@@ -1,7 +1,7 @@
 //! `holm inspect bundle`: prints the unencrypted labels of bundles and, given the recipient's
 //! private key, their contents. The command does not contact any member.
 
-use super::import::{bundle_directory, find_bundles, report_errors};
+use super::import::{DIRECTORY_DEPTH_MAX, bundle_directory, find_bundles, report_errors};
 use super::{KeyArgs, format_age, format_contents, format_prefixes, format_revisions, pluralize};
 use crate::server::cli::{Failure, print, table_cell};
 use holm_runtime::courier::{Bundle, Label, printable_name};
@@ -28,7 +28,7 @@ pub(in crate::server::cli) struct BundleArgs {
 /// Prints every bundle at the given path. Fails if any file is invalid, after printing the valid
 /// ones.
 pub(in crate::server::cli) fn run(args: &BundleArgs) -> Result<(), Failure> {
-    let directory = bundle_directory(&args.path);
+    let directory = bundle_directory(&args.path, DIRECTORY_DEPTH_MAX);
     let (bundles, invalid_files) = find_bundles(&directory, &args.path)?;
     if bundles.is_empty() && invalid_files.is_empty() {
         let path = args.path.display();
