@@ -2,8 +2,9 @@
 
 use crate::server::http::input::{self, PathInput, Query};
 use crate::server::http::{App, NAME_BYTES_MAX};
+use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
-use axum::extract::{RawQuery, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use holm_runtime::courier::{CourierError, Summary};
@@ -36,18 +37,25 @@ pub(in crate::server::http) async fn read(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
     let store = app.read(options, Store::clone).await?.value;
     let epoch = app.node.system().epoch();
     // Counting the keys with a TTL scans all exported keys.
-    let details = tokio::task::spawn_blocking(move || inspect(&store, name, epoch)).await;
+    let details = tokio::task::spawn_blocking(move || inspect(&store, name, epoch, &grant)).await;
     Ok(json_response(StatusCode::OK, &details.map_err(|error| Problem::unexpected(&error))??))
 }
 
-fn inspect(store: &Store, name: String, epoch: u64) -> Result<CourierDetails, CourierError> {
+fn inspect(
+    store: &Store,
+    name: String,
+    epoch: u64,
+    grant: &Grant,
+) -> Result<CourierDetails, CourierError> {
     let mut others = store.couriers().list(epoch);
+    others.retain(|courier| grant.allows_courier(&courier.name));
     let position = others.iter().position(|courier| courier.name == name);
     let summary = others.remove(position.ok_or(CourierError::NoSuchCourier { name })?);
     let (own_keys, mut empty_prefixes) = (store.keys_of(None)?, Vec::new());

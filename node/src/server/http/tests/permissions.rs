@@ -197,6 +197,9 @@ async fn encoded_names_are_checked_decoded() {
     for (name, is_allowed) in [
         ("a%2Fb", true),
         ("%61%2f", true),
+        ("a/../b//c/", true),
+        ("b/../a/b", false),
+        ("/a/b", false),
         ("%C3%A4+", true),
         ("a%252Fb", false),
         ("a", false),
@@ -370,6 +373,24 @@ async fn courier_token_keeps_to_its_couriers() {
         let client = Client::new(&admin.app().node, grant);
         let response = client.send("POST", "/v1/bundles/pieces", delivery.clone()).await;
         assert_eq!(response.json()["error"], error);
+    }
+}
+
+#[tokio::test]
+async fn courier_details_hide_other_couriers() {
+    let (local, remote) = (side().await, side().await);
+    put_all(&remote.app().node, ["out/a"]).await;
+    transfer_bundle(&remote, &local).await;
+    let policy = json!({ "key": PublicKey([8; 32]), "gives": ["out/"] }).to_string();
+    assert_eq!(send(&local, "PUT", "/v1/couriers/second", policy).await.status, 200);
+    for (couriers, expected) in [(&[][..], json!("other")), (&["second"], Value::Null)] {
+        let grant = Grant::new(TokenRole::Courier, None, list(couriers)).expect("valid");
+        let client = Client::new(&local.app().node, grant);
+        let details = client.send("GET", "/v1/couriers/second", "").await.json();
+        assert_eq!(
+            details["empty_prefixes"],
+            json!([{ "prefix": "out/", "imported_from": expected }])
+        );
     }
 }
 
