@@ -271,6 +271,14 @@ pub(super) fn sync_count(node: u64) -> u64 {
     CLUSTER.with_borrow(|cluster| cluster.syncs.get(&node).copied().unwrap_or(0))
 }
 
+/// Returns the index at which `term` begins in a member's log, or a lower index.
+pub(super) fn first_index_of(node: u64, term: u64) -> Option<u64> {
+    CLUSTER.with_borrow(|cluster| {
+        let run = cluster.terms.get(&node)?.iter().find(|(_, of)| *of == term);
+        run.map(|(first, _)| *first)
+    })
+}
+
 /// Returns the leader with the highest term among the running members.
 pub(super) fn leader() -> Option<u64> {
     CLUSTER.with_borrow(|cluster| {

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - No command of a job is applied after one of a later term. (`Register` compares the terms.)
-//! - When a job starts, its member has applied the commands of all earlier terms.
+//! - When a job starts, its member has applied all entries of earlier terms.
 //! - `Leadership::ended` returns once a proposal has failed with `NotLeader`.
 
 use super::claims::count_outcome;
@@ -11,7 +11,8 @@ use crate::core_sim::random::Random;
 use crate::node_sim::clients::{NodeClient, check_error};
 use crate::node_sim::findings::{count_event, now, report_violation};
 use crate::node_sim::register::{Change, Command, Register};
-use holm::{Error, Node, ProposeOptions};
+use crate::node_sim::trace::first_index_of;
+use holm::{Error, Node, ProposeOptions, ReadResult};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -44,7 +45,12 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
         return;
     };
     let term = leadership.term();
-    let Ok(seen) = node.read_local(|state| state.value(REGISTER)).await else { return };
+    let term_start = first_index_of(node.id(), term);
+    let Ok(ReadResult { index: applied, .. }) = node.read_local(|_| ()).await else { return };
+    if term_start.is_some_and(|start| applied.0 < start) {
+        let message = format!("member {} leads term {term} at index {applied}", node.id());
+        return report_violation(NAME, format!("{message}, before the term's first entry"));
+    }
     for number in (first..first + COMMANDS_MAX).take_while(|_| now() < end) {
         sleep(Duration::from_millis(random.pick(&[5, 50, 200]))).await;
         let change = Change::Fenced(term);
@@ -54,15 +60,6 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
         let is_unknown =
             |error: &Error| matches!(error, Error::Unknown { .. } | Error::Stopped { .. });
         match count_outcome(proposal, is_unknown).await {
-            // The reply is the term of the previous command.
-            Ok(applied) if ![seen.value, term].contains(&applied.reply) => {
-                let message = format!(
-                    "member {} began term {term} without a command of term {}",
-                    node.id(),
-                    applied.reply
-                );
-                return report_violation(NAME, message);
-            }
             Ok(_) => count_event("commands of leaders' jobs"),
             Err(Error::NotLeader { .. }) => {
                 count_event("commands of deposed leaders refused");
