@@ -275,7 +275,7 @@ pub(crate) fn private_idempotency_key(authorization: &[u8], key: &[u8]) -> Strin
 }
 
 /// Extracts the token from a header value of the form `Bearer TOKEN`.
-fn parse_bearer(header: &[u8]) -> Option<&[u8]> {
+pub(crate) fn parse_bearer(header: &[u8]) -> Option<&[u8]> {
     let (scheme, token) = header.split_at_checked("Bearer ".len())?;
     scheme.eq_ignore_ascii_case(b"Bearer ").then(|| token.trim_ascii())
 }

@@ -7,6 +7,7 @@
 use super::idempotency::IdempotencyKey;
 use super::{App, ClientInfo};
 use crate::server::limits::accounting_address;
+use crate::web::access::parse_bearer;
 use crate::web::response::Problem;
 use axum::extract::Request;
 use axum::http::header::{AUTHORIZATION, RETRY_AFTER};
@@ -70,9 +71,14 @@ impl ClientId {
     /// token, the header is ignored, because a client could change the unchecked value at will.
     fn from_request(app: &App, caller: ClientInfo, headers: &HeaderMap) -> Self {
         match headers.get(AUTHORIZATION).filter(|_| app.gate.requires_token()) {
-            Some(token) => Self::Token(digest(token.as_bytes())),
+            Some(header) => Self::from_authorization(header.as_bytes()),
             None => Self::Address(accounting_address(caller.address)),
         }
+    }
+
+    /// Identifies a token, however its header is spelt.
+    fn from_authorization(header: &[u8]) -> Self {
+        Self::Token(digest(parse_bearer(header).unwrap_or(header)))
     }
 }
 
@@ -299,6 +305,13 @@ fn is_known(key: &IdempotencyKey, retries: &RetryCache) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn header_spelling_gets_no_new_quota() {
+        let id = |header: &str| ClientId::from_authorization(header.as_bytes());
+        assert_eq!(id("Bearer a"), id("bEARER   a"));
+        assert_ne!(id("Bearer a"), id("Bearer b"));
+    }
 
     #[test]
     fn usage_is_refunded_and_expires() {
