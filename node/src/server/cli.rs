@@ -411,7 +411,7 @@ mod tests {
             "holm serve",
             "holm counter add",
             "holm counter add n x",
-            "holm counter get n --endpoint https://a/b",
+            "holm counter get n --endpoint ftp://a",
             "holm token",
             "holm token new",
             "holm token new --name a --role owner",
