@@ -177,8 +177,8 @@ impl Error {
                 format!(
                     "the store holds {}, and {growth} more bytes would exceed the limit of {} on \
                      member {node}",
-                    Mebibytes(*bytes),
-                    Mebibytes(*limit)
+                    Size(*bytes),
+                    Size(*limit)
                 ),
                 "delete keys, or add memory and raise store_bytes_max",
             ),
@@ -196,13 +196,17 @@ impl Error {
     }
 }
 
-/// Displays a number of bytes in MiB, with one decimal place.
-pub(crate) struct Mebibytes(pub(crate) u64);
+/// Displays a number of bytes in the largest binary unit that fits, with one decimal place.
+pub(crate) struct Size(pub(crate) u64);
 
-impl fmt::Display for Mebibytes {
+impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let tenths = (u128::from(self.0) * 10 + (1 << 19)) >> 20;
-        write!(f, "{}.{} MiB", tenths / 10, tenths % 10)
+        let mut units = [("GiB", 30_u32), ("MiB", 20), ("KiB", 10)].into_iter();
+        let Some((unit, bits)) = units.find(|(_, bits)| self.0 >> *bits > 0) else {
+            return write!(f, "{} B", self.0);
+        };
+        let tenths = (u128::from(self.0) * 10 + (1 << (bits - 1))) >> bits;
+        write!(f, "{}.{} {unit}", tenths / 10, tenths % 10)
     }
 }
 
@@ -238,6 +242,12 @@ mod tests {
     fn display_joins_detail_and_hint() {
         let error = Error::KeyEmpty;
         assert_eq!(error.to_string(), format!("{}; {}", error.detail(), error.hint().unwrap()));
+    }
+
+    #[test]
+    fn size_uses_largest_unit_that_fits() {
+        let sizes = [0, 1_023, 1_550, (64 << 20) - 1, 5 << 29].map(|bytes| Size(bytes).to_string());
+        assert_eq!(sizes, ["0 B", "1023 B", "1.5 KiB", "64.0 MiB", "2.5 GiB"]);
     }
 
     #[test]

@@ -318,7 +318,7 @@ impl SnapshotManager {
         let (ticks, failure) = match error.kind() {
             ErrorKind::InvalidData => (RETRY_UNREADABLE_TICKS, Error::Encode(error.to_string())),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (RETRY_TICKS, Error::DiskFull),
-            // The file can't be mapped. Stopping would prevent the deletions that make room.
+            // The file can't be mapped. Stopping would prevent the deletions that free memory.
             ErrorKind::OutOfMemory => (RETRY_UNMAPPED_TICKS, Error::Busy { limit: "ulimit -v" }),
             _ => return Err(save_failure(error)),
         };

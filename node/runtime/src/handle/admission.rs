@@ -10,7 +10,7 @@
 //!   command to a clone of the store to measure the growth exactly.
 
 use crate::StateMachine;
-use crate::cluster::error::{Error, Mebibytes};
+use crate::cluster::error::{Error, Size};
 use crate::handle::maintenance::Request;
 use crate::handle::{Deadline, Node, WeakNode};
 use crate::kv::store::Store;
@@ -133,7 +133,7 @@ async fn measure(capacity: &Capacity, store: Store, command: Bytes) -> u64 {
     growth.await.unwrap_or(0)
 }
 
-/// Logs a warning when the store becomes nearly full, and an all-clear when it has room again.
+/// Logs a warning when the store becomes nearly full, and an all-clear when it no longer is.
 fn log_usage(capacity: &Capacity, node: u64) {
     let usage = capacity.usage();
     let (Some(percent), Some(limit), Some(limit_node)) =
@@ -142,7 +142,7 @@ fn log_usage(capacity: &Capacity, node: u64) {
         return;
     };
     let describe = || {
-        let (bytes, limit) = (Mebibytes(usage.bytes), Mebibytes(limit));
+        let (bytes, limit) = (Size(usage.bytes), Size(limit));
         format!("{percent}% full ({bytes} of {limit}, the limit of member {limit_node})")
     };
     if usage.is_nearly_full() && !capacity.has_warned.swap(true, Relaxed) {
@@ -150,7 +150,7 @@ fn log_usage(capacity: &Capacity, node: u64) {
         tracing::warn!(node, "the store is {}; {hint}", describe());
     } else if percent < ALL_CLEAR_PERCENT && capacity.has_warned.swap(false, Relaxed) {
         capacity.has_rejected.store(false, Relaxed);
-        tracing::info!(node, "the store has room again: it is {}", describe());
+        tracing::info!(node, "the store has shrunk, and is now {}", describe());
     }
 }
 

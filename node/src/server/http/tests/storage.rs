@@ -70,7 +70,7 @@ async fn import(router: &Dispatcher, chunks: Vec<Chunk>) -> u16 {
 }
 
 #[tokio::test]
-async fn bundle_import_needs_room_in_store() {
+async fn full_store_rejects_bundle_with_keys() {
     let (router, chunks) = (full_api().await, bundle().await);
     assert_eq!(import(&router, chunks.clone()).await, 507);
     assert_eq!(send(&router, "DELETE", "/v1/kv/old", "").await.status, 200);
