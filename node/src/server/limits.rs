@@ -34,6 +34,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 #[doc(hidden)]
 pub const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// `http_bodies_bytes_max`: the memory budget for the bodies of all in-flight requests, in bytes.
+/// A member with little memory uses less.
 #[doc(hidden)]
 pub const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The names of the general limits, as used in error responses and metrics.

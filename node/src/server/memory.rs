@@ -1,6 +1,8 @@
-//! The default of `store_bytes_max`: the largest store that fits into the memory that the process
-//! may use. docs/guide/memory.md has the measurements behind the constants.
+//! The limits that follow from the memory that the process may use: the default of
+//! `store_bytes_max`, and the budget for request bodies. docs/guide/memory.md has the measurements
+//! behind the constants.
 
+use super::limits::BODIES_BYTES_MAX;
 use bytesize::ByteSize;
 use holm_runtime::config::{Config, Storage};
 use std::fs;
@@ -15,6 +17,11 @@ const STACK_BYTES: u64 = 2 << 20;
 const PROGRAM_BYTES: u64 = 64 << 20;
 /// The default limit is at least the memory divided by this number.
 const MEMORY_DIVISOR_MAX: u64 = 32;
+/// Request bodies may use the memory divided by this number. A write in flight is copied several
+/// times on its way into the log and to the other members.
+const BODIES_DIVISOR: u64 = 64;
+/// The smallest budget for request bodies, which holds one bundle chunk and a value.
+const BODIES_BYTES_MIN: usize = 4 << 20;
 
 /// A bound on the memory of the process, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +61,13 @@ pub(super) fn store_limit(configured: Option<u64>, config: &Config) -> u64 {
         ),
     }
     configured.unwrap_or(default)
+}
+
+/// Returns the memory budget for the bodies of all in-flight requests.
+pub(super) fn bodies_bytes_max() -> usize {
+    let memory = memory_bounds().iter().map(|bound| bound.bytes).min().unwrap_or(u64::MAX);
+    let budget = usize::try_from(memory / BODIES_DIVISOR).unwrap_or(usize::MAX);
+    budget.clamp(BODIES_BYTES_MIN, BODIES_BYTES_MAX)
 }
 
 impl Kind {

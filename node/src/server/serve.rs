@@ -77,7 +77,8 @@ pub(super) async fn serve(
     let drain_timeout = drain_timeout(config.tick * config.election_ticks.saturating_mul(2));
     // `Guarded::No` means that no client certificate is required.
     let is_unauthenticated = serving.tokens.is_empty() && serving.guarded == Guarded::No;
-    let gate = Gate::new(serving.tokens, serving.guarded, serving.limits);
+    let gate = Gate::new(serving.tokens, serving.guarded, serving.limits)
+        .with_bodies_bytes_max(super::memory::bodies_bytes_max());
     let (layout, store_bytes_max) = (http_options.thread_layout, http_options.store_bytes_max);
     let gate = Arc::new(http_options.apply(gate, bound_address));
     let tls = serving.tls.map(watch::Sender::new);

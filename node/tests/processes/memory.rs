@@ -11,10 +11,12 @@ use holm_raft_core::split_mix;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// The timeout for an event that must eventually happen.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const CAP_MIB: u64 = 256;
+const BURST_CLIENTS: u64 = 200;
 const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// Creates a program in `directory` that runs `holm` under `ulimit` with this option.
@@ -70,6 +72,17 @@ async fn fill(cluster: &Cluster, value: &Bytes) -> u64 {
     count
 }
 
+/// Overwrites keys from many connections at once. The member may refuse any of these writes.
+async fn overwrite_in_burst(cluster: &Cluster, value: &Bytes) {
+    let mut writes = JoinSet::new();
+    for number in 0..BURST_CLIENTS {
+        let (client, endpoint) = (cluster.client().clone(), cluster.endpoint(1).clone());
+        let request = ClientRequest::put(&(number % 4).to_string(), value.clone(), None);
+        writes.spawn(async move { client.send(&endpoint, &request, WAIT_TIMEOUT).await });
+    }
+    writes.join_all().await;
+}
+
 #[tokio::test]
 async fn full_store_survives_under_memory_cap() {
     let directory = tempfile::tempdir().unwrap();
@@ -80,6 +93,7 @@ async fn full_store_survives_under_memory_cap() {
     let mut seed = 39;
     let value: Bytes = (0..1 << 17).flat_map(|_| split_mix(&mut seed).to_le_bytes()).collect();
     let count = fill(&cluster, &value).await;
+    overwrite_in_burst(&cluster, &value).await;
     let (code, message) = run(&cluster, &["kv", "put", "new", &"x".repeat(1 << 16)]);
     assert!(code == Some(1) && message.contains("delete keys"), "{message}");
 

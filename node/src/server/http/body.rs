@@ -1,7 +1,7 @@
 //! Limits on request bodies. Each body must arrive within a timeout, and the bodies of all
-//! in-flight requests share a memory budget of [`BODIES_BYTES_MAX`] ([`BodyBudget`]). The exception
-//! is a short body that the connection's fast path reads together with the request head: the head's
-//! limits apply to that body instead.
+//! in-flight requests share a memory budget ([`BodyBudget`]). The exception is a short body that
+//! the connection's fast path reads together with the request head: the head's limits apply to that
+//! body instead.
 
 use super::VALUE_BYTES_MAX;
 use crate::server::limits::BODIES_BYTES_MAX;
@@ -57,9 +57,12 @@ pub(super) fn too_large_error() -> Problem {
         .with_limit("http_body_bytes_max")
 }
 
-/// The number of bytes currently held by the bodies of all in-flight requests.
-#[derive(Debug, Default)]
-pub(super) struct BodyBudget(AtomicUsize);
+/// The memory budget for the bodies of all in-flight requests.
+#[derive(Debug)]
+pub(super) struct BodyBudget {
+    bytes_max: usize,
+    bytes_used: AtomicUsize,
+}
 
 /// The part of the body memory budget that one request uses. The bytes are released on drop.
 #[derive(Debug)]
@@ -75,18 +78,19 @@ pub(super) enum BodyError {
     #[error("the body took longer than http_body_timeout_ms")]
     TimedOut,
     /// The shared memory budget for bodies is exhausted.
-    #[error(
-        "the bodies of all in-flight requests exceed http_bodies_bytes_max = {BODIES_BYTES_MAX} \
-         bytes"
-    )]
-    BudgetExhausted,
+    #[error("the bodies of all in-flight requests exceed http_bodies_bytes_max = {0} bytes")]
+    BudgetExhausted(usize),
+}
+
+impl Default for BodyBudget {
+    fn default() -> Self {
+        Self::new(BODIES_BYTES_MAX)
+    }
 }
 
 impl BodyBudget {
-    /// Creates a budget that is already exhausted.
-    #[cfg(test)]
-    pub(super) const fn exhausted() -> Self {
-        Self(AtomicUsize::new(BODIES_BYTES_MAX))
+    pub(super) const fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, bytes_used: AtomicUsize::new(0) }
     }
 
     /// Wraps the request's body, if there is one, so that reading it enforces `timeout` and the
@@ -113,15 +117,18 @@ impl BodyBudget {
 impl BodyReservation {
     /// Charges `bytes` to the shared budget, and fails if the budget is then exceeded.
     fn charge(&self, bytes: usize) -> Result<(), BodyError> {
-        let total = self.budget.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let total = self.budget.bytes_used.fetch_add(bytes, Ordering::Relaxed) + bytes;
         self.bytes_used.fetch_add(bytes, Ordering::Relaxed);
-        if total > BODIES_BYTES_MAX { Err(BodyError::BudgetExhausted) } else { Ok(()) }
+        let bytes_max = self.budget.bytes_max;
+        if total > bytes_max { Err(BodyError::BudgetExhausted(bytes_max)) } else { Ok(()) }
     }
 }
 
 impl Drop for BodyReservation {
     fn drop(&mut self) {
-        self.budget.0.fetch_sub(self.bytes_used.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.budget
+            .bytes_used
+            .fetch_sub(self.bytes_used.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
@@ -238,18 +245,24 @@ mod tests {
         for _ in 0..BODIES_BYTES_MAX / CHUNK_BYTES {
             in_flight.push(start_request(&budget).await.expect("there is space"));
         }
-        assert_eq!(start_request(&budget).await.unwrap_err(), BodyError::BudgetExhausted);
+        assert_eq!(
+            start_request(&budget).await.unwrap_err(),
+            BodyError::BudgetExhausted(BODIES_BYTES_MAX)
+        );
         let (request, reservation) = in_flight.pop().expect("many");
         drop(request);
         assert_eq!(
             start_request(&budget).await.unwrap_err(),
-            BodyError::BudgetExhausted,
+            BodyError::BudgetExhausted(BODIES_BYTES_MAX),
             "the reservation is still held"
         );
         drop(reservation);
         in_flight.push(start_request(&budget).await.expect("one reservation was released"));
-        assert_eq!(start_request(&budget).await.unwrap_err(), BodyError::BudgetExhausted);
+        assert_eq!(
+            start_request(&budget).await.unwrap_err(),
+            BodyError::BudgetExhausted(BODIES_BYTES_MAX)
+        );
         in_flight.clear();
-        assert_eq!(budget.0.load(Ordering::Relaxed), 0, "all bytes are released");
+        assert_eq!(budget.bytes_used.load(Ordering::Relaxed), 0, "all bytes are released");
     }
 }

@@ -98,9 +98,8 @@ impl Gate {
     }
 
     /// Replaces the memory budget for request bodies.
-    #[cfg(test)]
-    pub(super) fn with_body_budget(self, body_budget: BodyBudget) -> Self {
-        Self { body_budget: Arc::new(body_budget), ..self }
+    pub(in crate::server) fn with_bodies_bytes_max(self, bytes_max: usize) -> Self {
+        Self { body_budget: Arc::new(BodyBudget::new(bytes_max)), ..self }
     }
 
     /// Replaces the accepted tokens. The change applies to all later requests, including those on

@@ -327,7 +327,7 @@ pub(super) fn read_body(body: BodyInput) -> Result<Bytes, Problem> {
             Problem::new(StatusCode::REQUEST_TIMEOUT, "too slow", error.to_string(), hint)
                 .with_limit("http_body_timeout_ms")
         }
-        (Some(error @ BodyError::BudgetExhausted), _) => {
+        (Some(error @ BodyError::BudgetExhausted(_)), _) => {
             let hint = "try again later; nothing was changed";
             Problem::unavailable(error.to_string(), hint).with_limit("http_bodies_bytes_max")
         }

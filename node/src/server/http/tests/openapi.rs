@@ -2,7 +2,6 @@
 //! documented ([`assert_documented`]), and every documented response can be produced.
 
 use super::*;
-use crate::server::http::body::BodyBudget;
 use crate::server::limits::Limits;
 use crate::web::access::{KnownToken, RequiredAccess, Role, Token, Tokens};
 use axum::body::{Bytes, HttpBody};
@@ -173,7 +172,7 @@ fn cases(nodes: &Nodes, needs: RequiredAccess) -> Vec<Case> {
     let short = Limits { body_timeout: Duration::from_millis(1), ..Limits::default() };
     let short = nodes.with_gate(Gate::new(Tokens::default(), Guarded::No, short));
     cases.push(Case { body: Body::new(PendingBody), ..case(short) });
-    let full = nodes.with_gate(Gate::default().with_body_budget(BodyBudget::exhausted()));
+    let full = nodes.with_gate(Gate::default().with_bodies_bytes_max(0));
     cases.push(Case { body: "x".into(), ..case(full) });
     let slow = Limits { requests_per_second: Some(1), ..Limits::default() };
     let slow = nodes.with_gate(Gate::new(Tokens::default(), Guarded::No, slow));
