@@ -159,7 +159,7 @@ impl Problem {
             "to list or delete the keys that start with this name, use /v1/kv?prefix=, \
              `holm kv list` or `holm kv delete --prefix`"
         } else {
-            "write it first, with PUT"
+            "check the name, or write the key first"
         };
         Self::new(StatusCode::NOT_FOUND, "no such key", detail, hint)
     }

@@ -218,6 +218,7 @@ async fn replaced_key_gets_advice_on_both_sides() {
     let key = plant.holm("keygen --out courier.key");
     assert_eq!(plant.holm("courier key"), key);
     plant.fails("courier import STICK", "have harbour run `holm courier rekey`");
+    harbour.fails(&format!("courier rekey plant --key {}", harbour.key), "this cluster itself");
     harbour.holm(&format!("courier rekey plant --key {key}"));
     harbour.fails("courier import STICK --delete", "a replaced key of `plant`, and may be forged");
     plant.warns("courier export harbour STICK", "but earlier bundles used");

@@ -90,8 +90,8 @@ fn init_writes_valid_private_files() {
 
 #[test]
 fn init_quotes_printed_commands() {
-    let out = run_ok(temp_dir().path(), "init --members 1 --dir R&D");
-    assert!(out.contains("holm serve --bootstrap --config 'R&D/node1/holm.toml'\n"), "{out}");
+    let out = run_ok(temp_dir().path(), "init --members 1 --dir new/R&D");
+    assert!(out.contains("holm serve --bootstrap --config 'new/R&D/node1/holm.toml'\n"), "{out}");
 }
 
 #[test]

@@ -78,7 +78,7 @@ async fn pem_value_is_stored_and_renewed() {
     let pem = "-----BEGIN KEY-----\nc2VjcmV0\n-----END KEY-----";
     assert_eq!(run(&["put", "k", "-x"]), "1\n");
     assert_eq!(run(&["get", "k", "--ttl"]), "none\n");
-    assert_eq!(run(&["put", "k", "--ttl", "10m", "--x=y"]), "2\n");
+    assert_eq!(run(&["put", "k", "--ttl", "10m", "-x=y"]), "2\n");
     assert_eq!(run(&["renew", "k", "--ttl", "2h"]), "2\n");
     assert_eq!(run(&["put", "k", pem, "--keep-ttl"]), "3\n");
     assert_eq!(run(&["get", "k"]), pem);

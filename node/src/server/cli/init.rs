@@ -2,7 +2,7 @@
 
 use super::{Failure, print};
 use crate::server::file::{check_cluster_name, read};
-use crate::server::setup::Setup;
+use crate::server::setup::{Setup, parent_directory};
 use crate::server::terminal::{escape, shell_path};
 use clap::{ArgGroup, Args};
 use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Topology, with_port};
@@ -58,7 +58,8 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     let topology = build_topology(args).map_err(Failure::usage)?;
     check_dir(dir).map_err(Failure::usage)?;
     let setup = Setup::generate(&args.cluster, topology);
-    setup.create(dir).map_err(|error| format!("{} cannot be created: {error}", dir.display()))?;
+    let result = std::fs::create_dir_all(parent_directory(dir)).and_then(|()| setup.create(dir));
+    result.map_err(|error| format!("{} cannot be created: {error}", dir.display()))?;
     print(next_steps(&setup, dir, &args.cluster).as_bytes())
 }
 

@@ -29,8 +29,9 @@ fn render(mut error: Error, arguments: &[OsString]) -> String {
         && arguments.iter().any(|word| COMMANDS_WITH_SECRETS.iter().any(|name| word == name));
     if error.kind() == ErrorKind::UnknownArgument && may_be_secret {
         error.insert(ContextKind::InvalidArg, hidden());
-        // The suggestions repeat the argument.
-        error.remove(ContextKind::Suggested);
+        // clap's own suggestions repeat the argument.
+        let tip = "the argument may be a secret, so it is not shown; quote a value with spaces";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     } else if argument.starts_with("--ticket ") && error.kind() == ErrorKind::ValueValidation {
         error.insert(ContextKind::InvalidValue, hidden());
     }

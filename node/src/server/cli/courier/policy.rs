@@ -66,6 +66,10 @@ pub(super) async fn rekey(
     name: &str,
     key: PublicKey,
 ) -> Result<(), Failure> {
+    if fetch_couriers(client_args).await?.iter().any(|courier| courier.own_key == Some(key)) {
+        let hint = format!("specify the key that `holm courier key` prints at {name}");
+        return Err(format!("this is the key of this cluster itself; {hint}").into());
+    }
     let (path, body) = (format!("{}/key", courier_path(name)), json!({ "key": key }).to_string());
     send_request(client_args, &ClientRequest::idempotent(Method::PUT, path, body)).await?;
     print(
