@@ -64,7 +64,7 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     log.log_panics();
     let log_writer = log.clone();
     let filter = log_filter(&log);
-    // The targets are module paths, which matter only to somebody who debugs.
+    // The targets are module paths, which matter only for debugging.
     let levels = filter.iter().map(|(_, level)| level).chain(filter.default_level());
     let is_debugging = levels.max() > Some(LevelFilter::INFO);
     let fmt_layer = tracing_subscriber::fmt::layer()
