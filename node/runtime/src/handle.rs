@@ -112,9 +112,9 @@ pub struct Node<S: StateMachine> {
     status: watch::Receiver<Status>,
     placement: watch::Receiver<Placement>,
     stopped: watch::Receiver<Option<Stop>>,
-    /// Notified when the known leader changes or the member stops. The status channel is not used for this purpose,
-    /// because the order in which a `watch` channel wakes its waiters depends on process-wide
-    /// state, and a simulation could not reproduce that order from a seed.
+    /// Notified when the known leader changes or the member stops. The status channel is not used
+    /// for this purpose, because the order in which a `watch` channel wakes its waiters depends on
+    /// process-wide state, and a simulation could not reproduce that order from a seed.
     leader_changed: Arc<Notify>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,

@@ -19,7 +19,7 @@ const PROGRAM_BYTES: u64 = 64 << 20;
 const MEMORY_DIVISOR_MAX: u64 = 32;
 /// Request bodies may use the memory divided by this number. A write in flight is copied several
 /// times on its way into the log and to the other members.
-const BODIES_DIVISOR: u64 = 64;
+const BODIES_DIVISOR: u64 = 32;
 /// The smallest budget for request bodies, which holds one bundle chunk and a value.
 const BODIES_BYTES_MIN: usize = 4 << 20;
 

@@ -112,8 +112,8 @@ fn init_requires_empty_directory() {
         let line = format!("init --members 1 --dir {dir}");
         assert_eq!(run_failing(root.path(), &line), (2, expected.into()));
     }
-    let (code, error) = run_failing(root.path(), "init --members 1 --dir none/new");
-    assert!(code == 1 && error.starts_with("holm: none/new cannot be created: "), "{error}");
+    let (code, error) = run_failing(root.path(), "init --members 1 --dir file/new");
+    assert!(code == 1 && error.starts_with("holm: file/new cannot be created: "), "{error}");
     fs::remove_file(root.path().join("file")).expect("removed");
     assert_eq!(files(root.path()), before);
     assert_eq!(fs::read(root.path().join("new/node1/member.key")).expect("there"), key);

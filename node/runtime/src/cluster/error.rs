@@ -174,12 +174,7 @@ impl Error {
                 "free some space, or use another member",
             ),
             Self::StoreFull { bytes, growth, limit, node } => ErrorMessage::new(
-                format!(
-                    "the store holds {}, and {growth} more bytes would exceed the limit of {} on \
-                     member {node}",
-                    Size(*bytes),
-                    Size(*limit)
-                ),
+                store_full_detail(Size(*bytes), *growth, Size(*limit), *node),
                 "delete keys, or add memory and raise store_bytes_max",
             ),
             Self::Insecure => ErrorMessage::new(
@@ -194,6 +189,13 @@ impl Error {
             }
         }
     }
+}
+
+fn store_full_detail(size: Size, growth: u64, limit: Size, node: u64) -> String {
+    format!(
+        "the store holds {size}, and {growth} more bytes would exceed the limit of {limit} on \
+         member {node}"
+    )
 }
 
 /// Displays a number of bytes in the largest binary unit that fits, with one decimal place.

@@ -106,8 +106,10 @@ impl Page {
     fn offered_commands(&mut self, names: &[&str]) -> Vec<String> {
         let commands = self.browser.evaluate(&format!(
             "{}.map((name) => {{
-                [...document.querySelectorAll('#data button')].find((one) => one.textContent === name).click();
-                return document.getElementById('command').hidden ? '' : document.querySelector('#command pre').textContent;
+                const buttons = [...document.querySelectorAll('#data button')];
+                buttons.find((one) => one.textContent === name).click();
+                const command = document.getElementById('command');
+                return command.hidden ? '' : command.querySelector('pre').textContent;
             }})",
             json!(names)
         ));
