@@ -2,6 +2,10 @@
 //! `store_bytes_max`, and the budget for request bodies. docs/guide/memory.md has the measurements
 //! behind the constants.
 
+mod pressure;
+
+pub(super) use pressure::limit_growth;
+
 use super::limits::BODIES_BYTES_MAX;
 use bytesize::ByteSize;
 use holm_runtime::config::{Config, Storage};
@@ -45,8 +49,7 @@ enum Kind {
 /// `store_bytes_max`. Returns `u64::MAX` if there is no setting and the memory is unknown, so that
 /// the member still enforces the limits of the other members.
 pub(super) fn store_limit(configured: Option<u64>, config: &Config) -> u64 {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from) as u64;
-    let limit = |bound: MemoryBound| (bound.store_bytes_max(config, cores), bound);
+    let limit = |bound: MemoryBound| (bound.store_bytes_max(config, cores()), bound);
     let default = memory_bounds().into_iter().map(limit).min_by_key(|(limit, _)| *limit);
     let Some((default, MemoryBound { kind, bytes })) = default else {
         return configured.unwrap_or(u64::MAX);
@@ -81,17 +84,36 @@ impl Kind {
     }
 }
 
+fn cores() -> u64 {
+    std::thread::available_parallelism().map_or(1, usize::from) as u64
+}
+
 impl MemoryBound {
+    /// Returns the part of this bound that thread stacks and the program take.
+    const fn fixed_bytes(self, cores: u64) -> u64 {
+        match self.kind {
+            Kind::Physical | Kind::Cgroup => 0,
+            Kind::Data => (16 + cores) * STACK_BYTES,
+            Kind::AddressSpace => (16 + cores) * STACK_BYTES + PROGRAM_BYTES,
+        }
+    }
+
+    /// Returns the part of this bound that the heap can use.
+    fn usable_bytes(self) -> u64 {
+        self.bytes.saturating_sub(self.fixed_bytes(cores()))
+    }
+
     /// Returns the size of the largest store that is safe within this bound.
     fn store_bytes_max(self, config: &Config, cores: u64) -> u64 {
         // If all keys are overwritten during a snapshot, memory holds two copies of the store, and
         // the allocator rounds each value up by as much as a quarter. The resource limits also
         // count the untouched ends of large allocations, and `RLIMIT_AS` two snapshot files.
-        let (mut fixed_bytes, mut peak_percent) = match self.kind {
-            Kind::Physical | Kind::Cgroup => (0, 250),
-            Kind::Data => ((16 + cores) * STACK_BYTES, 300),
-            Kind::AddressSpace => ((16 + cores) * STACK_BYTES + PROGRAM_BYTES, 500),
+        let mut peak_percent = match self.kind {
+            Kind::Physical | Kind::Cgroup => 250,
+            Kind::Data => 300,
+            Kind::AddressSpace => 500,
         };
+        let mut fixed_bytes = self.fixed_bytes(cores);
         if config.storage == Storage::Memory {
             // The log, its spare segments and the snapshots are in memory too.
             fixed_bytes += 3 * config.segment_bytes + 2 * config.snapshot_log_bytes;

@@ -12,6 +12,7 @@ use super::connections::{HttpServer, Routes};
 use super::file::{HttpOptions, ServeConfig, Serving, Storage, secrets};
 use super::http::{Dispatcher, Gate, Guarded, RepairRoutes};
 use super::member_thread::{MemberThread, ThreadLayout};
+use super::memory;
 use super::signals::{ABORT_TIMEOUT, Control, drain_timeout};
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::FileError;
@@ -78,12 +79,14 @@ pub(super) async fn serve(
     // `Guarded::No` means that no client certificate is required.
     let is_unauthenticated = serving.tokens.is_empty() && serving.guarded == Guarded::No;
     let gate = Gate::new(serving.tokens, serving.guarded, serving.limits)
-        .with_bodies_bytes_max(super::memory::bodies_bytes_max());
+        .with_bodies_bytes_max(memory::bodies_bytes_max());
     let (layout, store_bytes_max) = (http_options.thread_layout, http_options.store_bytes_max);
     let gate = Arc::new(http_options.apply(gate, bound_address));
     let tls = serving.tls.map(watch::Sender::new);
     let interface = (&http, &gate, tls.as_ref().map(watch::Sender::subscribe));
-    let node_or_stopped = open(&thread, config, store_bytes_max, interface, stop.clone()).await?;
+    let store_limit = memory::store_limit(store_bytes_max, &config);
+    let default_limit = store_bytes_max.is_none().then_some(store_limit);
+    let node_or_stopped = open(&thread, config, store_limit, interface, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     match peer_address {
         Some(address) => tracing::info!("member {member_id} is listening for members on {address}"),
@@ -116,7 +119,7 @@ pub(super) async fn serve(
     let (tls, routes) = (tls.map(|tls| tls.subscribe()), Routes::Member(http_routes.clone()));
     let server = HttpServer { http: routes, gate, tls, stop: stop.clone(), drain_timeout };
     // Run until all connections have closed after a shutdown request, the time for draining them
-    // expires, or the node stops. The reloader never completes.
+    // expires, or the node stops. The last two branches never complete.
     let result = tokio::select! {
         served = serve_http(server, http, &thread, layout) => served,
         () = drain_requests(stop, &http_routes, drain_timeout) => {
@@ -124,6 +127,7 @@ pub(super) async fn serve(
             Ok(())
         }
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
+        never = memory::limit_growth(&node, default_limit) => match never {},
         never = reloader.run(load_config, &reload_signal) => match never {},
     };
     node.shutdown().await;
@@ -155,14 +159,13 @@ type Interface<'a> = (&'a TcpListener, &'a Arc<Gate>, Option<watch::Receiver<Arc
 async fn open(
     thread: &MemberThread,
     config: Config,
-    store_bytes_max: Option<u64>,
+    store_limit: u64,
     interface: Interface<'_>,
     mut stop: watch::Receiver<bool>,
 ) -> Result<Option<Node<Store>>, ServeError> {
     let storage = config.storage.clone();
     let (progress, status) = watch::channel(Status::default());
-    let limit = super::memory::store_limit(store_bytes_max, &config);
-    let builder = Node::builder(config).store_bytes_max(limit).startup_status(progress);
+    let builder = Node::builder(config).store_bytes_max(store_limit).startup_status(progress);
     let open = builder.open(Store::default());
     let node = tokio::select! {
         node = thread.run(open) => node,

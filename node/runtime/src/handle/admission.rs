@@ -12,7 +12,7 @@
 use crate::StateMachine;
 use crate::cluster::error::{Error, Size};
 use crate::handle::maintenance::Request;
-use crate::handle::{Deadline, Node, WeakNode};
+use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
 use crate::kv::store::Store;
 use crate::state::capacity::{Capacity, Charge, Limits, StoreUsage};
 use crate::state::envelope::{Body, Dedup};
@@ -157,7 +157,7 @@ fn log_usage(capacity: &Capacity, node: u64) {
 /// Sets this member's limit, and spawns the task that learns the other members' limits and logs
 /// when the store is nearly full.
 pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
-    node.system.capacity.learn_limits(node.id(), [(node.id(), Some(limit))].into());
+    node.set_store_bytes_max(limit);
     let weak = WeakNode::downgrade(node);
     tokio::task::spawn(async move {
         while let Some(node) = weak.upgrade().filter(|node| node.status.borrow().stopped.is_none())

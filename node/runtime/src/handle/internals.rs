@@ -57,6 +57,9 @@ pub trait NodeInternals<S: StateMachine> {
     /// Waits until this member has applied every entry that was committed before the call.
     fn catch_up(&self) -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// Changes the limit of a member that was opened with a limit on the size of the store.
+    fn set_store_bytes_max(&self, limit: u64);
+
     /// Returns how long the cluster remembers idempotency keys, in milliseconds of log time.
     fn retention_ms(&self) -> u64;
 
@@ -153,6 +156,10 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
 
     async fn catch_up(&self) -> Result<(), Error> {
         self.read_system(Consistency::Linearizable, |_, _| ()).await.map(|_| ())
+    }
+
+    fn set_store_bytes_max(&self, limit: u64) {
+        self.system.capacity.learn_limits(self.id(), [(self.id(), Some(limit))].into());
     }
 
     fn retention_ms(&self) -> u64 {
