@@ -112,7 +112,11 @@ impl Grant {
     /// Fails with 403 unless the key, counter or claim `name`, and so every name that starts with
     /// `name`, is within the token's prefixes.
     pub(super) fn check_name(&self, name: &str) -> Result<(), Problem> {
-        if self.allows_name(name) { Ok(()) } else { Err(self.prefix_error(&format!("`{name}`"))) }
+        match name {
+            _ if self.allows_name(name) => Ok(()),
+            "" => Err(self.prefix_error("all keys")),
+            _ => Err(self.prefix_error(&format!("`{name}`"))),
+        }
     }
 
     /// Like [`Self::check_name`], for each of `names`.
