@@ -88,11 +88,7 @@ pub(super) async fn serve(
     let default_limit = store_bytes_max.is_none().then_some(store_limit);
     let node_or_stopped = open(&thread, config, store_limit, interface, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
-    match peer_address {
-        Some(address) => tracing::info!("member {member_id} is listening for members on {address}"),
-        None => tracing::info!("member {member_id} only dials: it does not listen for members"),
-    }
-    tracing::info!("member {member_id} is listening for HTTP on {scheme}://{http_address}");
+    log_addresses(member_id, peer_address.as_deref(), &format!("{scheme}://{http_address}"));
     if is_unauthenticated && !is_loopback {
         tracing::warn!(
             "HTTP authentication is disabled: anyone who can reach this address has full access; \
@@ -135,6 +131,14 @@ pub(super) async fn serve(
         tracing::info!("member {member_id} has stopped");
     }
     result
+}
+
+fn log_addresses(member_id: u64, peer_address: Option<&str>, http_url: &str) {
+    match peer_address {
+        Some(address) => tracing::info!("member {member_id} is listening for members on {address}"),
+        None => tracing::info!("member {member_id} only dials: it does not listen for members"),
+    }
+    tracing::info!("member {member_id} is listening for HTTP on {http_url}");
 }
 
 /// Returns the URL at which browsers on other machines reach this member's web page. The host is
