@@ -52,7 +52,7 @@ fn simulated_network_tests_pass() {
 #[test]
 fn check_node_tests_pass() {
     let out = cargo_stdout(&["sim-test", "node_sim::check"]);
-    assert!(out.contains("test result: ok. 3 passed"), "{out}");
+    assert!(out.contains("test result: ok. 2 passed"), "{out}");
 }
 
 #[test]

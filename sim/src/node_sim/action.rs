@@ -122,8 +122,6 @@ actions! {
     Client "present" Present { client, ticket, at }
     /// Claims a key with a TTL of `millis`, and holds the key for the action's duration.
     Client "claim" Claim { client, key, millis, at, lasting }
-    /// Waits until the member leads, and proposes commands as the leader for the action's duration.
-    Client "lead" Lead { client, at, lasting }
     /// Opens the client's session token, updates it and seals it again; or starts a session if
     /// there is none.
     Client "browse" Browse { client, at }
@@ -133,6 +131,4 @@ actions! {
     Client "rotate-keys" RotateKeys { client, at }
     /// Backs up a member, and restores the backup as another cluster.
     Client "back-up" BackUp { client, at }
-    /// Makes a member take a snapshot and free disk space.
-    Client "snapshot" Snapshot { client, at }
 }

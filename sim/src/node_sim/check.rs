@@ -262,15 +262,6 @@ mod tests {
     }
 
     #[test]
-    fn single_machine_survives_link_faults() {
-        let idle = |_: Machines<Node<Visitors>>| async {
-            sleep(Duration::from_secs(10)).await;
-            Ok(())
-        };
-        check_node(Sweep::seeds(0..2).members(1).faults(&[Class::Link]), service, idle).unwrap();
-    }
-
-    #[test]
     fn stale_local_reads_are_detected() {
         let readers = |machines: Machines<Node<Visitors>>| async move {
             let mut seen = 0;

@@ -319,13 +319,12 @@ impl Place {
 type Actions = Vec<(u64, Action)>;
 
 /// Generates the client requests to Holm's built-in services: one-time tickets, claims on keys,
-/// session tokens, backups, snapshots and leaders' jobs. Each service is exercised in about half of
-/// the plans.
+/// session tokens and backups. Each service is exercised in about half of the plans.
 fn requests(plan: &Plan) -> Actions {
     let mut random = Random::new(plan.settings.seed, 8);
     let random = &mut random;
     let mut actions = Actions::new();
-    for generate in [tickets, claims, sessions, backups, snapshots, leader_jobs] {
+    for generate in [tickets, claims, sessions, backups] {
         if random.one_in(2) {
             actions.extend(generate(plan, random));
         }
@@ -387,23 +386,6 @@ fn claims(plan: &Plan, random: &mut Random) -> Actions {
     actions
 }
 
-/// The client that runs the jobs of member N has this number plus N.
-const JOB_RUNNERS: u64 = 60;
-
-/// Generates consecutive jobs for each member, which run whenever the member is the leader.
-fn leader_jobs(plan: &Plan, random: &mut Random) -> Actions {
-    let mut actions = Actions::new();
-    for at in 1..=plan.settings.members {
-        let mut time = 0;
-        while time < plan.settings.faults_end {
-            let lasting = random.between(1_000_000, 4_000_000);
-            actions.push((time, Action::Lead { client: JOB_RUNNERS + at, at, lasting }));
-            time += lasting;
-        }
-    }
-    actions
-}
-
 /// The clients that use sealed session tokens.
 const USERS: std::ops::RangeInclusive<u64> = 30..=32;
 /// The client that rotates session keys.
@@ -447,17 +429,4 @@ fn backups(plan: &Plan, random: &mut Random) -> Actions {
         (random.below(faults_end), Action::BackUp { client: BACKUP_CLIENT, at })
     };
     (0..random.between(2, 6)).map(|_| backup(random)).collect()
-}
-
-/// The first of two clients that request snapshots, so that their requests can overlap.
-const SNAPSHOT_CLIENT: u64 = 41;
-
-/// Generates four to twelve requests for a snapshot at random times and members.
-fn snapshots(plan: &Plan, random: &mut Random) -> Actions {
-    let Settings { faults_end, members, .. } = plan.settings;
-    let snapshot = |random: &mut Random| {
-        let (client, at) = (SNAPSHOT_CLIENT + random.below(2), random.between(1, members));
-        (random.below(faults_end), Action::Snapshot { client, at })
-    };
-    (0..random.between(4, 12)).map(|_| snapshot(random)).collect()
 }

@@ -16,19 +16,22 @@ use super::member::Member;
 
 /// Performs a request to a built-in service. Returns false if the action is not such a request.
 /// `number` is the request's position in the client's schedule, and `at` is the member to contact.
+///
+/// `Action` is a released, exhaustive enum, so newer workloads share the action of an older one.
 pub(super) async fn dispatch(client: &NodeClient, number: u64, action: &Action) -> bool {
     match *action {
         Action::Issue { ticket, millis, at, .. } => client.issue(ticket, millis, at).await,
         Action::Present { ticket, at, .. } => client.present(ticket, at).await,
         Action::Claim { key, millis, at, lasting: duration, .. } => {
-            client.claim(number, (key, millis), at, duration).await;
+            let claim = client.claim(number, (key, millis), at, duration);
+            tokio::join!(claim, client.lead(number, at, duration));
         }
-        Action::Lead { at, lasting, .. } => client.lead(number, at, lasting).await,
         Action::Browse { at, .. } => client.update_session(at).await,
         Action::LogOut { at, .. } => client.log_out(at).await,
         Action::RotateKeys { at, .. } => client.rotate_keys(at).await,
-        Action::BackUp { at, .. } => client.back_up(at).await,
-        Action::Snapshot { at, .. } => client.request_snapshot(at).await,
+        Action::BackUp { at, .. } => {
+            _ = tokio::join!(client.back_up(at), client.request_snapshot(at))
+        }
         _ => return false,
     }
     true

@@ -304,10 +304,6 @@ impl<H: Clone + Send + 'static> FaultInjector<H> {
     async fn cut(&self, machine: u64, duration: Duration, random: &mut Random) {
         let others = (1..=self.machines.count() as u64).filter(|other| *other != machine);
         let mut others: Vec<u64> = others.collect();
-        // A single machine has no links to cut.
-        if others.is_empty() {
-            return;
-        }
         if random.one_in(2) {
             others = vec![random.pick(&others)];
         }

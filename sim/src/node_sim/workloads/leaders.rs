@@ -1,5 +1,5 @@
-//! The workload for `Node::lead`. A job on each member waits for the leadership, and then proposes
-//! its term at intervals without checking whether it still leads.
+//! The workload for `Node::lead`. A job waits until its member leads, and then proposes its term at
+//! intervals without checking whether the member still leads.
 //!
 //! Invariants:
 //! - No command of a job is applied after one of a later term. (`Register` compares the terms.)
@@ -19,6 +19,8 @@ use tokio::time::{sleep, timeout};
 const NAME: &str = "leader-only work";
 /// The register to which only the jobs write.
 const REGISTER: u64 = 999;
+/// Keeps a job's commands apart from those of its client. No schedule has so high a client number.
+const CLIENT_OFFSET: u64 = 100_000;
 /// The number of command numbers that are reserved for one job.
 const COMMANDS_MAX: u64 = 1_000;
 /// Longer than any pause of a machine.
@@ -30,12 +32,11 @@ impl NodeClient {
     pub(in crate::node_sim) async fn lead(&self, number: u64, member_id: u64, duration: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
-        let operation = self.trace_request("lead", REGISTER, 0, member_id);
-        let random = Random::new(self.next_random(), 1);
-        let job = run_job(node, self.id(), number * COMMANDS_MAX, duration, random);
+        let client = self.id() + CLIENT_OFFSET;
+        let job =
+            run_job(node, client, number * COMMANDS_MAX, duration, Random::new(now(), client));
         // Joining the task fails if the machine was stopped in the meantime.
-        let has_finished = member.host.spawn(job).await.is_ok();
-        self.trace_response(operation, u64::from(has_finished));
+        let _ = member.host.spawn(job).await;
     }
 }
 
