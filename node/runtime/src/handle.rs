@@ -374,10 +374,7 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     /// [`Error::Insecure`] or [`Error::Stopped`].
     pub async fn change_secrets(&self, ring: KeyRing) -> Result<(), Error> {
-        let (reply, response) = oneshot::channel();
-        let request = DriverRequest::ChangeSecrets { ring, reply };
-        self.requests.send(request).await.map_err(|_| self.stopped_error())?;
-        response.await.map_err(|_| self.stopped_error())?
+        self.ask_driver(|reply| DriverRequest::ChangeSecrets { ring, reply }).await?
     }
 
     /// Waits until the member has stopped, and returns the reason. A member also stops when its
@@ -398,6 +395,16 @@ impl<S: StateMachine> Node<S> {
         // Sending fails only if the member has already stopped.
         let _ = self.requests.send(DriverRequest::Shutdown).await;
         self.stopped().await
+    }
+
+    /// Sends a request to the driver, and waits for the response without a timeout.
+    async fn ask_driver<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> DriverRequest,
+    ) -> Result<T, Error> {
+        let (reply, response) = oneshot::channel();
+        self.requests.send(request(reply)).await.map_err(|_| self.stopped_error())?;
+        response.await.map_err(|_| self.stopped_error())
     }
 
     /// Queues a request for the driver without waiting. Fails if the queue is full or the member

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 /// The longest wait for another member's snapshot. The wait ends earlier if the link fails.
 const REMOTE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -73,16 +73,6 @@ impl<S: StateMachine> Node<S> {
         let (index, snapshot_bytes) = newest;
         let index = index.0;
         Ok(SnapshotReport { index, snapshot_bytes, disk_bytes_before, disk_bytes_after, complete })
-    }
-
-    /// Sends a request to the driver, and waits for the response without a timeout.
-    async fn ask_driver<T>(
-        &self,
-        request: impl FnOnce(oneshot::Sender<T>) -> DriverRequest,
-    ) -> Result<T, Error> {
-        let (reply, response) = oneshot::channel();
-        self.requests.send(request(reply)).await.map_err(|_| self.stopped_error())?;
-        response.await.map_err(|_| self.stopped_error())
     }
 
     /// Runs [`snapshot`](Self::snapshot) on the member `to`. The error is a message for operators.
