@@ -116,6 +116,12 @@ impl Options {
         self.segment_bytes.saturating_sub((PREAMBLE_BYTES + ENTRY_HEADER_BYTES) as u64)
     }
 
+    /// The size of the segment that follows `segment`, in bytes.
+    pub(crate) fn bytes_after(&self, segment: &Segment) -> u64 {
+        let doubled = (2 * segment.file.len()).next_multiple_of(Self::SEGMENT_BYTES_MIN);
+        doubled.min(self.segment_bytes)
+    }
+
     /// Checks that the segment size is within its bounds and is a multiple of the sector size.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let (min, max) = (Self::SEGMENT_BYTES_MIN, Self::SEGMENT_BYTES_MAX);
@@ -148,12 +154,37 @@ impl Wal {
         options: Options,
         identity: Identity,
     ) -> Result<Self, Error> {
+        let bytes = options.segment_bytes;
+        Self::create_with_first_segment(disk, options, identity, bytes)
+    }
+
+    /// Like [`create`](Self::create), but the first segment has a sixteenth of
+    /// [`segment_bytes`](Options::segment_bytes). Each further segment has twice the size of its
+    /// predecessor until that size is reached, so a short log takes little space.
+    ///
+    /// # Errors
+    /// As for [`create`](Self::create).
+    pub fn create_small(
+        disk: Arc<dyn Disk>,
+        options: Options,
+        identity: Identity,
+    ) -> Result<Self, Error> {
+        let bytes = (options.segment_bytes / 16).next_multiple_of(Options::SEGMENT_BYTES_MIN);
+        Self::create_with_first_segment(disk, options, identity, bytes)
+    }
+
+    fn create_with_first_segment(
+        disk: Arc<dyn Disk>,
+        options: Options,
+        identity: Identity,
+        bytes: u64,
+    ) -> Result<Self, Error> {
         options.check()?;
         if Self::exists(&*disk)? {
             return Err(Error::Exists);
         }
         Self::remove_unfinished(&*disk)?;
-        let file = create_segment_file(&*disk, Self::TEMP_SEGMENT_NAME, options.segment_bytes)?;
+        let file = create_segment_file(&*disk, Self::TEMP_SEGMENT_NAME, bytes)?;
         let state = Checkpoint::default();
         // The first segment starts at log position 0, in a zero-filled file.
         let header = Header { identity, sequence: 1, base: 0, trailer: Trailer::Zeroes };
@@ -215,10 +246,11 @@ impl Wal {
         table: EntryTable,
         leftover_names: &[String],
     ) -> Self {
+        let active = segments.back().expect("there is a segment");
         Self {
-            durable_end: segments.back().expect("there is a segment").end(),
+            durable_end: active.end(),
             durable_start: table.start().id.index,
-            spares: Spares::new(options.segment_bytes, leftover_names),
+            spares: Spares::new(options.bytes_after(active), leftover_names),
             disk,
             reserved_bytes: options.reserved_bytes(),
             options,

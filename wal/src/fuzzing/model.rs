@@ -493,6 +493,52 @@ mod tests {
         let _ = CheckedLog::new().wal.append(&Batch { entries: &entries, ..Batch::default() });
     }
 
+    fn small_log() -> (Arc<MemoryDisk>, Options, Wal) {
+        let (disk, options) = (Arc::new(MemoryDisk::new()), Options { segment_bytes: 16 << 10 });
+        let wal =
+            Wal::create_small(disk.clone(), options.clone(), Identity::default()).expect("created");
+        (disk, options, wal)
+    }
+
+    /// Appends and syncs one entry, and returns the sizes of all segments in KiB.
+    fn append_to(wal: &mut Wal, length: usize) -> Vec<u64> {
+        let entries = [entry(Term(1), wal.last().index.0 + 1, length)];
+        wal.append(&Batch { entries: &entries, ..Batch::default() }).expect("written");
+        while let Some(job) = wal.begin_sync() {
+            wal.finish_sync(job.into_job()()).expect("synced");
+        }
+        wal.segments.iter().map(|segment| segment.file.len() >> 10).collect()
+    }
+
+    #[test]
+    fn small_segments_double_across_restarts() {
+        let (disk, options, mut wal) = small_log();
+        assert_eq!(disk.used_bytes().expect("listed"), 3 << 10, "a segment and a spare file");
+        let mut sizes = Vec::new();
+        for index in 1..=60 {
+            sizes = append_to(&mut wal, 600);
+            if index % 7 == 0 {
+                drop(wal);
+                wal = Wal::open(disk.clone(), options.clone()).expect("intact").0;
+            }
+        }
+        assert_eq!(sizes, [1, 2, 4, 8, 16, 16]);
+    }
+
+    #[test]
+    fn large_entry_skips_small_segments() {
+        let (disk, options, mut wal) = small_log();
+        let length = usize::try_from(options.entry_bytes_max()).expect("small");
+        let entries = [entry(Term(1), 1, length)];
+        assert!(!wal.has_capacity_for(&Batch { entries: &entries, ..Batch::default() }));
+        assert_eq!(append_to(&mut wal, length), [1, 16]);
+        assert_eq!(append_to(&mut wal, 10), [1, 16, 16]);
+        assert_eq!(disk.used_bytes().expect("listed"), 49 << 10, "the small spare file is gone");
+        drop(wal);
+        let (wal, _) = Wal::open(disk, options).expect("intact");
+        assert_eq!(wal.entry(Index(1)).expect("held").data.len(), length);
+    }
+
     #[test]
     fn invalid_segment_size_is_rejected() {
         for segment_bytes in [0, 512, 1025, (1 << 30) + 512] {

@@ -92,6 +92,9 @@ impl Wal {
         let compact =
             batch.compact.map(|start| Record::Compact { start, retention: Retention::Nothing });
         let records: Vec<_> = batch.records(compact).collect();
+        if self.needs_larger_spares(&records) {
+            return false;
+        }
         let (ranges, free_bytes) = self.split_across_segments(&records);
         // Entries must leave some bytes free for hard state records on a full disk. If the batch
         // would use those bytes of its last segment, one more spare file must exist.
@@ -135,6 +138,12 @@ impl Wal {
             self.write_records(records, size_bytes, batch)
         } else {
             let records: Vec<_> = records.collect();
+            if self.needs_larger_spares(&records) {
+                let bytes = self.options.segment_bytes;
+                self.spares
+                    .replace_with_larger(&*self.disk, bytes)
+                    .map_err(|source| creation_error("a segment file", bytes, source))?;
+            }
             let (ranges, free_bytes) = self.split_across_segments(&records);
             // Each range after the first needs a spare (preallocated) segment file. One more is
             // needed if the batch uses the bytes that are reserved for hard state records on a full
@@ -203,6 +212,14 @@ impl Wal {
         self.term(start.id.index) != Some(start.id.term)
     }
 
+    /// Whether the log still uses small segments, and one of the records would not fit into one.
+    fn needs_larger_spares(&self, records: &[Record<'_>]) -> bool {
+        let bytes = self.spares.file_bytes();
+        let is_too_large =
+            |record: &Record<'_>| (PREAMBLE_BYTES + record.size_bytes()) as u64 > bytes;
+        bytes < self.options.segment_bytes && records.iter().any(is_too_large)
+    }
+
     /// Splits the records across the active segment and the following segments. Returns one range
     /// of record indexes per segment, and the free bytes that remain in the last segment.
     fn split_across_segments(&self, records: &[Record<'_>]) -> (Vec<Range<usize>>, usize) {
@@ -214,7 +231,7 @@ impl Wal {
                 ranges.push(range_start..record_index);
                 range_start = record_index;
                 free_bytes =
-                    usize::try_from(self.options.segment_bytes).expect("bounded") - PREAMBLE_BYTES;
+                    usize::try_from(self.spares.file_bytes()).expect("bounded") - PREAMBLE_BYTES;
             }
             // A record that is larger than a segment is rejected before the write.
             free_bytes = free_bytes.saturating_sub(record.size_bytes());
@@ -233,7 +250,7 @@ impl Wal {
         // Fail if that background job has hit a disk error.
         self.check_maintenance()?;
         while self.spares.count() < count {
-            let bytes = self.options.segment_bytes;
+            let bytes = self.spares.file_bytes();
             self.spares
                 .create_spare(&*self.disk)
                 .map_err(|source| creation_error("a segment file", bytes, source))?;
@@ -257,6 +274,7 @@ impl Wal {
             let size_bytes = records.clone().map(|record| record.size_bytes()).sum();
             self.write_records(records, size_bytes, batch)?;
         }
+        self.spares.grow_if_empty(self.options.bytes_after(self.active()));
         // Replenish the spare files in the background, with no leftover files to remove.
         self.start_maintenance(Vec::new());
         Ok(())

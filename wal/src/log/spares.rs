@@ -35,7 +35,6 @@ pub(crate) struct Spares {
 }
 
 struct SparesInner {
-    segment_bytes: u64,
     pool: Mutex<Pool>,
     /// Held by the maintenance job during each of its steps.
     step_lock: Mutex<LogState>,
@@ -63,6 +62,8 @@ enum JobHealth {
 #[derive(Default)]
 struct Pool {
     files: VecDeque<Spare>,
+    /// The size of each of `files`, in bytes. It grows until it reaches the full segment size.
+    file_bytes: u64,
     /// Files that have become segments but still have their spare names, oldest first, as pairs of
     /// old and new name.
     pending_renames: VecDeque<[String; 2]>,
@@ -89,16 +90,42 @@ pub(crate) struct MaintenanceTasks {
 impl Spares {
     /// Creates an empty pool of spare files. `leftover_names` are the spare files of an earlier
     /// run; new files get higher numbers, so that no name is reused.
-    pub(crate) fn new(segment_bytes: u64, leftover_names: &[String]) -> Self {
+    pub(crate) fn new(file_bytes: u64, leftover_names: &[String]) -> Self {
         let last_number =
             leftover_names.iter().filter_map(|name| spare_number(name)).max().unwrap_or(0);
-        let pool = Mutex::new(Pool { last_number, ..Pool::default() });
+        let pool = Mutex::new(Pool { file_bytes, last_number, ..Pool::default() });
         let [step_lock, rename_lock] = [LogState::Open; 2].map(Mutex::new);
-        Self { shared: Arc::new(SparesInner { segment_bytes, pool, step_lock, rename_lock }) }
+        Self { shared: Arc::new(SparesInner { pool, step_lock, rename_lock }) }
     }
 
     pub(crate) fn count(&self) -> usize {
         self.shared.pool().files.len()
+    }
+
+    /// The size of each spare file, in bytes.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.shared.pool().file_bytes
+    }
+
+    /// Raises the size of future spare files to `bytes`, unless a spare file exists.
+    pub(crate) fn grow_if_empty(&self, bytes: u64) {
+        let mut pool = self.shared.pool();
+        if pool.files.is_empty() {
+            pool.file_bytes = pool.file_bytes.max(bytes);
+        }
+    }
+
+    /// Replaces all spare files with one file of `bytes`, on the caller's thread. On a full disk,
+    /// the old files remain.
+    pub(crate) fn replace_with_larger(&self, disk: &dyn Disk, bytes: u64) -> io::Result<()> {
+        let spare = self.shared.create_file(disk, bytes)?;
+        let mut pool = self.shared.pool();
+        pool.file_bytes = bytes;
+        let smaller = std::mem::replace(&mut pool.files, [spare].into());
+        drop(pool);
+        // A file that remains is removed when the log is next opened.
+        smaller.into_iter().for_each(|spare| drop(disk.remove(&spare.name)));
+        Ok(())
     }
 
     pub(crate) fn take(&self) -> Option<Spare> {
@@ -262,19 +289,33 @@ impl SparesInner {
         result
     }
 
-    /// Creates a spare file under an unused name, and adds the file to the pool.
+    /// Creates a spare file and adds the file to the pool.
     fn create_spare(&self, disk: &dyn Disk) -> io::Result<()> {
+        let bytes = self.pool().file_bytes;
+        self.add(disk, self.create_file(disk, bytes)?)
+    }
+
+    /// Creates a file of `bytes` under an unused name.
+    fn create_file(&self, disk: &dyn Disk, bytes: u64) -> io::Result<Spare> {
         loop {
             let name = self.next_name();
-            match disk.create(&name, self.segment_bytes) {
-                Ok(file) => {
-                    self.pool().files.push_back(Spare { name, file, trailer: Trailer::Zeroes });
-                    return Ok(());
-                }
+            match disk.create(&name, bytes) {
+                Ok(file) => return Ok(Spare { name, file, trailer: Trailer::Zeroes }),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Adds a file to the pool, or removes the file if the size of spare files has grown meanwhile.
+    fn add(&self, disk: &dyn Disk, spare: Spare) -> io::Result<()> {
+        let mut pool = self.pool();
+        if spare.file.len() == pool.file_bytes {
+            pool.files.push_back(spare);
+            return Ok(());
+        }
+        drop(pool);
+        disk.remove(&spare.name)
     }
 
     fn next_name(&self) -> String {
@@ -297,7 +338,10 @@ impl SparesInner {
         if let Some(sequence) = segment_sequence(name) {
             footer::remove(disk, sequence)?;
         }
-        let is_needed = self.pool().files.len() < spares_max && file.len() == self.segment_bytes;
+        let is_needed = {
+            let pool = self.pool();
+            pool.files.len() < spares_max && file.len() == pool.file_bytes
+        };
         // `reclaim` makes the file writable again, unless a reader references its mapped data.
         let mut is_unreferenced = file.reclaim();
         // Mutation testing only: ignore readers.
@@ -350,8 +394,7 @@ impl SparesInner {
             Err(error) if is_disk_full(&error) => disk.remove(&spare.name),
             zero_result => {
                 zero_result?;
-                self.pool().files.push_back(spare);
-                Ok(())
+                self.add(disk, spare)
             }
         }
     }

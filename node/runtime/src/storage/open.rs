@@ -163,7 +163,7 @@ fn create_storage(
         if env.disk.lasts() == Durability::AsLongAsTheProcess { incarnation.0 = config.node });
     let member = MemberId::new(NodeId(config.node), incarnation);
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
-    let mut wal = Wal::create(Arc::clone(&env.disk), options, identity)?;
+    let mut wal = Wal::create_small(Arc::clone(&env.disk), options, identity)?;
     if config.verify_log == VerifyLog::Tail {
         // Write an index for each full segment, so that a later start need not read the segment.
         wal.keep_footers();

@@ -188,7 +188,7 @@ async fn restore_member(
     save_epoch_start(&disk, &snapshots, meta.clone(), start).await?;
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
     let options = Options { segment_bytes: config.segment_bytes };
-    let mut wal = Wal::create(Arc::clone(&disk), options, identity)?;
+    let mut wal = Wal::create_small(Arc::clone(&disk), options, identity)?;
     let batch = Batch {
         hard_state: Some(HardState { term: meta.last.term, vote: None }),
         compact: Some(meta.log_start()),
