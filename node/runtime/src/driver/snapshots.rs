@@ -9,7 +9,7 @@ use crate::cluster::error::Error;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::state::applier::StateCopy;
-use crate::state::replica::uncompressed_bytes;
+use crate::state::replica::frozen::uncompressed_bytes;
 use crate::storage::run_job;
 use bytes::Bytes;
 use holm_raft_core::{

@@ -8,7 +8,7 @@ use crate::driver::memory_budget::{MemoryBudget, Reservation};
 use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Node};
 use crate::state::applier::StateCopy;
-use crate::state::replica::Encoded;
+use crate::state::replica::frozen::Encoded;
 use crate::storage::backup::{Backup, BackupWriter};
 use bytes::Bytes;
 use holm_raft_core::{Index, MemberId};

@@ -13,7 +13,8 @@ use crate::config::environment::Clock;
 use crate::config::metrics::MetricsRecorder;
 use crate::state::envelope::Envelope;
 use crate::state::machine::Position;
-use crate::state::replica::{CodecError, EncodeFn, Replica};
+use crate::state::replica::frozen::EncodeFn;
+use crate::state::replica::{Replica, ReplicaError};
 use crate::state::reply::{AnyProposer, BoxedRead, Watcher, send_result};
 use holm_raft_core::{Index, LogTime, SnapshotMeta, bug};
 use holm_wal::Snapshot;
@@ -77,7 +78,7 @@ pub(crate) enum Report {
     /// The frozen state for a requested snapshot.
     Frozen(StateCopy),
     /// A command or snapshot could not be decoded, so the applier has stopped.
-    Failed(CodecError),
+    Failed(ReplicaError),
 }
 
 /// Counters and flags that the applier shares with the driver.
@@ -114,10 +115,10 @@ impl Drop for Channels {
 /// A [`Replica`] with the type of its state machine erased.
 pub(crate) trait AnyReplica: Send {
     /// Checks that a snapshot of the state can be decoded again.
-    fn check(&self) -> Result<(), CodecError>;
+    fn check(&self) -> Result<(), ReplicaError>;
 
     /// Restores a snapshot that was taken after the entry with this index and log time.
-    fn restore(&mut self, bytes: &[u8], index: Index, time: LogTime) -> Result<(), CodecError>;
+    fn restore(&mut self, bytes: &[u8], index: Index, time: LogTime) -> Result<(), ReplicaError>;
 
     /// Spawns the applier task, which takes ownership of the replica. `applied` is the replica's
     /// applied index.
@@ -125,11 +126,11 @@ pub(crate) trait AnyReplica: Send {
 }
 
 impl<S: StateMachine> AnyReplica for Replica<S> {
-    fn check(&self) -> Result<(), CodecError> {
+    fn check(&self) -> Result<(), ReplicaError> {
         Self::check(self)
     }
 
-    fn restore(&mut self, bytes: &[u8], index: Index, time: LogTime) -> Result<(), CodecError> {
+    fn restore(&mut self, bytes: &[u8], index: Index, time: LogTime) -> Result<(), ReplicaError> {
         Self::restore(self, bytes, index, time)
     }
 
@@ -263,7 +264,7 @@ impl<S: StateMachine> Applier<S> {
 
     /// Applies a batch of committed commands in order, then polls the watchers and reports the new
     /// applied index to the driver.
-    fn apply(&mut self, mut batch: Batch) -> Result<(), CodecError> {
+    fn apply(&mut self, mut batch: Batch) -> Result<(), ReplicaError> {
         // Mutation testing only: swaps the first two commands.
         bug!(AppliedOutOfOrder => if batch.commands.len() > 1 { batch.commands.swap(0, 1) });
         let mut commands = batch.commands.into_iter();
@@ -288,7 +289,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Applies one committed command and sends the result to the waiting caller, if any.
-    fn apply_command(&mut self, command: CommittedCommand) -> Result<(), CodecError> {
+    fn apply_command(&mut self, command: CommittedCommand) -> Result<(), ReplicaError> {
         let CommittedCommand { index, time, envelope, reply } = command;
         self.channels.shared.current_index.store(index.0, Ordering::Relaxed);
         let outcome = self.replica.apply(&envelope, index, time)?;
@@ -303,7 +304,7 @@ impl<S: StateMachine> Applier<S> {
 
     /// Replaces the state with `snapshot`, then polls the watchers and reports the new applied
     /// index.
-    fn restore(&mut self, snapshot: &Snapshot) -> Result<(), CodecError> {
+    fn restore(&mut self, snapshot: &Snapshot) -> Result<(), ReplicaError> {
         let last = snapshot.meta.last.index;
         self.replica.restore(&snapshot.data, last, snapshot.meta.time)?;
         self.applied = last;

@@ -18,7 +18,8 @@
 //! Integers are little-endian. Without a base, the commands apply to the initial state. Older
 //! releases reject the version byte, so no member can miss the index jump.
 
-use super::{CodecError, Replica, uncompressed_bytes};
+use super::frozen::uncompressed_bytes;
+use super::{Replica, ReplicaError};
 use crate::state::envelope::Envelope;
 use crate::state::machine::StateMachine;
 use bytes::{Buf, Bytes};
@@ -98,7 +99,7 @@ impl<S: StateMachine> Replica<S> {
         bytes: &[u8],
         index: Index,
         time: LogTime,
-    ) -> Result<(), CodecError> {
+    ) -> Result<(), ReplicaError> {
         let mut rest = bytes.get(HEADER_BYTES..).unwrap_or_default();
         let base = read_record(&mut rest)?;
         // Without a base snapshot, the commands apply to the initial state.
@@ -108,7 +109,7 @@ impl<S: StateMachine> Replica<S> {
         while !rest.is_empty() {
             let Record { index, time, data } = read_record(&mut rest)?;
             let envelope = Envelope::decode(Bytes::copy_from_slice(data)).ok_or_else(|| {
-                CodecError::Command { index, reason: "unknown format".to_owned() }
+                ReplicaError::Command { index, reason: "unknown format".to_owned() }
             })?;
             // No caller waits for the reply.
             let _ = self.apply(&envelope, index, time)?;
@@ -128,14 +129,14 @@ impl<S: StateMachine> Replica<S> {
 }
 
 /// Splits one record off the front of `bytes`.
-fn read_record<'a>(bytes: &mut &'a [u8]) -> Result<Record<&'a [u8]>, CodecError> {
+fn read_record<'a>(bytes: &mut &'a [u8]) -> Result<Record<&'a [u8]>, ReplicaError> {
     let mut parse = || {
         let index = Index(bytes.try_get_u64_le().ok()?);
         let time = LogTime(bytes.try_get_u64_le().ok()?);
         let length = usize::try_from(bytes.try_get_u64_le().ok()?).ok()?;
         Some(Record { index, time, data: bytes.split_off(..length)? })
     };
-    parse().ok_or_else(|| CodecError::Snapshot { reason: "a record is truncated".to_owned() })
+    parse().ok_or_else(|| ReplicaError::Snapshot { reason: "a record is truncated".to_owned() })
 }
 
 #[cfg(test)]
@@ -167,7 +168,7 @@ mod tests {
         bytes.into()
     }
 
-    fn load(bytes: &[u8], index: u64) -> Result<Store, CodecError> {
+    fn load(bytes: &[u8], index: u64) -> Result<Store, ReplicaError> {
         let mut replica = Replica::new(Store::default(), SharedState::for_test());
         replica.restore(bytes, Index(index), LogTime(5)).map(|()| replica.state)
     }
