@@ -290,7 +290,6 @@ impl StateMachine for Store {
         apply_encoded: Self::apply_encoded,
         size: |store| (store.keys.len() as u64, store.bytes()),
         clear: |store| *store = Self::default(),
-        borrows_little: true,
         prefetch_encoded: |store, commands| store.prefetch_encoded(commands),
         is_slow: edit::is_transaction,
         is_extension: Self::is_extension,

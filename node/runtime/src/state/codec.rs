@@ -3,12 +3,15 @@
 //! command is committed, no member could apply it, so commands are checked before they are
 //! proposed.
 
+mod stream;
+
+pub(super) use stream::read;
+
 use bytes::Bytes;
-use memmap2::MmapMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
-use std::io::{Read, Write};
+use std::io::Write;
 
 /// A command up to this size is encoded on the stack.
 const SHORT_BYTES_MAX: usize = 512;
@@ -72,20 +75,6 @@ pub fn check<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), String> {
 pub(super) fn round_trip_error<T>(length: u64, error: &postcard::Error) -> String {
     let name = type_name::<T>();
     format!("{name} can't be decoded from its own {length} bytes ({error}); {}", hint_for(error))
-}
-
-/// Decodes a value from a stream, with `length` bytes of scratch space. The outer error means that
-/// the scratch space could not be reserved.
-pub(super) fn read<T: DeserializeOwned>(
-    reader: impl Read,
-    length: u64,
-) -> Result<postcard::Result<T>, String> {
-    // Postcard needs scratch space for borrowed data, in the worst case the whole input. Owned
-    // strings and bytes only pass through, and mapped pages use no memory until they are written.
-    let length = usize::try_from(length).unwrap_or(usize::MAX);
-    let mut scratch = MmapMut::map_anon(length)
-        .map_err(|_| format!("cannot reserve {length} bytes of memory"))?;
-    Ok(postcard::from_io((reader, &mut scratch)).map(|(value, _)| value))
 }
 
 #[cfg(test)]

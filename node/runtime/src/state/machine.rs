@@ -192,9 +192,6 @@ pub struct Hooks<S: StateMachine + ?Sized> {
     pub(crate) size: fn(&S) -> (u64, u64),
     /// Frees the state before a snapshot replaces it, so that memory never holds both.
     pub(crate) clear: fn(&mut S),
-    /// Whether a snapshot may be decoded with little scratch space first. The state's decoder must
-    /// then fail if that space runs out.
-    pub(crate) borrows_little: bool,
     /// Announces the next commands, so that the state machine can prefetch their memory.
     pub(crate) prefetch_encoded: fn(&S, &mut dyn Iterator<Item = &[u8]>),
     /// Returns whether an encoded command may take long enough to delay a heartbeat.
@@ -221,7 +218,6 @@ impl<S: StateMachine + ?Sized> Hooks<S> {
         },
         size: |_| (0, 0),
         clear: |_| (),
-        borrows_little: false,
         prefetch_encoded: |_, _| (),
         is_slow: |_| false,
         is_extension: |_| false,

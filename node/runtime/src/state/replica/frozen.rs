@@ -45,8 +45,6 @@ pub(super) const HEADER_BYTES: usize = 9;
 const VERSION: u8 = 3;
 const VERSION_UPGRADED: u8 = 4;
 const VERSION_WITHOUT_SYSTEM: u8 = 2;
-/// The least scratch space with which a snapshot of the built-in store is decoded, in bytes.
-const SCRATCH_BYTES_MIN: u64 = 16 << 20;
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
     pub(crate) fn into_encoder(self) -> EncodeFn {
@@ -116,18 +114,6 @@ pub(crate) fn uncompressed_bytes(frozen: &[u8]) -> u64 {
 impl<T: DeserializeOwned> Frozen<T> {
     /// Decompresses and decodes a snapshot of any supported format version.
     fn decode(bytes: &[u8]) -> Result<Self, ReplicaError> {
-        Self::decode_within(bytes, u64::MAX)
-    }
-
-    /// Like [`decode`](Self::decode), but first tries with a fraction of the scratch space. Unused
-    /// scratch space takes no memory, but counts against `ulimit -v` and `ulimit -d`.
-    fn decode_sparingly(bytes: &[u8]) -> Result<Self, ReplicaError> {
-        let scratch_bytes = SCRATCH_BYTES_MIN.max(uncompressed_bytes(bytes) / 8);
-        Self::decode_within(bytes, scratch_bytes).or_else(|_| Self::decode(bytes))
-    }
-
-    /// Decodes a snapshot with at most `scratch_bytes` of scratch space.
-    fn decode_within(bytes: &[u8], scratch_bytes: u64) -> Result<Self, ReplicaError> {
         let to_error = |reason: String| ReplicaError::Snapshot { reason };
         // Empty input is reported as version 0, which is unsupported.
         let version = bytes.first().copied().unwrap_or(0);
@@ -139,11 +125,10 @@ impl<T: DeserializeOwned> Frozen<T> {
         let (length, compressed) =
             header.ok_or_else(|| to_error("the header is truncated".to_owned()))?;
         let length = u64::from_le_bytes(*length);
-        let scratch_bytes = scratch_bytes.min(length);
         let frozen = compression::read(compressed, length, |decompressed| {
             // The oldest format has no system state, so use an empty one.
             if version == VERSION_WITHOUT_SYSTEM {
-                Ok(codec::read(decompressed, scratch_bytes)?.map(|(retries, state)| Self {
+                Ok(codec::read(decompressed, length)?.map(|(retries, state)| Self {
                     retries,
                     system: Box::default(),
                     state,
@@ -151,7 +136,7 @@ impl<T: DeserializeOwned> Frozen<T> {
                     version: VERSION,
                 }))
             } else {
-                let frozen = codec::read::<Self>(&mut *decompressed, scratch_bytes)?;
+                let frozen = codec::read::<Self>(&mut *decompressed, length)?;
                 // Unlike the earlier versions, the newest version allows no trailing bytes.
                 if version == VERSION_UPGRADED
                     && frozen.is_ok()
@@ -203,11 +188,7 @@ impl<S: StateMachine> Replica<S> {
         }
         // An undecodable snapshot stops the member, so the old state is not needed in any case.
         (S::HOLM_HOOKS.clear)(&mut self.state);
-        let mut frozen: Frozen<S::Snapshot> = if S::HOLM_HOOKS.borrows_little {
-            Frozen::decode_sparingly(bytes)?
-        } else {
-            Frozen::decode(bytes)?
-        };
+        let mut frozen = Frozen::<S::Snapshot>::decode(bytes)?;
         let mut retries = self.system.retries();
         // Mutation testing only: each of these three bugs ignores one part of the snapshot.
         bug!(SnapshotWithoutRetries => frozen.retries.keys = retries.keys.clone());
