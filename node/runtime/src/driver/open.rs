@@ -15,6 +15,7 @@ use crate::cluster::members::IncarnationNumber;
 use crate::cluster::placement::Placement;
 use crate::cluster::status::Status;
 use crate::cluster::topology::Member;
+use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
@@ -104,7 +105,7 @@ pub(super) async fn open(
 ) -> Result<(Driver, DriverHandle), OpenError> {
     config.check().map_err(OpenError::Config)?;
     let metrics = Arc::<MetricsRecorder>::default();
-    let (storage, repair_links) =
+    let (mut storage, repair_links) =
         open_storage(&mut config, &env, policy, &metrics, &progress).await?;
     let me = storage.wal.identity().member;
     let boot_id = Boot(env.entropy.draw());
@@ -114,7 +115,9 @@ pub(super) async fn open(
     // Tell the core for how long it must not vote, because of a leader's lease from before the
     // restart.
     let promise = PromiseRecord::open(&env.disk, &mut raft)?;
-    let (system, applier) = start_applier(make_replica, &config, &env, &storage, &raft, &metrics)?;
+    let system = initial_system_state(&config, &env, raft.configuration());
+    let replica = make_replica(Arc::clone(&system));
+    let applier = start_applier(replica, &system, &env, &mut storage, &mut raft, &metrics).await?;
     let ((transport, inbound), access) = match repair_links {
         // Reuse the transport that was started for the log repair. Its peers come from the topology
         // file.
@@ -177,17 +180,15 @@ async fn open_storage(
 
 /// Restores the replicated state from the newest snapshot, and starts the applier, the task that
 /// runs the state machine. Also determines how far this member may have applied the log before the
-/// restart, so that reads never return an older state. Returns the shared system state and the
-/// applier's handle.
-fn start_applier(
-    make_replica: ReplicaFactory,
-    config: &Config,
+/// restart, so that reads never return an older state.
+async fn start_applier(
+    mut replica: Box<dyn AnyReplica>,
+    system: &system::SharedState,
     env: &Environment,
-    storage: &OpenedStorage,
-    raft: &Raft,
+    storage: &mut OpenedStorage,
+    raft: &mut Raft,
     metrics: &Arc<MetricsRecorder>,
-) -> Result<(Arc<system::SharedState>, ApplierHandle), OpenError> {
-    let system = initial_system_state(config, env, raft.configuration());
+) -> Result<ApplierHandle, OpenError> {
     // The commit hint (the commit index that was saved to disk) may be beyond the end of a log that
     // has lost entries to corruption. Those entries may have been applied before the restart.
     let lost_commit = storage
@@ -201,12 +202,13 @@ fn start_applier(
     let lost_last = storage.lost_entries().map_or(Index(0), |(_, lost)| lost.index);
     // Record the highest index that may have been applied before the restart.
     system.set_last_index_at_start(durable_state(storage)?.last.max(lost_commit).max(lost_last));
-    let mut replica = make_replica(Arc::clone(&system));
-    let applied = restore_replica(&mut *replica, storage.snapshot.as_ref())?;
+    let snapshot = storage.snapshot.clone();
+    let restore = move || restore_replica(&mut *replica, snapshot.as_ref()).map(|to| (replica, to));
+    let (replica, applied) = run_blocking(restore).await?;
     // Local reads wait until the applier has reached this index.
     let read_floor = raft.status_summary().committed.max(lost_commit);
     let (clock, metrics) = (Arc::clone(&env.clock), Arc::clone(metrics));
-    Ok((system, ApplierHandle::start(replica, applied, read_floor, clock, metrics)))
+    Ok(ApplierHandle::start(replica, applied, read_floor, clock, metrics))
 }
 
 /// Starts the transport. The peers come from the log's configuration if that includes this member.

@@ -4,9 +4,9 @@
 //! driver.
 //!
 //! The async runtime may have a single thread, which must also send heartbeats. Therefore work on
-//! the whole state (snapshot, backup copy, restore) runs on a blocking thread. Commands run there
-//! too, unless the state machine declares them quick and the previous work item took less than
-//! `SLOW_MS`.
+//! the whole state (snapshot, backup copy, restore) runs on a blocking thread. Commands, reads
+//! and watches run there too, unless the state machine declares them quick and the previous work
+//! item took less than `SLOW_MS`.
 
 use crate::StateMachine;
 use crate::config::environment::Clock;
@@ -163,20 +163,21 @@ impl<S: StateMachine> Applier<S> {
     /// runtime, or on a blocking thread if the item may be slow.
     async fn run(mut self) {
         let mut pace = Pace::Quick;
-        while let Some(work) = self.channels.work.recv().await {
+        let mut next = self.channels.work.recv().await;
+        while let Some(work) = next.take() {
             if pace == Pace::Slow || self.may_block(&work) {
                 #[allow(
                     deprecated,
                     reason = "the simulator's tokio deprecates `spawn_blocking` and runs the closure inline"
                 )]
                 let blocking = tokio::task::spawn_blocking(move || {
-                    let next_pace = self.execute(work);
-                    (self, next_pace)
+                    let (pace, next) = self.execute_blocking(work);
+                    (self, pace, next)
                 });
                 // If the work panicked, the state is lost. Returning closes the `reports` channel,
                 // which tells the driver task that the applier has ended.
-                let Ok((applier, next_pace)) = blocking.await else { return };
-                (self, pace) = (applier, next_pace);
+                let Ok(result) = blocking.await else { return };
+                (self, pace, next) = result;
             } else {
                 pace = self.execute(work);
                 if pace == Pace::Slow {
@@ -184,6 +185,21 @@ impl<S: StateMachine> Applier<S> {
                     // thread.
                     tokio::task::yield_now().await;
                 }
+            }
+            if next.is_none() {
+                next = self.channels.work.recv().await;
+            }
+        }
+    }
+
+    /// Executes `work`, and then queued work for as long as that may block too, which saves two
+    /// thread wake-ups per item. Also returns the first item that was taken but not executed.
+    fn execute_blocking(&mut self, mut work: Work) -> (Pace, Option<Work>) {
+        loop {
+            let pace = self.execute(work);
+            match self.channels.work.try_recv() {
+                Ok(next) if self.may_block(&next) => work = next,
+                next => return (pace, next.ok()),
             }
         }
     }
@@ -200,7 +216,7 @@ impl<S: StateMachine> Applier<S> {
                     || batch.commands.iter().any(|command| Replica::<S>::is_slow(&command.envelope))
                     || modes.any(|mode| self.replica.expires_many_replies(mode, batch.time))
             }
-            Work::Read(_) | Work::Watch(..) => false,
+            Work::Read(_) | Work::Watch(..) => self.replica.reads_may_block(),
         }
     }
 

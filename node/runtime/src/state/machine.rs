@@ -155,6 +155,7 @@ pub trait StateMachine: Send + 'static {
     /// Returns whether applying the log up to the position `to` may be slow. If so, the commands
     /// run on a blocking thread, which costs two thread wake-ups per batch. Otherwise they run on
     /// the async runtime, and Holm moves to a blocking thread only after a batch has taken 2 ms.
+    /// The closures of reads and watches run likewise, with the applied position as `to`.
     ///
     /// The default is `true`, so that no command can delay a heartbeat. If all commands are fast,
     /// return `true` only when the time from [`due`](Self::due) is reached, because many items may

@@ -42,9 +42,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Checks that a snapshot of the state machine can be encoded and decoded again.
     pub(crate) fn check(&self) -> Result<(), ReplicaError> {
-        let encoded = codec::encode(&self.state.snapshot(), Vec::new());
-        let checked = encoded.and_then(|bytes| codec::check::<S::Snapshot>(&bytes));
-        checked.map_err(|reason| ReplicaError::Encode { reason })
+        if S::is_always_readable() { Ok(()) } else { self.freeze().encode(0).map(drop) }
     }
 
     /// Publishes the applied index, its log time, and the state machine's next expiry time.
@@ -89,6 +87,12 @@ impl<S: StateMachine> Replica<S> {
             Body::Command(command) | Body::Fenced(_, command) => (S::HOLM_HOOKS.is_slow)(command),
             Body::System(_) => false,
         }
+    }
+
+    /// Returns whether the closures of reads and watches need a blocking thread.
+    pub(crate) fn reads_may_block(&self) -> bool {
+        let applied = self.system.with_state(|_, applied| applied);
+        self.state.may_block(Position::of(applied.index, applied.time))
     }
 
     /// Lets the state machine prefetch the memory for its upcoming commands.
