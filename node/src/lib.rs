@@ -193,9 +193,21 @@ pub mod env {
     //! [`NodeBuilder::environment`](crate::NodeBuilder::environment).
 
     #[doc(inline)]
-    pub use holm_runtime::{Clock, Entropy, Environment};
+    pub use holm_runtime::{
+        Clock, Disk, Durability, Entropy, Environment, File, Job, JobCallback, Slice,
+    };
     #[doc(inline)]
     pub use holm_transport::{Accept, BoxFuture, Listener, Network, RelayedFrame, Stream, Tcp};
+}
+
+pub mod rpc {
+    //! Calls between the applications on two members, over the cluster's own links. See
+    //! [`Node::call`](crate::Node::call) and [`Node::serve_calls`](crate::Node::serve_calls).
+
+    #[doc(inline)]
+    pub use holm_runtime::driver::{CallError, CallId, Cancellation, IncomingCall};
+    #[doc(inline)]
+    pub use holm_runtime::handle::RpcError;
 }
 
 pub mod status {

@@ -7,6 +7,7 @@
 mod admission;
 mod backup;
 mod builder;
+mod calls;
 pub mod client;
 pub(crate) mod deadline;
 pub(crate) mod extension;
@@ -21,8 +22,9 @@ pub(crate) mod tickets;
 
 pub use backup::BackupStream;
 pub use builder::NodeBuilder;
+pub use calls::RpcError;
 pub(crate) use deadline::Deadline;
-pub use internals::{NodeInternals, RpcError};
+pub use internals::NodeInternals;
 pub use leadership::Leadership;
 pub use maintenance::SnapshotReport;
 

@@ -41,6 +41,7 @@ pub use handle::join;
 pub use handle::read::Watch;
 pub use handle::read::{Consistency, ReadOptions, ReadResult};
 pub use handle::{Leadership, Node, NodeBuilder, ProposeOptions, SnapshotReport};
+pub use holm_wal::{Disk, Durability, File, Job, JobCallback, Slice};
 pub use kv::store;
 pub use state::machine::{Position, StateMachine};
 pub use state::reply::Applied;

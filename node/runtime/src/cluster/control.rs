@@ -116,17 +116,23 @@ pub(crate) enum RpcResponse {
 }
 
 /// The reason why a remote procedure call has no response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum CallError {
     /// The call was not sent, because the peer is not connected or its send queue is full.
+    #[error("the member is not connected")]
     Unreachable,
     /// The call was sent and may have taken effect, but no response arrived.
+    #[error("the member did not respond")]
     Broken,
     /// The call arrived, but the peer has no service that handles calls.
+    #[error("the member serves no calls")]
     Unserved,
     /// The caller or the peer has too many calls in flight.
+    #[error("too many calls are in flight")]
     Busy,
     /// The call exceeds the size limit of control messages.
+    #[error("the call is too large")]
     TooLong,
 }
 

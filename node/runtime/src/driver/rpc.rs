@@ -20,6 +20,7 @@ pub(crate) const INCOMING_CALLS_MAX: usize = 256;
 
 /// A call from another member, to be served by the embedding application.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct IncomingCall {
     /// The payload of the request.
     pub request: Bytes,
@@ -44,9 +45,16 @@ impl Cancellation {
 /// Identifies a call from another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId {
-    /// The calling member.
-    pub member: MemberId,
+    pub(super) member: MemberId,
     pub(super) number: CallNumber,
+}
+
+impl CallId {
+    /// Returns the id of the calling member.
+    #[must_use]
+    pub const fn caller(&self) -> u64 {
+        self.member.node.0
+    }
 }
 
 /// A recipient of incoming calls outside the driver.

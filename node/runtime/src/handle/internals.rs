@@ -1,12 +1,10 @@
 //! [`NodeInternals`], the operations of a handle that the `holm` crate needs for its HTTP server
 //! but does not offer to applications.
 //!
-//! - **RPCs** between members carry forwarded HTTP requests and status queries. The driver routes
-//!   them.
-//! - **Records** are write-once values in the system state (Holm's own replicated data), which make
-//!   multi-step HTTP requests idempotent. A record is retained as long as an idempotency key.
-//!   Records are stored in the table of one-time tickets, as tickets that cannot be consumed,
-//!   because members of older versions can already apply ticket commands.
+//! *Records* are write-once values in the system state (Holm's own replicated data), which make
+//! multi-step HTTP requests idempotent. A record is retained as long as an idempotency key.
+//! Records are stored in the table of one-time tickets, as tickets that cannot be consumed,
+//! because members of older versions can already apply ticket commands.
 
 use crate::StateMachine;
 use crate::cluster::control::Call;
@@ -16,34 +14,24 @@ use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
 use crate::cluster::status::Status;
 use crate::config::environment::Clock;
 use crate::config::metrics::Distribution;
-use crate::driver::{CallError, CallId, DriverRequest, INCOMING_CALLS_MAX, IncomingCall, Service};
+use crate::driver::CallError;
 use crate::handle::deadline::Deadline;
 use crate::handle::read::{Consistency, ReadOptions};
-use crate::handle::{BackupStream, Node, SnapshotReport, check_size};
+use crate::handle::{BackupStream, Node, RpcError, SnapshotReport, check_size};
 use crate::state::envelope::{Body, Dedup, IdempotencyKey};
 use crate::state::replica;
 use crate::state::system::tickets::{self, TicketHash};
 use crate::state::system::{Command, Reply, SharedState};
 use bytes::Bytes;
-use holm_raft_core::{Index, NodeId};
+use holm_raft_core::Index;
 use holm_transport::Secret;
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
 
 /// The purpose label that distinguishes records from other entries in the ticket table.
 const RECORD_PURPOSE: &[u8] = b"holm: notes";
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
-
-/// The error of an RPC to another member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RpcError {
-    /// The other member has not processed the call.
-    Refused(CallError),
-    /// The other member may or may not have processed the call.
-    Unknown,
-}
 
 /// The operations of a [`Node`] that only Holm's own crates use. The `holm` crate does not export
 /// this trait, so the methods are not part of the public API.
@@ -88,15 +76,6 @@ pub trait NodeInternals<S: StateMachine> {
         original_index: Index,
     ) -> impl Future<Output = Result<Index, MembershipError>> + Send;
 
-    /// Sends an RPC to the application on the member `to`, and waits for the response. The call is
-    /// not retried. Dropping the future does not cancel the call.
-    fn call(
-        &self,
-        to: u64,
-        request: Bytes,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<Bytes, RpcError>> + Send;
-
     /// Requests the status of the member `to` and the URL of its web page, which is empty if the
     /// member has no page. The error is a message for operators.
     fn remote_status(
@@ -114,13 +93,6 @@ pub trait NodeInternals<S: StateMachine> {
         &self,
         options: ReadOptions,
     ) -> impl Future<Output = Result<BackupStream, Error>> + Send;
-
-    /// Returns a channel that receives the RPCs of other members, and replaces any earlier such
-    /// channel. The channel buffers at most `INCOMING_CALLS_MAX` calls; further calls are refused.
-    fn serve_calls(&self) -> impl Future<Output = mpsc::Receiver<IncomingCall>> + Send;
-
-    /// Sends the response to an RPC from another member.
-    fn respond_to_call(&self, id: CallId, response: Bytes) -> impl Future<Output = ()> + Send;
 
     /// Stores `value` as a record (a replicated write-once value) under `name`, unless a record
     /// with that name exists. Returns the value that the record holds afterwards.
@@ -197,10 +169,6 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         self.request_change(change, options, expect, Attempt::Retry).await
     }
 
-    async fn call(&self, to: u64, request: Bytes, timeout: Duration) -> Result<Bytes, RpcError> {
-        self.send_call(Call::Service(request), to, timeout).await
-    }
-
     /// Requests the status of the member `to` by RPC, and decodes the status and the URL of that
     /// member's web page. The error is a message for operators.
     async fn remote_status(&self, to: u64, timeout: Duration) -> Result<(Status, String), String> {
@@ -226,16 +194,6 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
 
     async fn stream_backup(&self, options: ReadOptions) -> Result<BackupStream, Error> {
         self.start_backup_stream(options).await
-    }
-
-    async fn serve_calls(&self) -> mpsc::Receiver<IncomingCall> {
-        let (sender, calls) = mpsc::channel(INCOMING_CALLS_MAX);
-        self.notify_driver(DriverRequest::ServeCalls(Service::Application, sender)).await;
-        calls
-    }
-
-    async fn respond_to_call(&self, id: CallId, response: Bytes) {
-        self.notify_driver(DriverRequest::RespondToCall(id, response)).await;
     }
 
     /// Stores `value` in the replicated state under `name`, unless a value is already stored there.
@@ -315,32 +273,6 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Sends one RPC through the driver and waits for the response until `timeout`.
-    pub(super) async fn send_call(
-        &self,
-        call: Call,
-        to: u64,
-        timeout: Duration,
-    ) -> Result<Bytes, RpcError> {
-        let deadline = Deadline::new(timeout);
-        let (reply, response) = oneshot::channel();
-        let until = self.clock_deadline_ms(&deadline);
-        let driver_request = DriverRequest::Call { to: NodeId(to), call, deadline: until, reply };
-        self.send_request(driver_request).map_err(|_| RpcError::Refused(CallError::Busy))?;
-        match deadline.run(response).await {
-            Some(Ok(Ok(response))) => Ok(response),
-            // The request was sent, but the connection broke, this member stopped, or the call
-            // timed out.
-            Some(Ok(Err(CallError::Broken))) | Some(Err(_)) | None => Err(RpcError::Unknown),
-            Some(Ok(Err(failure))) => Err(RpcError::Refused(failure)),
-        }
-    }
-
-    async fn notify_driver(&self, request: DriverRequest) {
-        // Sending fails only if the driver has stopped, and then the request is irrelevant.
-        let _ = self.requests.send(request).await;
-    }
-
     /// Returns the value of a write-once record, which is stored as the payload of the ticket
     /// `name`.
     fn find_record(&self, name: TicketHash) -> Option<Vec<u8>> {

@@ -4,14 +4,13 @@
 use crate::StateMachine;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::error::Error;
-use crate::driver::{DriverRequest, INCOMING_CALLS_MAX, IncomingCall, Service};
-use crate::handle::{Node, NodeInternals, RpcError, WeakNode};
+use crate::driver::{DriverRequest, IncomingCall, Service};
+use crate::handle::{Node, RpcError, WeakNode};
 use crate::state::system::Command;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use tokio::sync::mpsc;
 
 /// The longest wait for another member's snapshot. The wait ends earlier if the link fails.
 const REMOTE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -136,9 +135,7 @@ fn encode_response(response: &impl Serialize) -> Bytes {
 
 /// Spawns the task that serves maintenance calls until the member stops.
 pub(super) async fn spawn_maintenance<S: StateMachine>(node: &Node<S>) {
-    let (sender, mut calls) = mpsc::channel(INCOMING_CALLS_MAX);
-    // Sending fails only if the driver has stopped, which also ends the task.
-    let _ = node.requests.send(DriverRequest::ServeCalls(Service::Maintenance, sender)).await;
+    let mut calls = node.serve(Service::Maintenance).await;
     let weak = WeakNode::downgrade(node);
     tokio::task::spawn(async move {
         while let Some(call) = calls.recv().await

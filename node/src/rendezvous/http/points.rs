@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holm_runtime::StateMachine;
 use holm_runtime::driver::{CallError, Cancellation, IncomingCall};
-use holm_runtime::handle::{Node, NodeInternals, RpcError};
+use holm_runtime::handle::{Node, RpcError};
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -144,14 +144,15 @@ async fn serve_forwarded<S: StateMachine>(
 ) {
     let slots = Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-        let Some(IncomingCall { request: payload, id, cancellation: ended }) = calls.recv().await
+        let Some(IncomingCall { request: payload, id, cancellation: ended, .. }) =
+            calls.recv().await
         else {
             return;
         };
         let Some(shared) = shared.upgrade() else { return };
         tokio::task::spawn(async move {
             // The first argument is the id of the forwarding member.
-            let handler = shared.handle_forwarded_call(id.member.node.0, &payload, ended);
+            let handler = shared.handle_forwarded_call(id.caller(), &payload, ended);
             if let Some(response) = handler.await {
                 shared.node.respond_to_call(id, wire::encode(&response)).await;
             }
@@ -438,9 +439,7 @@ impl<S: StateMachine> PointsInner<S> {
             }
             // The request was not delivered, so the caller may try another member.
             Err(RpcError::Refused(_)) => Err(ForwardError::Unreachable),
-            Err(RpcError::Unknown) => {
-                reject(unknown_outcome(format!("member {member} did not respond in time")))
-            }
+            Err(_) => reject(unknown_outcome(format!("member {member} did not respond in time"))),
         }
     }
 
