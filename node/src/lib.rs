@@ -107,9 +107,12 @@
 //!
 //! | task | see |
 //! |---|---|
+//! | keep the state in SQLite or another database | [`DurableStateMachine`] |
+//! | change commands or the state in a running cluster | [`StateMachine::STATE_VERSION`], [`Since`] |
 //! | configure storage, addresses and keys | [`config`], [`topology`] |
 //! | add, remove or replace members | [`join`], [`members`] |
-//! | monitor a member | [`status`] |
+//! | monitor a member, or detect a divergence | [`status`] |
+//! | call the application on another member | [`rpc`] |
 //! | back up, restore, or recover from a lost quorum | [`backup`] |
 //! | use a ready-made map or key-value store | [`Table`], [`store`] |
 //! | assign keys to members, or hold a lease on a key | [`rendezvous`] |
@@ -139,9 +142,9 @@ mod web;
 pub use holm_raft_core::Index;
 #[doc(inline)]
 pub use holm_runtime::{
-    Applied, Client, Config, Consistency, Error, Leadership, Node, NodeBuilder, OpenError,
-    Position, ProposeOptions, ReadOptions, ReadResult, SnapshotReport, StateMachine, Stop, Table,
-    TableEntry, Watch,
+    Applied, Client, Config, Consistency, Durable, DurableStateMachine, Error, Leadership, Node,
+    NodeBuilder, OpenError, Position, ProposeOptions, ReadOptions, ReadResult, Since,
+    SnapshotReport, StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
 };
 #[doc(inline)]
 pub use holm_runtime::{courier, join, members, store, topology};
@@ -152,6 +155,8 @@ pub use renamed::root::*;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use holm_runtime::session::fuzz::fuzz_sessions;
+#[doc(hidden)]
+pub use holm_runtime::state::{durable::Database, hash::StateHash, replica::harness};
 #[cfg(feature = "mutations")]
 #[doc(hidden)]
 pub use holm_runtime::{Mutation, mutation_is_on, with_mutation};
@@ -166,8 +171,8 @@ pub mod backup {
 
     #[doc(inline)]
     pub use holm_runtime::{
-        Backup, BackupError, BackupHeader, BackupVerifier, NodeIds, RecoverError, Recovery,
-        RecoverySummary, RestoreError, Restored, restore,
+        Backup, BackupError, BackupFile, BackupHeader, BackupVerifier, NodeIds, RecoverError,
+        Recovery, RecoverySummary, RestoreError, Restored, restore, restore_from,
     };
 }
 
@@ -215,11 +220,13 @@ pub mod status {
     //!
     //! [`Node::status`](crate::Node::status) publishes the member's current [`Status`]: its role,
     //! its log positions, its disk and its links. [`Node::metrics`](crate::Node::metrics) returns
-    //! the counters and histograms in [`Metrics`].
+    //! the counters and histograms in [`Metrics`]. [`Node::verify`](crate::Node::verify) compares
+    //! the members' states, and returns a [`Verification`].
 
     #[doc(inline)]
     pub use holm_runtime::{
-        DiskState, DiskStatus, Distribution, LinksStatus, MemberStatus, Metrics, Role, Status,
+        DiskState, DiskStatus, Distribution, LinksStatus, MemberStatus, MemberVerdict, Metrics,
+        Role, Status, Verdict, Verification,
     };
 }
 

@@ -19,6 +19,7 @@ mod batching;
 mod clock_entries;
 mod context;
 mod entry_cache;
+mod export;
 mod formation;
 mod health_log;
 mod log_writer;
@@ -33,6 +34,7 @@ mod rpc;
 mod snapshots;
 mod status;
 mod trace;
+mod version_check;
 
 pub use crate::cluster::control::CallError;
 pub(crate) use removal_check::non_member_identity;
@@ -52,6 +54,7 @@ use batching::Batcher;
 use bytes::Bytes;
 use clock_entries::ClockEntries;
 use context::{Context, ContextParts, DiskEvent, SecretsUse};
+use export::Exporter;
 use formation::Formation;
 use holm_raft_core::{Body, Event, MemberId, Outbound, Ready, SnapshotMeta, bug};
 use holm_transport::{Inbound, KeyRing};
@@ -67,6 +70,7 @@ use status::{LocalStatus, StatusPublisher};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 use trace::Tracer;
+use version_check::VersionCheck;
 
 /// The maximum number of peer messages and client requests that one iteration of the event loop
 /// handles.
@@ -87,7 +91,7 @@ struct Driver {
     inbound: mpsc::Receiver<Inbound>,
     requests: mpsc::Receiver<DriverRequest>,
     /// The completion events of disk jobs. At most one job of each kind is in flight, so the
-    /// channel holds at most four events.
+    /// channel holds only a few events.
     disk_events: mpsc::UnboundedReceiver<DiskEvent>,
     pending: PendingRequests,
     batcher: Batcher,
@@ -99,6 +103,7 @@ struct Driver {
     removal_check: RemovalCheck,
     status: StatusPublisher,
     tracer: Tracer,
+    version_check: VersionCheck,
     /// The number of undecodable control messages. A warning is logged whenever it has doubled.
     undecodable_total: u64,
 }
@@ -151,6 +156,7 @@ impl Driver {
             removal_check: RemovalCheck::default(),
             status,
             tracer: Tracer::default(),
+            version_check: VersionCheck::default(),
             undecodable_total: 0,
         }
     }
@@ -178,6 +184,7 @@ impl Driver {
         self.publish_status(Some(&stop));
         // Stopping the applier drops the response channels, which wakes the waiting callers.
         self.applier.stop().await;
+        self.cx.system.views.stop().await;
         self.cx.transport.shutdown().await;
         stop
     }
@@ -187,6 +194,7 @@ impl Driver {
     async fn run_event_loop(&mut self) -> Result<std::convert::Infallible, Stop> {
         let mut ticker = tokio::time::interval_at(Instant::now(), self.cx.config.tick);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)?;
         self.process_ready().await?;
         self.tracer.trace_iteration(&self.cx, self.applier.applied());
         loop {
@@ -276,6 +284,7 @@ impl Driver {
             Input::Inbound(Inbound::Note { from, note }) => self.on_control_message(from, note),
             Input::Inbound(Inbound::Up { peer }) => {
                 tracing::debug!(node = self.cx.config.node, %peer, "connected");
+                VersionCheck::on_connect(&self.cx, peer.node);
                 self.access.send_confirmed_configuration(&self.cx, peer.node);
                 self.rollbacks.on_reconnect(&self.cx, &mut self.rpc, peer);
                 Ok(())
@@ -306,12 +315,16 @@ impl Driver {
         if self.cx.ticks.is_multiple_of(EXPIRY_TICKS) {
             self.pending.expire_requests(&mut self.cx, now);
             self.rpc.expire_calls(&self.cx, now);
-            self.snapshots.release_sent_snapshots(&self.cx);
+            self.snapshots.release_sent_snapshots(&self.cx, &self.log);
         }
         if self.log.wal().is_disk_full() {
             // Retry the fsync, in case space has been freed.
             self.log.start_sync(&self.cx, self.applier.committed());
         }
+        if self.snapshots.needs_entry(&self.applier) {
+            self.clock_entries.request();
+        }
+        self.version_check.announce_upgrade(&self.cx);
         // On the leader, propose housekeeping entries, such as a timestamp that lets keys expire.
         self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
         // If this member is bootstrapping a new cluster, continue with that.
@@ -504,15 +517,19 @@ impl Driver {
     /// progress, a point-in-time copy of the state to save as a snapshot, or a fatal error.
     fn on_report(&mut self, report: Report) -> Result<(), Stop> {
         match report {
-            Report::Applied { to, bytes } => {
-                self.applier.record_applied(to, bytes);
+            Report::Applied { to, bytes, receipt_bytes } => {
+                self.applier.record_applied(to, bytes, receipt_bytes);
                 self.applier.apply_committed(&self.cx, &mut self.log, &mut self.pending)
             }
             Report::Frozen(state) => {
                 self.snapshots.save(&self.cx, state);
                 Ok(())
             }
-            Report::Failed(error) => Err(Stop::Fault(error.to_string())),
+            Report::Exported(view) => {
+                Exporter::save(&self.cx, view);
+                Ok(())
+            }
+            Report::Failed(error) => Err(error.into()),
         }
     }
 
@@ -524,9 +541,13 @@ impl Driver {
                 self.log.on_synced(&mut self.cx, self.applier.committed(), result)?
             }
             DiskEvent::SnapshotSaved(result) => {
-                self.snapshots.on_saved(&mut self.cx, &mut self.applier, result)?
+                self.snapshots.on_saved(&mut self.cx, &self.log, &mut self.applier, result)?
             }
             DiskEvent::SnapshotVerified(result) => self.snapshots.on_verified(&self.cx, result),
+            DiskEvent::Exported(result) => self.snapshots.on_exported(&self.cx, result),
+            DiskEvent::ExportVerified(result) => {
+                self.snapshots.on_export_verified(&self.cx, result)
+            }
             DiskEvent::ChunksStored(result) => {
                 self.snapshots.on_chunks_stored(&mut self.cx, result)?
             }
@@ -566,6 +587,7 @@ impl Driver {
             }
             // Only a member that repairs its log during startup handles repair offers.
             Ok(ControlMessage::RepairOffer(_)) => {}
+            Ok(ControlMessage::Version(version)) => VersionCheck::check(version, &self.applier)?,
             Ok(ControlMessage::Call(number, call)) => self.on_call(call_id(number), call),
             Ok(ControlMessage::Response(number, response)) => {
                 self.rpc.on_call_response(&self.cx, call_id(number), response)
@@ -615,7 +637,8 @@ impl Driver {
         self.applier.restore(snapshot);
         self.pending.fail_covered_by_snapshot(last);
         self.pending.release_reads(&self.applier);
-        Ok(())
+        // A checkpoint at the same index replaces the image of a database at once.
+        self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)
     }
 
     /// Collects the status of all components and publishes it to the node's handles. `stop` is the

@@ -19,6 +19,8 @@ mod maintenance;
 pub(crate) mod membership;
 pub mod read;
 pub(crate) mod tickets;
+mod verify;
+mod versions;
 
 pub use backup::BackupStream;
 pub use builder::NodeBuilder;
@@ -27,6 +29,7 @@ pub(crate) use deadline::Deadline;
 pub use internals::NodeInternals;
 pub use leadership::Leadership;
 pub use maintenance::SnapshotReport;
+pub use verify::{MemberVerdict, Verdict, Verification};
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
@@ -75,7 +78,9 @@ use tokio::time::Instant;
 /// - Membership: [`members`](Self::members), [`change_members`](Self::change_members),
 ///   [`invite`](Self::invite), [`transfer`](Self::transfer).
 /// - Operations: [`status`](Self::status), [`metrics`](Self::metrics), [`backup`](Self::backup),
-///   [`snapshot`](Self::snapshot), [`change_secrets`](Self::change_secrets).
+///   [`snapshot`](Self::snapshot), [`verify`](Self::verify), [`version`](Self::version),
+///   [`change_secrets`](Self::change_secrets).
+/// - Calls to other members: [`call`](Self::call), [`serve_calls`](Self::serve_calls).
 /// - Rendezvous: [`placement`](Self::placement), [`claim`](Self::claim).
 /// - Web users: [`sessions`](Self::sessions), [`tickets`](Self::tickets).
 ///
@@ -191,13 +196,14 @@ impl<S: StateMachine> Node<S> {
         command: S::Command,
         options: ProposeOptions,
     ) -> Result<Applied<S::Reply>, Error> {
-        let encoded = self.encode(&command)?;
+        let (encoded, version) = (self.encode(&command)?, S::required_version(&command));
         // The command may be large and the wait long, so keep only the encoded copy.
         drop(command);
         let command = encoded;
         let key = options.key.map(|bytes| self.idempotency_key(bytes, &command)).transpose()?;
         let dedup = key.map_or(Dedup::None, Dedup::Keyed);
         let deadline = Deadline::new(options.timeout.unwrap_or(self.settings.request_timeout));
+        self.require_version(version, &deadline).await?;
         Ok(self
             .propose_with_retries(Body::Command(command), dedup, &deadline)
             .await?

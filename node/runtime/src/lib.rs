@@ -41,14 +41,18 @@ pub use handle::join;
 pub use handle::read::Watch;
 pub use handle::read::{Consistency, ReadOptions, ReadResult};
 pub use handle::{Leadership, Node, NodeBuilder, ProposeOptions, SnapshotReport};
+pub use handle::{MemberVerdict, Verdict, Verification};
 pub use holm_wal::{Disk, Durability, File, Job, JobCallback, Slice};
 pub use kv::store;
-pub use state::machine::{Position, StateMachine};
+pub use state::durable::{Durable, DurableStateMachine};
+pub use state::hash::StateHasher;
+pub use state::machine::{Position, StateMachine, StateResult};
 pub use state::reply::Applied;
-pub use storage::backup::{Backup, BackupError, BackupHeader, BackupVerifier};
+pub use state::version::Since;
+pub use storage::backup::{Backup, BackupError, BackupFile, BackupHeader, BackupVerifier};
 pub use storage::open::OpenError;
 pub use storage::recover::{NodeIds, RecoverError, Recovery, RecoverySummary};
-pub use storage::restore::{RestoreError, Restored, restore};
+pub use storage::restore::{RestoreError, Restored, restore, restore_from};
 
 /// Sends the `tracing` events of the current thread to `subscriber` until the returned guard is
 /// dropped.

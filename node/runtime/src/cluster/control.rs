@@ -19,6 +19,7 @@
 //! 19  call ended           │ boot │ number
 //! 32  chain request        │ the recipients' ids (postcard)
 //! 33  chain                │ Chain (postcard)
+//! 34  version              │ the version of the application's state u32
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
@@ -55,6 +56,8 @@ pub(crate) enum ControlMessage {
     ChainRequest(BTreeSet<u64>),
     /// An endorsement chain for one of the requested recipients.
     Chain(Chain),
+    /// The version of the application's state that the sender has applied.
+    Version(u32),
     /// A remote procedure call.
     Call(CallNumber, Call),
     Response(CallNumber, RpcResponse),
@@ -177,6 +180,10 @@ impl ControlMessage {
                 buffer.put_slice(&configuration.encode());
             }
             Self::ChainRequest(recipients) => return encode_with_kind(32, recipients),
+            Self::Version(version) => {
+                buffer.put_u8(34);
+                buffer.put_u32_le(*version);
+            }
             Self::Chain(chain) => return encode_with_kind(33, chain),
             Self::Call(number, Call::Leader(request)) => {
                 return encode_leader_call(8, *number, request);
@@ -252,6 +259,7 @@ impl ControlMessage {
             19 => CallNumber::decode(&mut buffer).map(Self::CallCancelled),
             32 => postcard::from_bytes(&buffer).ok().map(Self::ChainRequest),
             33 => postcard::from_bytes(&buffer).ok().map(Self::Chain),
+            34 => buffer.try_get_u32_le().ok().map(Self::Version),
             _ => return Err(ControlMessageError::Unknown),
         };
         decoded.ok_or(ControlMessageError::Malformed)

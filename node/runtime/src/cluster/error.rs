@@ -78,6 +78,20 @@ pub enum Error {
         /// The id of that member.
         node: u64,
     },
+    /// The request needs a higher [version](crate::StateMachine::STATE_VERSION) of the state than
+    /// the cluster has. The request had no effect.
+    #[non_exhaustive]
+    NotUpgraded {
+        /// The version that the request needs.
+        needed: u32,
+        /// The cluster's version.
+        version: u32,
+        /// The id of a member that prevents the upgrade: it runs an older build, is unreachable, or
+        /// waits for [`raise_version`](crate::Node::raise_version).
+        node: u64,
+    },
+    /// A backup could not be written. The backup is incomplete.
+    Write(String),
     /// The member's disk is full, so it accepts no proposals. The command had no effect.
     DiskFull,
     /// The command would grow the built-in store beyond its
@@ -120,6 +134,7 @@ impl Error {
 
     /// Returns the description of the error and its suggested fix, as separate texts.
     pub(crate) fn message(&self) -> ErrorMessage {
+        let plain = ErrorMessage::without_hint;
         match self {
             Self::Unavailable { waited } => ErrorMessage::new(
                 format!("no leader reached a quorum within {waited:?}"),
@@ -169,6 +184,8 @@ impl Error {
                 format!("member {node} has not confirmed that it supports this command"),
                 "start it, or upgrade it",
             ),
+            Self::NotUpgraded { needed, version, node } => not_upgraded(*needed, *version, *node),
+            Self::Write(reason) => plain(format!("the backup cannot be written: {reason}")),
             Self::DiskFull => ErrorMessage::new(
                 "this member's disk is full",
                 "free some space, or use another member",
@@ -181,14 +198,20 @@ impl Error {
                 "links between members are insecure and use no secrets",
                 "open the node with encrypted links",
             ),
-            Self::Encode(reason) => {
-                ErrorMessage::without_hint(format!("the command cannot be encoded: {reason}"))
-            }
-            Self::Stopped { why } => {
-                ErrorMessage::without_hint(format!("the node has stopped: {why}"))
-            }
+            Self::Encode(reason) => plain(format!("the command cannot be encoded: {reason}")),
+            Self::Stopped { why } => plain(format!("the node has stopped: {why}")),
         }
     }
+}
+
+fn not_upgraded(needed: u32, version: u32, node: u64) -> ErrorMessage {
+    ErrorMessage::new(
+        format!(
+            "version {needed} is needed, but the cluster has version {version}, and member {node} \
+             has not agreed to raise it"
+        ),
+        "start or upgrade that member, or call `Node::raise_version` if it upgrades manually",
+    )
 }
 
 fn store_full_detail(size: Size, growth: u64, limit: Size, node: u64) -> String {

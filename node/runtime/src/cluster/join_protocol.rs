@@ -26,7 +26,8 @@ pub(crate) enum JoinRequest {
     Occupant,
     /// Like `Join`, but also names the newest `Extension` (group of key-value store commands) that
     /// the sender supports. Versions 0.1.0 and 0.1.1 refuse this request with [`OTHER_VERSION`].
-    JoinWithExtension { ticket: String, info: Vec<u8>, extension: u8 },
+    /// `version` is the newest version of the application's state, if the sender knows it.
+    JoinWithExtension { ticket: String, info: Vec<u8>, extension: u8, version: Option<u32> },
     /// The credential of a member that may not be in the receiver's log yet.
     Credential(Credential),
 }

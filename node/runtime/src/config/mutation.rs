@@ -76,6 +76,20 @@ holm_raft_core::mutations! {
     IndexJumpIgnoresClock,
     /// After a restore, the state machine's revisions continue from the backup's.
     RevisionsNotRaised,
+    /// The log is compacted behind a database that was not synced.
+    CheckpointWithoutSync,
+    /// After a restart, commands that the database contains are applied again.
+    StoredCommandsApplied,
+    /// A database's receipts omit the cached replies.
+    ReceiptsWithoutReplies,
+    /// Receipts are replaced although a restart may still need them.
+    ReceiptsReleasedEarly,
+    /// A database is trusted although a crash has interrupted the loading of a snapshot.
+    InterruptedLoadIgnored,
+    /// Snapshots omit the version of the state, so an upgrade can run twice.
+    SnapshotWithoutVersion,
+    /// A command is proposed although the cluster's version is too low for it.
+    VersionNotRequired,
     /// A table does not report removed keys.
     RemovalForgotten,
     /// Watchers are not notified of a change.

@@ -15,7 +15,7 @@ use crate::state::applier::{
 };
 use crate::state::envelope::Envelope;
 use crate::state::reply::{BoxedRead, Watcher};
-use holm_raft_core::{Entry, EntryKind, Index, LogTime, SnapshotMeta, Term};
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term};
 use holm_wal::Snapshot;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,9 +30,19 @@ const BATCH_BYTES_MAX: u64 = 256 << 10;
 /// The number of bytes that each entry counts in addition to its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
+/// Where the application keeps its state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StateKind {
+    Memory,
+    Database,
+}
+
 /// The driver's handle to the applier task. It tracks how much of the log is committed, sent to the
 /// applier, and applied.
 pub(super) struct ApplierHandle {
+    state_kind: StateKind,
+    /// The newest version of the state that this build supports.
+    supported_version: u32,
     /// The highest index that is known to be committed and is durable on this member.
     committed: Index,
     /// The highest index that may have been applied before the last restart. Reads wait for this
@@ -61,6 +71,7 @@ impl ApplierHandle {
     /// have been applied before the last restart; local reads wait for that index.
     pub(super) fn start(
         replica: Box<dyn AnyReplica>,
+        state_kind: StateKind,
         applied: Index,
         read_floor: Index,
         clock: Arc<dyn Clock>,
@@ -76,8 +87,11 @@ impl ApplierHandle {
             clock,
             metrics,
         };
+        let supported_version = replica.supported_version();
         let task = replica.start(applied, channels);
         Self {
+            state_kind,
+            supported_version,
             committed: applied,
             read_floor,
             sent: applied,
@@ -89,6 +103,26 @@ impl ApplierHandle {
             reports,
             shared,
             task,
+        }
+    }
+
+    pub(super) const fn state_kind(&self) -> StateKind {
+        self.state_kind
+    }
+
+    pub(super) const fn supported_version(&self) -> u32 {
+        self.supported_version
+    }
+
+    /// Requests a view of the database for a follower.
+    pub(super) fn export(&self, meta: SnapshotMeta) {
+        self.send(Work::Export(meta));
+    }
+
+    /// Lets a database replace its receipts up to `index`, where the oldest snapshot ends.
+    pub(super) fn release_receipts(&self, index: Index) {
+        if self.state_kind == StateKind::Database {
+            self.send(Work::ReleaseReceipts(index));
         }
     }
 
@@ -193,7 +227,9 @@ impl ApplierHandle {
     }
 
     /// Records that the applier has applied a batch of `bytes` bytes that ends at the index `to`.
-    pub(super) fn record_applied(&mut self, to: Index, bytes: u64) {
+    /// Receipts count like log entries towards the next snapshot, which makes them obsolete.
+    pub(super) fn record_applied(&mut self, to: Index, bytes: u64, receipt_bytes: u64) {
+        self.bytes_since_snapshot += receipt_bytes;
         self.applied = self.applied.max(to);
         self.in_flight_bytes -= bytes;
     }
@@ -247,12 +283,12 @@ impl ApplierHandle {
     ) -> Result<(), Stop> {
         let commands = Vec::with_capacity(entries.len());
         // `to` and `time` are placeholders until the loop sets them to those of the last entry.
-        let mut batch = Batch { commands, to: Index(0), time: LogTime(0), bytes: 0 };
+        let mut batch = Batch { commands, to: EntryId::ZERO, time: LogTime(0), bytes: 0 };
         for entry in entries {
             let index = entry.id.index;
             assert_eq!(index, self.sent.next(), "entries are applied in order, exactly once");
             batch.bytes += ENTRY_OVERHEAD_BYTES + entry.data.len() as u64;
-            (batch.to, batch.time) = (index, entry.time);
+            (batch.to, batch.time) = (entry.id, entry.time);
             self.sent = index;
             if entry.id.term > self.sent_term {
                 self.sent_term = entry.id.term;
@@ -288,6 +324,6 @@ impl ApplierHandle {
         if reply.is_some() {
             self.shared.waiting_callers.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(CommittedCommand { index, time: entry.time, envelope, reply })
+        Ok(CommittedCommand { id: entry.id, time: entry.time, envelope, reply })
     }
 }

@@ -7,6 +7,7 @@
 use super::context::Context;
 use super::log_writer::LogWriter;
 use crate::state::envelope::{Body, Dedup, Envelope};
+use crate::state::system::Command;
 use holm_raft_core::Event;
 
 /// The minimum number of ticks between two proposals of system commands.
@@ -19,9 +20,16 @@ pub(super) struct ClockEntries {
     next_tick: u64,
     /// The clock reading at the first tick of the current leadership, in milliseconds.
     leader_since: Option<u64>,
+    /// Whether the next command is due even if nothing expires.
+    is_requested: bool,
 }
 
 impl ClockEntries {
+    /// Requests a log entry, whatever its content.
+    pub(super) const fn request(&mut self) {
+        self.is_requested = true;
+    }
+
     /// If this member is the leader, proposes the housekeeping command that is currently due, if
     /// any. Examples are a clock entry, whose timestamp lets keys expire in an idle cluster, and a
     /// new key for user sessions. Called on each tick, so a lost proposal is repeated later.
@@ -39,7 +47,8 @@ impl ClockEntries {
             return;
         }
         let needed = cx.system.next_leader_command(&*cx.env.entropy, leader_for_ms);
-        let Some(command) = needed else { return };
+        let requested = std::mem::take(&mut self.is_requested).then_some(Command::AdvanceClock);
+        let Some(command) = needed.or(requested) else { return };
         self.next_tick = cx.ticks + PAUSE_TICKS;
         let number = cx.next_request_number();
         let body = Body::System(command.encode());

@@ -1,6 +1,7 @@
 //! The state and the services that all components of the driver share: the member's identity and
 //! settings, the Raft core, the transport, and the graceful shutdown.
 
+use super::export::Export;
 use super::trace;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::error::Error;
@@ -26,6 +27,8 @@ pub(crate) enum DiskEvent {
     SnapshotSaved(io::Result<()>),
     SnapshotVerified(io::Result<()>),
     ChunksStored(io::Result<()>),
+    Exported(Result<Export, String>),
+    ExportVerified(io::Result<()>),
 }
 
 /// The shared state that the driver lends to each of its components.
@@ -43,7 +46,7 @@ pub(super) struct Context {
     pub(super) metrics: Arc<MetricsRecorder>,
     /// The number of ticks since startup.
     pub(super) ticks: u64,
-    disk_events: mpsc::UnboundedSender<DiskEvent>,
+    pub(super) disk_events: mpsc::UnboundedSender<DiskEvent>,
     last_request_number: u64,
     /// The graceful shutdown in progress, if any.
     shutdown: Option<Shutdown>,
@@ -153,6 +156,15 @@ impl Context {
             // The send fails only if the driver has stopped.
             let _ = events.send(event(result));
         })
+    }
+
+    /// Drops a value on a disk thread, because unmapping a large file is slow.
+    pub(super) fn drop_in_background(&self, value: impl Send + 'static) {
+        let job = move || {
+            drop(value);
+            Ok(())
+        };
+        self.env.disk.run(Box::new(job), Box::new(drop));
     }
 
     /// This member's key pair, or `None` if links are insecure.

@@ -3,7 +3,7 @@
 //! task.
 
 use super::Driver;
-use super::applier::ApplierHandle;
+use super::applier::{ApplierHandle, StateKind};
 use super::context::ContextParts;
 use super::log_writer::LogWriter;
 use super::peer_access::PeerAccess;
@@ -29,7 +29,7 @@ use crate::storage::links::{
 use crate::storage::open::corruption::open_or_repair;
 use crate::storage::open::{
     OpenError, OpenedStorage, create_raft, durable_state, initial_system_state, is_formed,
-    restore_replica,
+    open_replica,
 };
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
@@ -130,7 +130,7 @@ pub(super) async fn open(
     let unknown_peers = transport.accept_non_member_requests();
     let committed = raft.status_summary().committed;
     let log = LogWriter::new(storage.wal, storage.commit_hint, committed, promise);
-    let snapshots = SnapshotManager::new(storage.snapshots, storage.snapshot);
+    let snapshots = SnapshotManager::new(storage.snapshots, storage.snapshot, applier.state_kind());
 
     let (requests, inbox) = mpsc::channel(config.inbox_requests_max);
     let (status_sender, status) = watch::channel(Status::default());
@@ -202,13 +202,22 @@ async fn start_applier(
     let lost_last = storage.lost_entries().map_or(Index(0), |(_, lost)| lost.index);
     // Record the highest index that may have been applied before the restart.
     system.set_last_index_at_start(durable_state(storage)?.last.max(lost_commit).max(lost_last));
-    let snapshot = storage.snapshot.clone();
-    let restore = move || restore_replica(&mut *replica, snapshot.as_ref()).map(|to| (replica, to));
-    let (replica, applied) = run_blocking(restore).await?;
+    let (home, snapshot) = (storage.home(system.name(), &env.disk), storage.snapshot.clone());
+    let applied = snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
+    let open = move || open_replica(&mut *replica, home, snapshot.as_ref()).map(|it| (replica, it));
+    let (replica, stored) = run_blocking(open).await?;
+    let mut floor = lost_commit;
+    if let Some(stored) = stored {
+        storage.check_covers(stored)?;
+        // The database has applied the entry, so it is committed even if the hint is older.
+        raft.recall_commit(stored);
+        floor = floor.max(stored.index);
+    }
     // Local reads wait until the applier has reached this index.
-    let read_floor = raft.status_summary().committed.max(lost_commit);
+    let read_floor = raft.status_summary().committed.max(floor);
     let (clock, metrics) = (Arc::clone(&env.clock), Arc::clone(metrics));
-    Ok(ApplierHandle::start(replica, applied, read_floor, clock, metrics))
+    let state_kind = if stored.is_some() { StateKind::Database } else { StateKind::Memory };
+    Ok(ApplierHandle::start(replica, state_kind, applied, read_floor, clock, metrics))
 }
 
 /// Starts the transport. The peers come from the log's configuration if that includes this member.

@@ -2,18 +2,21 @@
 //! leader's snapshot in chunks, and sends its own snapshot to followers that need compacted
 //! entries. All disk I/O runs in the background.
 
-use super::applier::ApplierHandle;
+use super::applier::{ApplierHandle, StateKind};
 use super::context::{Context, DiskEvent};
+use super::export::{Export, Exporter};
 use super::log_writer::{LogWriter, wal_failure};
 use crate::cluster::error::Error;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::state::applier::StateCopy;
+use crate::state::replica::database::is_checkpoint;
 use crate::state::replica::frozen::uncompressed_bytes;
 use crate::storage::run_job;
 use bytes::Bytes;
 use holm_raft_core::{
     Body, Chunk, EntryId, Event, Index, MemberId, Message, NodeId, SnapshotId, SnapshotMeta, Term,
+    bug,
 };
 use holm_wal::{Snapshot, Snapshots};
 use std::collections::BTreeMap;
@@ -60,6 +63,10 @@ pub(super) struct SnapshotManager {
     outgoing: BTreeMap<NodeId, OutgoingSnapshot>,
     /// The callers that wait for a snapshot, each with the index that the snapshot must reach.
     requests: Vec<(Index, SnapshotReply)>,
+    /// Set if the state is in a database, whose snapshots on this disk are usually checkpoints.
+    exporter: Option<Exporter>,
+    /// Whether the snapshot before the newest one still holds a whole database.
+    retains_image: bool,
 }
 
 /// Receives the last index and the size in bytes of a requested snapshot.
@@ -67,9 +74,23 @@ pub(crate) type SnapshotReply = oneshot::Sender<Result<(Index, u64), Error>>;
 
 /// A snapshot that is being sent to a follower.
 struct OutgoingSnapshot {
-    snapshot: Snapshot,
+    source: Source,
     /// A reference count that each chunk holds while it is in the transport's queue.
     queued: Arc<()>,
+}
+
+enum Source {
+    File(Snapshot),
+    Export(Arc<Export>),
+}
+
+impl Source {
+    fn id(&self) -> SnapshotId {
+        match self {
+            Self::File(snapshot) => snapshot.id(),
+            Self::Export(export) => export.id,
+        }
+    }
 }
 
 /// The data of a chunk in the transport's queue. The transport drops it once the chunk is written
@@ -89,7 +110,10 @@ impl OutgoingSnapshot {
     /// Returns the chunk at `offset`. The chunk counts as queued until the transport drops its
     /// data.
     fn chunk(&self, offset: u64, bytes_max: u64) -> Chunk {
-        let mut chunk = self.snapshot.chunk(offset, bytes_max);
+        let mut chunk = match &self.source {
+            Source::File(snapshot) => snapshot.chunk(offset, bytes_max),
+            Source::Export(export) => export.chunk(offset, bytes_max),
+        };
         let (data, _queued) = (chunk.data, Arc::clone(&self.queued));
         chunk.data = Bytes::from_owner(QueuedChunk { data, _queued });
         chunk
@@ -119,7 +143,7 @@ enum StoreJob {
 }
 
 impl SnapshotManager {
-    pub(super) fn new(files: Snapshots, newest: Option<Snapshot>) -> Self {
+    pub(super) fn new(files: Snapshots, newest: Option<Snapshot>, state_kind: StateKind) -> Self {
         let (incoming, outgoing) = (Vec::new(), BTreeMap::new());
         let (save_state, store) = (SaveState::Idle, StoreJob::Idle);
         let (corrupt_index, is_verifying) = (files.newest_corrupt(), false);
@@ -135,6 +159,8 @@ impl SnapshotManager {
             store,
             outgoing,
             requests: Vec::new(),
+            exporter: (state_kind == StateKind::Database).then(Exporter::default),
+            retains_image: false,
         }
     }
 
@@ -162,38 +188,75 @@ impl SnapshotManager {
     }
 
     /// Returns the chunk at `offset` of the `requested` snapshot for the follower `to`. If that
-    /// snapshot is no longer available, starts a transfer of the newest snapshot instead.
+    /// snapshot is no longer available, starts a transfer of the newest snapshot instead. Returns
+    /// `None` while a database is still being exported.
     fn chunk(
         &mut self,
+        cx: &Context,
         to: NodeId,
         requested: Option<SnapshotId>,
-        offset: u64,
-        bytes_max: u64,
-    ) -> Chunk {
+        (offset, bytes_max): (u64, u64),
+    ) -> Option<Chunk> {
         let current = self.outgoing.get(&to);
         // A transfer that restarts at offset 0 switches to the newest snapshot, because the
         // follower may have rejected the old one as corrupt.
         let is_same_transfer =
-            |outgoing: &&OutgoingSnapshot| Some(outgoing.snapshot.id()) == requested && offset > 0;
+            |outgoing: &&OutgoingSnapshot| Some(outgoing.source.id()) == requested && offset > 0;
         if let Some(outgoing) = current.filter(is_same_transfer) {
-            return outgoing.chunk(offset, bytes_max);
+            return Some(outgoing.chunk(offset, bytes_max));
+        }
+        let source = match &mut self.exporter {
+            Some(exporter) => Source::Export(exporter.get_or_request(cx, to)?),
+            None => {
+                Source::File(self.newest.clone().expect("the log is compacted behind a snapshot"))
+            }
+        };
+        if current.is_none() {
+            tracing::info!(node = cx.config.node, "sending a snapshot to member {to}");
         }
         // Keep the reference count, because chunks of the previous snapshot may still be queued.
         let queued = current.map(|outgoing| Arc::clone(&outgoing.queued)).unwrap_or_default();
-        let newest = self.newest.clone().expect("the log is compacted only behind a snapshot");
         // If the follower already has a part of this snapshot, the transfer resumes at its offset.
-        let offset = if Some(newest.id()) == requested { offset } else { 0 };
-        let outgoing = OutgoingSnapshot { snapshot: newest, queued };
+        let offset = if Some(source.id()) == requested { offset } else { 0 };
+        let outgoing = OutgoingSnapshot { source, queued };
         let chunk = outgoing.chunk(offset, bytes_max);
         self.outgoing.insert(to, outgoing);
-        chunk
+        Some(chunk)
+    }
+
+    /// Whether the newest snapshot holds a whole database, and should give way to a checkpoint.
+    fn newest_has_image(&self) -> bool {
+        self.exporter.is_some() && self.newest.as_ref().is_some_and(|it| !is_checkpoint(&it.data))
+    }
+
+    /// Returns the metadata of a snapshot that ends at the index `last`.
+    fn meta_at(&self, cx: &Context, log: &LogWriter, last: Index) -> Result<SnapshotMeta, Stop> {
+        match self.newest.as_ref().filter(|newest| newest.meta.last.index == last) {
+            // The entry may already be compacted away, so take the metadata from the snapshot.
+            Some(newest) => Ok(newest.meta.clone()),
+            None => {
+                let entry = log.wal().entry(last).map_err(|error| wal_failure(&error))?;
+                Ok(cx.raft.snapshot_meta(&entry))
+            }
+        }
+    }
+
+    /// Whether the export of a database waits for a new log entry.
+    pub(super) fn needs_entry(&self, applier: &ApplierHandle) -> bool {
+        self.exporter.as_ref().is_some_and(|exporter| exporter.needs_entry(applier))
+    }
+
+    /// Handles the completion of an export.
+    pub(super) fn on_exported(&mut self, cx: &Context, result: Result<Export, String>) {
+        self.exporter.as_mut().expect("an export was started").on_saved(cx, result);
     }
 
     /// Starts a snapshot if one is due and none is in progress.
     ///
     /// A snapshot is due when the log has exceeded a configured threshold and has also grown in
-    /// proportion to the size of the last snapshot, when a corrupt snapshot must be replaced, or
-    /// when a caller has requested one.
+    /// proportion to the size of the last snapshot, when a corrupt snapshot or the image of a
+    /// database must be replaced, or when a caller has requested one. Also starts a requested
+    /// export.
     pub(super) fn start_if_due(
         &mut self,
         cx: &Context,
@@ -201,6 +264,10 @@ impl SnapshotManager {
         applier: &mut ApplierHandle,
     ) -> Result<(), Stop> {
         let last = applier.sent();
+        if self.exporter.as_ref().is_some_and(|exporter| exporter.is_due(cx, applier)) {
+            let meta = self.meta_at(cx, log, last)?;
+            self.exporter.as_mut().expect("checked above").start(cx, applier, meta);
+        }
         let new_entries = last.0.saturating_sub(self.index());
         let (bytes, newest) = (applier.bytes_since_snapshot(), &self.newest);
         let has_grown_enough = (new_entries >= cx.config.snapshot_entries
@@ -209,16 +276,18 @@ impl SnapshotManager {
         // A corrupt snapshot is replaced by one that ends at or after the same index.
         let replaces_corrupt =
             self.corrupt_index.is_some_and(|corrupt_index| last >= corrupt_index);
-        let is_due =
-            new_entries > 0 && (has_grown_enough || replaces_corrupt) && cx.ticks >= self.retry_at;
+        // An image takes as much space as the database, and each restart would verify it.
+        let is_needed = has_grown_enough || replaces_corrupt || self.retains_image;
+        let is_due = ((new_entries > 0 && is_needed) || self.newest_has_image())
+            && cx.ticks >= self.retry_at;
         let is_requested = self.requests.iter().any(|(needed, _)| needed.0 > self.index());
         if self.save_state != SaveState::Idle || !(is_due || is_requested) {
             return Ok(());
         }
-        let entry = log.wal().entry(last).map_err(|error| wal_failure(&error))?;
-        self.save_state = SaveState::Busy(entry.id, bytes);
+        let meta = self.meta_at(cx, log, last)?;
+        self.save_state = SaveState::Busy(meta.last, bytes);
         // The applier responds with a point-in-time copy of the state, which is then saved.
-        applier.freeze(cx.raft.snapshot_meta(&entry));
+        applier.freeze(meta);
         Ok(())
     }
 
@@ -237,16 +306,7 @@ impl SnapshotManager {
             let _ = reply.send(None);
             return Ok(());
         }
-        let newest = self.newest.as_ref().map(|snapshot| &snapshot.meta);
-        let meta = match newest.filter(|meta| meta.last.index == last) {
-            // The entry may already be compacted away, so take the metadata from the snapshot.
-            Some(meta) => meta.clone(),
-            None => {
-                let entry = log.wal().entry(last).map_err(|error| wal_failure(&error))?;
-                cx.raft.snapshot_meta(&entry)
-            }
-        };
-        applier.copy(meta, reply);
+        applier.copy(self.meta_at(cx, log, last)?, reply);
         Ok(())
     }
 
@@ -279,6 +339,7 @@ impl SnapshotManager {
     pub(super) fn on_saved(
         &mut self,
         cx: &mut Context,
+        log: &LogWriter,
         applier: &mut ApplierHandle,
         result: io::Result<()>,
     ) -> Result<(), Stop> {
@@ -293,20 +354,24 @@ impl SnapshotManager {
         }
         let saved = self.files.take_saved().expect("the job has saved a snapshot");
         self.corrupt_index = self.files.newest_corrupt();
-        // A snapshot from the leader may have superseded this one in the meantime.
-        if self.index() >= saved.meta.last.index.0 {
+        // A snapshot from the leader may have superseded this one in the meantime. A checkpoint at
+        // the index of an image has replaced the image's file.
+        let (index, had_image) = (saved.meta.last.index.0, self.newest_has_image());
+        if self.index() > index || (self.index() == index && !had_image) {
             return Ok(());
         }
+        self.retains_image = had_image && self.index() < index;
         self.has_logged_failure = false;
         tracing::info!(node = cx.config.node, index = last.index.0, "took a snapshot");
+        bug!(ReceiptsReleasedEarly => applier.release_receipts(applier.sent()));
         if let Some(older) = self.newest.replace(saved) {
-            cx.raft.handle(Event::Compact(older.meta.log_start()));
-            // Unmapping a large file is slow, so drop the old snapshot on a disk thread.
-            let drop_older = move || {
-                drop(older);
-                Ok(())
-            };
-            cx.env.disk.run(Box::new(drop_older), Box::new(drop));
+            let (start, log_bytes) = (older.meta.log_start(), log.wal().bytes());
+            let is_needed = |it: &Exporter| it.needs_entries_through(start.id.index, log_bytes);
+            if !self.exporter.as_ref().is_some_and(is_needed) {
+                cx.raft.handle(Event::Compact(start));
+            }
+            applier.release_receipts(start.id.index);
+            cx.drop_in_background(older);
         }
         Ok(())
     }
@@ -432,10 +497,7 @@ impl SnapshotManager {
         offset: u64,
         bytes_max: u64,
     ) {
-        if !self.outgoing.contains_key(&to.node) {
-            tracing::info!(node = cx.config.node, "sending a snapshot to member {}", to.node);
-        }
-        let chunk = self.chunk(to.node, requested, offset, bytes_max);
+        let Some(chunk) = self.chunk(cx, to.node, requested, (offset, bytes_max)) else { return };
         // `chunk.length` is the length of the whole snapshot, so this is the last chunk. Start a
         // background check of the local file's checksum. If the file is corrupt, the follower
         // rejects it every time, so this member must replace it.
@@ -450,9 +512,34 @@ impl SnapshotManager {
     /// the leader would resend a corrupt file that the follower rejects every time.
     fn verify_sent_snapshot(&mut self, cx: &Context, to: NodeId) {
         // Skip the check if another one is running.
-        if !std::mem::replace(&mut self.is_verifying, true) {
-            let job = self.files.verify_job(&self.outgoing[&to].snapshot);
-            cx.env.disk.run(job, cx.disk_callback(DiskEvent::SnapshotVerified));
+        if std::mem::replace(&mut self.is_verifying, true) {
+            return;
+        }
+        match &self.outgoing[&to].source {
+            Source::File(snapshot) => {
+                let job = self.files.verify_job(snapshot);
+                cx.env.disk.run(job, cx.disk_callback(DiskEvent::SnapshotVerified));
+            }
+            Source::Export(export) => {
+                let export = Arc::clone(export);
+                let job = Box::new(move || export.verify());
+                cx.env.disk.run(job, cx.disk_callback(DiskEvent::ExportVerified));
+            }
+        }
+    }
+
+    /// Handles the result of verifying a sent export. A corrupt export is discarded.
+    pub(super) fn on_export_verified(&mut self, cx: &Context, result: io::Result<()>) {
+        if result.is_err() {
+            self.discard_export(cx);
+        }
+        self.on_verified(cx, result);
+    }
+
+    fn discard_export(&mut self, cx: &Context) {
+        if let Some(exporter) = &mut self.exporter {
+            self.outgoing.clear();
+            exporter.discard(cx);
         }
     }
 
@@ -476,11 +563,13 @@ impl SnapshotManager {
     }
 
     /// Releases the snapshots of followers that have finished the transfer or no longer follow this
-    /// leader.
-    pub(super) fn release_sent_snapshots(&mut self, cx: &Context) {
-        if !self.outgoing.is_empty() {
-            let installing: Vec<NodeId> = cx.raft.installing().collect();
-            self.outgoing.retain(|node, _| installing.contains(node));
+    /// leader, and an export that is no longer of use.
+    pub(super) fn release_sent_snapshots(&mut self, cx: &Context, log: &LogWriter) {
+        let installing: Vec<NodeId> = cx.raft.installing().collect();
+        self.outgoing.retain(|node, _| installing.contains(node));
+        let is_outdated = |exporter: &Exporter| exporter.is_outdated(log.wal().start().id.index);
+        if installing.is_empty() || self.exporter.as_ref().is_some_and(is_outdated) {
+            self.discard_export(cx);
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Taking backups: [`Node::backup`] builds the file in memory, and [`BackupStream`] delivers the
-//! file in chunks.
+//! Taking backups: [`Node::backup`] builds the file in memory, [`Node::backup_to`] writes it, and
+//! [`BackupStream`] delivers the file in chunks.
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
+use crate::config::blocking::run_blocking;
 use crate::driver::DriverRequest;
 use crate::driver::memory_budget::{MemoryBudget, Reservation};
 use crate::handle::read::ReadOptions;
@@ -67,6 +68,33 @@ impl<S: StateMachine> Node<S> {
         encoded.await.map_err(|_| panic_error())?
     }
 
+    /// Like [`backup`](Self::backup), but writes the file to `writer` on a blocking thread, and
+    /// does not build it in memory. Returns the backup's log index, and the flushed writer, which
+    /// the caller should sync. A [database](crate::DurableStateMachine) is first saved to temporary
+    /// files in the member's storage, so a slow writer does not prolong its view.
+    ///
+    /// If the future is dropped, a write that has begun continues.
+    ///
+    /// # Errors
+    /// [`Error::Write`], or as for [`backup`](Self::backup).
+    pub async fn backup_to<W: Write + Send + 'static>(
+        &self,
+        options: ReadOptions,
+        mut writer: W,
+    ) -> Result<(Index, W), Error> {
+        let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
+        let backups = Arc::clone(&self.backups);
+        let write = move || {
+            let _reservation = reservation;
+            let data = encode(BUFFERED_BYTES_MAX).map_err(|it| Error::Encode(it.to_string()))?;
+            let file = BackupWriter::new(&backups.cluster, backups.member, &meta, data.len());
+            let result = file.write(&mut writer, |writer| data.write(writer));
+            result.and_then(|()| writer.flush()).map_err(|it| Error::Write(it.to_string()))?;
+            Ok((meta.last.index, writer))
+        };
+        run_blocking(write).await
+    }
+
     /// Like [`backup`](Self::backup), but does not hold a large file in memory. Such a state is
     /// encoded twice: once to measure its length, and once while the stream is read.
     pub(super) async fn start_backup_stream(
@@ -82,7 +110,7 @@ impl<S: StateMachine> Node<S> {
                 Err(error) => return drop(reply.send(Err(Error::Encode(error.to_string())))),
             };
             // The next backup may start as soon as the copy of the state is freed.
-            let reservation = matches!(data, Encoded::Deferred { .. }).then_some(reservation);
+            let reservation = (!matches!(data, Encoded::InMemory(_))).then_some(reservation);
             let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
             let file = BackupWriter::new(&backups.cluster, backups.member, &meta, data.len());
             let stream = BackupStream { index: meta.last.index, length: file.len(), chunks };

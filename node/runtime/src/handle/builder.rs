@@ -9,6 +9,7 @@ use super::extension::spawn_upgrade;
 use super::join::server::serve_non_members;
 use super::maintenance::spawn_maintenance;
 use super::read::WATCHES_MAX;
+use super::versions::spawn_version_raiser;
 use crate::StateMachine;
 use crate::cluster::status::Status;
 use crate::config::Config;
@@ -41,6 +42,7 @@ use tokio::sync::watch;
 pub struct NodeBuilder<S: StateMachine> {
     config: Config,
     form_if_new: bool,
+    upgrades_automatically: bool,
     env: Option<Environment>,
     startup_status: watch::Sender<Status>,
     store_bytes_max: Option<u64>,
@@ -53,6 +55,7 @@ impl<S: StateMachine> Node<S> {
         NodeBuilder {
             config,
             form_if_new: false,
+            upgrades_automatically: true,
             env: None,
             startup_status: watch::Sender::default(),
             store_bytes_max: None,
@@ -116,6 +119,14 @@ impl<S: StateMachine> NodeBuilder<S> {
         Self { form_if_new, ..self }
     }
 
+    /// If `true`, the cluster's [version](Node::version) rises as soon as all members support a
+    /// higher one. Afterwards no member can return to an older build. To keep that option while you
+    /// try a new build, pass `false` on any member, and call [`Node::raise_version`] later.
+    /// Default: `true`.
+    pub fn upgrade_automatically(self, upgrades_automatically: bool) -> Self {
+        Self { upgrades_automatically, ..self }
+    }
+
     /// Replaces the member's disk, clock, entropy source and network, for example in a simulation.
     /// [`Config::storage`] is then ignored. Default: the machine's own resources.
     pub fn environment(self, env: Environment) -> Self {
@@ -148,7 +159,8 @@ impl<S: StateMachine> NodeBuilder<S> {
         let env = env.map_or_else(|| system_environment(&config.storage), Ok)?;
         let policy =
             if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
-        let settings = Settings::from_config(&config);
+        let upgrades_automatically = self.upgrades_automatically;
+        let settings = Settings { upgrades_automatically, ..Settings::from_config(&config) };
         let (clock, entropy) = (Arc::clone(&env.clock), Arc::clone(&env.entropy));
         let command_budget = MemoryBudget::new(config.waiting_bytes_max);
         let cluster = config.cluster.clone();
@@ -188,6 +200,7 @@ impl<S: StateMachine> NodeBuilder<S> {
         // built-in store to newer command formats, and track its size limit.
         tokio::task::spawn(serve_non_members(non_members, WeakNode::downgrade(&node), links));
         spawn_upgrade(&node);
+        spawn_version_raiser(&node);
         if let Some(limit) = store_bytes_max {
             spawn_limit_monitor(&node, limit);
         }

@@ -122,8 +122,9 @@ impl<S: StateMachine> Client<S> {
         timeout: Duration,
         command: S::Command,
     ) -> Result<Applied<S::Reply>, Error> {
-        let command = self.node.encode(&command)?;
+        let (version, command) = (S::required_version(&command), self.node.encode(&command)?);
         let deadline = Deadline::new(timeout);
+        self.node.require_version(version, &deadline).await?;
         loop {
             let session = self.ensure_session(&deadline).await?;
             // If the session has expired, here or in the proposal, the loop opens a new one and

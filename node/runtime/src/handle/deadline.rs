@@ -31,6 +31,8 @@ pub(crate) struct Settings {
     pub(crate) command_bytes_max: usize,
     /// If set, proposals succeed only while this member is the leader of this term.
     pub(crate) leader_term: Option<Term>,
+    /// Whether the member lets the cluster's version rise without `Node::raise_version`.
+    pub(crate) upgrades_automatically: bool,
 }
 
 impl Settings {
@@ -45,6 +47,7 @@ impl Settings {
             retention_ms: millis(config.idempotency_retention),
             command_bytes_max: config.command_bytes_max,
             leader_term: None,
+            upgrades_automatically: true,
         }
     }
 }

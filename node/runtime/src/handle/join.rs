@@ -194,6 +194,32 @@ pub async fn join(
     addresses: &[String],
     timeout: Duration,
 ) -> Result<(), JoinError> {
+    request_admission(config, env, ticket, addresses, (timeout, None)).await
+}
+
+/// Like [`join`], for a member that will run the state machine `S`. If this build is too old for
+/// the cluster's [version](Node::version), the cluster refuses the member, and the ticket remains
+/// valid. After a plain `join`, such a member would be added, and would stop when it connects.
+///
+/// # Errors
+/// As for [`join`].
+pub async fn join_as<S: StateMachine>(
+    config: &mut Config,
+    env: &Environment,
+    ticket: &JoinTicket,
+    addresses: &[String],
+    timeout: Duration,
+) -> Result<(), JoinError> {
+    request_admission(config, env, ticket, addresses, (timeout, Some(S::STATE_VERSION))).await
+}
+
+async fn request_admission(
+    config: &mut Config,
+    env: &Environment,
+    ticket: &JoinTicket,
+    addresses: &[String],
+    (timeout, version): (Duration, Option<u32>),
+) -> Result<(), JoinError> {
     let member_id = load_or_create_identity(config, env)?;
     let own_entry = config.topology.member(config.node).cloned();
     // An empty island name selects the island (network) of the responding member.
@@ -205,7 +231,7 @@ pub async fn join(
     // The newest level of store commands that this binary can decode.
     let extension = Extension::NEWEST as u8;
     let [request, legacy_request] = [
-        JoinRequest::JoinWithExtension { ticket: ticket(), info: info(), extension },
+        JoinRequest::JoinWithExtension { ticket: ticket(), info: info(), extension, version },
         JoinRequest::Join { ticket: ticket(), info: info() },
     ]
     .map(|request| Zeroizing::new(encode(&request)));

@@ -1,5 +1,6 @@
 //! Compaction on request ([`Node::snapshot`]), and the task that serves the maintenance calls of
-//! other members: requests for a snapshot, and for the size limits of the store.
+//! other members: requests for a snapshot, a hash of the state, the supported version, and the
+//! size limits of the store.
 
 use crate::StateMachine;
 use crate::cluster::control::{Call, CallError};
@@ -42,6 +43,12 @@ pub(super) enum Request {
     Snapshot,
     /// The response has the store's size limit of each member that the called member knows.
     StoreLimits,
+    /// The response is a `VersionSupport`.
+    Version,
+    /// The member will hash its state at the entry with this marker. The response is `()`.
+    PrepareHash(u64),
+    /// The response is the `Result<(u64, StateHash), String>` for this marker.
+    Hash(u64),
 }
 
 impl<S: StateMachine> Node<S> {
@@ -79,16 +86,8 @@ impl<S: StateMachine> Node<S> {
         if to == self.id() {
             return self.snapshot().await.map_err(|error| error.to_string());
         }
-        let problem = match self.call_member(to, Request::Snapshot, REMOTE_SNAPSHOT_TIMEOUT).await {
-            Ok(Some(result)) => return result,
-            Ok(None) => "the member runs an older version of holm; upgrade it",
-            Err(RpcError::Refused(CallError::Unreachable)) => {
-                "the member is not connected; start it, or check its links"
-            }
-            Err(RpcError::Refused(_)) => "the member is busy; try again",
-            Err(RpcError::Unknown) => "the member did not respond; try again",
-        };
-        Err(problem.to_owned())
+        let response = self.call_member(to, Request::Snapshot, REMOTE_SNAPSHOT_TIMEOUT).await;
+        explain(response)?
     }
 
     /// Sends a maintenance call to the member `to`. Returns `None` if that member's version does
@@ -98,10 +97,32 @@ impl<S: StateMachine> Node<S> {
         to: u64,
         request: Request,
         timeout: Duration,
-    ) -> Result<Option<T>, RpcError> {
+    ) -> MemberResponse<T> {
         let request = postcard::to_stdvec(&request).expect("a request is always serializable");
         let response = self.send_call(Call::Maintenance(request.into()), to, timeout).await?;
         Ok(response.strip_prefix(&[RESPONSE_TAG]).and_then(|body| postcard::from_bytes(body).ok()))
+    }
+
+    /// Starts a maintenance call to each of the members `to`, and returns a future for the results
+    /// in the same order.
+    pub(super) fn call_members<T: DeserializeOwned + Send + 'static>(
+        &self,
+        to: &[u64],
+        request: Request,
+        timeout: Duration,
+    ) -> impl Future<Output = Vec<MemberResponse<T>>> + use<S, T> {
+        let start = |to: &u64| {
+            let (node, to) = (self.clone(), *to);
+            tokio::task::spawn(async move { node.call_member(to, request, timeout).await })
+        };
+        let calls: Vec<_> = to.iter().map(start).collect();
+        async {
+            let mut responses = Vec::new();
+            for call in calls {
+                responses.push(call.await.unwrap_or(Err(RpcError::Unknown)));
+            }
+            responses
+        }
     }
 
     /// Responds to a maintenance call, unless the caller stops waiting first.
@@ -115,6 +136,12 @@ impl<S: StateMachine> Node<S> {
                     encode_response(&self.snapshot().await.map_err(|error| error.to_string()))
                 }
                 Ok(Request::StoreLimits) => encode_response(&self.system.capacity.known_limits()),
+                Ok(Request::Version) => encode_response(&self.version_support()),
+                Ok(Request::PrepareHash(marker)) => {
+                    self.prepare_hash(marker);
+                    encode_response(&())
+                }
+                Ok(Request::Hash(marker)) => encode_response(&self.collect_hash(marker).await),
                 // The request comes from a later version.
                 Err(_) => Bytes::new(),
             };
@@ -126,6 +153,23 @@ impl<S: StateMachine> Node<S> {
             () = cancellation.wait() => {}
         }
     }
+}
+
+/// The response to a maintenance call. `None` if the member does not support the request.
+pub(super) type MemberResponse<T> = Result<Option<T>, RpcError>;
+
+/// Returns the response, or a message for operators.
+pub(super) fn explain<T>(response: MemberResponse<T>) -> Result<T, String> {
+    let problem = match response {
+        Ok(Some(response)) => return Ok(response),
+        Ok(None) => "the member runs an older version of holm; upgrade it",
+        Err(RpcError::Refused(CallError::Unreachable)) => {
+            "the member is not connected; start it, or check its links"
+        }
+        Err(RpcError::Refused(_)) => "the member is busy; try again",
+        Err(RpcError::Unknown) => "the member did not respond; try again",
+    };
+    Err(problem.to_owned())
 }
 
 fn encode_response(response: &impl Serialize) -> Bytes {

@@ -19,7 +19,8 @@ use crate::collections::tree::Tree;
 use crate::kv::couriers::Couriers;
 use crate::kv::couriers::error::CourierError;
 use crate::state::codec::{decode, encode};
-use crate::state::machine::{Hooks, Position, StateMachine};
+use crate::state::hash::StateHasher;
+use crate::state::machine::{Hooks, Position, StateMachine, StateResult};
 use bytes::Bytes;
 use holm_raft_core::{Index, bug};
 use keyspace::Keyspace;
@@ -284,10 +285,15 @@ impl StateMachine for Store {
         true
     }
 
+    fn hash_state(snapshot: Self::Snapshot, hasher: &mut StateHasher) -> StateResult<()> {
+        hasher.declare_canonical();
+        hasher.add(&snapshot)
+    }
+
     const HOLM_HOOKS: Hooks<Self> = Hooks {
         // No check is needed: a test proves that every command can be decoded.
         check_encoded: |_| Ok(()),
-        apply_encoded: Self::apply_encoded,
+        apply_encoded: Some(Self::apply_encoded),
         size: |store| (store.keys.len() as u64, store.bytes()),
         clear: |store| *store = Self::default(),
         prefetch_encoded: |store, commands| store.prefetch_encoded(commands),

@@ -9,14 +9,16 @@
 //! item took less than `SLOW_MS`.
 
 use crate::StateMachine;
+use crate::config::blocking::run_blocking;
 use crate::config::environment::Clock;
 use crate::config::metrics::MetricsRecorder;
-use crate::state::envelope::Envelope;
+use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::machine::Position;
+use crate::state::replica::database::Home;
 use crate::state::replica::frozen::EncodeFn;
 use crate::state::replica::{Replica, ReplicaError};
-use crate::state::reply::{AnyProposer, BoxedRead, Watcher, send_result};
-use holm_raft_core::{Index, LogTime, SnapshotMeta, bug};
+use crate::state::reply::{AnyProposer, BoxedRead, ProposalResult, Watcher, send_result};
+use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug};
 use holm_wal::Snapshot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -41,14 +43,18 @@ pub(crate) enum Work {
     Freeze(SnapshotMeta),
     /// Copy the state for a backup. The metadata names the last applied entry.
     Copy(SnapshotMeta, oneshot::Sender<Option<StateCopy>>),
+    /// Copy a database for a follower.
+    Export(SnapshotMeta),
     /// Replace the state with a snapshot received from the leader.
     Restore(Snapshot),
+    /// The oldest retained snapshot now ends at this index.
+    ReleaseReceipts(Index),
 }
 
 /// A batch of committed commands. The batch advances the applied index to `to`.
 pub(crate) struct Batch {
     pub(crate) commands: Vec<CommittedCommand>,
-    pub(crate) to: Index,
+    pub(crate) to: EntryId,
     /// The log time of the entry at `to`, which need not be a command.
     pub(crate) time: LogTime,
     /// The total size of the commands, in bytes.
@@ -57,7 +63,7 @@ pub(crate) struct Batch {
 
 /// A committed command.
 pub(crate) struct CommittedCommand {
-    pub(crate) index: Index,
+    pub(crate) id: EntryId,
     pub(crate) time: LogTime,
     pub(crate) envelope: Envelope,
     /// The waiting caller, if the command was proposed on this member.
@@ -73,11 +79,14 @@ pub(crate) struct StateCopy {
 
 /// A message from the applier to the driver.
 pub(crate) enum Report {
-    /// The log is applied up to index `to`. `bytes` is the size of the applied batch.
-    Applied { to: Index, bytes: u64 },
+    /// The log is applied up to index `to`. `bytes` is the size of the applied batch, and
+    /// `receipt_bytes` the size of the receipts that a database has stored for it.
+    Applied { to: Index, bytes: u64, receipt_bytes: u64 },
     /// The frozen state for a requested snapshot.
     Frozen(StateCopy),
-    /// A command or snapshot could not be decoded, so the applier has stopped.
+    /// The view of a database for a follower.
+    Exported(StateCopy),
+    /// The replica has failed, so the applier has stopped.
     Failed(ReplicaError),
 }
 
@@ -114,11 +123,15 @@ impl Drop for Channels {
 
 /// A [`Replica`] with the type of its state machine erased.
 pub(crate) trait AnyReplica: Send {
-    /// Checks that a snapshot of the state can be decoded again.
-    fn check(&self) -> Result<(), ReplicaError>;
+    /// See [`Replica::open`].
+    fn open(
+        &mut self,
+        home: Home,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<Option<EntryId>, ReplicaError>;
 
-    /// Restores a snapshot that was taken after the entry with this index and log time.
-    fn restore(&mut self, bytes: &[u8], index: Index, time: LogTime) -> Result<(), ReplicaError>;
+    /// Returns [`StateMachine::STATE_VERSION`].
+    fn supported_version(&self) -> u32;
 
     /// Spawns the applier task, which takes ownership of the replica. `applied` is the replica's
     /// applied index.
@@ -126,19 +139,23 @@ pub(crate) trait AnyReplica: Send {
 }
 
 impl<S: StateMachine> AnyReplica for Replica<S> {
-    fn check(&self) -> Result<(), ReplicaError> {
-        Self::check(self)
+    fn open(
+        &mut self,
+        home: Home,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<Option<EntryId>, ReplicaError> {
+        let snapshot = snapshot.map(|it| (&it.data[..], it.meta.last.index, it.meta.time));
+        Self::open(self, home, snapshot)
     }
 
-    fn restore(&mut self, bytes: &[u8], index: Index, time: LogTime) -> Result<(), ReplicaError> {
-        Self::restore(self, bytes, index, time)
+    fn supported_version(&self) -> u32 {
+        S::STATE_VERSION
     }
 
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()> {
         self.publish_size();
-        tokio::task::spawn(
-            Applier { replica: *self, applied, watchers: Vec::new(), channels }.run(),
-        )
+        let (replica, watchers, uncommitted) = (*self, Vec::new(), Vec::new());
+        tokio::task::spawn(Applier { replica, applied, watchers, uncommitted, channels }.run())
     }
 }
 
@@ -148,6 +165,8 @@ struct Applier<S: StateMachine> {
     applied: Index,
     /// The waiting watchers, each with the index that must be applied before the watcher is polled.
     watchers: Vec<(Index, Box<dyn Watcher>)>,
+    /// The results that wait for the commit of the database's transaction.
+    uncommitted: Vec<(AnyProposer, ProposalResult<S::Reply>)>,
     channels: Channels,
 }
 
@@ -190,6 +209,10 @@ impl<S: StateMachine> Applier<S> {
                 next = self.channels.work.recv().await;
             }
         }
+        if self.replica.is_durable() {
+            // Closing a database may block.
+            run_blocking(move || drop(self)).await;
+        }
     }
 
     /// Executes `work`, and then queued work for as long as that may block too, which saves two
@@ -207,12 +230,17 @@ impl<S: StateMachine> Applier<S> {
     /// Returns whether `work` may be slow even though the previous work item was quick.
     fn may_block(&self, work: &Work) -> bool {
         match work {
-            Work::Freeze(_) | Work::Copy(..) | Work::Restore(_) => true,
+            Work::Freeze(_) | Work::Copy(..) | Work::Export(_) | Work::Restore(_) => true,
+            Work::ReleaseReceipts(_) => false,
             Work::Apply(batch) => {
                 let mut modes = batch.commands.iter().map(|command| &command.envelope.dedup);
                 // Either the state machine expects slow work, or a command will first remove many
                 // expired entries from the retry cache.
-                self.replica.state.may_block(Position::of(batch.to, batch.time))
+                self.replica.state.may_block(Position::of(batch.to.index, batch.time))
+                    || batch
+                        .commands
+                        .iter()
+                        .any(|command| self.is_hash_requested(&command.envelope))
                     || batch.commands.iter().any(|command| Replica::<S>::is_slow(&command.envelope))
                     || modes.any(|mode| self.replica.expires_many_replies(mode, batch.time))
             }
@@ -249,9 +277,15 @@ impl<S: StateMachine> Applier<S> {
                 Ok(())
             }
             // Copy the state for a snapshot. The copy is encoded later, outside this task.
-            Work::Freeze(meta) => {
-                let state = self.replica.freeze();
-                self.report(Report::Frozen(StateCopy { meta, encode: state.into_encoder() }));
+            Work::Freeze(meta) => (self.replica.copy_for_compaction())
+                .map(|encode| self.report(Report::Frozen(StateCopy { meta, encode }))),
+            Work::Export(meta) => {
+                let encode = self.replica.copy_whole();
+                self.report(Report::Exported(StateCopy { meta, encode }));
+                Ok(())
+            }
+            Work::ReleaseReceipts(index) => {
+                self.replica.release_receipts(index);
                 Ok(())
             }
             // Copy the state for a backup.
@@ -259,10 +293,7 @@ impl<S: StateMachine> Applier<S> {
                 // Mutation testing only: labels the backup with the wrong index.
                 bug!(BackupOfAnotherIndex => meta.last.index = meta.last.index.next());
                 // Sending fails only if the caller has stopped waiting.
-                let _ = reply.send(Some(StateCopy {
-                    meta,
-                    encode: self.replica.freeze_for_backup().into_encoder(),
-                }));
+                let _ = reply.send(Some(StateCopy { meta, encode: self.replica.copy_whole() }));
                 Ok(())
             }
             Work::Restore(snapshot) => self.restore(&snapshot),
@@ -297,36 +328,62 @@ impl<S: StateMachine> Applier<S> {
         // `current_index` names the running command in a panic report. 0 means that none is
         // running.
         self.channels.shared.current_index.store(0, Ordering::Relaxed);
-        self.applied = batch.to;
-        self.replica.publish_applied(batch.to, batch.time);
+        self.end_batch(batch.to, batch.time)?;
         self.poll_watchers();
-        self.report(Report::Applied { to: batch.to, bytes: batch.bytes });
+        self.report_applied(batch.bytes);
         Ok(())
     }
 
-    /// Applies one committed command and sends the result to the waiting caller, if any.
-    fn apply_command(&mut self, command: CommittedCommand) -> Result<(), ReplicaError> {
-        let CommittedCommand { index, time, envelope, reply } = command;
-        self.channels.shared.current_index.store(index.0, Ordering::Relaxed);
-        let outcome = self.replica.apply(&envelope, index, time)?;
-        self.applied = index;
-        self.replica.publish_size();
-        if let Some(reply) = reply {
+    /// Ends a batch at the entry `last`, and sends the results that waited for its commit.
+    fn end_batch(&mut self, last: EntryId, time: LogTime) -> Result<(), ReplicaError> {
+        self.replica.end_batch(last, time)?;
+        self.applied = last.index;
+        for (reply, outcome) in std::mem::take(&mut self.uncommitted) {
             self.release_caller();
             send_result(reply, outcome);
         }
         Ok(())
     }
 
+    /// Applies one committed command and sends the result to the waiting caller, if any.
+    fn apply_command(&mut self, command: CommittedCommand) -> Result<(), ReplicaError> {
+        let CommittedCommand { id, time, envelope, reply } = command;
+        self.channels.shared.current_index.store(id.index.0, Ordering::Relaxed);
+        let outcome = self.replica.apply(&envelope, id.index, time)?;
+        self.applied = id.index;
+        self.replica.publish_size();
+        match reply {
+            // The caller may query the database through another connection.
+            Some(reply) if self.replica.is_durable() => self.uncommitted.push((reply, outcome)),
+            Some(reply) => {
+                self.release_caller();
+                send_result(reply, outcome);
+            }
+            None => {}
+        }
+        let views = &self.replica.system.views;
+        if let Some(sender) = marker(&envelope).and_then(|marker| views.begin_hash(marker)) {
+            self.end_batch(id, time)?;
+            let job = self.replica.hash_job();
+            // Sending fails if the verification has been abandoned.
+            drop(run_blocking(move || drop(sender.send(job().map(|hash| (id.index, hash))))));
+        }
+        Ok(())
+    }
+
+    fn is_hash_requested(&self, envelope: &Envelope) -> bool {
+        marker(envelope).is_some_and(|marker| self.replica.system.views.is_hash_requested(marker))
+    }
+
     /// Replaces the state with `snapshot`, then polls the watchers and reports the new applied
     /// index.
     fn restore(&mut self, snapshot: &Snapshot) -> Result<(), ReplicaError> {
         let last = snapshot.meta.last.index;
-        self.replica.restore(&snapshot.data, last, snapshot.meta.time)?;
+        self.replica.install(&snapshot.data, last, snapshot.meta.time)?;
         self.applied = last;
         self.replica.publish_size();
         self.poll_watchers();
-        self.report(Report::Applied { to: last, bytes: 0 });
+        self.report_applied(0);
         Ok(())
     }
 
@@ -347,8 +404,22 @@ impl<S: StateMachine> Applier<S> {
         self.channels.shared.waiting_callers.fetch_sub(1, Ordering::Relaxed);
     }
 
+    fn report_applied(&mut self, bytes: u64) {
+        let receipt_bytes = self.replica.take_receipt_bytes();
+        self.report(Report::Applied { to: self.applied, bytes, receipt_bytes });
+    }
+
     fn report(&self, report: Report) {
         // Sending fails only if the driver has stopped.
         let _ = self.channels.reports.send(report);
+    }
+}
+
+/// Returns the idempotency key of a system command, which may mark the entry at which the members
+/// hash their states.
+fn marker(envelope: &Envelope) -> Option<&[u8]> {
+    match (&envelope.body, &envelope.dedup) {
+        (Body::System(_), Dedup::Keyed(key)) => Some(&key.bytes),
+        _ => None,
     }
 }

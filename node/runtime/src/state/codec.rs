@@ -66,9 +66,25 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 
 /// Checks that a value of type `T` can be decoded from its own encoding, `bytes`.
 pub fn check<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), String> {
-    postcard::from_bytes::<T>(bytes)
-        .map(drop)
-        .map_err(|error| round_trip_error::<T>(bytes.len() as u64, &error))
+    check_for_version::<T>(bytes, 0)
+}
+
+/// Like [`check`]. If the build declares a `version`, also checks that no bytes are left over,
+/// which would stop every member.
+pub(crate) fn check_for_version<T: DeserializeOwned>(
+    bytes: &[u8],
+    version: u32,
+) -> Result<(), String> {
+    match postcard::take_from_bytes::<T>(bytes) {
+        Ok((_, [_, ..])) if version > 0 => Err(leftover_error::<T>()),
+        Ok(_) => Ok(()),
+        Err(error) => Err(round_trip_error::<T>(bytes.len() as u64, &error)),
+    }
+}
+
+/// Formats the error for a type that decodes fewer bytes than it encodes.
+pub(super) fn leftover_error<T>() -> String {
+    format!("{} decodes fewer bytes than it encodes; fix its `Deserialize`", type_name::<T>())
 }
 
 /// Formats the error for a type that cannot be decoded from its own encoding of `length` bytes.

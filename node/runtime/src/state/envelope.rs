@@ -111,6 +111,11 @@ impl Dedup {
     pub(crate) const fn is_retryable(&self) -> bool {
         !matches!(self, Self::None)
     }
+
+    /// Returns whether the command's reply is cached for retries.
+    pub(crate) const fn caches_reply(&self) -> bool {
+        matches!(self, Self::Keyed(_) | Self::InSession(_))
+    }
 }
 
 /// An idempotency key, which identifies all retries of one command.

@@ -2,10 +2,16 @@
 //! Holm passes to it.
 
 use crate::state::codec;
+use crate::state::durable::Database;
+use crate::state::hash::StateHasher;
 use holm_raft_core::{Index, LogTime};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
+
+/// The result of a fallible method of a state machine. `?` converts any error, and `.into()` a
+/// string.
+pub type StateResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// The application state that Holm replicates, and the commands that change it.
 ///
@@ -15,6 +21,9 @@ use std::time::Duration;
 /// [`Node::read`](crate::Node::read). Holm stores the log, takes and transfers snapshots, and
 /// deduplicates retries. An implementation needs only [`apply`](Self::apply),
 /// [`snapshot`](Self::snapshot) and [`restore`](Self::restore).
+///
+/// The state is in memory: a restart rebuilds it from a snapshot and the log. For a state in a
+/// database, implement [`DurableStateMachine`](crate::DurableStateMachine) instead.
 ///
 /// # Determinism
 ///
@@ -38,9 +47,11 @@ use std::time::Duration;
 ///
 /// Commands, replies and snapshots are encoded with [postcard](https://docs.rs/postcard), which is
 /// not self-describing. Serde's `flatten`, `tag`, `untagged` and `skip_serializing_if` do not work.
-/// A new version of the program must still decode the old log and snapshots: append enum variants
-/// at the end, and do not add, remove or reorder fields. Propose a new variant only after all
-/// members have been upgraded.
+/// During an upgrade, old and new builds share a log and exchange snapshots. Never remove or
+/// reorder variants and fields. For any addition, raise [`STATE_VERSION`](Self::STATE_VERSION).
+/// Append a new command as the last variant, and declare it in
+/// [`required_version`](Self::required_version). Mark a new field of the state with
+/// [`Since`](crate::Since), and initialize it in [`on_upgrade`](Self::on_upgrade).
 ///
 /// # Example
 ///
@@ -106,6 +117,14 @@ pub trait StateMachine: Send + 'static {
     /// A copy of the state that is cheap to create. Snapshots are encoded with postcard.
     type Snapshot: Serialize + DeserializeOwned + Send + 'static;
 
+    /// The newest version of the commands and the state that this build supports. A build must
+    /// support all earlier versions too.
+    ///
+    /// A cluster has a [version](crate::Node::version) of its own, which starts at 0 and rises once
+    /// all members support a higher one. A member whose build is too old for the cluster stops.
+    /// From version 1 on, so does a member that leaves bytes of a command or a snapshot undecoded.
+    const STATE_VERSION: u32 = 0;
+
     /// Applies one committed command and returns its reply. Must be deterministic.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
@@ -152,6 +171,39 @@ pub trait StateMachine: Send + 'static {
     #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
     fn on_new_epoch(&mut self, floor: u64) {}
 
+    /// Returns the version that introduced `command`. While the cluster's version is lower, the
+    /// command fails with [`Error::NotUpgraded`](crate::Error::NotUpgraded), and does not reach the
+    /// log. The default is 0.
+    #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
+    fn required_version(command: &Self::Command) -> u32 {
+        0
+    }
+
+    /// Migrates the state from the previous version to `version`. Every member calls this method at
+    /// the same log index, once for each version and in ascending order, also in a new cluster.
+    /// Until then, existing commands must behave as in the previous version. Must be deterministic.
+    /// The default does nothing.
+    #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
+    fn on_upgrade(&mut self, version: u32) {}
+
+    /// Returns a command to apply in place of a committed one that cannot be decoded, usually a
+    /// command that only replies with a rejection. By default there is none, and the member stops.
+    /// Implement this method only to get past an entry that no build can decode.
+    #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
+    fn replace_undecodable(encoded: &[u8]) -> Option<Self::Command> {
+        None
+    }
+
+    /// Adds the state to `hasher`, for [`Node::verify`](crate::Node::verify). The default adds the
+    /// whole snapshot. Override it if the snapshot is a run of bytes in your own encoding, or has
+    /// parts that may differ between members.
+    ///
+    /// # Errors
+    /// An error makes this member's state unavailable for the comparison.
+    fn hash_state(snapshot: Self::Snapshot, hasher: &mut StateHasher) -> StateResult<()> {
+        hasher.add_snapshot(&snapshot)
+    }
+
     /// Returns whether applying the log up to the position `to` may be slow. If so, the commands
     /// run on a blocking thread, which costs two thread wake-ups per batch. Otherwise they run on
     /// the async runtime, and Holm moves to a blocking thread only after a batch has taken 2 ms.
@@ -178,6 +230,12 @@ pub trait StateMachine: Send + 'static {
     /// construct a value that differs from the default.
     #[doc(hidden)]
     const HOLM_HOOKS: Hooks<Self> = Hooks::DEFAULT;
+
+    /// The extension point for `Durable`: returns the database, if the state is in one.
+    #[doc(hidden)]
+    fn holm_database(&mut self) -> Option<Database<'_, Self>> {
+        None
+    }
 }
 
 /// Lets the built-in store work directly on encoded commands, and apply *extensions*: commands
@@ -187,8 +245,8 @@ pub trait StateMachine: Send + 'static {
 pub struct Hooks<S: StateMachine + ?Sized> {
     /// Checks, before a proposal, that a command can be decoded from its own encoding.
     pub(crate) check_encoded: fn(&[u8]) -> Result<(), String>,
-    /// Decodes a command and applies it. The built-in store does so without copying the command.
-    pub(crate) apply_encoded: fn(&mut S, &[u8]) -> postcard::Result<S::Reply>,
+    /// Decodes a command and applies it, without copying the command.
+    pub(crate) apply_encoded: Option<ApplyEncoded<S>>,
     /// Returns the number of keys and the size in bytes.
     pub(crate) size: fn(&S) -> (u64, u64),
     /// Frees the state before a snapshot replaces it, so that memory never holds both.
@@ -207,16 +265,16 @@ pub struct Hooks<S: StateMachine + ?Sized> {
     pub(crate) take_event: fn(&mut S) -> Option<String>,
 }
 
+type ApplyEncoded<S> = fn(&mut S, &[u8]) -> postcard::Result<<S as StateMachine>::Reply>;
+
 /// The encoded reply to an extension, or the reason why the extension cannot be decoded.
 type ExtensionResult = Result<Vec<u8>, String>;
 
 impl<S: StateMachine + ?Sized> Hooks<S> {
     /// The hooks of a state machine without extensions or optimizations.
     const DEFAULT: Self = Self {
-        check_encoded: codec::check::<S::Command>,
-        apply_encoded: |state, command| {
-            postcard::from_bytes(command).map(|command| state.apply(command))
-        },
+        check_encoded: |command| codec::check_for_version::<S::Command>(command, S::STATE_VERSION),
+        apply_encoded: None,
         size: |_| (0, 0),
         clear: |_| (),
         prefetch_encoded: |_, _| (),

@@ -3,23 +3,30 @@
 //! retry cache and Holm's system state. Restoring the state machine without the retry cache would
 //! apply a retried command twice.
 
+pub(crate) mod database;
 pub(crate) mod epoch_start;
 mod error;
 pub(crate) mod frozen;
+#[doc(hidden)]
+pub mod harness;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use error::ReplicaError;
 
 use crate::cluster::digest::digest;
+use crate::state::durable::{AnyView, ViewUse};
 use crate::state::envelope::{Body, Dedup, Envelope, IdempotencyKey};
+use crate::state::hash::{StateHash, StateHasher};
 use crate::state::machine::{Position, StateMachine};
 use crate::state::reply::{Applied, ProposalOutput, ProposalResult, RequestError};
 use crate::state::retries::CachedReply;
 use crate::state::system::claims::Fence;
+use crate::state::version::with_version;
 use crate::state::{codec, system};
 use bytes::Bytes;
-use holm_raft_core::{Index, LogTime, bug};
+use database::DatabaseState;
+use holm_raft_core::{EntryId, Index, LogTime, bug};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
@@ -30,14 +37,18 @@ use std::sync::atomic::Ordering;
 pub(crate) struct Replica<S> {
     pub(crate) state: S,
     /// Holm's system state and the retry cache.
-    system: Arc<system::SharedState>,
+    pub(super) system: Arc<system::SharedState>,
     /// Whether the error about an undecodable reply has already been logged.
     has_logged_reply_error: bool,
+    /// The first error about left-over bytes that was only logged.
+    leftover_error: Option<ReplicaError>,
+    /// Set when the replica is opened, if the state is in a database.
+    database: Option<Box<DatabaseState>>,
 }
 
 impl<S: StateMachine> Replica<S> {
     pub(crate) fn new(state: S, system: Arc<system::SharedState>) -> Self {
-        Self { state, system, has_logged_reply_error: false }
+        Self { state, system, has_logged_reply_error: false, leftover_error: None, database: None }
     }
 
     /// Checks that a snapshot of the state machine can be encoded and decoded again.
@@ -45,10 +56,22 @@ impl<S: StateMachine> Replica<S> {
         if S::is_always_readable() { Ok(()) } else { self.freeze().encode(0).map(drop) }
     }
 
-    /// Publishes the applied index, its log time, and the state machine's next expiry time.
-    pub(crate) fn publish_applied(&self, index: Index, time: LogTime) {
-        self.system.set_app_expiry(self.state.due());
-        self.system.set_applied(index, time);
+    /// Ends a batch at the entry `last`. Commits the database's transaction, and publishes the
+    /// applied index, its log time, and the state machine's next expiry time.
+    pub(crate) fn end_batch(&mut self, last: EntryId, time: LogTime) -> Result<(), ReplicaError> {
+        self.commit(last)?;
+        self.publish_expiry()?;
+        self.system.set_applied(last.index, time);
+        Ok(())
+    }
+
+    fn publish_expiry(&mut self) -> Result<(), ReplicaError> {
+        let due = match self.state.holm_database() {
+            Some(database) => database.0.due().map_err(ReplicaError::database("due"))?,
+            None => self.state.due(),
+        };
+        self.system.set_app_expiry(due);
+        Ok(())
     }
 
     /// Publishes the size of the built-in store.
@@ -150,28 +173,134 @@ impl<S: StateMachine> Replica<S> {
                 self.cache_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::Extension(Applied { reply, index })))
             }
+            Body::Command(_) | Body::Fenced(..) if self.is_stored(index) => {
+                self.recall_reply(&envelope.dedup, now, index)?;
+                // The caller belonged to an earlier run of the process.
+                Ok(Err(RequestError::ReplyLost))
+            }
             Body::Command(command) | Body::Fenced(_, command) => {
-                self.state.advance(Position::of(index, now));
-                let reply = (S::HOLM_HOOKS.apply_encoded)(&mut self.state, command);
-                let reply = reply.map_err(|error| {
-                    let reason = format!("{error}, as {}", type_name::<S::Command>());
-                    ReplicaError::Command { index, reason }
-                })?;
-                self.cache_reply(&envelope.dedup, now, index, &reply);
+                self.advance(Position::of(index, now))?;
+                let reply = self.apply_command(command, index)?;
+                if let Some(encoded) = self.encode_for_retries(&envelope.dedup, index, &reply) {
+                    self.record_reply(index, &encoded);
+                    self.store_reply(&envelope.dedup, now, index, encoded);
+                }
                 Ok(Ok(ProposalOutput::Applied(Applied { reply, index })))
             }
             Body::System(command) => {
-                let command = system::Command::decode(command)
-                    .map_err(|reason| ReplicaError::Command { index, reason })?;
-                // A clock entry exists only to advance log time, so the state machine must see it
-                // too.
-                if command == system::Command::AdvanceClock {
-                    self.state.advance(Position::of(index, now));
-                }
-                let reply = self.system.apply(command, index, now);
+                let reply = self.apply_system(command, index, now)?;
                 self.cache_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::System(Applied { reply, index })))
             }
+        }
+    }
+
+    /// Decodes and applies a command of the application.
+    fn apply_command(&mut self, encoded: &[u8], index: Index) -> Result<S::Reply, ReplicaError> {
+        let undecodable = |problem: &dyn std::fmt::Display| {
+            let reason = format!("{problem}, as {}", type_name::<S::Command>());
+            ReplicaError::Command { index, reason }
+        };
+        if let Some(apply_encoded) = S::HOLM_HOOKS.apply_encoded {
+            return apply_encoded(&mut self.state, encoded).map_err(|error| undecodable(&error));
+        }
+        let command = match postcard::take_from_bytes(encoded) {
+            Ok((command, [])) => Ok(command),
+            Ok((command, rest)) => {
+                let error = undecodable(&format!("{} bytes are left over", rest.len()));
+                self.on_leftover(error, self.system.version()).map(|()| command)
+            }
+            Err(error) => Err(undecodable(&error)),
+        };
+        let command = command.or_else(|error| S::replace_undecodable(encoded).ok_or(error))?;
+        match self.transaction()? {
+            Some(database) => database.0.apply(command).map_err(ReplicaError::database("apply")),
+            None => Ok(self.state.apply(command)),
+        }
+    }
+
+    /// Handles bytes that were left over after decoding, which usually means that another build
+    /// has written them. At version 0, programs may rely on ignoring such bytes, so the error is
+    /// only logged, once.
+    fn on_leftover(&mut self, error: ReplicaError, version: u32) -> Result<(), ReplicaError> {
+        if version > 0 {
+            return Err(error);
+        }
+        if self.leftover_error.is_none() {
+            tracing::error!("this member's state may diverge: {error}");
+            self.leftover_error = Some(error);
+        }
+        Ok(())
+    }
+
+    /// Applies a system command, and passes its effects on to the state machine.
+    fn apply_system(
+        &mut self,
+        encoded: &[u8],
+        index: Index,
+        now: LogTime,
+    ) -> Result<system::Reply, ReplicaError> {
+        let command = system::Command::decode(encoded)
+            .map_err(|reason| ReplicaError::Command { index, reason })?;
+        match command {
+            _ if self.is_stored(index) => {}
+            // A clock entry exists only to advance log time, so the state machine must see it too.
+            system::Command::AdvanceClock => self.advance(Position::of(index, now))?,
+            system::Command::RaiseVersion(version) => self.upgrade(version, index, now)?,
+            _ => {}
+        }
+        Ok(self.system.apply(command, index, now))
+    }
+
+    fn advance(&mut self, to: Position) -> Result<(), ReplicaError> {
+        match self.transaction()? {
+            Some(database) => database.0.advance(to).map_err(ReplicaError::database("advance"))?,
+            None => self.state.advance(to),
+        }
+        Ok(())
+    }
+
+    /// Migrates the state machine through each version up to `target`.
+    fn upgrade(&mut self, target: u32, index: Index, now: LogTime) -> Result<(), ReplicaError> {
+        ReplicaError::check_version(target, S::STATE_VERSION)?;
+        self.advance(Position::of(index, now))?;
+        for previous in self.system.version()..target {
+            let version = previous + 1;
+            match self.transaction()? {
+                Some(database) => {
+                    database.0.on_upgrade(version).map_err(ReplicaError::database("on_upgrade"))?;
+                }
+                None => self.state.on_upgrade(version),
+            }
+            if !self.system.may_have_applied(index) {
+                tracing::info!(%index, "upgraded the state to version {version}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a job that hashes the current state. No transaction may be open.
+    pub(crate) fn hash_job(&mut self) -> impl FnOnce() -> Result<StateHash, String> + use<S> {
+        let view = match self.state.holm_database() {
+            Some(database) => database.0.view(),
+            None => {
+                let snapshot = self.state.snapshot();
+                let view: AnyView = Box::new(|purpose| match purpose {
+                    ViewUse::Hash(hasher) => S::hash_state(snapshot, hasher),
+                    ViewUse::Save(_) => unreachable!("the view is only hashed"),
+                });
+                Ok(view)
+            }
+        };
+        // Cached replies are left out, because their bytes may depend on the order of a hash map.
+        let (shared, system) = (Arc::clone(&self.system), self.system.freeze());
+        move || {
+            let mut hasher = StateHasher::new(Arc::clone(&shared.views.is_stopping));
+            let hash = || {
+                with_version(system.version, || view?(ViewUse::Hash(&mut hasher)))?;
+                hasher.finish(&system, S::STATE_VERSION)
+            };
+            shared.views.run(|_| hash().map_err(|error| error.to_string()))
         }
     }
 
@@ -208,29 +337,35 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         reply: &R,
     ) {
+        if let Some(encoded) = self.encode_for_retries(dedup, index, reply) {
+            self.store_reply(dedup, now, index, encoded);
+        }
+    }
+
+    fn store_reply(&self, dedup: &Dedup, now: LogTime, index: Index, reply: Vec<u8>) {
         match dedup {
-            Dedup::Keyed(key) => {
-                let reply = self.encode_reply(index, reply);
-                self.system.retries().insert(key, now, reply, index);
-            }
+            Dedup::Keyed(key) => self.system.retries().insert(key, now, reply, index),
             Dedup::InSession(position) => {
                 // Mutation testing only: caches no replies for sessions.
                 bug!(SessionWithoutReplies => return);
-                let reply = self.encode_reply(index, reply);
                 self.system.retries().insert_in_session(position, reply, index);
             }
             Dedup::None | Dedup::Idempotent | Dedup::OpensSession { .. } => {}
         }
     }
 
-    /// Encodes a reply for the retry cache. If the reply cannot be decoded again, an error is
-    /// logged once and the member continues: the command is applied, and the original caller still
-    /// gets the reply.
-    fn encode_reply<R: Serialize + DeserializeOwned>(
+    /// Encodes a reply for the retry cache, if the command's reply is cached. If the reply cannot
+    /// be decoded again, an error is logged once and the member continues: the command is applied,
+    /// and the original caller still gets the reply.
+    fn encode_for_retries<R: Serialize + DeserializeOwned>(
         &mut self,
+        dedup: &Dedup,
         index: Index,
         reply: &R,
-    ) -> Vec<u8> {
+    ) -> Option<Vec<u8>> {
+        if !dedup.caches_reply() {
+            return None;
+        }
         let encoded = codec::encode(reply, Vec::new());
         let checked =
             encoded.as_ref().map_err(Clone::clone).and_then(|bytes| codec::check::<R>(bytes));
@@ -239,7 +374,7 @@ impl<S: StateMachine> Replica<S> {
         {
             tracing::error!(%index, "a reply cannot be cached for retries: {reason}");
         }
-        encoded.unwrap_or_default()
+        Some(encoded.unwrap_or_default())
     }
 }
 

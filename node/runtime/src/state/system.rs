@@ -37,6 +37,8 @@ pub(crate) enum Command {
     /// Revokes this subject's sessions.
     Revoke(Subject),
     Claim(claims::Command),
+    /// Raises the version of the application's state, unless it is already as high.
+    RaiseVersion(u32),
 }
 
 /// The reply to a system command. Replies are cached for retries.
@@ -47,6 +49,7 @@ pub(crate) enum Reply {
     Key(keys::Reply),
     Revoke(epochs::Reply),
     Claim(claims::Reply),
+    VersionRaised,
 }
 
 impl Command {
@@ -75,7 +78,7 @@ impl Command {
     /// proposed with an idempotency key. A claim (a lease on a key) counts as idempotent although a
     /// retry may extend the lease, because that is harmless.
     pub(crate) const fn is_idempotent(&self) -> bool {
-        matches!(self, Self::AdvanceClock | Self::Ticket(_) | Self::Key(_) | Self::Claim(_))
+        !matches!(self, Self::Revoke(_))
     }
 }
 
@@ -87,6 +90,8 @@ pub struct State {
     pub(crate) keys: KeyTable,
     pub(crate) epochs: EpochTable,
     pub(crate) claims: ClaimTable,
+    /// The version of the application's state.
+    pub(crate) version: u32,
 }
 
 /// The snapshot format of the system state: the number and the encoded bytes of each non-empty
@@ -97,6 +102,7 @@ const TICKETS: u8 = 1;
 const KEYS: u8 = 2;
 const EPOCHS: u8 = 3;
 const CLAIMS: u8 = 4;
+const STATE_VERSION: u8 = 5;
 
 impl State {
     /// Applies the system command of the log entry at `index`, whose timestamp is `now`. Each
@@ -122,6 +128,10 @@ impl State {
                 self.keys.token_lifetime_ms_max(),
             )),
             Command::Claim(command) => Reply::Claim(self.claims.apply(command, index, now)),
+            Command::RaiseVersion(version) => {
+                self.version = self.version.max(version);
+                Reply::VersionRaised
+            }
         }
     }
 
@@ -146,7 +156,7 @@ impl State {
 impl From<State> for Parts {
     /// Encodes each non-empty part of the system state, tagged with its part number.
     fn from(state: State) -> Self {
-        let State { tickets, keys, mut epochs, claims } = state;
+        let State { tickets, keys, mut epochs, claims, version } = state;
         // Mutation testing only: omits the session revocations, which `epochs` holds.
         bug!(SnapshotWithoutRevocations => epochs = EpochTable::default());
         let mut parts = Self::new();
@@ -165,6 +175,10 @@ impl From<State> for Parts {
         if claims != ClaimTable::default() {
             add(CLAIMS, postcard::to_stdvec(&claims));
         }
+        bug!(SnapshotWithoutVersion => return parts);
+        if version > 0 {
+            add(STATE_VERSION, postcard::to_stdvec(&version));
+        }
         parts
     }
 }
@@ -181,6 +195,7 @@ impl TryFrom<Parts> for State {
                 KEYS => postcard::from_bytes(&bytes).map(|keys| state.keys = keys),
                 EPOCHS => postcard::from_bytes(&bytes).map(|epochs| state.epochs = epochs),
                 CLAIMS => postcard::from_bytes(&bytes).map(|claims| state.claims = claims),
+                STATE_VERSION => postcard::from_bytes(&bytes).map(|it| state.version = it),
                 other => return Err(format!("unknown part {other} of the system state")),
             };
             result.map_err(|error| format!("part {number} of the system state: {error}"))?;

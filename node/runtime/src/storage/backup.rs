@@ -15,6 +15,10 @@
 //! Integers are little-endian. The data has the format of a snapshot, and contains the sessions,
 //! the keys and the state machine.
 
+mod file;
+
+pub use file::BackupFile;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
     Configuration, EntryId, Incarnation, Index, LogTime, MemberId, NodeId, SnapshotMeta, Term,
@@ -198,10 +202,6 @@ impl Backup {
     #[must_use]
     pub const fn index(&self) -> Index {
         self.header.index()
-    }
-
-    pub(crate) const fn meta(&self) -> &SnapshotMeta {
-        self.header.meta()
     }
 
     /// The state, encoded as in a snapshot.

@@ -10,7 +10,9 @@ use crate::cluster::member_info::epoch_of;
 use crate::config::environment::Environment;
 use crate::config::{Config, Start, Storage, VerifyLog};
 use crate::state::applier::AnyReplica;
-use crate::state::replica::Replica;
+use crate::state::durable::receipts::Owner;
+use crate::state::replica::database::Home;
+use crate::state::replica::{Replica, ReplicaError};
 use crate::state::system;
 use crate::storage::links::configured_peers;
 use corruption::{Diagnosis, describe_loss, is_corruption};
@@ -21,7 +23,8 @@ use holm_raft_core::{
 };
 use holm_transport as transport;
 use holm_wal::{
-    CommitHint, Durability, Error, Identity, Options, Recovered, Salvage, Snapshot, Snapshots, Wal,
+    CommitHint, Disk, Durability, Error, Identity, Options, Recovered, Salvage, Snapshot,
+    Snapshots, Wal,
 };
 use std::sync::Arc;
 
@@ -38,8 +41,9 @@ pub enum OpenError {
     /// The storage belongs to another member or cluster, or cannot be used in its current state.
     #[error("{0}")]
     Storage(String),
-    /// A snapshot of the state machine cannot be decoded again. The message names the type and the
-    /// fix.
+    /// The state machine is unusable: its snapshots cannot be decoded again, its build is too old
+    /// for the stored state, or its database has failed or does not belong to the storage. The
+    /// message names the fix.
     #[error("{0}")]
     State(String),
     /// The address for connections from peers cannot be bound.
@@ -75,6 +79,29 @@ pub(crate) struct OpenedStorage {
 }
 
 impl OpenedStorage {
+    /// Describes this storage, which is on `disk`, to the replica.
+    pub(crate) fn home(&self, cluster: &str, disk: &Arc<dyn Disk>) -> Home {
+        Home { owner: Owner::new(cluster, self.wal.identity().member), disk: Arc::clone(disk) }
+    }
+
+    /// Checks that the log contains `stored`, the last entry that the database contains. Otherwise
+    /// new commands would get indexes that the database treats as applied. Entries that were lost
+    /// to corruption are exempt, because a leader replicates the same entries again.
+    pub(crate) fn check_covers(&self, stored: EntryId) -> Result<(), OpenError> {
+        let snapshot = self.snapshot.as_ref().map_or(Index(0), |it| it.meta.last.index);
+        if stored.index <= snapshot.max(self.commit_hint.lost().index)
+            || self.wal.term(stored.index) == Some(stored.term)
+        {
+            return Ok(());
+        }
+        let problem = format!(
+            "the database contains entry {}, which the log lacks: the storage was reverted or has \
+             lost durable writes",
+            stored.index
+        );
+        Err(OpenError::State(ReplicaError::unusable_database(&problem).to_string()))
+    }
+
     /// If the log still lacks entries that were lost to corruption, returns its current last entry
     /// and its last entry before the corruption.
     pub(crate) fn lost_entries(&self) -> Option<(EntryId, EntryId)> {
@@ -111,21 +138,19 @@ pub(crate) fn initial_system_state(
     Arc::new(system)
 }
 
-/// Restores the replica from the snapshot, if there is one. Returns the index of the last entry
-/// that the restored state includes.
-pub(crate) fn restore_replica(
+/// Opens the replica from the snapshot, if there is one. If the state is in a database, returns the
+/// last entry that the database contains.
+pub(crate) fn open_replica(
     replica: &mut dyn AnyReplica,
+    home: Home,
     snapshot: Option<&Snapshot>,
-) -> Result<Index, OpenError> {
-    let Some(Snapshot { meta, data, .. }) = snapshot else {
-        // Verify now that the state's snapshots can be decoded. Otherwise the log could be
-        // compacted behind an unreadable snapshot, and the state would be lost.
-        replica.check().map_err(|error| OpenError::State(error.to_string()))?;
-        return Ok(Index(0));
-    };
-    let result = replica.restore(data, meta.last.index, meta.time);
-    result.map_err(|error| OpenError::Storage(error.to_string()))?;
-    Ok(meta.last.index)
+) -> Result<Option<EntryId>, OpenError> {
+    replica.open(home, snapshot).map_err(|error| match error {
+        ReplicaError::Command { .. } | ReplicaError::Snapshot { .. } => {
+            OpenError::Storage(error.to_string())
+        }
+        _ => OpenError::State(error.to_string()),
+    })
 }
 
 /// Whether the storage is empty, so that a new log may be created in it.
@@ -318,7 +343,8 @@ pub fn check_storage<S: StateMachine>(
     let raft = create_raft(config, me, Boot(1), 1, &storage)?;
     let configuration = raft.configuration();
     let system = initial_system_state(config, env, configuration);
-    restore_replica(&mut Replica::new(state, system), storage.snapshot.as_ref())?;
+    let home = storage.home(&config.cluster, &env.disk);
+    open_replica(&mut Replica::new(state, system), home, storage.snapshot.as_ref())?;
     if configuration.contains(me) {
         // Only validate the members and their keys.
         configured_peers(config, configuration)?;

@@ -11,7 +11,7 @@ use crate::cluster::topology::Member;
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::state::replica::epoch_start::EpochStart;
-use crate::storage::backup::Backup;
+use crate::storage::backup::{Backup, BackupFile, BackupHeader};
 use crate::storage::index_jump::first_index_of_epoch;
 use crate::storage::{append_and_sync, save_epoch_start};
 use holm_raft_core::{
@@ -19,6 +19,7 @@ use holm_raft_core::{
 };
 use holm_wal::{Batch, Identity, Options, Snapshots, Wal};
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
 /// The error of restoring a cluster from a backup.
@@ -92,6 +93,30 @@ pub async fn restore(
     source_cluster: &str,
     members: &[(Config, Environment)],
 ) -> Result<Restored, RestoreError> {
+    // The new cluster starts from the backup's state, with no further entries to apply.
+    let state = || Ok(EpochStart::new(Some((backup.header().meta(), backup.data())), Vec::new()));
+    restore_members(backup.header(), &state, source_cluster, members).await
+}
+
+/// Like [`restore`], but copies the backup from its file, so that it need not fit into memory. If
+/// the state is in a [database](crate::DurableStateMachine), open each member with an empty one.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub async fn restore_from(
+    backup: &BackupFile,
+    source_cluster: &str,
+    members: &[(Config, Environment)],
+) -> Result<Restored, RestoreError> {
+    restore_members(backup.header(), &|| backup.epoch_start(), source_cluster, members).await
+}
+
+async fn restore_members(
+    backup: &BackupHeader,
+    state: &(dyn Fn() -> io::Result<EpochStart> + Sync),
+    source_cluster: &str,
+    members: &[(Config, Environment)],
+) -> Result<Restored, RestoreError> {
     if backup.cluster() != source_cluster {
         let (found, expected) = (backup.cluster().to_owned(), source_cluster.to_owned());
         return Err(RestoreError::Cluster { found, expected });
@@ -129,7 +154,14 @@ pub async fn restore(
             .member(NodeId(config.node))
             .expect("the configuration was built from these members")
             .id;
-        restore_member(backup, &meta, member_id, (config, env)).await.map_err(storage_error)?;
+        let state = state().map_err(|source| {
+            storage_error(holm_wal::Error::Io {
+                doing: "reading",
+                name: "the backup".into(),
+                source,
+            })
+        })?;
+        restore_member(state, &meta, member_id, (config, env)).await.map_err(storage_error)?;
     }
     let ids: Vec<u64> = members.iter().map(|(config, _)| config.node).collect();
     let topology_ids = first.topology.members.iter().map(|member: &Member| member.id);
@@ -176,15 +208,13 @@ fn is_empty(env: &Environment) -> Result<bool, holm_wal::Error> {
 /// Writes the backup's state and an empty log to one member's storage. The snapshot is written
 /// first, because the log begins after it and cannot be opened without it.
 async fn restore_member(
-    backup: &Backup,
+    start: EpochStart,
     meta: &SnapshotMeta,
     member: MemberId,
     (config, env): (&Config, &Environment),
 ) -> Result<(), holm_wal::Error> {
     let disk = Arc::clone(&env.disk);
     let (snapshots, _, _) = Snapshots::open(Arc::clone(&disk))?;
-    // The new cluster starts from the backup's state, with no further entries to apply.
-    let start = EpochStart::new(Some((backup.meta(), backup.data())), Vec::new());
     save_epoch_start(&disk, &snapshots, meta.clone(), start).await?;
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
     let options = Options { segment_bytes: config.segment_bytes };

@@ -10,19 +10,15 @@ use clap::Args;
 use holm_raft_core::Index;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::{Start, Storage};
-use holm_runtime::storage::backup::{Backup, BackupError, BackupHeader, BackupVerifier};
+use holm_runtime::storage::backup::{BackupFile, BackupHeader, BackupVerifier};
 use holm_runtime::storage::index_jump::clock_warning;
 use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::NodeIds;
 use holm_runtime::storage::restore;
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
-
-/// The buffer size for reading a backup file, in bytes.
-const CHUNK_BYTES: usize = 64 * 1024;
 
 pub(super) const BACKUP_EXAMPLES: &str = "\
 Examples:
@@ -151,23 +147,14 @@ fn read_error(path: &Path, error: &io::Error) -> String {
 
 /// Runs `holm inspect backup`: verifies the backup file and prints a summary.
 pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
-    print(summary(&verify(&args.file, |_| ())?).as_bytes())
+    print(summary(open_backup(&args.file)?.header()).as_bytes())
 }
 
-/// Reads and verifies a backup, and passes its bytes to `on_chunk`. Any other file is refused after
-/// its first bytes.
-fn verify(path: &Path, mut on_chunk: impl FnMut(&[u8])) -> Result<BackupHeader, String> {
-    let invalid = |error: BackupError| format!("{}: {error}", path.display());
-    let mut file = File::open(path).map_err(|error| read_error(path, &error))?;
-    let (mut verifier, mut chunk) = (BackupVerifier::new(), vec![0; CHUNK_BYTES]);
-    loop {
-        let count = file.read(&mut chunk).map_err(|error| read_error(path, &error))?;
-        if count == 0 {
-            return verifier.finish().map_err(invalid);
-        }
-        verifier.update(&chunk[..count]).map_err(invalid)?;
-        on_chunk(&chunk[..count]);
-    }
+fn open_backup(path: &Path) -> Result<BackupFile, String> {
+    BackupFile::open(path).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => format!("{}: {error}", path.display()),
+        _ => read_error(path, &error),
+    })
 }
 
 /// Prints a warning to standard error if the wall clock is evidently wrong. A restore or recovery
@@ -190,10 +177,8 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         // here.
         members.push(config.into_config(Start::Join));
     }
-    let mut file = Vec::new();
-    verify(&args.file, |chunk| file.extend_from_slice(chunk))?;
-    let backup = Backup::read(file.into());
-    let backup = backup.map_err(|error| format!("{}: {error}", args.file.display()))?;
+    let file = open_backup(&args.file)?;
+    let backup = file.header();
     if let Some(config) = members.iter().find(|config| config.storage == Storage::Memory) {
         let problem =
             "uses in-memory storage, so the restored state would be lost; set its data_dir";
@@ -205,7 +190,7 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let envs: Result<Vec<_>, _> =
         members.iter().map(|config| system_environment(&config.storage)).collect();
     let members: Vec<_> = members.into_iter().zip(envs?).collect();
-    let restored = restore::restore(&backup, &source_cluster, &members).await?;
+    let restored = restore::restore_from(&file, &source_cluster, &members).await?;
     // The local clock is read through the first member's environment.
     warn_if_clock_unreliable(backup.index(), &members[0].1);
     let mut text = format!(

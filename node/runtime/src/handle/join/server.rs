@@ -25,6 +25,7 @@ use crate::cluster::topology::Link;
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{Node, WeakNode};
+use crate::state::replica::ReplicaError;
 use crate::state::system::tickets::RejectReason;
 use holm_raft_core::{Index, NodeId};
 use holm_transport::NonMemberRequest;
@@ -49,10 +50,10 @@ pub(crate) async fn serve_non_members<S: StateMachine>(
                     // This legacy request does not state which store commands the sender can
                     // decode. Versions 0.1.0 and 0.1.1 both send it, so assume the level of 0.1.1.
                     let extension = Extension::Couriers as u8;
-                    admit(&node, &peer, &ticket, (&info, extension), &links).await
+                    admit(&node, &peer, &ticket, (&info, extension, Some(0)), &links).await
                 }
-                Some(JoinRequest::JoinWithExtension { ticket, info, extension }) => {
-                    admit(&node, &peer, &ticket, (&info, extension), &links).await
+                Some(JoinRequest::JoinWithExtension { ticket, info, extension, version }) => {
+                    admit(&node, &peer, &ticket, (&info, extension, version), &links).await
                 }
                 // The peer asks which storage occupies its member id, to learn whether it was
                 // removed.
@@ -92,12 +93,12 @@ async fn exchange_credentials<S: StateMachine>(
 /// The request is idempotent, so the peer can repeat it after a lost response.
 ///
 /// `info` is the peer's encoded `MemberInfo`, and `extension` is the newest level of store commands
-/// that the peer can decode.
+/// that the peer can decode. `version` is the newest version of the state that the peer supports.
 async fn admit<S: StateMachine>(
     node: &Node<S>,
     peer: &NonMemberRequest,
     ticket: &str,
-    (info, extension): (&[u8], u8),
+    (info, extension, version): (&[u8], u8, Option<u32>),
     links: &[Link],
 ) -> JoinResponse {
     let from = peer.from;
@@ -112,7 +113,7 @@ async fn admit<S: StateMachine>(
         Ok(_) => return JoinResponse::Later("this member has not joined a cluster yet".into()),
         Err(error) => return JoinResponse::Later(error.to_string()),
     };
-    if let Err(response) = check_extension(node, extension).await {
+    if let Err(response) = check_build(node, extension, version).await {
         return response;
     }
     // By default, the new member joins the island (network) of this member.
@@ -164,6 +165,21 @@ async fn admit<S: StateMachine>(
         Ok(()) => admission_at(node, index, links).await,
         Err(error) => JoinResponse::Later(error.to_string()),
     }
+}
+
+/// Refuses a joining node whose build is too old for the built-in store or for the application's
+/// state.
+async fn check_build<S: StateMachine>(
+    node: &Node<S>,
+    extension: u8,
+    version: Option<u32>,
+) -> Result<(), JoinResponse> {
+    if let Some(build) = version.filter(|build| *build < S::STATE_VERSION) {
+        let cluster = node.version().await.map_err(|it| JoinResponse::Later(it.to_string()))?;
+        let result = ReplicaError::check_version(cluster, build);
+        result.map_err(|error| JoinResponse::Refused(error.to_string()))?;
+    }
+    check_extension(node, extension).await
 }
 
 /// Refuses a joining node whose binary is too old to load the replicated state. `supported` is the

@@ -23,7 +23,7 @@ use super::{Replica, ReplicaError};
 use crate::state::envelope::Envelope;
 use crate::state::machine::StateMachine;
 use bytes::{Buf, Bytes};
-use holm_raft_core::{Entry, EntryKind, Index, LogTime, SnapshotMeta, bug};
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term, bug};
 use std::io::{self, Write};
 
 /// The version byte. The value is far from the versions of ordinary snapshots, which use the same
@@ -37,8 +37,13 @@ const RECORD_HEADER_BYTES: usize = 24;
 /// The state at the end of the previous epoch, as a base snapshot and the commands after it.
 pub(crate) struct EpochStart {
     base: Record<Bytes>,
+    /// The rest of the base, if `base` holds only its beginning: the length, and a function that
+    /// writes the bytes.
+    base_rest: Option<(u64, WriteRest)>,
     commands: Vec<Record<Bytes>>,
 }
+
+type WriteRest = Box<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
 
 /// The base snapshot or one command, with its log position.
 #[derive(Default)]
@@ -46,6 +51,15 @@ struct Record<B> {
     index: Index,
     time: LogTime,
     data: B,
+}
+
+impl Record<Bytes> {
+    /// Writes the record, whose data the caller extends by `rest_bytes`.
+    fn write(&self, writer: &mut dyn Write, rest_bytes: u64) -> io::Result<()> {
+        let header = [self.index.0, self.time.0, self.data.len() as u64 + rest_bytes];
+        writer.write_all(header.map(u64::to_le_bytes).as_flattened())?;
+        writer.write_all(&self.data)
+    }
 }
 
 impl EpochStart {
@@ -61,13 +75,22 @@ impl EpochStart {
         let commands = commands
             .map(|Entry { id, time, data, .. }| Record { index: id.index, time, data })
             .collect();
-        Self { base, commands }
+        Self { base, base_rest: None, commands }
+    }
+
+    /// Extends the base by `length` bytes, which `write` produces while the snapshot is written.
+    pub(crate) fn with_base_rest(self, length: u64, write: WriteRest) -> Self {
+        Self { base_rest: Some((length, write)), ..self }
+    }
+
+    fn rest_bytes(&self) -> u64 {
+        self.base_rest.as_ref().map_or(0, |(length, _)| *length)
     }
 
     /// Returns the number of bytes that [`write`](Self::write) produces.
     pub(crate) fn encoded_len(&self) -> u64 {
         let records = self.records().map(|record| (RECORD_HEADER_BYTES + record.data.len()) as u64);
-        HEADER_BYTES as u64 + records.sum::<u64>()
+        HEADER_BYTES as u64 + self.rest_bytes() + records.sum::<u64>()
     }
 
     /// Writes the snapshot: the header, then one record for the base snapshot and one for each
@@ -75,13 +98,9 @@ impl EpochStart {
     pub(crate) fn write(&self, writer: &mut dyn Write) -> io::Result<()> {
         writer.write_all(&[VERSION])?;
         writer.write_all(&uncompressed_bytes(&self.base.data).to_le_bytes())?;
-        for Record { index, time, data } in self.records() {
-            writer.write_all(
-                [index.0, time.0, data.len() as u64].map(u64::to_le_bytes).as_flattened(),
-            )?;
-            writer.write_all(data)?;
-        }
-        Ok(())
+        self.base.write(writer, self.rest_bytes())?;
+        self.base_rest.iter().try_for_each(|(_, write_rest)| write_rest(writer))?;
+        self.commands.iter().try_for_each(|command| command.write(writer, 0))
     }
 
     fn records(&self) -> impl Iterator<Item = &Record<Bytes>> {
@@ -117,14 +136,23 @@ impl<S: StateMachine> Replica<S> {
         #[allow(unused_mut, reason = "an injected bug modifies it")]
         let mut floor = index.0;
         bug!(RevisionsNotRaised => floor = 0);
-        self.state.on_new_epoch(floor);
+        if !self.is_stored(index) {
+            match self.transaction()? {
+                Some(database) => {
+                    let result = database.0.on_new_epoch(floor);
+                    result.map_err(ReplicaError::database("on_new_epoch"))?;
+                }
+                None => self.state.on_new_epoch(floor),
+            }
+        }
         // Copy Holm's system state, give all claims (leases on keys) the new token, and install the
         // copy.
         let mut system = self.system.freeze();
         system.claims.replace_tokens(index);
-        self.system.set_app_expiry(self.state.due());
+        // The database may contain an upgrade whose entry the log has lost to corruption.
+        system.version = system.version.max(self.stored_version());
         self.system.restore(system, index, time);
-        Ok(())
+        self.end_batch(EntryId::new(Term(0), index), time)
     }
 }
 
@@ -145,7 +173,7 @@ mod tests {
     use crate::kv::store::{Command, Store};
     use crate::state::envelope::{Body, Dedup};
     use crate::state::system::SharedState;
-    use holm_raft_core::{Boot, EntryId, RequestNumber, Term};
+    use holm_raft_core::{Boot, RequestNumber};
 
     fn put(index: u64, key: &str) -> Entry {
         let command = Command::Put { key: key.into(), value: Bytes::new(), expect: None };

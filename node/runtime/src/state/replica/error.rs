@@ -1,9 +1,10 @@
 //! The errors of a replica.
 
+use crate::config::stop::Stop;
 use holm_raft_core::Index;
 
-/// A committed command or snapshot that this build cannot decode or encode. The error stops the
-/// member, because continuing would make its state silently diverge from its peers.
+/// The reason why a replica cannot continue. The error stops the member, because continuing would
+/// make its state silently diverge from its peers.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplicaError {
     #[error(
@@ -18,4 +19,46 @@ pub(crate) enum ReplicaError {
     Snapshot { reason: String },
     #[error("cannot create a snapshot of the state: {reason}")]
     Encode { reason: String },
+    #[error(
+        "the cluster's state has version {cluster}, but this build supports only version {build}; \
+         upgrade this member"
+    )]
+    TooOld { cluster: u32, build: u32 },
+    /// A method of a durable state machine has failed.
+    #[error("the database failed in `{method}` ({reason}); check the database, then restart")]
+    Database { method: &'static str, reason: String },
+    /// The database and the member's storage do not belong together.
+    #[error("{0}")]
+    Mismatch(String),
+}
+
+impl ReplicaError {
+    /// Fails if a build that supports the version `build` is too old for the version `cluster`.
+    pub(crate) const fn check_version(cluster: u32, build: u32) -> Result<(), Self> {
+        if cluster > build { Err(Self::TooOld { cluster, build }) } else { Ok(()) }
+    }
+
+    /// Returns a conversion for the errors of a database's method.
+    pub(super) fn database<E: ToString>(method: &'static str) -> impl FnOnce(E) -> Self {
+        move |error| Self::Database { method, reason: error.to_string() }
+    }
+
+    /// Builds the error for a database from which the member cannot resume.
+    pub(crate) fn unusable_database(problem: &str) -> Self {
+        Self::Mismatch(format!(
+            "{problem}; empty both the database and the storage, and readmit the member or \
+             restore a backup"
+        ))
+    }
+}
+
+impl From<ReplicaError> for Stop {
+    fn from(error: ReplicaError) -> Self {
+        let message = error.to_string();
+        match error {
+            ReplicaError::TooOld { .. } => Self::Refused(message),
+            ReplicaError::Database { .. } | ReplicaError::Mismatch(_) => Self::Disk(message),
+            _ => Self::Fault(message),
+        }
+    }
 }

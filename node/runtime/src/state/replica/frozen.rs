@@ -1,10 +1,11 @@
 //! Snapshots of a state in memory: their format, and how a replica takes and restores them.
 
-use super::{Replica, ReplicaError, epoch_start};
+use super::{Replica, ReplicaError, database, epoch_start};
 use crate::cluster::status::Extension;
 use crate::state::compression::{self, Compressor};
 use crate::state::machine::StateMachine;
 use crate::state::retries::RetryCache;
+use crate::state::version::with_version;
 use crate::state::{codec, system};
 use bytes::Bytes;
 use holm_raft_core::{Index, LogTime, bug};
@@ -25,16 +26,19 @@ use std::io::{self, ErrorKind, Read, Write};
 /// Format version 2 had no system state and can still be read. Version 4 is written for a state
 /// that uses features which Holm 0.1.0 and 0.1.1 lack, so that those releases reject it. Version 4
 /// has the same layout as version 3, but allows no bytes after the state machine.
-#[derive(Deserialize)]
 pub(crate) struct Frozen<T> {
-    retries: RetryCache,
-    system: Box<system::State>,
+    own: OwnState,
     state: T,
     /// [`StateMachine::is_always_readable`].
-    #[serde(skip)]
     is_always_readable: bool,
-    #[serde(skip)]
     version: u8,
+}
+
+/// The part of a snapshot that belongs to Holm.
+#[derive(Serialize, Deserialize)]
+pub(super) struct OwnState {
+    retries: RetryCache,
+    pub(super) system: Box<system::State>,
 }
 
 /// A type-erased call of [`Frozen::encode`]. The running time grows with the size of the state.
@@ -74,14 +78,17 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
         bytes[1..HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
         // The check decodes another copy of the state. Drop this copy, so that at most two are in
         // memory.
+        let state_version = self.own.system.version;
         drop(self);
         if needs_check {
             let checked = compression::read(&bytes[HEADER_BYTES..], length, |decompressed| {
                 // Skip Holm's own state, which precedes the state machine.
                 io::copy(&mut decompressed.take(state_start), &mut io::sink())
                     .map_err(|error| error.to_string())?;
-                codec::read::<T>(decompressed, length)?
-                    .map_err(|error| codec::round_trip_error::<T>(length - state_start, &error))
+                with_version(state_version, || codec::read::<T>(&mut *decompressed, length))?
+                    .map_err(|error| codec::round_trip_error::<T>(length - state_start, &error))?;
+                let has_leftover = state_version > 0 && decompressed.bytes().next().is_some();
+                if has_leftover { Err(codec::leftover_error::<T>()) } else { Ok(()) }
             });
             checked.map_err(to_error)?;
         }
@@ -96,9 +103,9 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
             .write_all(&[&[self.version][..], &length.to_le_bytes()].concat())
             .map_err(to_message)?;
         let mut compressor = Compressor::new(writer).map_err(to_message)?;
-        codec::write(&(&self.retries, &self.system), &mut compressor)?;
+        codec::write(&self.own, &mut compressor)?;
         let state_start = compressor.written();
-        codec::write(&self.state, &mut compressor)?;
+        with_version(self.own.system.version, || codec::write(&self.state, &mut compressor))?;
         let end = compressor.written();
         compressor.finish().map_err(to_message)?;
         Ok((state_start, end))
@@ -111,66 +118,36 @@ pub(crate) fn uncompressed_bytes(frozen: &[u8]) -> u64 {
     length.map_or(0, u64::from_le_bytes)
 }
 
-impl<T: DeserializeOwned> Frozen<T> {
-    /// Decompresses and decodes a snapshot of any supported format version.
-    fn decode(bytes: &[u8]) -> Result<Self, ReplicaError> {
-        let to_error = |reason: String| ReplicaError::Snapshot { reason };
-        // Empty input is reported as version 0, which is unsupported.
-        let version = bytes.first().copied().unwrap_or(0);
-        if !(VERSION_WITHOUT_SYSTEM..=VERSION_UPGRADED).contains(&version) {
-            let supported = format!("{VERSION_WITHOUT_SYSTEM} to {VERSION_UPGRADED}");
-            return Err(to_error(format!("version {version}, this build reads {supported}")));
-        }
-        let header = bytes[1..].split_first_chunk();
-        let (length, compressed) =
-            header.ok_or_else(|| to_error("the header is truncated".to_owned()))?;
-        let length = u64::from_le_bytes(*length);
-        let frozen = compression::read(compressed, length, |decompressed| {
-            // The oldest format has no system state, so use an empty one.
-            if version == VERSION_WITHOUT_SYSTEM {
-                Ok(codec::read(decompressed, length)?.map(|(retries, state)| Self {
-                    retries,
-                    system: Box::default(),
-                    state,
-                    is_always_readable: false,
-                    version: VERSION,
-                }))
-            } else {
-                let frozen = codec::read::<Self>(&mut *decompressed, length)?;
-                // Unlike the earlier versions, the newest version allows no trailing bytes.
-                if version == VERSION_UPGRADED
-                    && frozen.is_ok()
-                    && decompressed.bytes().next().is_some()
-                {
-                    return Err("it contains fields of a later version".to_owned());
-                }
-                Ok(frozen.map(|frozen| Self { version, ..frozen }))
-            }
-        });
-        // The outer error comes from decompression or the checks above, and the inner error from
-        // postcard.
-        frozen.map_err(to_error)?.map_err(|error| to_error(error.to_string()))
-    }
-}
-
 impl<S: StateMachine> Replica<S> {
-    /// Returns a point-in-time copy of the replicated state for a snapshot: the retry cache, Holm's
-    /// system state and the state machine. If the built-in store has used a feature level above
+    /// Returns a point-in-time copy of a state in memory: the retry cache, Holm's system state and
+    /// the state machine. If the built-in store has used a feature level above
     /// `Extension::Couriers`, the snapshot gets a format version that older releases reject.
     pub(crate) fn freeze(&self) -> Frozen<S::Snapshot> {
-        let retries = self.system.retries().clone();
-        let (system, state) = (Box::new(self.system.freeze()), self.state.snapshot());
+        let (own, state) = (self.own_state(), self.state.snapshot());
         let is_upgraded = self.required_extension() > Extension::Couriers as u8;
         let version = if is_upgraded { VERSION_UPGRADED } else { VERSION };
-        Frozen { retries, system, state, is_always_readable: S::is_always_readable(), version }
+        Frozen { own, state, is_always_readable: S::is_always_readable(), version }
     }
 
-    /// Like [`freeze`](Self::freeze), but for a backup.
-    pub(crate) fn freeze_for_backup(&self) -> Frozen<S::Snapshot> {
+    pub(super) fn own_state(&self) -> OwnState {
+        let retries = self.system.retries().clone();
+        OwnState { retries, system: Box::new(self.system.freeze()) }
+    }
+
+    /// Returns the encoder of a snapshot behind which the log can be compacted.
+    pub(crate) fn copy_for_compaction(&mut self) -> Result<EncodeFn, ReplicaError> {
+        if self.is_durable() { self.checkpoint() } else { Ok(self.freeze().into_encoder()) }
+    }
+
+    /// Returns the encoder of a snapshot with the whole state, for a backup or for a follower.
+    pub(crate) fn copy_whole(&mut self) -> EncodeFn {
+        if self.is_durable() {
+            return self.export();
+        }
         let mut frozen = self.freeze();
         // Mutation testing only: omits the idempotency keys.
-        bug!(BackupWithoutRetries => frozen.retries.keys = Default::default());
-        frozen
+        bug!(BackupWithoutRetries => frozen.own.retries.keys = Default::default());
+        frozen.into_encoder()
     }
 
     /// Replaces the replicated state with a snapshot that was taken after the entry with this index
@@ -181,31 +158,90 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         time: LogTime,
     ) -> Result<(), ReplicaError> {
-        // A backup restore or disaster recovery writes a special snapshot, which starts a new
-        // history of the cluster.
-        if bytes.first() == Some(&epoch_start::VERSION) {
-            return self.start_epoch(bytes, index, time);
-        }
-        // An undecodable snapshot stops the member, so the old state is not needed in any case.
-        (S::HOLM_HOOKS.clear)(&mut self.state);
-        let mut frozen = Frozen::<S::Snapshot>::decode(bytes)?;
+        let own = match (bytes.first(), self.is_durable()) {
+            // A backup restore or disaster recovery writes a special snapshot, which starts a new
+            // history of the cluster.
+            (Some(&epoch_start::VERSION), _) => return self.start_epoch(bytes, index, time),
+            (Some(&database::VERSION), true) => self.restore_database(bytes, index)?,
+            (Some(&database::VERSION), false) | (_, true) => {
+                let reason = "only one of the two builds keeps its state in a database".to_owned();
+                return Err(ReplicaError::Snapshot { reason });
+            }
+            (_, false) => self.restore_in_memory(bytes)?,
+        };
+        self.replace_own_state(own, index, time)
+    }
+
+    fn replace_own_state(
+        &mut self,
+        mut own: OwnState,
+        index: Index,
+        time: LogTime,
+    ) -> Result<(), ReplicaError> {
         let mut retries = self.system.retries();
         // Mutation testing only: each of these three bugs ignores one part of the snapshot.
-        bug!(SnapshotWithoutRetries => frozen.retries.keys = retries.keys.clone());
-        bug!(SnapshotWithoutSessions => frozen.retries.sessions = retries.sessions.clone());
-        bug!(SnapshotWithoutOwn => frozen.system = Box::default());
-        let old_retries = std::mem::replace(&mut *retries, frozen.retries);
+        bug!(SnapshotWithoutRetries => own.retries.keys = retries.keys.clone());
+        bug!(SnapshotWithoutSessions => own.retries.sessions = retries.sessions.clone());
+        bug!(SnapshotWithoutOwn => own.system = Box::default());
+        let old_retries = std::mem::replace(&mut *retries, own.retries);
         // Release the lock before freeing the old cache, because other threads wait for the lock.
         drop(retries);
         drop(old_retries);
-        self.state = S::restore(frozen.state);
         // Tell the member's other tasks the feature level and the next expiry time of the new
         // state.
         self.publish_extension();
-        self.system.set_app_expiry(self.state.due());
-        self.system.restore(*frozen.system, index, time);
+        self.publish_expiry()?;
+        self.system.restore(*own.system, index, time);
         Ok(())
     }
+
+    /// Restores the state machine from a snapshot of any supported format version, and returns
+    /// Holm's part of the snapshot.
+    fn restore_in_memory(&mut self, bytes: &[u8]) -> Result<OwnState, ReplicaError> {
+        let to_error = |reason: String| ReplicaError::Snapshot { reason };
+        // Empty input is reported as version 0, which is unsupported.
+        let format = bytes.first().copied().unwrap_or(0);
+        if !(VERSION_WITHOUT_SYSTEM..=VERSION_UPGRADED).contains(&format) {
+            let supported = format!("{VERSION_WITHOUT_SYSTEM} to {}", database::VERSION);
+            return Err(to_error(format!("version {format}, this build reads {supported}")));
+        }
+        let compressed = bytes.get(HEADER_BYTES..);
+        let compressed =
+            compressed.ok_or_else(|| to_error("the header is truncated".to_owned()))?;
+        // An undecodable snapshot stops the member, so the old state is not needed in any case.
+        (S::HOLM_HOOKS.clear)(&mut self.state);
+        let (length, mut version) = (uncompressed_bytes(bytes), 0);
+        let decoded = compression::read(compressed, length, |reader| {
+            let own: OwnState = if format == VERSION_WITHOUT_SYSTEM {
+                OwnState { retries: read(reader, length)?, system: Box::default() }
+            } else {
+                read(reader, length)?
+            };
+            version = own.system.version;
+            ReplicaError::check_version(version, S::STATE_VERSION).map_err(|it| it.to_string())?;
+            let state = with_version(version, || read(reader, length))?;
+            let leftover = io::copy(reader, &mut io::sink()).map_err(|error| error.to_string())?;
+            Ok((own, state, leftover))
+        });
+        ReplicaError::check_version(version, S::STATE_VERSION)?;
+        let (own, state, leftover) = decoded.map_err(to_error)?;
+        if leftover > 0 && format == VERSION_UPGRADED {
+            return Err(to_error("it contains fields of a later version".to_owned()));
+        } else if leftover > 0 {
+            let name = std::any::type_name::<S::Snapshot>();
+            self.on_leftover(
+                to_error(format!("{leftover} bytes are left over, as {name}")),
+                version,
+            )?;
+        }
+        self.state = S::restore(state);
+        Ok(own)
+    }
+}
+
+/// Decodes a value from a stream of at most `length` bytes.
+pub(super) fn read<T: DeserializeOwned>(reader: &mut impl Read, length: u64) -> Result<T, String> {
+    codec::read(reader, length)?.map_err(|error| error.to_string())
 }
 
 type WriteFn = Box<dyn FnOnce(&mut dyn Write) -> Result<(), String>>;
@@ -215,14 +251,20 @@ type WriteFn = Box<dyn FnOnce(&mut dyn Write) -> Result<(), String>>;
 /// encoded twice: once to count the bytes, and once into the file.
 pub(crate) enum Encoded {
     InMemory(Bytes),
-    Deferred { length: u64, write: WriteFn },
+    Deferred {
+        length: u64,
+        write: WriteFn,
+    },
+    /// The bytes are in temporary files.
+    Spooled(Vec<Bytes>),
 }
 
 impl Encoded {
-    pub(crate) const fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         match self {
             Self::InMemory(bytes) => bytes.len() as u64,
             Self::Deferred { length, .. } => *length,
+            Self::Spooled(parts) => parts.iter().map(|part| part.len() as u64).sum(),
         }
     }
 
@@ -230,6 +272,7 @@ impl Encoded {
     pub(crate) fn write(self, writer: &mut dyn Write) -> io::Result<()> {
         match self {
             Self::InMemory(bytes) => writer.write_all(&bytes),
+            Self::Spooled(parts) => parts.into_iter().try_for_each(|part| writer.write_all(&part)),
             Self::Deferred { write, .. } => {
                 write(writer).map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason))
             }
@@ -239,10 +282,11 @@ impl Encoded {
     /// Returns the bytes of a state that was encoded without a memory limit. Panics for a deferred
     /// encoding.
     pub(crate) fn into_bytes(self) -> Bytes {
-        let Self::InMemory(bytes) = self else {
-            unreachable!("the state was encoded without a memory limit")
-        };
-        bytes
+        match self {
+            Self::InMemory(bytes) => bytes,
+            Self::Spooled(parts) => parts.concat().into(),
+            Self::Deferred { .. } => unreachable!("the state was encoded without a memory limit"),
+        }
     }
 }
 

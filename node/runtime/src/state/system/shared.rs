@@ -8,6 +8,7 @@ use crate::config::environment::{Clock, Entropy};
 use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
 use crate::state::system::wrapping::KeyWrapper;
+use crate::state::views::Views;
 use holm_raft_core::{Index, LogTime, bug};
 use holm_transport::{Epoch, KeyRing};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -52,6 +53,8 @@ pub struct SharedState {
     pub(crate) capacity: Capacity,
     /// Held during `Node::snapshot`, so that concurrent calls run one after the other.
     pub(crate) snapshot_lock: tokio::sync::Mutex<()>,
+    /// The work on views of the state that runs beside the applier.
+    pub(crate) views: Views,
     /// The URL of this member's web page, if the member serves one.
     page_url: OnceLock<String>,
 }
@@ -97,6 +100,7 @@ impl SharedState {
             extension: AtomicU8::new(0),
             capacity: Capacity::default(),
             snapshot_lock: tokio::sync::Mutex::default(),
+            views: Views::default(),
             page_url: OnceLock::new(),
         }
     }
@@ -165,6 +169,11 @@ impl SharedState {
     /// Returns the cluster's id, which is final once this member has applied an entry.
     pub(crate) fn cluster(&self) -> ClusterId {
         ClusterId::new(&self.name, Epoch(self.epoch.load(Ordering::Relaxed)))
+    }
+
+    /// Returns the version of the application's state, as applied on this member.
+    pub(crate) fn version(&self) -> u32 {
+        self.read().state.version
     }
 
     /// Returns the cluster's name.

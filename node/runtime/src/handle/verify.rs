@@ -1,0 +1,205 @@
+//! [`Node::verify`], which compares the members' states at one log index.
+//!
+//! The caller tells all members a random marker, and then proposes a clock entry with the marker as
+//! its idempotency key. Each member hashes its state when it applies that entry. The log needs no
+//! new kind of entry, so older members are unaffected, and a restart hashes nothing again.
+
+use super::maintenance::{Request, explain};
+use crate::StateMachine;
+use crate::cluster::error::Error;
+use crate::handle::{Node, NodeInternals};
+use crate::state::hash::StateHash;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The longest wait for another member's hash. The wait ends earlier if the link fails.
+const HASH_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The result of [`Node::verify`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Verification {
+    /// The log index at which the members hashed their states, or 0 if none did.
+    pub index: u64,
+    /// The result for each member, in the order of their ids.
+    pub members: Vec<MemberVerdict>,
+}
+
+/// One member's part of a [`Verification`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemberVerdict {
+    /// The member's id.
+    pub node: u64,
+    /// How the member's state compares with the others.
+    pub verdict: Verdict,
+    /// The hash as 16 hexadecimal digits, if the member has computed one.
+    pub hash: Option<String>,
+    /// The reason why the state is not comparable or unavailable.
+    pub reason: Option<String>,
+}
+
+/// How one member's state compares with those of the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Verdict {
+    /// The member has the most common state.
+    Matches,
+    /// The state has diverged from one that at least as many members have. If there is no
+    /// majority, both sides differ.
+    Differs,
+    /// The hash proves nothing, because of a different build or the order of the state's parts.
+    NotComparable,
+    /// The member has provided no hash.
+    Unavailable,
+}
+
+impl Verification {
+    /// Returns whether all members have the same state.
+    #[must_use]
+    pub fn all_match(&self) -> bool {
+        self.members.iter().all(|member| member.verdict == Verdict::Matches)
+    }
+
+    /// Returns the ids of the members whose state has diverged.
+    #[must_use]
+    pub fn differing(&self) -> Vec<u64> {
+        let differing = self.members.iter().filter(|member| member.verdict == Verdict::Differs);
+        differing.map(|member| member.node).collect()
+    }
+}
+
+/// The index at which a member has hashed its state and the hash, or a message for operators.
+type Hashed = Result<(u64, StateHash), String>;
+
+impl<S: StateMachine> Node<S> {
+    /// Compares the states of all members at one log index, to detect a divergence: a
+    /// nondeterministic `apply`, a faulty upgrade, or a database that was changed directly.
+    ///
+    /// Each member takes a snapshot or a view, and [hashes](StateMachine::hash_state) it in the
+    /// background, so writes continue. The call takes as long as the slowest member needs to read
+    /// its whole state. The order of hash maps and differences between builds never count as a
+    /// divergence. To repair a member that differs, empty its storage and readmit it.
+    ///
+    /// # Errors
+    /// As for [`propose`](Self::propose). A member that is down is [`Verdict::Unavailable`].
+    pub async fn verify(&self) -> Result<Verification, Error> {
+        let members = self.members().await?.members;
+        let ids = members.iter().map(|member| member.node).filter(|node| *node != self.id());
+        let (ids, marker): (Vec<u64>, _) = (ids.collect(), self.random());
+        self.prepare_hash(marker);
+        let timeout = self.request_timeout();
+        let responses = self.call_members::<()>(&ids, Request::PrepareHash(marker), timeout).await;
+        let (mut prepared, mut hashes, mut older) = (Vec::new(), BTreeMap::new(), Vec::new());
+        for (node, response) in ids.into_iter().zip(responses) {
+            older.extend((response == Ok(None)).then_some(node));
+            match explain(response) {
+                Ok(()) => prepared.push(node),
+                Err(reason) => drop(hashes.insert(node, Err(reason))),
+            }
+        }
+        match self.reserve_idempotency_key(marker_key(marker)).await {
+            // A rejected key marks its entry too.
+            Ok(()) | Err(Error::KeysFull { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let responses = self.call_members::<Hashed>(&prepared, Request::Hash(marker), HASH_TIMEOUT);
+        hashes.insert(self.id(), self.collect_hash(marker).await);
+        let responses = responses.await.into_iter().map(|response| explain(response)?);
+        hashes.extend(prepared.into_iter().zip(responses));
+        let mut verification = compare(hashes);
+        for member in verification.members.iter_mut().filter(|it| older.contains(&it.node)) {
+            member.verdict = Verdict::NotComparable;
+        }
+        Ok(verification)
+    }
+
+    pub(super) fn prepare_hash(&self, marker: u64) {
+        self.system.views.request_hash(marker_key(marker));
+    }
+
+    /// Waits for this member's hash at the entry with this marker, which is already committed.
+    pub(super) async fn collect_hash(&self, marker: u64) -> Hashed {
+        let caught_up = self.read(|_| ()).await;
+        let receiver = self.system.views.take_hash(&marker_key(marker));
+        caught_up.map_err(|error| format!("the member has not caught up: {error}"))?;
+        let (index, hash) = receiver.ok_or(MISSED)?.await.map_err(|_| MISSED)??;
+        Ok((index.0, hash))
+    }
+}
+
+const MISSED: &str = "the member missed the entry, because of a restart, a snapshot or concurrent \
+                      verifications; try again";
+
+fn marker_key(marker: u64) -> Bytes {
+    format!("holm verify {marker:016x}").into()
+}
+
+/// Gives each member its verdict.
+fn compare(mut hashes: BTreeMap<u64, Hashed>) -> Verification {
+    // A retried proposal can appear twice, and a member may have seen only the second entry.
+    let index = hashes.values().flatten().map(|(index, _)| *index).min().unwrap_or(0);
+    for hashed in hashes.values_mut().filter(|it| it.as_ref().is_ok_and(|(at, _)| *at != index)) {
+        *hashed = Err(MISSED.to_owned());
+    }
+    let all: Vec<&StateHash> = hashes.values().flatten().map(|(_, hash)| hash).collect();
+    let members = hashes.iter().map(|(node, hashed)| {
+        let (verdict, reason) = match hashed {
+            Ok((_, hash)) => judge(hash, &all),
+            Err(reason) => (Verdict::Unavailable, Some(reason.as_str())),
+        };
+        let hash = hashed.as_ref().ok().map(|(_, hash)| format!("{:016x}", hash.exact()));
+        MemberVerdict { node: *node, verdict, hash, reason: reason.map(str::to_owned) }
+    });
+    Verification { index, members: members.collect() }
+}
+
+/// Compares one hash with `all` hashes, which include that hash.
+fn judge(own: &StateHash, all: &[&StateHash]) -> (Verdict, Option<&'static str>) {
+    // The hashes that differ from `own` in this digest, and are at least as common.
+    let rivals = |digest: fn(&StateHash) -> u64| {
+        let count = move |hash| all.iter().filter(|other| digest(other) == digest(hash)).count();
+        all.iter().filter(move |other| digest(other) != digest(own) && count(other) >= count(own))
+    };
+    if rivals(StateHash::unordered).any(|other| own.has_same_build(other)) {
+        return (Verdict::Differs, None);
+    }
+    let reason = match rivals(StateHash::exact).next() {
+        None => return (Verdict::Matches, None),
+        Some(other) if !own.has_same_build(other) => "the members run different builds",
+        Some(_) => {
+            "the state has no canonical order or encoding; implement `hash_state` to give it one"
+        }
+    };
+    (Verdict::NotComparable, Some(reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Verdict::{Differs, Matches, NotComparable, Unavailable};
+    use super::*;
+    use crate::state::hash::tests::hash;
+
+    #[test]
+    fn verdicts_name_only_proven_divergence() {
+        let at = |index, state: [u32; 2], version| Ok((index, hash(&state.to_vec(), version)));
+        let (a, reordered, b) = (at(7, [1, 2], 0), at(7, [2, 1], 0), at(7, [1, 3], 0));
+        let (new_a, new_b, down) = (at(7, [1, 2], 1), at(7, [1, 3], 1), Err("down".to_owned()));
+        for (hashes, expected) in [
+            ([&a, &a, &new_a], [Matches, Matches, Matches]),
+            ([&a, &b, &a], [Matches, Differs, Matches]),
+            ([&a, &b, &down], [Differs, Differs, Unavailable]),
+            ([&a, &a, &new_b], [Matches, Matches, NotComparable]),
+            ([&a, &a, &reordered], [Matches, Matches, NotComparable]),
+            ([&a, &reordered, &b], [NotComparable, NotComparable, Differs]),
+            ([&a, &a, &at(9, [1, 3], 0)], [Matches, Matches, Unavailable]),
+        ] {
+            let verification = compare((1..).zip(hashes.map(Clone::clone)).collect());
+            let verdicts: Vec<_> = verification.members.iter().map(|it| it.verdict).collect();
+            assert_eq!((verification.index, &verdicts[..]), (7, &expected[..]));
+        }
+    }
+}

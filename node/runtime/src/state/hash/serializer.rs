@@ -1,0 +1,254 @@
+//! The serde `Serializer` of a [`StateHasher`]. As in postcard, names, units and the nesting of
+//! structs leave no trace, so two builds with the same encoding get the same hash.
+
+use super::{Digest, StateHasher, mix};
+use serde::ser::{self, Serialize, Serializer};
+use std::any::type_name;
+use xxhash_rust::xxh64::xxh64;
+
+/// The error of a value's own `Serialize`.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(String);
+
+impl ser::Error for Error {
+    fn custom<T: std::fmt::Display>(message: T) -> Self {
+        Self(message.to_string())
+    }
+}
+
+type Done = Result<(), Error>;
+
+impl StateHasher {
+    /// Mixes in a value that counts `complexity`.
+    const fn word(&mut self, word: u64, complexity: u64) -> Done {
+        self.current = self.current.then(Digest { exact: word, unordered: word });
+        self.complexity += complexity;
+        Ok(())
+    }
+
+    fn bytes(&mut self, bytes: &[u8], complexity: u64) -> Done {
+        let add = |sum: u64, byte: &u8| sum.wrapping_add(mix(1, u64::from(*byte)));
+        let digest = Digest { exact: xxh64(bytes, 0), unordered: bytes.iter().fold(0, add) };
+        self.current = self.current.then(digest);
+        self.complexity += complexity;
+        Ok(())
+    }
+
+    fn collection(&mut self, add: fn(Digest, Digest) -> Digest) -> Collection<'_> {
+        self.complexity += 1;
+        Collection { hasher: self, add, key: Digest::default(), elements: Digest::default() }
+    }
+}
+
+/// Implements the methods for scalars, each from a conversion to 64 bits.
+macro_rules! scalars {
+    ($($method:ident($type:ty) => $convert:expr;)*) => {$(
+        fn $method(self, value: $type) -> Done {
+            self.word($convert(value), 2)
+        }
+    )*};
+}
+
+fn signed(value: impl Into<i64>) -> u64 {
+    value.into().cast_unsigned()
+}
+
+impl<'a> Serializer for &'a mut StateHasher {
+    type Ok = ();
+    type Error = Error;
+    type SerializeSeq = Collection<'a>;
+    type SerializeMap = Collection<'a>;
+    type SerializeTuple = Self;
+    type SerializeTupleStruct = Self;
+    type SerializeTupleVariant = Self;
+    type SerializeStruct = Self;
+    type SerializeStructVariant = Self;
+
+    scalars! {
+        serialize_bool(bool) => u64::from;
+        serialize_char(char) => u64::from;
+        serialize_u16(u16) => u64::from;
+        serialize_u32(u32) => u64::from;
+        serialize_u64(u64) => u64::from;
+        serialize_u128(u128) => |value: u128| xxh64(&value.to_le_bytes(), 0);
+        serialize_i8(i8) => signed;
+        serialize_i16(i16) => signed;
+        serialize_i32(i32) => signed;
+        serialize_i64(i64) => signed;
+        serialize_i128(i128) => |value: i128| xxh64(&value.to_le_bytes(), 0);
+        // The bits of a NaN depend on the processor.
+        serialize_f64(f64) => |value: f64| if value.is_nan() { u64::MAX } else { value.to_bits() };
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
+    fn serialize_f32(self, value: f32) -> Done {
+        self.serialize_f64(value.into())
+    }
+
+    fn serialize_u8(self, value: u8) -> Done {
+        self.word(value.into(), 0)
+    }
+
+    fn serialize_str(self, value: &str) -> Done {
+        self.bytes(value.as_bytes(), 2)
+    }
+
+    fn serialize_bytes(self, value: &[u8]) -> Done {
+        self.bytes(value, 1)
+    }
+
+    fn serialize_none(self) -> Done {
+        self.word(0, 2)
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Done {
+        self.serialize_newtype_variant("", 1, "", value)
+    }
+
+    fn serialize_unit(self) -> Done {
+        Ok(())
+    }
+
+    fn serialize_unit_struct(self, _: &str) -> Done {
+        Ok(())
+    }
+
+    fn serialize_unit_variant(self, _: &str, variant: u32, _: &str) -> Done {
+        self.word(variant.into(), 2)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Done {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &str,
+        variant: u32,
+        _: &str,
+        value: &T,
+    ) -> Done {
+        self.word(variant.into(), 2)?;
+        value.serialize(self)
+    }
+
+    fn serialize_seq(self, _: Option<usize>) -> Result<Collection<'a>, Error> {
+        Ok(self.collection(Digest::append))
+    }
+
+    /// Serde passes a set as a sequence, so only the name of its type reveals a hash set.
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Done {
+        let is_set = type_name::<I>().split('<').next().is_some_and(|it| it.ends_with("HashSet"));
+        let mut collection = self.collection(if is_set { Digest::insert } else { Digest::append });
+        elements.into_iter().try_for_each(|element| collection.add(&element))?;
+        collection.finish()
+    }
+
+    fn serialize_map(self, _: Option<usize>) -> Result<Collection<'a>, Error> {
+        // A map is never a mere run of bytes.
+        self.complexity += 1;
+        Ok(self.collection(Digest::insert))
+    }
+
+    fn serialize_tuple(self, _: usize) -> Result<Self, Error> {
+        Ok(self)
+    }
+
+    fn serialize_tuple_struct(self, name: &'static str, fields: usize) -> Result<Self, Error> {
+        self.serialize_struct(name, fields)
+    }
+
+    fn serialize_struct(self, name: &'static str, fields: usize) -> Result<Self, Error> {
+        self.structs.insert((name, fields));
+        Ok(self)
+    }
+
+    fn serialize_tuple_variant(self, _: &str, at: u32, _: &str, _: usize) -> Result<Self, Error> {
+        self.word(at.into(), 2).map(|()| self)
+    }
+
+    fn serialize_struct_variant(self, _: &str, at: u32, _: &str, _: usize) -> Result<Self, Error> {
+        self.word(at.into(), 2).map(|()| self)
+    }
+}
+
+/// Implements a trait for values with a fixed order of fields.
+macro_rules! fields {
+    ($($trait:ident::$method:ident($($name:ty)?);)*) => {$(
+        impl ser::$trait for &mut StateHasher {
+            type Ok = ();
+            type Error = Error;
+
+            fn $method<T: Serialize + ?Sized>(&mut self, $(_: $name,)? value: &T) -> Done {
+                value.serialize(&mut **self)
+            }
+
+            fn end(self) -> Done {
+                Ok(())
+            }
+        }
+    )*};
+}
+
+fields! {
+    SerializeTuple::serialize_element();
+    SerializeTupleStruct::serialize_field();
+    SerializeTupleVariant::serialize_field();
+    SerializeStruct::serialize_field(&'static str);
+    SerializeStructVariant::serialize_field(&'static str);
+}
+
+/// A sequence, a set or a map that is being hashed.
+pub struct Collection<'a> {
+    hasher: &'a mut StateHasher,
+    add: fn(Digest, Digest) -> Digest,
+    /// The key of the next element of a map.
+    key: Digest,
+    elements: Digest,
+}
+
+impl Collection<'_> {
+    fn add<T: Serialize + ?Sized>(&mut self, element: &T) -> Done {
+        self.elements = (self.add)(self.elements, self.key.then(self.hasher.digest_of(element)?));
+        Ok(())
+    }
+
+    const fn finish(self) -> Done {
+        self.hasher.current = self.hasher.current.then(self.elements);
+        Ok(())
+    }
+}
+
+impl ser::SerializeSeq for Collection<'_> {
+    type Ok = ();
+    type Error = Error;
+
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, element: &T) -> Done {
+        self.add(element)
+    }
+
+    fn end(self) -> Done {
+        self.finish()
+    }
+}
+
+impl ser::SerializeMap for Collection<'_> {
+    type Ok = ();
+    type Error = Error;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Done {
+        self.hasher.digest_of(key).map(|key| self.key = key)
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Done {
+        self.add(value)
+    }
+
+    fn end(self) -> Done {
+        self.finish()
+    }
+}

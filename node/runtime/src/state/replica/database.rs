@@ -1,0 +1,350 @@
+//! The part of a replica that runs a durable state machine: transactions, resuming after a restart,
+//! and the two kinds of snapshot. `docs/internals/durable-state.md` has the crash rules.
+//!
+//! A *checkpoint* holds only Holm's own state, and relies on the synced database for the rest. A
+//! *full snapshot* also holds an *image*, the bytes of `DurableStateMachine::save`.
+//!
+//! ```text
+//!  0         1              9              17
+//! ┌─────────┬──────────────┬──────────────┬───────────────────┬ ─ ─ ─ ─ ─ ─ ─┬ ─ ─ ─ ─ ─ ─ ─ ┐
+//! │ version │ length       │ length, u64, │ retries and system│ image, with    image's length
+//! │ u8 = 5  │ u64, plain   │ compressed   │ state, with zstd  │ zstd         │ u64, plain    │
+//! └─────────┴──────────────┴──────────────┴───────────────────┴ ─ ─ ─ ─ ─ ─ ─┴ ─ ─ ─ ─ ─ ─ ─ ┘
+//! ```
+
+use super::frozen::{self, EncodeFn, Encoded, OwnState};
+use super::{Replica, ReplicaError};
+use crate::state::codec;
+use crate::state::compression::{self, Compressor};
+use crate::state::durable::receipts::{Ledger, Owner};
+use crate::state::durable::spool::{Spool, is_spool};
+use crate::state::durable::{AnyView, Database, ViewUse};
+use crate::state::envelope::Dedup;
+use crate::state::machine::{StateMachine, StateResult};
+use bytes::{Buf, Bytes};
+use holm_raft_core::{EntryId, Index, LogTime, Term, bug};
+use holm_wal::Disk;
+use std::io::{self, ErrorKind, Read, Write};
+use std::sync::Arc;
+
+pub(super) const VERSION: u8 = 5;
+const HEADER_BYTES: usize = 17;
+/// The file that exists in the member's storage while the database loads an image. After a crash,
+/// the file shows that the database's contents mean nothing.
+const LOADING_MARKER: &str = "database-loading";
+
+/// What a replica knows about its database.
+pub(super) struct DatabaseState {
+    ledger: Ledger,
+    disk: Arc<dyn Disk>,
+    is_in_transaction: bool,
+    /// Whether [`LOADING_MARKER`] exists.
+    is_loading: bool,
+    /// The size of the receipts since the last call of `take_receipt_bytes`.
+    receipt_bytes: u64,
+}
+
+/// The storage of the member to which a database belongs.
+pub(crate) struct Home {
+    pub(crate) owner: Owner,
+    pub(crate) disk: Arc<dyn Disk>,
+}
+
+impl<S: StateMachine> Replica<S> {
+    pub(crate) const fn is_durable(&self) -> bool {
+        self.database.is_some()
+    }
+
+    /// Opens the replica at startup, from the newest snapshot if there is one. If the state is in a
+    /// database, returns the last entry that the database contains.
+    pub(crate) fn open(
+        &mut self,
+        home: Home,
+        snapshot: Option<(&[u8], Index, LogTime)>,
+    ) -> Result<Option<EntryId>, ReplicaError> {
+        self.read_receipts(home)?;
+        match (snapshot, &self.database) {
+            (Some((bytes, index, time)), _) => self.restore(bytes, index, time)?,
+            // Verify now that the state's snapshots can be decoded. Otherwise the log could be
+            // compacted behind an unreadable snapshot, and the state would be lost.
+            (None, None) => self.check()?,
+            (None, Some(_)) => {}
+        }
+        if self.database.as_ref().is_some_and(|state| state.is_loading) {
+            return Err(ReplicaError::unusable_database(INTERRUPTED_LOAD));
+        }
+        Ok(self.database.as_ref().map(|state| state.ledger.stored))
+    }
+
+    /// If the state is in a database, finds out which entries the database contains.
+    fn read_receipts(&mut self, Home { owner, disk }: Home) -> Result<(), ReplicaError> {
+        let Some(database) = self.state.holm_database() else { return Ok(()) };
+        let names = disk.list().map_err(storage_error)?;
+        for name in names.iter().filter(|name| is_spool(name)) {
+            disk.remove(name).map_err(storage_error)?;
+        }
+        let mut ledger = Ledger::new(owner);
+        let mut is_loading = names.iter().any(|name| name == LOADING_MARKER);
+        bug!(InterruptedLoadIgnored => is_loading = false);
+        if !is_loading {
+            let receipts = database.0.receipts().map_err(ReplicaError::database("receipts"))?;
+            ledger.resume(receipts).map_err(ReplicaError::Mismatch)?;
+            ReplicaError::check_version(ledger.version, S::STATE_VERSION)?;
+        }
+        let (is_in_transaction, receipt_bytes) = (false, 0);
+        let state = DatabaseState { ledger, disk, is_in_transaction, is_loading, receipt_bytes };
+        self.database = Some(Box::new(state));
+        Ok(())
+    }
+
+    /// Returns whether the database already contains the entry at `index`, which is replayed only
+    /// for Holm's own state.
+    pub(super) fn is_stored(&self, index: Index) -> bool {
+        bug!(StoredCommandsApplied => return false);
+        self.database.as_ref().is_some_and(|state| index <= state.ledger.stored.index)
+    }
+
+    pub(super) fn stored_version(&self) -> u32 {
+        self.database.as_ref().map_or(0, |state| state.ledger.version)
+    }
+
+    /// Caches the original reply to a command that the database already contains.
+    pub(super) fn recall_reply(
+        &mut self,
+        dedup: &Dedup,
+        now: LogTime,
+        index: Index,
+    ) -> Result<(), ReplicaError> {
+        let Some(state) = self.database.as_mut().filter(|_| dedup.caches_reply()) else {
+            return Ok(());
+        };
+        let reply = state.ledger.take_reply(index).ok_or_else(|| {
+            ReplicaError::unusable_database(&format!(
+                "the database contains entry {index}, but not its receipt (`commit` must keep one \
+                 receipt for each key)"
+            ))
+        })?;
+        self.store_reply(dedup, now, index, reply.into());
+        Ok(())
+    }
+
+    /// Adds a cached reply to the receipt of the open transaction.
+    pub(super) fn record_reply(&mut self, index: Index, reply: &[u8]) {
+        if let Some(state) = &mut self.database {
+            state.ledger.record_reply(index, reply);
+        }
+    }
+
+    /// Returns the database with an open transaction, or `None` if the state is in memory.
+    pub(super) fn transaction(&mut self) -> Result<Option<Database<'_, S>>, ReplicaError> {
+        let Some((database, state)) = self.state.holm_database().zip(self.database.as_mut()) else {
+            return Ok(None);
+        };
+        if !std::mem::replace(&mut state.is_in_transaction, true) {
+            database.0.begin().map_err(ReplicaError::database("begin"))?;
+        }
+        Ok(Some(database))
+    }
+
+    /// Commits the entries up to `last` with their receipt, unless the database contains them.
+    pub(super) fn commit(&mut self, last: EntryId) -> Result<(), ReplicaError> {
+        if !self.is_durable() || self.is_stored(last.index) {
+            return Ok(());
+        }
+        self.commit_as(last, self.system.version())
+    }
+
+    fn commit_as(&mut self, last: EntryId, version: u32) -> Result<(), ReplicaError> {
+        self.transaction()?;
+        let (database, state) = self.database_parts();
+        let (key, receipt) = state.ledger.next_receipt(last, version);
+        state.is_in_transaction = false;
+        state.receipt_bytes += receipt.len() as u64;
+        database.0.commit(key, &receipt).map_err(ReplicaError::database("commit"))
+    }
+
+    /// Returns the size of the receipts that were written since the previous call.
+    pub(crate) fn take_receipt_bytes(&mut self) -> u64 {
+        self.database.as_mut().map_or(0, |state| std::mem::take(&mut state.receipt_bytes))
+    }
+
+    /// Lets new receipts replace those up to `index`, the index of the oldest retained snapshot.
+    pub(crate) fn release_receipts(&mut self, index: Index) {
+        if let Some(state) = &mut self.database {
+            state.ledger.release_through(index);
+        }
+    }
+
+    /// Replaces the state with a snapshot from the leader. A database always loads the image,
+    /// because it may be ahead of a corrupt log without having the receipts to replay that log.
+    pub(crate) fn install(
+        &mut self,
+        bytes: &[u8],
+        index: Index,
+        time: LogTime,
+    ) -> Result<(), ReplicaError> {
+        if let Some(state) = &mut self.database {
+            state.ledger.stored = EntryId::ZERO;
+        }
+        self.restore(bytes, index, time)
+    }
+
+    /// Syncs the database, and returns the encoder of a checkpoint.
+    pub(super) fn checkpoint(&mut self) -> Result<EncodeFn, ReplicaError> {
+        self.sync_before_checkpoint()?;
+        let own = self.own_state();
+        Ok(Box::new(move |_| match encode_checkpoint(&own) {
+            Ok(bytes) => Ok(Encoded::InMemory(bytes)),
+            Err(reason) => Err(ReplicaError::Encode { reason }),
+        }))
+    }
+
+    fn sync_before_checkpoint(&mut self) -> Result<(), ReplicaError> {
+        bug!(CheckpointWithoutSync => return Ok(()));
+        let (database, _) = self.database_parts();
+        database.0.sync().map_err(ReplicaError::database("sync"))
+    }
+
+    /// Takes a view of the database, and returns the encoder of a full snapshot.
+    pub(super) fn export(&mut self) -> EncodeFn {
+        let (own, shared) = (self.own_state(), Arc::clone(&self.system));
+        let (database, state) = self.database_parts();
+        // An encoder that never runs must not keep the storage open.
+        let (view, disk) = (database.0.view(), Arc::downgrade(&state.disk));
+        Box::new(move |_| {
+            let parts = shared.views.run(|number| {
+                let disk = disk.upgrade().ok_or("the member has stopped")?;
+                let spool = Spool::new(&*disk, number, &shared.views.is_stopping);
+                let image = view.and_then(|view| spool_image(view, spool));
+                let image = image.map_err(|error| error.to_string())?;
+                Ok([vec![encode_checkpoint(&own)?], image].concat())
+            });
+            parts.map(Encoded::Spooled).map_err(|reason| ReplicaError::Encode { reason })
+        })
+    }
+
+    /// Brings the database to at least the snapshot's `index`, and returns Holm's part of the
+    /// snapshot.
+    pub(super) fn restore_database(
+        &mut self,
+        bytes: &[u8],
+        index: Index,
+    ) -> Result<OwnState, ReplicaError> {
+        let to_error = |reason: String| ReplicaError::Snapshot { reason };
+        let (own, image) = split(bytes).ok_or_else(|| to_error("it is truncated".to_owned()))?;
+        let length = frozen::uncompressed_bytes(bytes);
+        let own: OwnState = compression::read(own, length, |reader| frozen::read(reader, length))
+            .map_err(to_error)?;
+        ReplicaError::check_version(own.system.version, S::STATE_VERSION)?;
+        let state = self.database_parts().1;
+        let stored = state.ledger.stored.index;
+        match image.split_last_chunk() {
+            _ if stored >= index => {}
+            Some((image, length)) => {
+                self.load(image, u64::from_le_bytes(*length), index, own.system.version)?;
+            }
+            None if state.is_loading => {
+                return Err(ReplicaError::unusable_database(INTERRUPTED_LOAD));
+            }
+            None => {
+                return Err(ReplicaError::unusable_database(&format!(
+                    "the database ends at entry {stored}, although it was synced at entry {index}: \
+                     it was deleted or reverted, or its `sync` is not durable"
+                )));
+            }
+        }
+        Ok(own)
+    }
+
+    /// Replaces the database's contents with a compressed image of `length` plain bytes.
+    fn load(
+        &mut self,
+        image: &[u8],
+        length: u64,
+        index: Index,
+        version: u32,
+    ) -> Result<(), ReplicaError> {
+        let (database, state) = self.database_parts();
+        if !std::mem::replace(&mut state.is_loading, true) {
+            state.disk.create(LOADING_MARKER, 1).map_err(storage_error)?;
+        }
+        // After a process crash, an existing marker may not be durable yet.
+        state.disk.sync_directory().map_err(storage_error)?;
+        let loaded = if length == 0 {
+            Ok(database.0.load(&mut io::empty()))
+        } else {
+            compression::read(image, length, |reader| {
+                Ok(database.0.load(&mut ImageReader(reader.take(length))))
+            })
+        };
+        let loaded = loaded.map_err(|reason| ReplicaError::Snapshot { reason })?;
+        loaded.map_err(ReplicaError::database("load"))?;
+        let receipts = database.0.receipts().map_err(ReplicaError::database("receipts"))?;
+        state.ledger.reset(receipts).map_err(ReplicaError::Mismatch)?;
+        self.commit_as(EntryId::new(Term(0), index), version)?;
+        let (database, state) = self.database_parts();
+        database.0.sync().map_err(ReplicaError::database("sync"))?;
+        // The removal must be durable before a checkpoint replaces the image.
+        state.disk.remove(LOADING_MARKER).map_err(storage_error)?;
+        state.is_loading = false;
+        state.disk.sync_directory().map_err(storage_error)
+    }
+
+    fn database_parts(&mut self) -> (Database<'_, S>, &mut DatabaseState) {
+        let parts = self.state.holm_database().zip(self.database.as_deref_mut());
+        parts.expect("the state is in a database")
+    }
+}
+
+const INTERRUPTED_LOAD: &str = "a crash interrupted the loading of a snapshot that is now corrupt";
+
+fn storage_error(error: io::Error) -> ReplicaError {
+    ReplicaError::Mismatch(format!("the storage failed ({error}); check the disk, then restart"))
+}
+
+fn encode_checkpoint(own: &OwnState) -> Result<Bytes, String> {
+    let mut compressor =
+        Compressor::new(vec![VERSION; HEADER_BYTES]).map_err(|it| it.to_string())?;
+    codec::write(own, &mut compressor)?;
+    let plain_length = compressor.written();
+    let mut bytes = compressor.finish().map_err(|error| error.to_string())?;
+    let lengths = [plain_length, (bytes.len() - HEADER_BYTES) as u64].map(u64::to_le_bytes);
+    bytes[1..HEADER_BYTES].copy_from_slice(lengths.as_flattened());
+    Ok(bytes.into())
+}
+
+/// Saves the view into the spool, and returns the compressed image followed by its plain length.
+fn spool_image(view: AnyView, spool: Spool<'_>) -> StateResult<Vec<Bytes>> {
+    let mut compressor = Compressor::new(spool)?;
+    view(ViewUse::Save(&mut compressor))?;
+    let length = compressor.written();
+    let mut spool = compressor.finish()?;
+    spool.write_all(&length.to_le_bytes())?;
+    Ok(spool.finish()?)
+}
+
+/// Splits a snapshot into Holm's compressed state and the rest, which is empty in a checkpoint.
+pub(super) fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut rest = bytes.strip_prefix(&[VERSION])?.get(8..)?;
+    let length = usize::try_from(rest.try_get_u64_le().ok()?).ok()?;
+    rest.split_at_checked(length)
+}
+
+/// Returns whether a snapshot is a checkpoint, which is small whatever the size of the database.
+pub(crate) fn is_checkpoint(snapshot: &[u8]) -> bool {
+    split(snapshot).is_some_and(|(_, image)| image.is_empty())
+}
+
+/// Reads an image, and fails if it ends early, so that a database never takes a part for the whole.
+struct ImageReader<R>(io::Take<R>);
+
+impl<R: Read> Read for ImageReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.0.read(buffer)? {
+            0 if !buffer.is_empty() && self.0.limit() > 0 => {
+                Err(io::Error::new(ErrorKind::InvalidData, "the snapshot ends early"))
+            }
+            count => Ok(count),
+        }
+    }
+}

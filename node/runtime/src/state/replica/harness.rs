@@ -1,0 +1,159 @@
+//! [`Harness`] drives a replica step by step, without Raft and without tasks. The simulator uses it
+//! to test an application's database and upgrades against the production code of a member.
+
+use super::database::{Home, split};
+use super::epoch_start::EpochStart;
+use super::frozen::EncodeFn;
+use super::{Replica, ReplicaError, idempotency_key};
+use crate::config::environment::Environment;
+use crate::state::durable::receipts::Owner;
+use crate::state::envelope::{Body, Dedup, Envelope};
+use crate::state::hash::StateHash;
+use crate::state::machine::{Position, StateMachine};
+use crate::state::reply::{Applied, ProposalOutput};
+use crate::state::{codec, compression, system};
+use bytes::Bytes;
+use holm_raft_core::{
+    Boot, EntryId, Incarnation, Index, LogTime, MemberId, NodeId, RequestNumber, SnapshotMeta, Term,
+};
+use holm_transport::Epoch;
+use holm_wal::Disk;
+use std::sync::Arc;
+
+/// The content of a log entry.
+#[derive(Clone, Debug)]
+pub enum Payload {
+    /// An encoded command, with an idempotency key or without one.
+    Command(Bytes, Option<u64>),
+    /// A clock entry.
+    AdvanceClock,
+    /// An entry that raises the cluster's version.
+    RaiseVersion(u32),
+}
+
+/// A snapshot's data, and the position of its last entry.
+pub type SnapshotAt = (Bytes, Position);
+
+/// A replica of the state machine `S`. Errors are the messages with which a member would stop.
+pub struct Harness<S: StateMachine>(Replica<S>);
+
+impl<S: StateMachine> Harness<S> {
+    /// Opens a replica as the member with this id and incarnation would. Also returns the index of
+    /// the last entry that the state contains.
+    pub fn open(
+        state: S,
+        (node, incarnation): (u64, u64),
+        disk: Arc<dyn Disk>,
+        snapshot: Option<&SnapshotAt>,
+    ) -> Result<(Self, Index), String> {
+        let shared = system::SharedState::new(Environment::in_memory().clock, "check", Epoch(1));
+        let mut harness = Self(Replica::new(state, Arc::new(shared)));
+        let owner = Owner::new("check", MemberId::new(NodeId(node), Incarnation(incarnation)));
+        let snapshot = snapshot.map(|(bytes, at)| (&bytes[..], at.index, log_time(*at)));
+        let stored = harness.strictly(|replica| replica.open(Home { owner, disk }, snapshot))?;
+        Ok((harness, stored.map_or(Index(0), |stored| stored.index)))
+    }
+
+    /// Returns the state machine.
+    pub const fn state(&self) -> &S {
+        &self.0.state
+    }
+
+    /// Returns whether the state is in a database.
+    pub const fn is_durable(&self) -> bool {
+        self.0.is_durable()
+    }
+
+    /// Applies an entry. Returns the encoded reply to a command, unless the database already
+    /// contained the command.
+    pub fn apply(
+        &mut self,
+        at: Position,
+        payload: &Payload,
+    ) -> Result<Option<Applied<Vec<u8>>>, String> {
+        let system = |command: system::Command| (Dedup::Idempotent, Body::System(command.encode()));
+        let (dedup, body) = match payload {
+            Payload::Command(command, key) => {
+                let key = key.map(|key| idempotency_key(key.to_string().into(), command, u64::MAX));
+                (key.map_or(Dedup::None, Dedup::Keyed), Body::Command(command.clone()))
+            }
+            Payload::AdvanceClock => system(system::Command::AdvanceClock),
+            Payload::RaiseVersion(version) => system(system::Command::RaiseVersion(*version)),
+        };
+        let envelope = Envelope { boot: Boot(1), number: RequestNumber(1), dedup, body };
+        match self.strictly(|replica| replica.apply(&envelope, at.index, log_time(at)))? {
+            Ok(ProposalOutput::Applied(Applied { reply, index })) => {
+                Ok(Some(Applied { reply: codec::encode(&reply, Vec::new())?, index }))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Ends a batch at the entry `last`.
+    pub fn end_batch(&mut self, last: Position) -> Result<(), String> {
+        self.strictly(|replica| {
+            replica.end_batch(EntryId::new(Term(1), last.index), log_time(last))
+        })
+    }
+
+    /// Takes a snapshot for compaction. `previous` is the index of the preceding snapshot.
+    pub fn checkpoint(&mut self, previous: Index) -> Result<Bytes, String> {
+        let bytes = encode(self.strictly(Replica::copy_for_compaction)?);
+        self.0.release_receipts(previous);
+        bytes
+    }
+
+    /// Takes a view of the whole state, and returns a function that encodes it as a snapshot.
+    pub fn export(&mut self) -> Box<dyn FnOnce() -> Result<Bytes, String>> {
+        let encoder = self.0.copy_whole();
+        Box::new(|| encode(encoder))
+    }
+
+    /// Installs a snapshot from another member.
+    pub fn install(&mut self, (bytes, at): &SnapshotAt) -> Result<(), String> {
+        self.strictly(|replica| replica.install(bytes, at.index, log_time(*at)))
+    }
+
+    /// Hashes the state between two batches.
+    pub fn hash(&mut self) -> Result<StateHash, String> {
+        self.0.hash_job()()
+    }
+
+    /// Runs a step, and also fails on left-over bytes that a member would only log.
+    fn strictly<T>(
+        &mut self,
+        step: impl FnOnce(&mut Replica<S>) -> Result<T, ReplicaError>,
+    ) -> Result<T, String> {
+        let result = step(&mut self.0);
+        self.0.leftover_error.take().map_or(result, Err).map_err(|error| error.to_string())
+    }
+}
+
+/// Returns the snapshot that a restore writes for a backup.
+pub fn restored_snapshot((backup, at): &SnapshotAt) -> Bytes {
+    let last = EntryId::new(Term(1), at.index);
+    let meta = SnapshotMeta { last, time: log_time(*at), ..SnapshotMeta::default() };
+    let mut bytes = Vec::new();
+    let start = EpochStart::new(Some((&meta, backup)), Vec::new());
+    start.write(&mut bytes).expect("a vector accepts all bytes");
+    bytes.into()
+}
+
+/// Returns a copy of a database's full snapshot whose image fails to read after `percent` of its
+/// bytes, so that loading it leaves the database as a crash would. `None` for other snapshots.
+pub fn interrupted_snapshot(snapshot: &[u8], percent: usize) -> Option<Bytes> {
+    let (_, rest) = split(snapshot)?;
+    let (image, length) = rest.split_last_chunk()?;
+    let plain = compression::decompress(image, u64::from_le_bytes(*length)).ok()?;
+    let part = plain.get(..plain.len() * percent / 100).filter(|part| !part.is_empty())?;
+    let head = &snapshot[..snapshot.len() - rest.len()];
+    Some([head, &compression::compress(part).ok()?, length].concat().into())
+}
+
+fn encode(encoder: EncodeFn) -> Result<Bytes, String> {
+    encoder(u64::MAX).map(|encoded| encoded.into_bytes()).map_err(|error| error.to_string())
+}
+
+fn log_time(at: Position) -> LogTime {
+    LogTime(crate::config::time::millis(at.time))
+}

@@ -1,0 +1,112 @@
+//! [`BackupFile`], a verified backup that stays on disk.
+
+use super::{BackupHeader, BackupVerifier, DIGEST_BYTES, PREFIX_BYTES};
+use crate::state::replica::epoch_start::EpochStart;
+use bytes::Bytes;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The size of one read, in bytes.
+const CHUNK_BYTES: usize = 256 << 10;
+/// The number of bytes at the start of the data that the snapshot of a restore repeats.
+const DATA_HEAD_BYTES: u64 = 9;
+
+/// An open, verified backup file of any size, for [`restore_from`](crate::restore_from).
+#[derive(Debug)]
+pub struct BackupFile {
+    header: BackupHeader,
+    file: Arc<Mutex<File>>,
+    data_offset: u64,
+    /// The CRC-32 of the verified file, which detects a change before the restore.
+    checksum: u32,
+}
+
+impl BackupFile {
+    /// Opens a backup, and reads it once to verify it. Any other file is refused after its first
+    /// bytes. This method blocks.
+    ///
+    /// # Errors
+    /// `InvalidData` with a [`BackupError`](super::BackupError) inside, or any I/O error.
+    pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
+        let invalid = |error| io::Error::new(ErrorKind::InvalidData, error);
+        let (mut file, mut verifier) = (File::open(path)?, BackupVerifier::new());
+        let checksum = read_all(&mut file, |_, chunk| verifier.update(chunk).map_err(invalid))?;
+        let data_offset = verifier.header_buffer.len().max(PREFIX_BYTES) as u64;
+        let header = verifier.finish().map_err(invalid)?;
+        Ok(Self { header, file: Arc::new(Mutex::new(file)), data_offset, checksum })
+    }
+
+    /// The header, which names the cluster and the log index of the backup.
+    #[must_use]
+    pub const fn header(&self) -> &BackupHeader {
+        &self.header
+    }
+
+    /// Describes the state of the backup, which is read again while the result is written.
+    pub(crate) fn epoch_start(&self) -> io::Result<EpochStart> {
+        let end = self.header.bytes() - DIGEST_BYTES as u64;
+        let start = end.min(self.data_offset + DATA_HEAD_BYTES);
+        let mut head = Vec::new();
+        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        file.seek(SeekFrom::Start(self.data_offset))?;
+        Read::take(&*file, start - self.data_offset).read_to_end(&mut head)?;
+        let (file, expected) = (Arc::clone(&self.file), self.checksum);
+        let write_rest = move |writer: &mut dyn Write| {
+            let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            file.rewind()?;
+            let checksum = read_all(&mut file, |offset, chunk| {
+                let [from, to] = [start, end].map(|bound| {
+                    usize::try_from(bound.saturating_sub(offset)).unwrap_or(usize::MAX)
+                });
+                writer.write_all(&chunk[from.min(chunk.len())..to.min(chunk.len())])
+            })?;
+            let changed = || io::Error::new(ErrorKind::InvalidData, "the backup file has changed");
+            (checksum == expected).then_some(()).ok_or_else(changed)
+        };
+        let base = EpochStart::new(Some((self.header.meta(), &Bytes::from(head))), Vec::new());
+        Ok(base.with_base_rest(end - start, Box::new(write_rest)))
+    }
+}
+
+/// Passes each chunk of the file to `consume` with its offset, and returns the file's CRC-32.
+fn read_all(
+    file: &mut File,
+    mut consume: impl FnMut(u64, &[u8]) -> io::Result<()>,
+) -> io::Result<u32> {
+    let (mut buffer, mut hasher, mut offset) = (vec![0; CHUNK_BYTES], crc32fast::Hasher::new(), 0);
+    loop {
+        let count = match file.read(&mut buffer) {
+            Ok(0) => return Ok(hasher.finalize()),
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            count => count?,
+        };
+        hasher.update(&buffer[..count]);
+        consume(offset, &buffer[..count])?;
+        offset += count as u64;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::backup::Backup;
+    use crate::storage::backup::tests::backup;
+
+    #[test]
+    fn file_restores_like_bytes_unless_changed() {
+        let (source, meta) = (backup().header.source, backup().header.meta);
+        let data: Vec<u8> = (0..=250).cycle().take(2 * CHUNK_BYTES + 5).collect();
+        let backup = Backup::new("harbour".into(), source, meta.clone(), &data);
+        let mut path = tempfile::NamedTempFile::new().unwrap();
+        path.write_all(backup.file()).unwrap();
+        let file = BackupFile::open(path.path()).unwrap();
+        let (start, mut streamed, mut expected) = (file.epoch_start().unwrap(), vec![], vec![]);
+        start.write(&mut streamed).unwrap();
+        EpochStart::new(Some((&meta, backup.data())), Vec::new()).write(&mut expected).unwrap();
+        assert!(streamed == expected && start.encoded_len() == expected.len() as u64);
+        path.seek(SeekFrom::Start(1_000)).and_then(|_| path.write_all(b"other")).unwrap();
+        assert_eq!(start.write(&mut streamed).unwrap_err().kind(), ErrorKind::InvalidData);
+    }
+}
