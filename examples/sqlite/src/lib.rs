@@ -1,0 +1,146 @@
+//! Replicated SQLite. README.md lists the SQL that is refused, and the SQL that makes members
+//! diverge because it is not deterministic, such as `datetime('now')`.
+use holm::{DurableStateMachine, StateHasher, StateResult};
+use rusqlite::hooks::{AuthAction::*, AuthContext, Authorization, Authorization::*};
+use rusqlite::{Connection, Error, ErrorCode::*, MAIN_DB, OpenFlags, params_from_iter, types};
+use std::{fs, io, path::Path};
+
+/// A parameter of a statement, or a column of a row.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct Value(#[serde(with = "ValueDef")] pub types::Value);
+
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(remote = "types::Value")]
+enum ValueDef {
+    Null,
+    Integer(i64),
+    Real(f64),
+    Text(String),
+    Blob(Vec<u8>),
+}
+
+/// The only connection that writes to the database.
+pub struct Sqlite(Connection);
+
+impl Sqlite {
+    /// Opens or creates `db.sqlite` in `directory`.
+    pub fn open(directory: &Path) -> StateResult<Self> {
+        _ = fs::remove_dir_all(directory.join("tmp")); // A crash may have left files behind.
+        let db = Connection::open(directory.join("db.sqlite"))?;
+        // With NORMAL, a power failure loses the newest commits. With OFF, it corrupts the file.
+        db.execute_batch(
+            "PRAGMA journal_mode = WAL; PRAGMA journal_size_limit = 67108864;
+             PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON;
+             CREATE TABLE IF NOT EXISTS holm_receipts (key INTEGER PRIMARY KEY, receipt BLOB)",
+        )?;
+        // Unlike the authorizer, overriding a function also covers a column's DEFAULT.
+        let names = "random randomblob current_date current_time current_timestamp changes \
+                     total_changes last_insert_rowid sqlite_version sqlite_source_id";
+        for name in names.split(' ') {
+            let error = move || Error::UserFunctionError(format!("{name} is not allowed").into());
+            db.create_scalar_function(name, -1, <_>::default(), move |_| Err::<i64, _>(error()))?;
+        }
+        Ok(Self(db))
+    }
+}
+
+impl DurableStateMachine for Sqlite {
+    type Command = (String, Vec<Value>); // One statement and its parameters.
+    type Reply = Result<Vec<Vec<Value>>, String>; // Its rows, or the reason for its rejection.
+    type View = Connection; // A read-only connection with an open transaction.
+
+    fn receipts(&mut self) -> StateResult<Vec<Vec<u8>>> {
+        let mut select = self.0.prepare("SELECT receipt FROM holm_receipts")?;
+        Ok(select.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)
+    }
+    fn begin(&mut self) -> StateResult<()> {
+        Ok(self.0.execute_batch("BEGIN IMMEDIATE")?)
+    }
+    fn apply(&mut self, (sql, params): Self::Command) -> StateResult<Self::Reply> {
+        self.0.execute_batch("SAVEPOINT sp")?;
+        let (result, undo) = (run(&mut self.0, &sql, &params), "ROLLBACK TO sp; RELEASE sp");
+        // These codes occur on all members alike. Others, such as a full disk, stop this member.
+        match result.as_ref().map_err(|error| error.sqlite_error_code().unwrap_or(Unknown)) {
+            Ok(_) => self.0.execute_batch("RELEASE sp")?,
+            Err(Unknown | ConstraintViolation | TypeMismatch | TooBig | ApiMisuse)
+            | Err(AuthorizationForStatementDenied) => self.0.execute_batch(undo)?,
+            Err(_) => return Err(result.unwrap_err().into()),
+        }
+        Ok(result.map_err(|error| error.to_string()))
+    }
+    fn commit(&mut self, key: u32, receipt: &[u8]) -> StateResult<()> {
+        self.0.execute("REPLACE INTO holm_receipts VALUES (?, ?)", (key, receipt))?;
+        Ok(self.0.execute_batch("COMMIT")?)
+    }
+    /// A write with FULL syncs the whole WAL. A checkpoint may sync nothing while a view is open.
+    fn sync(&mut self) -> StateResult<()> {
+        let sql = "PRAGMA synchronous = FULL; PRAGMA user_version = 0; PRAGMA synchronous = NORMAL";
+        Ok(self.0.execute_batch(sql)?)
+    }
+    fn view(&self) -> StateResult<Connection> {
+        let path = self.0.path().ok_or("the path is not UTF-8")?;
+        let view = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        view.execute_batch("BEGIN; SELECT 1 FROM holm_receipts")?; // The read fixes the snapshot.
+        Ok(view)
+    }
+    fn save(view: Connection, to: &mut dyn io::Write) -> StateResult<()> {
+        let mut file = temporary_file(&view)?;
+        view.backup(MAIN_DB, &file, None::<fn(_)>)?;
+        drop(view); // The WAL grows while a view is open.
+        Ok(io::copy(&mut file, to).map(drop)?)
+    }
+    /// Restores in one transaction, which open views do not see.
+    fn load(&mut self, from: &mut dyn io::Read) -> StateResult<()> {
+        let mut file = temporary_file(&self.0)?;
+        io::copy(from, &mut file)?;
+        Ok(self.0.restore(MAIN_DB, &file, None::<fn(_)>)?)
+    }
+    fn hash_state(view: Connection, hasher: &mut StateHasher) -> StateResult<()> {
+        hasher.declare_canonical(); // A table scan returns the rows in the order of their keys.
+        let schema = "SELECT sql, iif(type = 'table', format('\"%w\"', name), NULL)
+                      FROM sqlite_schema WHERE name != 'holm_receipts' ORDER BY type, name";
+        for object in view.prepare(schema)?.query_map([], |row| row.try_into())? {
+            let (definition, table): (Option<String>, Option<String>) = object?;
+            hasher.add(&definition)?;
+            let Some(table) = table else { continue };
+            let mut scan = view.prepare(&format!("SELECT * FROM {table} NOT INDEXED"))?;
+            let (columns, mut rows) = (scan.column_count(), scan.raw_query());
+            while let Some(row) = rows.next()? {
+                for it in (0..columns).map(|column| row.get_ref_unwrap(column)) {
+                    let value = (it.as_i64().ok(), it.as_f64().ok(), it.as_bytes().ok());
+                    hasher.add(&(it.data_type() as u8, value))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Runs a user's statement, and returns its rows. To query, pass a view as `db`.
+pub fn run(db: &mut Connection, sql: &str, params: &[Value]) -> Result<Vec<Vec<Value>>, Error> {
+    // The first three can make the whole batch fail, and the authorizer does not see them.
+    let refused = ["rollback", "deferred", "autoincrement", "holm_receipts", "dbstat"];
+    let mut words = sql.split(|it: char| !it.is_alphanumeric() && it != '_');
+    if let Some(word) = words.find(|word| refused.iter().any(|it| word.eq_ignore_ascii_case(it))) {
+        return Err(Error::UserFunctionError(format!("{word} is not allowed").into()));
+    }
+    db.authorizer(Some(|context: AuthContext| match context.action {
+        Pragma { pragma_name, .. } if pragma_name != "quick_check" => Deny, // ALTER TABLE needs it.
+        Transaction { .. } | Savepoint { .. } | Attach { .. } | Analyze { .. } => Deny,
+        CreateVtable { .. } => Deny,
+        Insert { .. } if context.database_name == Some("temp") => Deny,
+        _ => Allow,
+    }))?;
+    let rows = db.prepare(sql).and_then(|mut statement| {
+        let (columns, params) = (statement.column_count(), params.iter().map(|it| &it.0));
+        let read = |row: &rusqlite::Row| (0..columns).map(|at| row.get(at).map(Value)).collect();
+        statement.query_map(params_from_iter(params), read)?.collect()
+    });
+    db.authorizer(None::<fn(AuthContext) -> Authorization>).and(rows)
+}
+
+/// Creates a file next to the database, because the system's temporary directory may be in memory.
+fn temporary_file(db: &Connection) -> io::Result<tempfile::NamedTempFile> {
+    let directory = Path::new(db.path().unwrap_or_default()).with_file_name("tmp");
+    fs::create_dir_all(&directory).and_then(|()| tempfile::NamedTempFile::new_in(&directory))
+}

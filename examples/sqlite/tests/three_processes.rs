@@ -1,0 +1,173 @@
+//! Runs three processes through a crash under load, a wiped member, a backup with its restore, and
+//! an edited database.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+const COUNT: &str = ".query SELECT count(*), count(DISTINCT number) FROM events";
+
+fn sqlite(directory: &Path) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_sqlite"));
+    command.current_dir(directory);
+    command
+}
+
+/// Creates the members' directories in `directory/name`. The ports are below the ephemeral range,
+/// so that no outgoing connection can take the port of a member that is down.
+fn init(directory: &Path, name: &str) {
+    let first = 10_000 + std::process::id() % 20_000;
+    let addresses = (first..).map(|port| format!("127.0.0.1:{port}"));
+    let addresses = addresses.filter(|address| TcpListener::bind(address).is_ok()).take(3);
+    assert!(sqlite(directory).args(["init", name]).args(addresses).status().unwrap().success());
+}
+
+/// A member's process, which is killed with SIGKILL when this value is dropped.
+struct Member(Child, BufReader<ChildStdout>);
+
+impl Member {
+    fn start(directory: &Path, verb: &str, member: &str) -> Self {
+        let mut command = sqlite(directory);
+        command.args([verb, member]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        let output = BufReader::new(child.stdout.take().unwrap());
+        Self(child, output)
+    }
+
+    fn request(&mut self, line: &str) -> String {
+        writeln!(self.0.stdin.as_ref().unwrap(), "{line}").unwrap();
+        let mut response = String::new();
+        assert!(self.1.read_line(&mut response).unwrap() > 0, "the member exited at {line}");
+        response.trim_end().to_owned()
+    }
+
+    /// Repeats a request until `accept` returns true for the response, and returns that response.
+    fn retry_until(&mut self, line: &str, accept: impl Fn(&str) -> bool) -> String {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        loop {
+            let response = self.request(line);
+            if accept(&response) {
+                return response;
+            }
+            assert!(Instant::now() < deadline, "{line}: {response}");
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    fn retry(&mut self, line: &str) -> String {
+        self.retry_until(line, |response| !response.starts_with("error"))
+    }
+
+    /// Waits until all three members provide a hash, and returns their verdicts.
+    fn verdicts(&mut self) -> Vec<String> {
+        let is_complete = |it: &str| it.matches("hash: Some").count() == 3;
+        let response = self.retry_until(".verify", is_complete);
+        let verdicts = response.split("verdict: ").skip(1);
+        verdicts.map(|rest| rest.split(',').next().unwrap().to_owned()).collect()
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        // Killing fails if the process has already exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn insert(number: u64) -> String {
+    format!("@key{number} INSERT INTO events (number) VALUES ({number}) RETURNING id")
+}
+
+/// The response to [`COUNT`] if each of `rows` inserts was applied exactly once.
+fn counted(rows: u64) -> String {
+    format!("[[Value(Integer({rows})), Value(Integer({rows}))]]")
+}
+
+/// Kills and restarts `victim` while `writer` inserts rows, starting with the row number `next`.
+fn crash_under_load(writer: &mut Member, next: &AtomicU64, victim: impl FnOnce(&dyn Fn())) {
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            while !is_done.load(SeqCst) {
+                writer.retry(&insert(next.load(SeqCst)));
+                next.fetch_add(1, SeqCst);
+            }
+        });
+        victim(&|| {
+            let target = next.load(SeqCst) + 20;
+            while next.load(SeqCst) < target && !load.is_finished() {
+                thread::sleep(Duration::from_millis(1));
+            }
+        });
+        is_done.store(true, SeqCst);
+    });
+}
+
+#[test]
+fn cluster_survives_kill_wipe_and_restore() {
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = temporary.path();
+    let start = |cluster: &str, id| Member::start(directory, "run", &format!("{cluster}/node{id}"));
+    init(directory, "old");
+    let mut members = Vec::from([1, 2, 3].map(|id| start("old", id)));
+    members[0].retry("@schema CREATE TABLE events (id INTEGER PRIMARY KEY, number INTEGER)");
+    let first_reply = members[0].retry(&insert(0));
+    assert_eq!(first_reply, "[[Value(Integer(1))]]");
+
+    // Each member is killed once, so one of the kills hits the leader.
+    let next = AtomicU64::new(1);
+    for id in 1..=3 {
+        let (victim, mut restarted) = (members.remove(0), None);
+        crash_under_load(&mut members[0], &next, |wait_for_writes| {
+            wait_for_writes();
+            drop(victim);
+            wait_for_writes();
+            restarted = Some(start("old", id));
+            wait_for_writes();
+        });
+        members.extend(restarted);
+        assert_eq!(members[2].retry(&insert(0)), first_reply);
+        assert_eq!(members[2].retry(COUNT), counted(next.load(SeqCst)));
+    }
+    let rows = counted(next.load(SeqCst));
+
+    // A new storage refuses the old database.
+    members.pop();
+    fs::remove_dir_all(directory.join("old/node3/data")).unwrap();
+    let refused = sqlite(directory).args(["join", "old/node3"]).output().unwrap();
+    let error = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && error.contains("belongs to member 3 of"), "{error}");
+
+    // After the compaction, only a full snapshot can bring the wiped member up to date.
+    for name in ["db.sqlite", "db.sqlite-wal", "db.sqlite-shm"] {
+        _ = fs::remove_file(directory.join("old/node3").join(name));
+    }
+    for member in &mut members {
+        member.retry_until(".compact", |report| report.contains("complete: true"));
+    }
+    members.push(Member::start(directory, "join", "old/node3"));
+    members[0].retry(".readmit 3");
+    assert_eq!(members[2].retry(COUNT), rows);
+    assert_eq!(members[2].retry(&insert(0)), first_reply);
+    assert_eq!(members[0].verdicts(), ["Matches"; 3]);
+
+    members[1].request(".backup backup").parse::<u64>().expect("the backup's index");
+    members[1].retry("DELETE FROM events");
+    members.clear();
+    init(directory, "new");
+    let restore = ["restore", "backup", "new/node1", "new/node2", "new/node3"];
+    assert!(sqlite(directory).args(restore).status().unwrap().success());
+    let mut members = [1, 2, 3].map(|id| start("new", id));
+    for member in &mut members {
+        assert_eq!(member.retry(COUNT), rows);
+    }
+
+    let edited = rusqlite::Connection::open(directory.join("new/node2/db.sqlite")).unwrap();
+    assert_eq!(edited.execute("UPDATE events SET number = -1 WHERE id = 7", []), Ok(1));
+    assert_eq!(members[0].verdicts(), ["Matches", "Differs", "Matches"]);
+}
