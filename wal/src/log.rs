@@ -154,13 +154,12 @@ impl Wal {
         options: Options,
         identity: Identity,
     ) -> Result<Self, Error> {
-        let bytes = options.segment_bytes;
-        Self::create_with_first_segment(disk, options, identity, bytes)
+        Self::create_small(disk, options, identity, u64::MAX)
     }
 
-    /// Like [`create`](Self::create), but the first segment has a sixteenth of
-    /// [`segment_bytes`](Options::segment_bytes). Each further segment has twice the size of its
-    /// predecessor until that size is reached, so a short log takes little space.
+    /// Like [`create`](Self::create), but the first segment has only about `first_bytes`. Each
+    /// further segment has twice the size of its predecessor, up to
+    /// [`segment_bytes`](Options::segment_bytes), so a short log takes little space.
     ///
     /// # Errors
     /// As for [`create`](Self::create).
@@ -168,23 +167,15 @@ impl Wal {
         disk: Arc<dyn Disk>,
         options: Options,
         identity: Identity,
-    ) -> Result<Self, Error> {
-        let bytes = (options.segment_bytes / 16).next_multiple_of(Options::SEGMENT_BYTES_MIN);
-        Self::create_with_first_segment(disk, options, identity, bytes)
-    }
-
-    fn create_with_first_segment(
-        disk: Arc<dyn Disk>,
-        options: Options,
-        identity: Identity,
-        bytes: u64,
+        first_bytes: u64,
     ) -> Result<Self, Error> {
         options.check()?;
         if Self::exists(&*disk)? {
             return Err(Error::Exists);
         }
         Self::remove_unfinished(&*disk)?;
-        let file = create_segment_file(&*disk, Self::TEMP_SEGMENT_NAME, bytes)?;
+        let bytes = first_bytes.clamp(Options::SEGMENT_BYTES_MIN, options.segment_bytes);
+        let file = create_segment_file(&*disk, Self::TEMP_SEGMENT_NAME, bytes / 512 * 512)?;
         let state = Checkpoint::default();
         // The first segment starts at log position 0, in a zero-filled file.
         let header = Header { identity, sequence: 1, base: 0, trailer: Trailer::Zeroes };

@@ -494,9 +494,9 @@ mod tests {
     }
 
     fn small_log() -> (Arc<MemoryDisk>, Options, Wal) {
-        let (disk, options) = (Arc::new(MemoryDisk::new()), Options { segment_bytes: 16 << 10 });
-        let wal =
-            Wal::create_small(disk.clone(), options.clone(), Identity::default()).expect("created");
+        let (disk, options) = (Arc::new(MemoryDisk::new()), Options { segment_bytes: 1 << 20 });
+        let wal = Wal::create_small(disk.clone(), options.clone(), Identity::default(), 128 << 10)
+            .expect("created");
         (disk, options, wal)
     }
 
@@ -513,30 +513,31 @@ mod tests {
     #[test]
     fn small_segments_double_across_restarts() {
         let (disk, options, mut wal) = small_log();
-        assert_eq!(disk.used_bytes().expect("listed"), 3 << 10, "a segment and a spare file");
+        assert_eq!(disk.used_bytes().expect("listed"), 384 << 10, "a segment and a spare file");
         let mut sizes = Vec::new();
         for index in 1..=60 {
-            sizes = append_to(&mut wal, 600);
+            sizes = append_to(&mut wal, 40_000);
             if index % 7 == 0 {
                 drop(wal);
                 wal = Wal::open(disk.clone(), options.clone()).expect("intact").0;
             }
         }
-        assert_eq!(sizes, [1, 2, 4, 8, 16, 16]);
+        assert_eq!(sizes, [128, 256, 512, 1024, 1024]);
     }
 
     #[test]
     fn large_entry_skips_small_segments() {
         let (disk, options, mut wal) = small_log();
         let length = usize::try_from(options.entry_bytes_max()).expect("small");
-        let entries = [entry(Term(1), 1, length)];
+        append_to(&mut wal, 10);
+        let entries = [entry(Term(1), 2, length)];
         assert!(!wal.has_capacity_for(&Batch { entries: &entries, ..Batch::default() }));
-        assert_eq!(append_to(&mut wal, length), [1, 16]);
-        assert_eq!(append_to(&mut wal, 10), [1, 16, 16]);
-        assert_eq!(disk.used_bytes().expect("listed"), 49 << 10, "the small spare file is gone");
+        assert_eq!(append_to(&mut wal, length), [128, 1024]);
+        assert_eq!(append_to(&mut wal, 10), [128, 1024, 1024]);
+        assert_eq!(disk.used_bytes().expect("listed"), 3_200 << 10, "the small spare file is gone");
         drop(wal);
         let (wal, _) = Wal::open(disk, options).expect("intact");
-        assert_eq!(wal.entry(Index(1)).expect("held").data.len(), length);
+        assert_eq!(wal.entry(Index(2)).expect("held").data.len(), length);
     }
 
     #[test]

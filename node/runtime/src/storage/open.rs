@@ -14,6 +14,7 @@ use crate::state::durable::receipts::Owner;
 use crate::state::replica::database::Home;
 use crate::state::replica::{Replica, ReplicaError};
 use crate::state::system;
+use crate::storage::FIRST_SEGMENT_BYTES;
 use crate::storage::links::configured_peers;
 use corruption::{Diagnosis, describe_loss, is_corruption};
 use holm_raft_core as raft;
@@ -188,7 +189,7 @@ fn create_storage(
         if env.disk.lasts() == Durability::AsLongAsTheProcess { incarnation.0 = config.node });
     let member = MemberId::new(NodeId(config.node), incarnation);
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
-    let mut wal = Wal::create_small(Arc::clone(&env.disk), options, identity)?;
+    let mut wal = Wal::create_small(Arc::clone(&env.disk), options, identity, FIRST_SEGMENT_BYTES)?;
     if config.verify_log == VerifyLog::Tail {
         // Write an index for each full segment, so that a later start need not read the segment.
         wal.keep_footers();

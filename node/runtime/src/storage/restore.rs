@@ -13,7 +13,7 @@ use crate::config::environment::Environment;
 use crate::state::replica::epoch_start::EpochStart;
 use crate::storage::backup::{Backup, BackupFile, BackupHeader};
 use crate::storage::index_jump::first_index_of_epoch;
-use crate::storage::{append_and_sync, save_epoch_start};
+use crate::storage::{FIRST_SEGMENT_BYTES, append_and_sync, save_epoch_start};
 use holm_raft_core::{
     Configuration, EntryId, HardState, Incarnation, MemberId, NodeId, SnapshotMeta,
 };
@@ -218,7 +218,7 @@ async fn restore_member(
     save_epoch_start(&disk, &snapshots, meta.clone(), start).await?;
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
     let options = Options { segment_bytes: config.segment_bytes };
-    let mut wal = Wal::create_small(Arc::clone(&disk), options, identity)?;
+    let mut wal = Wal::create_small(Arc::clone(&disk), options, identity, FIRST_SEGMENT_BYTES)?;
     let batch = Batch {
         hard_state: Some(HardState { term: meta.last.term, vote: None }),
         compact: Some(meta.log_start()),
