@@ -32,9 +32,9 @@ mod requests;
 mod rollbacks;
 mod rpc;
 mod snapshots;
+mod state_version;
 mod status;
 mod trace;
-mod version_check;
 
 pub use crate::cluster::control::CallError;
 pub(crate) use removal_check::non_member_identity;
@@ -66,11 +66,11 @@ use requests::PendingRequests;
 use rollbacks::RollbackDetector;
 use rpc::{Rpc, RpcCaller, respond_to_call};
 use snapshots::SnapshotManager;
+use state_version::StateVersion;
 use status::{LocalStatus, StatusPublisher};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 use trace::Tracer;
-use version_check::VersionCheck;
 
 /// The maximum number of peer messages and client requests that one iteration of the event loop
 /// handles.
@@ -103,7 +103,7 @@ struct Driver {
     removal_check: RemovalCheck,
     status: StatusPublisher,
     tracer: Tracer,
-    version_check: VersionCheck,
+    state_version: StateVersion,
     /// The number of undecodable control messages. A warning is logged whenever it has doubled.
     undecodable_total: u64,
 }
@@ -156,7 +156,7 @@ impl Driver {
             removal_check: RemovalCheck::default(),
             status,
             tracer: Tracer::default(),
-            version_check: VersionCheck::default(),
+            state_version: StateVersion::default(),
             undecodable_total: 0,
         }
     }
@@ -284,7 +284,7 @@ impl Driver {
             Input::Inbound(Inbound::Note { from, note }) => self.on_control_message(from, note),
             Input::Inbound(Inbound::Up { peer }) => {
                 tracing::debug!(node = self.cx.config.node, %peer, "connected");
-                VersionCheck::on_connect(&self.cx, peer.node);
+                StateVersion::on_connect(&self.cx, peer.node);
                 self.access.send_confirmed_configuration(&self.cx, peer.node);
                 self.rollbacks.on_reconnect(&self.cx, &mut self.rpc, peer);
                 Ok(())
@@ -324,7 +324,7 @@ impl Driver {
         if self.snapshots.needs_entry(&self.applier) {
             self.clock_entries.request();
         }
-        self.version_check.announce_upgrade(&self.cx);
+        self.state_version.announce_upgrade(&self.cx);
         // On the leader, propose housekeeping entries, such as a timestamp that lets keys expire.
         self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
         // If this member is bootstrapping a new cluster, continue with that.
@@ -587,7 +587,7 @@ impl Driver {
             }
             // Only a member that repairs its log during startup handles repair offers.
             Ok(ControlMessage::RepairOffer(_)) => {}
-            Ok(ControlMessage::Version(version)) => VersionCheck::check(version, &self.applier)?,
+            Ok(ControlMessage::Version(version)) => StateVersion::check(version, &self.applier)?,
             Ok(ControlMessage::Call(number, call)) => self.on_call(call_id(number), call),
             Ok(ControlMessage::Response(number, response)) => {
                 self.rpc.on_call_response(&self.cx, call_id(number), response)

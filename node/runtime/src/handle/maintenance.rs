@@ -113,13 +113,15 @@ impl<S: StateMachine> Node<S> {
     ) -> impl Future<Output = Vec<MemberResponse<T>>> + use<S, T> {
         let start = |to: &u64| {
             let (node, to) = (self.clone(), *to);
-            tokio::task::spawn(async move { node.call_member(to, request, timeout).await })
+            AbortOnDrop(tokio::task::spawn(
+                async move { node.call_member(to, request, timeout).await },
+            ))
         };
         let calls: Vec<_> = to.iter().map(start).collect();
         async {
             let mut responses = Vec::new();
-            for call in calls {
-                responses.push(call.await.unwrap_or(Err(RpcError::Unknown)));
+            for mut call in calls {
+                responses.push((&mut call.0).await.unwrap_or(Err(RpcError::Unknown)));
             }
             responses
         }
@@ -152,6 +154,15 @@ impl<S: StateMachine> Node<S> {
             () = respond => {}
             () = cancellation.wait() => {}
         }
+    }
+}
+
+/// Ends a call with its caller, so that the call's handle does not keep the member running.
+struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }
 

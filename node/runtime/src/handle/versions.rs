@@ -29,7 +29,10 @@ pub(super) struct VersionSupport {
 /// The cause of an attempt to raise the version.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    Automatic,
+    /// The leader's periodic attempt, which nobody waits for.
+    Background,
+    /// A command needs the version.
+    Command,
     Manual,
 }
 
@@ -69,7 +72,7 @@ impl<S: StateMachine> Node<S> {
             return Ok(());
         }
         let node = self.with_request_timeout(deadline.remaining());
-        let raise = Box::pin(async move { node.raise(needed, u32::MAX, Cause::Automatic).await });
+        let raise = Box::pin(async move { node.raise(needed, u32::MAX, Cause::Command).await });
         match deadline.run(raise).await {
             // The caller's command has not been proposed in any case.
             None | Some(Err(Error::Unknown { .. })) => Err(deadline.unavailable()),
@@ -90,7 +93,7 @@ impl<S: StateMachine> Node<S> {
         // Leave time to name a member that does not respond.
         let responses = self.call_members(&ids, Request::Version, self.request_timeout() / 2).await;
         let others = others.iter().zip(responses).filter_map(|(member, response)| match response {
-            Err(_) if member.standing == MemberRole::Learner => None,
+            Err(_) if member.standing == MemberRole::Learner && cause != Cause::Background => None,
             response => Some((member.node, response.ok().flatten().unwrap_or_default())),
         });
         let allowed = |(node, support): (u64, VersionSupport)| {
@@ -128,7 +131,7 @@ pub(super) fn spawn_version_raiser<S: StateMachine>(node: &Node<S>) {
             }
             if status.leader == Some(node.id()) {
                 // The next iteration retries.
-                let _ = node.raise(version + 1, u32::MAX, Cause::Automatic).await;
+                let _ = node.raise(version + 1, u32::MAX, Cause::Background).await;
             }
         }
     });

@@ -12,11 +12,11 @@ use holm_raft_core::NodeId;
 
 /// Tells the peers the cluster's version. At version 0, nothing is sent.
 #[derive(Default)]
-pub(super) struct VersionCheck {
+pub(super) struct StateVersion {
     announced: u32,
 }
 
-impl VersionCheck {
+impl StateVersion {
     pub(super) fn on_connect(cx: &Context, peer: NodeId) {
         let version = cx.system.version();
         if version > 0 {
