@@ -21,6 +21,7 @@ mod snapshot;
 mod status;
 mod token;
 mod usage;
+mod verify;
 
 use super::client::Endpoint;
 use super::member_thread::ThreadLayout;
@@ -118,6 +119,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         }
         Command::Backup(args) => block_on(backup::backup(&args)),
         Command::Snapshot(args) => block_on(snapshot::run(args)),
+        Command::Verify(args) => block_on(verify::run(args)),
         Command::Restore(args) => block_on(backup::restore(&args)),
         Command::Recover(args) => block_on(recover::run(&args)),
         Command::Join(args) => block_on(join::run(&args)),
@@ -224,6 +226,9 @@ enum Command {
     /// Compact the members' logs now, to free disk space
     #[command(after_help = snapshot::EXAMPLES)]
     Snapshot(snapshot::SnapshotArgs),
+    /// Check that all members have the same state
+    #[command(after_help = verify::EXAMPLES)]
+    Verify(verify::VerifyArgs),
     /// Create a new cluster from a backup
     #[command(after_help = backup::RESTORE_EXAMPLES)]
     Restore(backup::RestoreArgs),

@@ -114,6 +114,7 @@ fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
         ("/v1/bundles/pieces", post(bundles::import).layer(DefaultBodyLimit::max(CHUNK_BYTES_MAX))),
         ("/v1/backup", get(snapshots::backup)),
         ("/v1/snapshot", post(snapshots::take)),
+        ("/v1/verify", post(snapshots::verify)),
         ("/v1/rendezvous/{key}", get(rendezvous::locate)),
         (
             "/v1/claims/{key}",

@@ -247,6 +247,7 @@ const FAILURES: [(&str, i32); 69] = [
     ("status --cluster", 1),
     ("token new --name a --role read --out DIR/there", 1),
     ("transfer", 1),
+    ("verify --timeout 50ms", 1),
 ];
 
 #[test]

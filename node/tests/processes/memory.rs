@@ -102,6 +102,8 @@ async fn full_store_survives_under_memory_cap() {
     assert_eq!(put(&cluster, 1, 0, &value).await, 200, "an overwrite does not grow the store");
     let (code, message) = run(&cluster, &["snapshot"]);
     assert!(code == Some(1) && message.contains("member 3: failed: "), "{message}");
+    let (code, message) = run(&cluster, &["verify"]);
+    assert!(code == Some(1) && message.contains("member 3: unavailable: "), "{message}");
     cluster.restart(3).unwrap();
     let full = usage(&cluster, 1).await;
     assert_eq!(usage(&cluster, 3).await.bytes, full.bytes);
@@ -125,6 +127,8 @@ async fn full_store_survives_under_memory_cap() {
     }
     let (code, message) = run(&cluster, &["snapshot"]);
     assert_eq!((code, message.matches("disk usage").count()), (Some(0), 3), "{message}");
+    let (code, message) = run(&cluster, &["verify"]);
+    assert_eq!((code, message.matches(": matches (hash ").count()), (Some(0), 3), "{message}");
     for id in 1..=3 {
         let files = cluster.files_of(id).unwrap();
         let bytes: u64 = files.iter().map(|(_, bytes)| bytes).sum();

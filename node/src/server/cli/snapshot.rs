@@ -8,10 +8,11 @@ use axum::http::Method;
 use bytesize::ByteSize;
 use clap::Args;
 use holm_runtime::handle::SnapshotReport;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The longest wait for a first response. Only the snapshots deserve the long `--timeout`.
+/// The longest wait for a first response. Only the work itself deserves the long `--timeout`.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const EXAMPLES: &str = "\
@@ -52,16 +53,8 @@ struct MemberResult {
 
 /// Runs `holm snapshot`. Fails unless every member has compacted completely.
 pub(super) async fn run(mut args: SnapshotArgs) -> Result<(), Failure> {
-    let timeout = args.client_args.timeout;
-    args.client_args.timeout = timeout.min(CONTACT_TIMEOUT);
-    send_request(&args.client_args, &ClientRequest::get("/health/live")).await?;
-    args.client_args.timeout = timeout;
     let query = args.node.map(|node| format!("?node={node}")).unwrap_or_default();
-    let request = ClientRequest {
-        method: Method::POST,
-        ..ClientRequest::get(format!("/v1/snapshot{query}"))
-    };
-    let results: Results = fetch_json(&args.client_args, &request).await?;
+    let results: Results = post_slow(&mut args.client_args, format!("/v1/snapshot{query}")).await?;
     print_output(args.output, &results, || results.members.iter().map(describe).collect())?;
     let is_incomplete =
         |member: &&MemberResult| member.snapshot.as_ref().is_none_or(|report| !report.complete);
@@ -73,6 +66,19 @@ pub(super) async fn run(mut args: SnapshotArgs) -> Result<(), Failure> {
             Err(format!("{problem}; check `holm status`, and try again").into())
         }
     }
+}
+
+/// Sends a request whose response may take minutes, but fails quickly if no member responds at all.
+pub(super) async fn post_slow<T: DeserializeOwned>(
+    client_args: &mut ClientArgs,
+    path: String,
+) -> Result<T, Failure> {
+    let timeout = client_args.timeout;
+    client_args.timeout = timeout.min(CONTACT_TIMEOUT);
+    send_request(client_args, &ClientRequest::get("/health/live")).await?;
+    client_args.timeout = timeout;
+    fetch_json(client_args, &ClientRequest { method: Method::POST, ..ClientRequest::get(path) })
+        .await
 }
 
 /// Returns one line about a member's result.

@@ -1,4 +1,5 @@
-//! The handlers of `/v1/snapshot`, which compacts the members' logs, and of `/v1/backup`.
+//! The handlers that work on the whole state: `/v1/snapshot`, which compacts the members' logs,
+//! `/v1/verify` and `/v1/backup`.
 
 use super::input::{self, BodyInput, Query};
 use super::{App, conditions};
@@ -8,6 +9,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use holm_runtime::Error;
 use holm_runtime::handle::{BackupStream, NodeInternals};
 use hyper::body::{Frame, SizeHint};
 use serde_json::json;
@@ -61,6 +63,25 @@ pub(super) async fn take(
         Err(error) => json!({ "node": id, "error": error }),
     });
     Ok(json_response(StatusCode::OK, &json!({ "members": members.collect::<Vec<_>>() })))
+}
+
+/// Handles `POST /v1/verify`: compares the members' states at one log index.
+pub(super) async fn verify(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let timeout = Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
+    conditions::reject_conditional_headers(&headers)?;
+    input::require_empty_body(body)?;
+    let node = app.node_with_timeout(timeout.map(|it| it.min(app.node.request_timeout())));
+    let verification = node.verify().await.map_err(|error| match error {
+        // The log entry of a verification changes nothing, so its outcome does not matter.
+        Error::Unknown { waited } => Problem::from_read_error(&Error::Unavailable { waited }),
+        error => Problem::from_read_error(&error),
+    })?;
+    Ok(json_response(StatusCode::OK, &json!(verification)))
 }
 
 /// Handles `GET /v1/backup`: returns the whole replicated state as a backup file.

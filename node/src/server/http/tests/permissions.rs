@@ -124,6 +124,7 @@ const DECISIONS: &[(&str, &str)] = &[
     ("POST /v1/bundles/pieces", "ac"),
     ("GET /v1/backup", "a"),
     ("POST /v1/snapshot", "a"),
+    ("POST /v1/verify", "a"),
     ("GET /v1/members", "rwaRWF"),
     ("POST /v1/members", "a"),
     ("POST /v1/members/invite", "a"),
