@@ -18,6 +18,8 @@ mod configurations;
 #[cfg(madsim)]
 pub mod couriers;
 #[cfg(madsim)]
+mod database;
+#[cfg(madsim)]
 mod divergence;
 #[cfg(madsim)]
 mod findings;
@@ -81,8 +83,13 @@ pub(crate) const EXPECTED: &[&str] = &[
     "commands asked for again of a backup",
     "commands in sessions",
     "commands of deposed leaders refused",
+    "commands of later versions",
     "commands of leaders' jobs",
+    "commands refused for their version",
     "connection attempts that nobody answered",
+    "crashes while loading a database",
+    "databases loaded",
+    "databases synced",
     "disks that were lost",
     "effects in a claim's name",
     "effects of late owners refused",
@@ -125,6 +132,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "snapshots taken",
     "starts on a disk that was damaged",
     "starts with own settings",
+    "states verified",
     "tickets consumed",
     "tickets made",
     "tickets presented again",

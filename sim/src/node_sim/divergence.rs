@@ -28,12 +28,15 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Runs the divergence scenario: reverts the disks of all members but the first to older copies,
 /// and checks that the first member detects the lost entries. The other checkers are suspended
 /// meanwhile, because the loss violates their invariants. Skipped unless the cluster has at least
-/// three members, all with disks.
+/// three members, all with disks and without databases.
 pub(super) async fn check(members: &[Member]) {
     let configuration = configurations::latest_committed();
     let members: Vec<_> =
         members.iter().filter(|member| configuration.member(member.node).is_some()).collect();
-    if members.len() < 3 || members.iter().any(|member| member.is_in_memory()) {
+    if super::database::is_enabled()
+        || members.len() < 3
+        || members.iter().any(|member| member.is_in_memory())
+    {
         return;
     }
     with_findings(|findings| findings.is_suspended = true);

@@ -1,6 +1,7 @@
 //! A member of the simulated cluster. [`Member`] represents its machine, whose disk and clock
 //! outlive the successive processes that run on it.
 
+use super::database::{self, Files};
 use super::findings::count_event;
 use super::host::{Host, HostState};
 use super::network::Net;
@@ -50,6 +51,7 @@ pub(super) struct MemberState {
     pub(super) host: Arc<HostState<Node<Register>>>,
     /// Whether the member's log is on disk or in memory.
     pub(super) storage: StorageKind,
+    database: Files,
     /// The invitation with which the machine must join before its node starts.
     pub(super) invitation: Mutex<Option<Invitation>>,
     /// The topology that the machine received when it joined, or that an operator wrote later.
@@ -75,6 +77,7 @@ impl Member {
     /// Creates the machines of all members, with a seeded cluster secret and a key pair each.
     /// Starts a node on each founding member (a member of the initial configuration).
     pub(super) fn create_all(plan: &Arc<Plan>, net: &Net) -> Vec<Self> {
+        database::choose_for_run(&plan.settings);
         let mut random = Random::new(plan.settings.seed, 6);
         let mut fill = |bytes: &mut [u8]| {
             for part in bytes.chunks_mut(8) {
@@ -109,6 +112,7 @@ impl Member {
             } else {
                 StorageKind::Disk
             },
+            database: Files::with_faults(settings.seed ^ node),
             invitation: Mutex::default(),
             joined_topology: Mutex::default(),
             new_key_pair: Mutex::default(),
@@ -178,6 +182,7 @@ impl Member {
     /// and the votes and acknowledgements that it has sent, after it has lost its log. The member
     /// will join instead of bootstrapping.
     fn reset_identity(&self) {
+        self.state.database.wipe();
         self.state.is_founder.store(false, Ordering::Relaxed);
         self.state.is_leaving.store(false, Ordering::Relaxed);
         self.state.incarnation.store(0, Ordering::Relaxed);
@@ -365,7 +370,12 @@ impl MemberState {
                 config.topology.clone_from(topology);
             }
             vary_settings(&mut config, &shared.plan.settings, || env.entropy.draw());
-            Node::open_with(config, env.clone(), Register::default())
+            if self.storage == StorageKind::Memory {
+                self.database.wipe();
+            }
+            let is_automatic = Random::new(shared.plan.settings.seed, 42).one_in(3);
+            let builder = Node::builder(config).upgrade_automatically(is_automatic);
+            builder.environment(env.clone()).open(self.database.open())
         };
         if !self.is_founder.load(Ordering::Relaxed) {
             return open(Start::Join).await;

@@ -4,6 +4,7 @@
 //! A machine with an invitation first joins the cluster with its one-time ticket, retrying until it
 //! is admitted or the ticket is withdrawn.
 
+use super::database::CRASH_IN_LOAD;
 use super::findings::{count_event, now, report_violation, trace_note};
 use super::member::MemberState;
 use super::trace::record_down;
@@ -94,6 +95,7 @@ impl MemberState {
             Stop::Disk(reason) if reason.contains("has lost data that it acknowledged") => {
                 report_violation(DURABLE, format!("member {}: {reason}", self.node));
             }
+            Stop::Disk(reason) if reason.contains(CRASH_IN_LOAD) => {}
             // `is_suspect`: a fault has corrupted the disk, and that fault's task handles the
             // restart.
             Stop::Disk(_) if is_set(&self.is_suspect) => {
@@ -117,7 +119,7 @@ impl MemberState {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         let is_disk_full = matches!(error, OpenError::Log(holm_wal::Error::Full { .. }));
         let is_expected = is_set(&self.has_disk_errors) || is_set(&self.is_suspect) || is_disk_full;
-        if !is_expected {
+        if !is_expected && !error.to_string().contains(CRASH_IN_LOAD) {
             report_violation(NAME, format!("member {} can't be started: {error}", self.node));
         }
         tracing::info!(node = self.node, %error, "not opened");

@@ -3,6 +3,7 @@
 //! replicas after the same number of commands, so a divergence is detected at the first differing
 //! command.
 
+use super::database::Connection;
 use super::findings::report_violation;
 use crate::checkers::linearizable::OperationKind;
 use holm::{Position, StateMachine, Table};
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 /// A map of integer registers that checks state machine safety, exactly-once execution, fencing and
 /// expiry as it applies commands.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Register {
     values: BTreeMap<u64, u64>,
     applied: u64,
@@ -24,6 +25,11 @@ pub(super) struct Register {
     /// mirrors this table.
     latest: Table<u64, Latest>,
     now: Duration,
+    /// The latest version that `on_upgrade` has reported.
+    #[serde(with = "holm::Since::<1>")]
+    version: u32,
+    #[serde(skip)]
+    pub(super) connection: Option<Connection>,
 }
 
 /// A client's latest command: its sequence number, and the log time at which it was applied.
@@ -49,6 +55,8 @@ pub(super) enum Change {
     Add(u64),
     /// A write under the claim or the leadership with this fencing token.
     Fenced(u64),
+    /// A write that needs this version of the state.
+    Versioned(u32),
 }
 
 impl Change {
@@ -57,12 +65,14 @@ impl Change {
         match self {
             Self::Put(value) | Self::Fenced(value) => OperationKind::Put(value),
             Self::Add(value) => OperationKind::Add(value),
+            Self::Versioned(version) => OperationKind::Put(version as u64),
         }
     }
 }
 
 /// The checker's name (Raft paper, §5.4.3 and figure 3).
 const NAME: &str = "state machine safety";
+const VERSIONS: &str = "versions rise once and in order";
 
 std::thread_local! {
     /// The hash that the first replica computed after each number of commands.
@@ -113,6 +123,8 @@ impl StateMachine for Register {
     type Reply = u64;
     type Snapshot = Self;
 
+    const STATE_VERSION: u32 = 3;
+
     /// Applies a write and updates the hash that replicas compare. Returns the register's previous
     /// value, or the new sum for an addition. Reports a violation if the command was already
     /// applied or if its fencing token is outdated.
@@ -136,6 +148,13 @@ impl StateMachine for Register {
                 (0, token)
             }
             Change::Fenced(token) => (std::mem::replace(value, token), token),
+            Change::Versioned(needed) => {
+                if needed > self.version {
+                    let message = format!("version {} applies a command of {needed}", self.version);
+                    report_violation(VERSIONS, message);
+                }
+                (std::mem::replace(value, needed.into()), needed.into())
+            }
             Change::Add(increment) => {
                 *value = value.wrapping_add(increment);
                 (*value, increment)
@@ -148,6 +167,7 @@ impl StateMachine for Register {
         for part in [command.client, command.number, command.register, operand, revision] {
             self.mix(part);
         }
+        self.mix(self.version.into());
         self.applied += 1;
         self.check_hash();
         reply
@@ -156,7 +176,22 @@ impl StateMachine for Register {
     /// Blocks only when keys are due to expire, like the server's store, so that both inline and
     /// blocking apply are simulated.
     fn may_block(&self, position: Position) -> bool {
-        self.due().is_some_and(|due| due <= position.time)
+        self.connection.is_some() || self.due().is_some_and(|due| due <= position.time)
+    }
+
+    fn required_version(command: &Command) -> u32 {
+        if let Change::Versioned(version) = command.change { version } else { 0 }
+    }
+
+    fn on_upgrade(&mut self, version: u32) {
+        let previous = std::mem::replace(&mut self.version, version);
+        if version != previous + 1 {
+            report_violation(VERSIONS, format!("version {previous} is upgraded to {version}"));
+        }
+    }
+
+    fn holm_database(&mut self) -> Option<holm::Database<'_, Self>> {
+        self.connection.is_some().then(|| holm::Database::new(self))
     }
 
     fn snapshot(&self) -> Self {

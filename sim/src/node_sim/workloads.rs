@@ -1,5 +1,5 @@
 //! The workloads for Holm's built-in services: tickets, claims, session tokens, backups,
-//! snapshots, leaders' jobs and watches. This module dispatches client requests to them, and runs
+//! snapshots, leaders' jobs, upgrades and watches. This module dispatches client requests to them, and runs
 //! their final checks.
 
 pub(super) mod backups;
@@ -8,6 +8,7 @@ mod leaders;
 pub(super) mod snapshots;
 pub(super) mod tickets;
 pub(super) mod tokens;
+mod upgrades;
 pub(super) mod watches;
 
 use super::action::Action;
@@ -28,9 +29,11 @@ pub(super) async fn dispatch(client: &NodeClient, number: u64, action: &Action) 
         }
         Action::Browse { at, .. } => client.update_session(at).await,
         Action::LogOut { at, .. } => client.log_out(at).await,
-        Action::RotateKeys { at, .. } => client.rotate_keys(at).await,
+        Action::RotateKeys { at, .. } => {
+            _ = tokio::join!(client.rotate_keys(at), client.use_new_version(number, at))
+        }
         Action::BackUp { at, .. } => {
-            _ = tokio::join!(client.back_up(at), client.request_snapshot(at))
+            _ = tokio::join!(client.back_up(at), client.request_snapshot(at), client.verify(at))
         }
         _ => return false,
     }

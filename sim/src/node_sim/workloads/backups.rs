@@ -10,6 +10,7 @@
 //!   the wall clock is far off. Each backup is restored twice to check this.
 
 use crate::node_sim::clients::{NodeClient, Observations};
+use crate::node_sim::database::Files;
 use crate::node_sim::findings::{count_event, has_violation, now, report_violation};
 use crate::node_sim::register::{Command, Register};
 use holm::backup::Backup;
@@ -158,7 +159,7 @@ async fn restore_and_read(
     env: Environment,
 ) -> Result<(Node<Register>, ReadResult<Register>), Box<dyn std::error::Error>> {
     holm::backup::restore(backup, "simulated", &[(single_member_config(), env.clone())]).await?;
-    let node = Node::open_with(single_member_config(), env, Register::default()).await?;
+    let node = Node::open_with(single_member_config(), env, Files::default().open()).await?;
     let seen = node.read_with(ReadOptions::default(), Register::clone).await?;
     Ok((node, seen))
 }

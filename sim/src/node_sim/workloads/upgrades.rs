@@ -1,0 +1,74 @@
+//! The workloads for versions of the state, and for `Node::verify`.
+//!
+//! Invariants:
+//! - Each version is reached once and in order, at the same command on all members, and no command
+//!   is applied before the version that it needs. (`Register` checks both.)
+//! - A verification never reports a difference, whatever faults occur meanwhile.
+
+use super::claims::count_outcome;
+use crate::node_sim::clients::{NodeClient, check_error};
+use crate::node_sim::findings::{count_event, report_violation};
+use crate::node_sim::register::{Change, Command, Register};
+use holm::status::Verdict;
+use holm::{Error, Node, StateMachine};
+use std::time::Duration;
+
+/// The register to which only this workload writes.
+const REGISTER: u64 = 998;
+/// Keeps these commands apart from those of their client and of leaders' jobs.
+const CLIENT_OFFSET: u64 = 200_000;
+/// The longest wait for a verification, which has no timeout of its own while a member hashes.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl NodeClient {
+    /// Proposes a command that needs some version, and raises the version if the command is
+    /// refused. `number` is the request's position in the client's schedule.
+    pub(in crate::node_sim) async fn use_new_version(&self, number: u64, member_id: u64) {
+        let member = self.member(member_id);
+        let Some(node) = member.running() else { return };
+        // Joining the task fails if the machine was stopped in the meantime.
+        let _ = member.host.spawn(use_version(node, self.id() + CLIENT_OFFSET, number)).await;
+    }
+
+    /// Compares the members' states.
+    pub(in crate::node_sim) async fn verify(&self, member_id: u64) {
+        let (member, client) = (self.member(member_id), self.id());
+        let Some(node) = member.running() else { return };
+        let verify = async move {
+            match tokio::time::timeout(VERIFY_TIMEOUT, node.verify()).await {
+                Ok(Ok(verification)) if verification.all_match() => count_event("states verified"),
+                Ok(Ok(verification)) => {
+                    let is_alarm = |it| matches!(it, Verdict::Differs | Verdict::NotComparable);
+                    if let Some(other) = verification.members.iter().find(|it| is_alarm(it.verdict))
+                    {
+                        let (other, index) = (other.node, verification.index);
+                        let message = format!("member {other} does not match at index {index}");
+                        report_violation("verified states are equal", message);
+                    }
+                }
+                Ok(Err(error)) => check_error(client, node.id(), &error),
+                Err(_) => {}
+            }
+        };
+        let _ = member.host.spawn(verify).await;
+    }
+}
+
+async fn use_version(node: Node<Register>, client: u64, number: u64) {
+    let version = u32::try_from(number).unwrap_or(0) % Register::STATE_VERSION + 1;
+    let change = Change::Versioned(version);
+    let command = Command { client, number, register: REGISTER, change, padding: Vec::new() };
+    let is_unknown = |error: &Error| matches!(error, Error::Unknown { .. } | Error::Stopped { .. });
+    let result = match count_outcome(node.propose(command), is_unknown).await {
+        Ok(_) => return count_event("commands of later versions"),
+        Err(Error::NotUpgraded { .. }) => {
+            count_event("commands refused for their version");
+            node.raise_version(version).await
+        }
+        Err(error) => Err(error),
+    };
+    match result {
+        Ok(()) | Err(Error::NotUpgraded { .. }) => {}
+        Err(error) => check_error(client, node.id(), &error),
+    }
+}
