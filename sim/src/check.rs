@@ -3,9 +3,9 @@
 //! [`check`] runs a [`Workload`] in the core simulator, once for each seed of a [`Sweep`], and
 //! returns [`Checked`] or [`Failed`].
 
-mod adapter;
+pub(crate) mod adapter;
 mod script;
-mod workload;
+pub(crate) mod workload;
 
 use crate::checkers::Violation;
 use crate::core_sim::text::TextError;
@@ -214,7 +214,7 @@ fn check_repeatable<M: StateMachine>(
 #[derive(Clone, Debug)]
 pub struct Sweep {
     pub(crate) seeds: Range<u64>,
-    jobs: usize,
+    pub(crate) jobs: usize,
     pub(crate) overrides: Overrides,
     #[cfg(madsim)]
     pub(crate) topology: Option<Topology>,

@@ -7,8 +7,9 @@
 //! # Testing your own code
 //!
 //! [`check()`] runs your [`holm::StateMachine`] on a simulated cluster under faults, and verifies
-//! that it is deterministic, survives snapshots and keeps your invariants. It needs no special
-//! build. `check_node` runs a whole service, including its own tasks, and requires `--cfg madsim`.
+//! that it is deterministic, survives snapshots and keeps your invariants. [`check_durable`]
+//! crashes and reopens a database, and [`check_upgrade`] runs two builds together. These need no
+//! special build. `check_node` runs a whole service, including its own tasks, and requires `--cfg madsim`.
 //!
 //! # The two simulators
 //!
@@ -34,6 +35,7 @@ mod coverage;
 pub mod node_sim;
 mod outcome;
 mod renamed;
+mod restarts;
 mod schedule;
 pub mod trace;
 #[cfg(feature = "cli")]
@@ -48,5 +50,6 @@ pub use node_sim::{FailedService, Machine, Machines, ServiceError, check_node};
 pub use outcome::{Outcome, Tracing};
 #[doc(hidden)]
 pub use renamed::root::*;
+pub use restarts::{Build, FailedRestarts, Restarted, check_durable, check_upgrade};
 pub use schedule::shrink::{Schedule, Shrunk};
 pub use schedule::{Class, Mode, TextError};

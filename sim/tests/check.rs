@@ -1,6 +1,9 @@
 //! Tests `holm_sim::check`: a correct state machine passes, and each kind of mistake in `apply`,
 //! `snapshot` and `restore` is detected and reported.
 
+#[cfg(not(madsim))]
+mod restarts;
+
 use holm::topology::Topology;
 use holm::{Position, StateMachine};
 use holm_sim::core_sim::action::Action;

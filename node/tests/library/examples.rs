@@ -3,6 +3,9 @@
 #[allow(dead_code, reason = "the test does not call `main`")]
 #[path = "../../examples/air_gap.rs"]
 mod air_gap;
+#[allow(dead_code, reason = "the test does not call `main`")]
+#[path = "../../examples/groups.rs"]
+mod groups;
 #[cfg(feature = "server")]
 #[allow(dead_code, reason = "the test does not call `main`")]
 #[path = "../../examples/rendezvous.rs"]
@@ -17,6 +20,11 @@ use holm::courier::Outcome::Answered;
 #[tokio::test]
 async fn duplicated_order_takes_effect_once() {
     assert_eq!(air_gap::run().await.unwrap(), (Some(7), [Answered(true), Answered(false)]));
+}
+
+#[tokio::test]
+async fn groups_share_one_port_but_no_state() {
+    assert_eq!(groups::run().await.unwrap(), [10, 20, 30, 40]);
 }
 
 #[cfg(feature = "server")]

@@ -4,9 +4,12 @@
 
 mod addresses;
 mod applying;
+mod bank;
+mod calls;
 mod claims;
 mod clients;
 mod configuration;
+mod databases;
 mod disaster_recovery;
 mod disk_faults;
 mod disk_rollback;
@@ -27,9 +30,11 @@ mod session_cookie;
 #[cfg(feature = "server")]
 mod session_layer;
 mod sessions;
+mod shop;
 mod stopping;
 mod storage;
 mod support;
 mod tickets;
 mod undecodable;
+mod upgrades;
 mod watch;

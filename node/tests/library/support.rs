@@ -1,11 +1,16 @@
 //! Clusters, a state machine and a clock that the tests in this binary share.
 
+use holm::config::{Listen, Security, Storage};
 use holm::env::{Clock, Environment};
+use holm::members::Change;
 use holm::store::Store;
+use holm::topology::Topology;
 use holm::{Config, Node, StateMachine, Stop};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Opens a new cluster of three members on loopback, and lets `adjust` change each configuration.
@@ -18,6 +23,59 @@ pub(crate) async fn open<S: StateMachine + Default>(adjust: impl Fn(&mut Config)
         nodes.push(Node::open(config, S::default()).await.expect("opened"));
     }
     nodes
+}
+
+/// A cluster on loopback whose members keep their storage in a temporary directory.
+pub(crate) struct Site {
+    directory: tempfile::TempDir,
+    /// The configurations whose listeners are still bound, by member id.
+    unused: Mutex<BTreeMap<u64, Config>>,
+    topology: Topology,
+}
+
+impl Site {
+    pub(crate) async fn new(members: u64) -> Self {
+        let configs = Config::local_cluster(members).await.expect("free ports");
+        let topology = configs[0].topology.clone();
+        let unused = Mutex::new((1..).zip(configs).collect());
+        Self { directory: tempfile::tempdir().expect("a directory"), unused, topology }
+    }
+
+    /// Returns the path of a member's file or directory.
+    pub(crate) fn path(&self, node: u64, name: &str) -> PathBuf {
+        self.directory.path().join(format!("{name}-{node}"))
+    }
+
+    /// Returns the configuration for a start of the member, whose storage is named `log`.
+    pub(crate) fn config(&self, node: u64) -> Config {
+        let address = self.topology.member(node).and_then(|member| member.address.clone());
+        let bound = self.unused.lock().unwrap().remove(&node).and_then(|config| config.listen);
+        Config {
+            listen: bound.or(address.map(Listen::Address)),
+            storage: Storage::Disk(self.path(node, "log")),
+            request_timeout: Duration::from_secs(60),
+            segment_bytes: 8 << 20,
+            ..Config::new("local", node, self.topology.clone(), Security::Insecure)
+        }
+    }
+}
+
+/// Waits until `node` is connected to the rest of a cluster of `members`.
+pub(crate) async fn await_links<S: StateMachine>(node: &Node<S>, members: usize) {
+    let is_connected = |status: &holm::status::Status| {
+        status.members.iter().filter(|member| member.reached != "not connected").count() == members
+    };
+    node.status().wait_for(is_connected).await.unwrap();
+}
+
+/// Readmits the member `node`, which has started with empty storage, once it is connected.
+pub(crate) async fn readmit<S: StateMachine>(through: &Node<S>, node: u64) {
+    let readmit = async {
+        while through.change_members(Change::Readmit { node }, None).await.is_err() {
+            through.status().changed().await.expect("the member is running");
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), readmit).await.expect("readmitted");
 }
 
 /// Waits until one of three members stops by itself. A poison entry may not stop all members,

@@ -234,7 +234,7 @@ fn client_violation(client: u64, message: &str) -> Violation {
     Violation { checker: "client", says: format!("client {client}: {message}") }
 }
 
-fn encode<T: Serialize>(value: &T, description: &str) -> Result<Bytes, Violation> {
+pub(crate) fn encode<T: Serialize>(value: &T, description: &str) -> Result<Bytes, Violation> {
     postcard::to_stdvec(value).map(Bytes::from).map_err(|error| Violation {
         checker: "encoding",
         says: format!(
@@ -243,7 +243,7 @@ fn encode<T: Serialize>(value: &T, description: &str) -> Result<Bytes, Violation
     })
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8], description: &str) -> Result<T, Violation> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], description: &str) -> Result<T, Violation> {
     postcard::from_bytes(bytes).map_err(|error| Violation {
         checker: "encoding",
         says: format!(
@@ -254,7 +254,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], description: &str) -> Result<T, Vio
 }
 
 /// Decodes a value and formats it like `Debug`, truncated to 200 characters.
-fn describe<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> String {
+pub(crate) fn describe<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> String {
     let Ok(value) = postcard::from_bytes::<T>(bytes) else {
         return format!("{} bytes that can't be decoded", bytes.len());
     };

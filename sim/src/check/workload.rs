@@ -11,9 +11,9 @@ use std::sync::Arc;
 /// Create a workload with [`new`](Self::new) for random commands, or with
 /// [`of_clients`](Self::of_clients) for stateful clients that validate their replies.
 pub struct Workload<M: StateMachine> {
-    pub(super) clients: Box<ClientFactory<M>>,
-    pub(super) invariant: Box<Invariant<M>>,
-    pub(super) model: Option<Box<ModelFactory<M>>>,
+    pub(crate) clients: Box<ClientFactory<M>>,
+    pub(crate) invariant: Box<Invariant<M>>,
+    pub(crate) model: Option<Box<ModelFactory<M>>>,
 }
 
 /// Creates a client from its number.
@@ -21,7 +21,7 @@ type ClientFactory<M> = dyn Fn(u64) -> Box<dyn Client<M>> + Send + Sync;
 type Invariant<M> = dyn Fn(&M) -> Result<(), String> + Send + Sync;
 /// Creates a fresh reference model for each run.
 type ModelFactory<M> = dyn Fn() -> Box<Model<M>> + Send + Sync;
-pub(super) type Model<M> =
+pub(crate) type Model<M> =
     dyn FnMut(<M as StateMachine>::Command, Position) -> <M as StateMachine>::Reply + Send;
 
 /// A simulated client of a state machine.

@@ -18,6 +18,7 @@ use holm_raft_core::{
 };
 use holm_transport::Epoch;
 use holm_wal::Disk;
+use std::any::Any;
 use std::sync::Arc;
 
 /// The content of a log entry.
@@ -54,19 +55,51 @@ impl<S: StateMachine> Harness<S> {
         Ok((harness, stored.map_or(Index(0), |stored| stored.index)))
     }
 
-    /// Returns the state machine.
-    pub const fn state(&self) -> &S {
-        &self.0.state
+    /// Runs a step, and also fails on left-over bytes that a member would only log.
+    fn strictly<T>(
+        &mut self,
+        step: impl FnOnce(&mut Replica<S>) -> Result<T, ReplicaError>,
+    ) -> Result<T, String> {
+        let result = step(&mut self.0);
+        self.0.leftover_error.take().map_or(result, Err).map_err(|error| error.to_string())
     }
+}
 
-    /// Returns whether the state is in a database.
-    pub const fn is_durable(&self) -> bool {
-        self.0.is_durable()
-    }
+/// The steps of a [`Harness`], with the type of its state machine erased.
+pub trait AnyHarness {
+    /// Returns the state machine.
+    fn state(&self) -> &dyn Any;
 
     /// Applies an entry. Returns the encoded reply to a command, unless the database already
     /// contained the command.
-    pub fn apply(
+    fn apply(
+        &mut self,
+        at: Position,
+        payload: &Payload,
+    ) -> Result<Option<Applied<Vec<u8>>>, String>;
+
+    /// Ends a batch at the entry `last`.
+    fn end_batch(&mut self, last: Position) -> Result<(), String>;
+
+    /// Takes a snapshot for compaction. `previous` is the index of the preceding snapshot.
+    fn checkpoint(&mut self, previous: Index) -> Result<Bytes, String>;
+
+    /// Takes a view of the whole state, and returns a function that encodes it as a snapshot.
+    fn export(&mut self) -> Box<dyn FnOnce() -> Result<Bytes, String>>;
+
+    /// Installs a snapshot from another member.
+    fn install(&mut self, snapshot: &SnapshotAt) -> Result<(), String>;
+
+    /// Hashes the state between two batches.
+    fn hash(&mut self) -> Result<StateHash, String>;
+}
+
+impl<S: StateMachine> AnyHarness for Harness<S> {
+    fn state(&self) -> &dyn Any {
+        &self.0.state
+    }
+
+    fn apply(
         &mut self,
         at: Position,
         payload: &Payload,
@@ -89,43 +122,29 @@ impl<S: StateMachine> Harness<S> {
         }
     }
 
-    /// Ends a batch at the entry `last`.
-    pub fn end_batch(&mut self, last: Position) -> Result<(), String> {
+    fn end_batch(&mut self, last: Position) -> Result<(), String> {
         self.strictly(|replica| {
             replica.end_batch(EntryId::new(Term(1), last.index), log_time(last))
         })
     }
 
-    /// Takes a snapshot for compaction. `previous` is the index of the preceding snapshot.
-    pub fn checkpoint(&mut self, previous: Index) -> Result<Bytes, String> {
+    fn checkpoint(&mut self, previous: Index) -> Result<Bytes, String> {
         let bytes = encode(self.strictly(Replica::copy_for_compaction)?);
         self.0.release_receipts(previous);
         bytes
     }
 
-    /// Takes a view of the whole state, and returns a function that encodes it as a snapshot.
-    pub fn export(&mut self) -> Box<dyn FnOnce() -> Result<Bytes, String>> {
+    fn export(&mut self) -> Box<dyn FnOnce() -> Result<Bytes, String>> {
         let encoder = self.0.copy_whole();
         Box::new(|| encode(encoder))
     }
 
-    /// Installs a snapshot from another member.
-    pub fn install(&mut self, (bytes, at): &SnapshotAt) -> Result<(), String> {
+    fn install(&mut self, (bytes, at): &SnapshotAt) -> Result<(), String> {
         self.strictly(|replica| replica.install(bytes, at.index, log_time(*at)))
     }
 
-    /// Hashes the state between two batches.
-    pub fn hash(&mut self) -> Result<StateHash, String> {
+    fn hash(&mut self) -> Result<StateHash, String> {
         self.0.hash_job()()
-    }
-
-    /// Runs a step, and also fails on left-over bytes that a member would only log.
-    fn strictly<T>(
-        &mut self,
-        step: impl FnOnce(&mut Replica<S>) -> Result<T, ReplicaError>,
-    ) -> Result<T, String> {
-        let result = step(&mut self.0);
-        self.0.leftover_error.take().map_or(result, Err).map_err(|error| error.to_string())
     }
 }
 

@@ -1,0 +1,197 @@
+//! Tests of versions of the state: rolling upgrades, builds that are too old, and left-over bytes.
+
+use crate::shop::{new, old};
+use crate::support::{Counter, Site, await_links};
+use holm::env::Environment;
+use holm::join::{JoinError, join_as};
+use holm::members::Change;
+use holm::{Config, Error, Node, OpenError, StateMachine, Stop};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::marker::PhantomData;
+use std::time::Duration;
+
+const TOO_OLD: &str = "the cluster's state has version 1, but this build supports only version 0";
+
+async fn open<S: StateMachine + Default>(site: &Site, node: u64) -> Node<S> {
+    Node::open_or_form(site.config(node), S::default()).await.unwrap()
+}
+
+#[tokio::test]
+async fn version_rises_after_last_member_upgrades() {
+    let site = Site::new(3).await;
+    let (first, second) = (open::<new::Shop>(&site, 1).await, open::<new::Shop>(&site, 2).await);
+    let third = open::<old::Shop>(&site, 3).await;
+    for item in (0..20).chain([7]) {
+        third.propose(old::Command::Restock(item)).await.unwrap();
+    }
+    await_links(&first, 3).await;
+    let refused = first.client().propose(new::Command::CountDeliveries(7)).await.unwrap_err();
+    assert!(
+        matches!(refused, Error::NotUpgraded { needed: 1, version: 0, node: 3, .. }),
+        "{refused}"
+    );
+    assert!(first.verify().await.unwrap().all_match(), "hash maps in two builds");
+
+    // Only the third member restarts from a snapshot, which lacks the new field.
+    third.snapshot().await.unwrap();
+    third.shutdown().await;
+    let third = open::<new::Shop>(&site, 3).await;
+    while second.version().await.unwrap() == 0 {
+        second.status().changed().await.unwrap();
+    }
+    first.propose(new::Command::Restock(7)).await.unwrap();
+    for node in [&first, &second, &third] {
+        assert_eq!(node.propose(new::Command::CountDeliveries(7)).await.unwrap().reply, 1);
+    }
+
+    third.shutdown().await;
+    let stop = open::<old::Shop>(&site, 3).await.stopped().await;
+    assert!(matches!(&stop, Stop::Refused(why) if why.contains(TOO_OLD)), "{stop}");
+    first.snapshot().await.unwrap();
+    first.shutdown().await;
+    let error = Node::open(site.config(1), old::Shop::default()).await.err().unwrap();
+    assert!(matches!(&error, OpenError::State(why) if why.contains(TOO_OLD)), "{error}");
+}
+
+#[tokio::test]
+async fn manual_upgrade_waits_for_raise_version() {
+    let site = Site::new(2).await;
+    let first = open::<new::Shop>(&site, 1).await;
+    let second = Node::builder(site.config(2)).form_if_new(true).upgrade_automatically(false);
+    let second: Node<new::Shop> = second.open(new::Shop::default()).await.unwrap();
+    let refused = first.propose(new::Command::CountDeliveries(7)).await.unwrap_err();
+    assert!(matches!(refused, Error::NotUpgraded { node: 2, .. }), "{refused}");
+    let refused = first.raise_version(2).await.unwrap_err();
+    assert!(matches!(refused, Error::NotUpgraded { needed: 2, .. }), "{refused}");
+    first.raise_version(1).await.unwrap();
+    assert_eq!(second.propose(new::Command::CountDeliveries(7)).await.unwrap().reply, 0);
+}
+
+#[tokio::test]
+async fn old_build_cannot_join() {
+    let site = Site::new(1).await;
+    let first = open::<new::Shop>(&site, 1).await;
+    first.propose(new::Command::CountDeliveries(7)).await.unwrap();
+    let ticket = first.invite(Some(2), Duration::from_secs(600)).await.unwrap();
+    let addresses = [site.config(1).topology.members[0].address.clone().unwrap()];
+    let mut config = Config::local_cluster(2).await.unwrap().remove(1);
+    (config.start, config.storage) = (holm::config::Start::Join, site.config(2).storage);
+    config.topology.members.remove(0);
+    let env = Environment::in_directory(&site.path(2, "log")).unwrap();
+    let timeout = Duration::from_secs(60);
+    let error = join_as::<old::Shop>(&mut config, &env, &ticket, &addresses, timeout).await;
+    assert!(
+        matches!(&error, Err(JoinError::Refused { why }) if why.contains(TOO_OLD)),
+        "{error:?}"
+    );
+
+    // A caller that does not state its version is admitted, but stops before it has any entry.
+    holm::join::join(&mut config, &env, &ticket, &addresses, timeout).await.unwrap();
+    let second = Node::open_with(config, env, old::Shop::default()).await.unwrap();
+    assert!(second.stopped().await.to_string().contains(TOO_OLD));
+    assert_eq!(second.status_now().last, 0);
+    first.change_members(Change::Remove { node: 2 }, None).await.unwrap();
+}
+
+/// Counts its commands, which are of the type `C`. The state ends with a value of the type `E`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Tally<C, E, const VERSION: u32>(u64, E, PhantomData<C>);
+
+impl<C, E, const VERSION: u32> StateMachine for Tally<C, E, VERSION>
+where
+    C: Clone + Default + Serialize + DeserializeOwned + Send + 'static,
+    E: Clone + Serialize + DeserializeOwned + Send + 'static,
+{
+    type Command = C;
+    type Reply = ();
+    type Snapshot = Self;
+
+    const STATE_VERSION: u32 = VERSION;
+
+    fn required_version(_: &C) -> u32 {
+        VERSION
+    }
+
+    fn replace_undecodable(encoded: &[u8]) -> Option<C> {
+        encoded.starts_with(&[99]).then(C::default)
+    }
+
+    fn apply(&mut self, _: C) {
+        self.0 += 1;
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+}
+
+/// Applies two commands with a snapshot between them, and reads the state with
+/// a build that decodes less.
+async fn read_with_fewer_fields<E, const VERSION: u32>(last: (u8, u8)) -> Result<u64, String>
+where
+    E: Clone + Default + Serialize + DeserializeOwned + Send + 'static,
+{
+    let site = Site::new(1).await;
+    let node = open::<Tally<(u8, u8), E, VERSION>>(&site, 1).await;
+    node.propose((0, 0)).await.unwrap();
+    node.snapshot().await.unwrap();
+    node.propose(last).await.unwrap();
+    node.shutdown().await;
+    let node = Node::open(site.config(1), Tally::<u8, (), VERSION>::default()).await;
+    let node = node.map_err(|error| error.to_string())?;
+    match node.read(|tally| tally.0).await {
+        Ok(count) => Ok(count),
+        Err(_) => Err(node.stopped().await.to_string()),
+    }
+}
+
+#[tokio::test]
+async fn leftover_bytes_stop_only_versioned_state() {
+    assert_eq!(read_with_fewer_fields::<u8, 0>((1, 2)).await, Ok(2));
+    let error = read_with_fewer_fields::<u8, 1>((1, 2)).await.unwrap_err();
+    assert!(error.contains("snapshot can't be decoded (1 bytes are left over"), "{error}");
+    let error = read_with_fewer_fields::<(), 1>((1, 2)).await.unwrap_err();
+    assert!(error.contains("the command at index") && error.contains("left over"), "{error}");
+    assert_eq!(read_with_fewer_fields::<(), 1>((99, 2)).await, Ok(2), "the command is replaced");
+}
+
+/// A counter that differs from `Counter` only in its behaviour.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Doubling(i64);
+
+impl StateMachine for Doubling {
+    type Command = i64;
+    type Reply = i64;
+    type Snapshot = Self;
+
+    fn apply(&mut self, add: i64) -> i64 {
+        self.0 += 2 * add;
+        self.0
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+}
+
+#[tokio::test]
+async fn verify_names_member_that_applies_differently() {
+    let site = Site::new(3).await;
+    let (first, _second) = (open::<Counter>(&site, 1).await, open::<Counter>(&site, 2).await);
+    let _third = open::<Doubling>(&site, 3).await;
+    await_links(&first, 3).await;
+    assert!(first.verify().await.unwrap().all_match());
+    let index = first.propose(5).await.unwrap().index;
+    let verification = first.verify().await.unwrap();
+    assert!(verification.index > index.0);
+    assert_eq!(verification.differing(), [3]);
+}

@@ -1,0 +1,143 @@
+//! [`Build`], one version of an application, and the traits that erase its type so that two builds
+//! fit into one cluster.
+
+use crate::check::adapter::{decode, describe, encode};
+use crate::check::workload::{Client, Model, Workload};
+use crate::checkers::{Check, Violation};
+use crate::core_sim::random::Random;
+use bytes::Bytes;
+use holm::env::Disk;
+use holm::harness::{AnyHarness, Harness, SnapshotAt};
+use holm::{Index, Position, StateMachine, StateResult};
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+/// One build of an application for [`check_upgrade`](crate::check_upgrade): how it opens its state,
+/// and the commands that it proposes.
+pub struct Build<M: StateMachine> {
+    open: Box<Open<M>>,
+    workload: Workload<M>,
+}
+
+type Open<M> = dyn Fn(&Path) -> StateResult<M> + Send + Sync;
+
+impl<M: StateMachine> Build<M> {
+    /// Describes a build whose state is in memory. `initial` returns the initial state.
+    pub fn in_memory(
+        initial: impl Fn() -> M + Send + Sync + 'static,
+        workload: Workload<M>,
+    ) -> Self {
+        Self::on_disk(move |_| Ok(initial()), workload)
+    }
+
+    /// Describes a build whose state is on disk. `open` opens or creates the database in a member's
+    /// directory.
+    pub fn on_disk(
+        open: impl Fn(&Path) -> StateResult<M> + Send + Sync + 'static,
+        workload: Workload<M>,
+    ) -> Self {
+        Self { open: Box::new(open), workload }
+    }
+}
+
+/// Where a member starts from.
+pub(super) struct Start<'a> {
+    pub(super) directory: &'a Path,
+    /// The member's id and incarnation.
+    pub(super) identity: (u64, u64),
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) snapshot: Option<&'a SnapshotAt>,
+}
+
+pub(super) trait AnyBuild: Sync {
+    fn version(&self) -> u32;
+    /// Opens a replica, and returns the last index that its database contains.
+    fn open(&self, start: Start<'_>) -> Result<(Box<dyn AnyHarness>, Index), String>;
+    fn check_invariant(&self, state: &dyn Any) -> Check;
+    fn clients(&self) -> Box<dyn AnyClients + '_>;
+}
+
+/// The clients and the model of one build in one run.
+pub(super) trait AnyClients {
+    /// Returns the client's next command, and the version that the command needs.
+    fn next(&mut self, client: u64, random: &mut Random) -> Result<(Bytes, u32), Violation>;
+    /// Lets the client check its reply, and a later state.
+    fn check(&mut self, client: u64, exchange: (&[u8], &[u8]), state: &dyn Any) -> Check;
+    /// Returns the model's reply, if there is a model.
+    fn model_reply(&mut self, command: &[u8], at: Position) -> Result<Option<Bytes>, Violation>;
+    fn has_model(&self) -> bool;
+    fn describe_command(&self, command: &[u8]) -> String;
+    fn describe_reply(&self, reply: &[u8]) -> String;
+}
+
+impl<M: StateMachine> AnyBuild for Build<M> {
+    fn version(&self) -> u32 {
+        M::STATE_VERSION
+    }
+
+    fn open(&self, start: Start<'_>) -> Result<(Box<dyn AnyHarness>, Index), String> {
+        let state = (self.open)(start.directory);
+        let state = state.map_err(|error| format!("the database can't be opened: {error}"))?;
+        let (harness, stored) = Harness::open(state, start.identity, start.disk, start.snapshot)?;
+        Ok((Box::new(harness), stored))
+    }
+
+    fn check_invariant(&self, state: &dyn Any) -> Check {
+        let result = (self.workload.invariant)(downcast(state));
+        result.map_err(|says| Violation { checker: "invariant", says })
+    }
+
+    fn clients(&self) -> Box<dyn AnyClients + '_> {
+        let model = self.workload.model.as_ref().map(|model| model());
+        Box::new(Clients { workload: &self.workload, clients: BTreeMap::new(), model })
+    }
+}
+
+fn downcast<M: StateMachine>(state: &dyn Any) -> &M {
+    state.downcast_ref().expect("the member runs this build")
+}
+
+struct Clients<'a, M: StateMachine> {
+    workload: &'a Workload<M>,
+    clients: BTreeMap<u64, Box<dyn Client<M>>>,
+    model: Option<Box<Model<M>>>,
+}
+
+impl<M: StateMachine> Clients<'_, M> {
+    fn client(&mut self, number: u64) -> &mut dyn Client<M> {
+        &mut **self.clients.entry(number).or_insert_with(|| (self.workload.clients)(number))
+    }
+}
+
+impl<M: StateMachine> AnyClients for Clients<'_, M> {
+    fn next(&mut self, client: u64, random: &mut Random) -> Result<(Bytes, u32), Violation> {
+        let command = self.client(client).next(random);
+        Ok((encode(&command, "a command")?, M::required_version(&command)))
+    }
+
+    fn check(&mut self, number: u64, (command, reply): (&[u8], &[u8]), state: &dyn Any) -> Check {
+        let (command, reply) = (decode(command, "a command")?, decode(reply, "a reply")?);
+        let client = self.client(number);
+        let result = client.replied(command, reply).and_then(|()| client.sees(downcast(state)));
+        result.map_err(|it| Violation { checker: "client", says: format!("client {number}: {it}") })
+    }
+
+    fn model_reply(&mut self, command: &[u8], at: Position) -> Result<Option<Bytes>, Violation> {
+        let Some(model) = &mut self.model else { return Ok(None) };
+        encode(&model(decode(command, "a command")?, at), "the model's reply").map(Some)
+    }
+
+    fn has_model(&self) -> bool {
+        self.model.is_some()
+    }
+
+    fn describe_command(&self, command: &[u8]) -> String {
+        describe::<M::Command>(command)
+    }
+
+    fn describe_reply(&self, reply: &[u8]) -> String {
+        describe::<M::Reply>(reply)
+    }
+}

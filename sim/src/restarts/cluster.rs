@@ -1,0 +1,445 @@
+//! The cluster of one run: its log, its members, the steps that act on them, and the checks.
+
+use super::Restarted;
+use super::build::{AnyBuild, AnyClients, Start};
+use super::directory::{Contents, Directory};
+use crate::checkers::{Check, Violation, ensure};
+use crate::core_sim::random::Random;
+use holm::harness::{AnyHarness, Payload, SnapshotAt, interrupted_snapshot, restored_snapshot};
+use holm::{Applied, Index, Position, StateHash};
+use holm_wal::MemoryDisk;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const CLIENTS: u64 = 3;
+const BATCH_ENTRIES_MAX: u64 = 4;
+/// The distance by which a restore moves the log's index.
+const RESTORE_JUMP: u64 = 1_000;
+
+/// One step of a run. Its choices come from its own seed, so removing other steps keeps them.
+#[derive(Clone, Copy)]
+pub(super) struct Step {
+    pub(super) kind: StepKind,
+    pub(super) seed: u64,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum StepKind {
+    Propose,
+    Retry,
+    PassTime,
+    Checkpoint,
+    Restart,
+    Kill,
+    PowerCut,
+    Transfer,
+    Restore,
+    SwitchBuild,
+    RaiseVersion,
+    UpgradeAll,
+    Compare,
+}
+
+impl StepKind {
+    /// The kinds that are drawn at random, each as often as it is listed.
+    #[rustfmt::skip]
+    pub(super) const RANDOM: &[Self] = &[
+        Self::Propose, Self::Propose, Self::Propose, Self::Propose, Self::Propose, Self::Propose,
+        Self::Retry, Self::Retry, Self::PassTime, Self::Checkpoint, Self::Checkpoint,
+        Self::Kill, Self::Kill, Self::PowerCut, Self::PowerCut, Self::Transfer, Self::Transfer,
+        Self::Restore, Self::SwitchBuild, Self::SwitchBuild, Self::RaiseVersion, Self::Compare,
+        Self::Restart,
+    ];
+}
+
+struct Member {
+    id: u64,
+    incarnation: u64,
+    build: usize,
+    /// `None` only during a restart. Dropped before the directory.
+    replica: Option<Box<dyn AnyHarness>>,
+    directory: Directory,
+    /// The directory after the latest `sync`.
+    synced: Contents,
+    disk: Arc<MemoryDisk>,
+    snapshot: Option<SnapshotAt>,
+    applied: Position,
+}
+
+impl Member {
+    fn replica(&mut self) -> &mut dyn AnyHarness {
+        self.replica.as_deref_mut().expect("the member is running")
+    }
+
+    /// Runs a step of the replica. An error is one with which a real member would stop.
+    fn run<T>(
+        &mut self,
+        step: impl FnOnce(&mut dyn AnyHarness) -> Result<T, String>,
+    ) -> Result<T, Violation> {
+        step(self.replica()).map_err(|error| stopped(self.id, &error))
+    }
+
+    /// Ends the process, and leaves `contents` in the directory.
+    fn crash(&mut self, contents: &Contents) {
+        self.replica = None;
+        self.directory.replace(contents);
+    }
+
+    /// Ends the process. Whatever the database does when it is closed is undone.
+    fn kill(&mut self) {
+        self.crash(&self.directory.copy());
+    }
+
+    /// Empties the directory and Holm's storage.
+    fn wipe(&mut self) {
+        self.crash(&Contents::default());
+        (self.synced, self.disk) = (Contents::default(), Arc::new(MemoryDisk::new()));
+        (self.incarnation, self.snapshot) = (self.incarnation + 1, None);
+    }
+}
+
+fn stopped(member: u64, error: &str) -> Violation {
+    Violation { checker: "no member stops", says: format!("member {member}: {error}") }
+}
+
+pub(super) struct Cluster<'a> {
+    builds: &'a [&'a dyn AnyBuild],
+    /// The clients of each build.
+    clients: Vec<Box<dyn AnyClients + 'a>>,
+    members: Vec<Member>,
+    log: Vec<(Position, Payload)>,
+    last: Position,
+    version: u32,
+    /// The first result of the command at each index, and the member that produced it.
+    replies: BTreeMap<Index, (u64, Applied<Vec<u8>>)>,
+    /// The hashes at each index, with their members.
+    hashes: BTreeMap<Index, Vec<(u64, StateHash)>>,
+    random: Random,
+    history: &'a mut Vec<String>,
+    pub(super) counts: Restarted,
+}
+
+impl<'a> Cluster<'a> {
+    /// Opens `count` new members with the first build. `history` receives a line for each event.
+    pub(super) fn open(
+        builds: &'a [&'a dyn AnyBuild],
+        count: u64,
+        history: &'a mut Vec<String>,
+    ) -> Result<Self, Violation> {
+        let member = |id| Member {
+            id,
+            incarnation: 1,
+            build: 0,
+            replica: None,
+            directory: Directory::new(),
+            synced: Contents::default(),
+            disk: Arc::new(MemoryDisk::new()),
+            snapshot: None,
+            applied: Position::default(),
+        };
+        let (log, last, replies, hashes, counts) = Default::default();
+        let mut cluster = Self {
+            builds,
+            clients: builds.iter().map(|build| build.clients()).collect(),
+            members: (1..=count).map(member).collect(),
+            log,
+            last,
+            version: 0,
+            replies,
+            hashes,
+            random: Random::new(0, 0),
+            history,
+            counts,
+        };
+        (0..cluster.members.len()).try_for_each(|member| cluster.start(member).map(drop))?;
+        Ok(cluster)
+    }
+
+    pub(super) fn execute(&mut self, Step { kind, seed }: Step) -> Check {
+        self.random = Random::new(seed, 41);
+        let member = self.pick(self.members.len());
+        match kind {
+            StepKind::Propose => self.propose(member),
+            StepKind::Retry => self.retry(member),
+            StepKind::PassTime => {
+                self.last.time += Duration::from_millis(self.random.below(2_000));
+                self.append(Payload::AdvanceClock, "a clock entry");
+                Ok(())
+            }
+            StepKind::Checkpoint => self.checkpoint(member),
+            StepKind::Restart => {
+                self.note(member, "closes its database and restarts");
+                self.members[member].replica = None;
+                self.restart(member)
+            }
+            StepKind::Kill => self.kill(member),
+            StepKind::PowerCut => {
+                self.note(member, "loses power, and its unsynced commits");
+                let synced = self.members[member].synced.clone();
+                self.members[member].crash(&synced);
+                self.restart(member)
+            }
+            StepKind::Transfer => self.transfer(member),
+            StepKind::Restore => self.restore(member),
+            StepKind::SwitchBuild => {
+                self.switch_build(member, (self.members[member].build + 1) % self.builds.len())
+            }
+            StepKind::UpgradeAll => (0..self.members.len())
+                .try_for_each(|member| self.switch_build(member, self.builds.len() - 1)),
+            StepKind::RaiseVersion => {
+                let versions = self.members.iter().map(|it| self.builds[it.build].version());
+                if let Some(version) = versions.min().filter(|version| *version > self.version) {
+                    self.version = version;
+                    self.append(Payload::RaiseVersion(version), &format!("version {version}"));
+                }
+                Ok(())
+            }
+            StepKind::Compare => (0..self.members.len()).try_for_each(|it| self.catch_up(it)),
+        }
+    }
+
+    fn pick(&mut self, count: usize) -> usize {
+        usize::try_from(self.random.below(count as u64)).expect("below a usize")
+    }
+
+    fn note(&mut self, member: usize, event: &str) {
+        self.history.push(format!("member {} {event}", self.members[member].id));
+    }
+
+    fn append(&mut self, payload: Payload, description: &str) -> Position {
+        self.last.index = self.last.index.next();
+        self.last.time += Duration::from_millis(self.random.below(20));
+        self.history.push(format!("entry {}: {description}", self.last.index));
+        self.log.push((self.last, payload));
+        self.last
+    }
+
+    /// Proposes a command for each of some clients through `member`, and checks the replies.
+    fn propose(&mut self, member: usize) -> Check {
+        let (build, mut proposed) = (self.members[member].build, Vec::new());
+        for client in 1..=self.random.between(1, CLIENTS) {
+            let (command, version) = self.clients[build].next(client, &mut self.random)?;
+            if version <= self.version {
+                self.counts.commands += 1;
+                self.counts.new_commands += u64::from(version > self.builds[0].version());
+                let key = (!self.random.one_in(4)).then_some(self.last.index.0);
+                let description = self.clients[build].describe_command(&command);
+                let at = self.append(Payload::Command(command.clone(), key), &description);
+                proposed.push((client, command, at));
+            }
+        }
+        self.catch_up(member)?;
+        for (client, command, at) in proposed {
+            let reply = &self.replies[&at.index].1.reply;
+            let newest = self.clients.last_mut().expect("there is a build");
+            if let Some(expected) = newest.model_reply(&command, at)? {
+                ensure((expected == *reply).into(), "model", || {
+                    let [reply, expected] =
+                        [reply, &expected[..]].map(|it| newest.describe_reply(it));
+                    format!(
+                        "entry {} has the reply {reply}, but the model's is {expected}",
+                        at.index
+                    )
+                })?;
+            }
+            self.clients[build].check(
+                client,
+                (&command, reply),
+                self.members[member].replica().state(),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Proposes an earlier command again with its idempotency key.
+    fn retry(&mut self, member: usize) -> Check {
+        let is_keyed =
+            |(_, payload): &&(_, Payload)| matches!(payload, Payload::Command(_, Some(_)));
+        let keyed: Vec<_> = self.log.iter().rev().filter(is_keyed).take(8).cloned().collect();
+        let Some((first, payload)) = keyed.get(self.pick(keyed.len().max(1))) else {
+            return Ok(());
+        };
+        let at = self.append(payload.clone(), &format!("a retry of entry {}", first.index));
+        self.replies.insert(at.index, self.replies[&first.index].clone());
+        self.counts.commands += 1;
+        self.catch_up(member)
+    }
+
+    /// Returns the entries that `member` has not applied.
+    fn missing(&self, member: usize) -> Vec<(Position, Payload)> {
+        let applied = self.members[member].applied.index;
+        self.log.iter().filter(|(at, _)| at.index > applied).cloned().collect()
+    }
+
+    /// Applies the rest of the log on `member`, and compares its state with the others.
+    fn catch_up(&mut self, member: usize) -> Check {
+        let entries = self.missing(member);
+        if let Some((first, _)) = entries.first() {
+            self.note(member, &format!("applies entries {} to {}", first.index, self.last.index));
+        }
+        let length = self.random.between(1, BATCH_ENTRIES_MAX);
+        for batch in entries.chunks(usize::try_from(length).expect("small value")) {
+            self.apply(member, batch)?;
+            let (member, last) = (&mut self.members[member], batch[batch.len() - 1].0);
+            member.run(|replica| replica.end_batch(last))?;
+            member.applied = last;
+            self.builds[member.build].check_invariant(member.replica().state())?;
+        }
+        self.compare(member)
+    }
+
+    /// Applies entries without ending the batch, and compares each reply with the first one.
+    fn apply(&mut self, member: usize, entries: &[(Position, Payload)]) -> Check {
+        let member = &mut self.members[member];
+        for (at, payload) in entries {
+            let Some(result) = member.run(|replica| replica.apply(*at, payload))? else { continue };
+            let (other, first) =
+                self.replies.entry(at.index).or_insert((member.id, result.clone()));
+            ensure((*first == result).into(), "exactly once", || {
+                let clients = &self.clients[member.build];
+                let [now, before] = [&result, first].map(|it| clients.describe_reply(&it.reply));
+                format!(
+                    "member {} replies {now} to entry {}, but member {other} first replied {before}",
+                    member.id, at.index
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Compares the state of `member` with all that the same build had at the same index.
+    fn compare(&mut self, member: usize) -> Check {
+        let member = &mut self.members[member];
+        let (hash, index) = (member.run(|replica| replica.hash())?, member.applied.index);
+        let hashes = self.hashes.entry(index).or_default();
+        let differs = |(_, other): &&(u64, StateHash)| {
+            other.unordered() != hash.unordered() && other.has_same_build(&hash)
+        };
+        if let Some((other, _)) = hashes.iter().find(differs) {
+            let says = format!(
+                "after entry {index}, the state of member {} differs from the one that member \
+                 {other} had",
+                member.id
+            );
+            return Err(Violation { checker: "equal states", says });
+        }
+        hashes.push((member.id, hash));
+        Ok(())
+    }
+
+    fn checkpoint(&mut self, member: usize) -> Check {
+        if self.members[member].applied.index == Index(0) {
+            return Ok(());
+        }
+        self.note(member, "syncs, takes a snapshot and compacts its log");
+        let member = &mut self.members[member];
+        let previous = member.snapshot.as_ref().map_or(Index(0), |(_, at)| at.index);
+        let bytes = member.run(|replica| replica.checkpoint(previous))?;
+        (member.snapshot, member.synced) = (Some((bytes, member.applied)), member.directory.copy());
+        Ok(())
+    }
+
+    /// Kills `member`, in the middle of a transaction if it has entries to apply.
+    fn kill(&mut self, member: usize) -> Check {
+        let entries = self.missing(member);
+        self.note(
+            member,
+            if entries.is_empty() { "is killed" } else { "is killed during a batch" },
+        );
+        self.apply(member, &entries)?;
+        self.members[member].kill();
+        self.restart(member)
+    }
+
+    fn switch_build(&mut self, member: usize, build: usize) -> Check {
+        if build == self.members[member].build || self.builds[build].version() < self.version {
+            return Ok(());
+        }
+        self.note(member, ["restarts with the old build", "restarts with the new build"][build]);
+        (self.members[member].replica, self.members[member].build) = (None, build);
+        self.restart(member)
+    }
+
+    /// Opens `member` from its directory and its snapshot. Returns its database's last index.
+    fn start(&mut self, member: usize) -> Result<Index, Violation> {
+        let member = &mut self.members[member];
+        let start = Start {
+            directory: member.directory.path(),
+            identity: (member.id, member.incarnation),
+            disk: member.disk.clone(),
+            snapshot: member.snapshot.as_ref(),
+        };
+        let opened = self.builds[member.build].open(start);
+        let (replica, stored) = opened.map_err(|error| stopped(member.id, &error))?;
+        member.applied = member.snapshot.as_ref().map_or_else(Position::default, |(_, at)| *at);
+        member.replica = Some(replica);
+        Ok(stored)
+    }
+
+    fn restart(&mut self, member: usize) -> Check {
+        let applied = self.members[member].applied.index;
+        let stored = self.start(member)?;
+        self.counts.restarts += 1;
+        self.counts.lost_commits += u64::from(Index(0) < stored && stored < applied);
+        self.catch_up(member)
+    }
+
+    /// Takes a view of `source`, and saves the view after `source` has applied further commands.
+    fn export(&mut self, source: usize) -> Result<SnapshotAt, Violation> {
+        self.catch_up(source)?;
+        let (at, id) = (self.last, self.members[source].id);
+        self.note(source, &format!("takes a view after entry {}", at.index));
+        let save = self.members[source].replica().export();
+        self.propose(source)?;
+        Ok((save().map_err(|error| stopped(id, &error))?, at))
+    }
+
+    /// Sends a snapshot from another member to `member`, which may be wiped first, and may crash
+    /// while it loads the snapshot.
+    fn transfer(&mut self, member: usize) -> Check {
+        self.append(Payload::AdvanceClock, "a clock entry");
+        let source = (member + 1 + self.pick(self.members.len() - 1)) % self.members.len();
+        let snapshot = self.export(source)?;
+        if self.random.one_in(2) {
+            self.note(member, "is wiped");
+            self.members[member].wipe();
+            self.start(member)?;
+        }
+        self.counts.snapshots += 1;
+        self.members[member].snapshot = Some(snapshot.clone());
+        let interrupted = interrupted_snapshot(&snapshot.0, self.pick(100));
+        if let Some(bytes) = interrupted.filter(|_| self.random.one_in(2)) {
+            self.note(member, "is killed while it loads that view");
+            // The load fails by design.
+            let _ = self.members[member].replica().install(&(bytes, snapshot.1));
+            self.members[member].kill();
+            return self.restart(member);
+        }
+        self.note(member, "loads that view");
+        self.members[member].run(|replica| replica.install(&snapshot))?;
+        self.members[member].applied = snapshot.1;
+        self.compare(member)
+    }
+
+    /// Replaces all members with new ones that start from a backup of `source`.
+    fn restore(&mut self, source: usize) -> Check {
+        // A new epoch may change the state in ways that a model cannot know.
+        if self.clients.iter().any(|clients| clients.has_model()) {
+            return Ok(());
+        }
+        self.append(Payload::AdvanceClock, "a clock entry");
+        self.catch_up(source)?;
+        let backup = (self.members[source].run(|replica| replica.export()())?, self.last);
+        self.note(source, "takes a backup, from which all members are restored");
+        self.last.index.0 += RESTORE_JUMP;
+        for member in 0..self.members.len() {
+            self.members[member].wipe();
+            self.members[member].snapshot = Some((restored_snapshot(&backup), self.last));
+            self.counts.snapshots += 1;
+            self.start(member)?;
+            self.compare(member)?;
+        }
+        Ok(())
+    }
+}
