@@ -1,9 +1,10 @@
 //! Replicated SQLite. README.md lists the SQL that is refused, and the SQL that makes members
 //! diverge because it is not deterministic, such as `datetime('now')`.
 use holm::{DurableStateMachine, StateHasher, StateResult};
+use rusqlite::backup::Backup;
 use rusqlite::hooks::{AuthAction::*, AuthContext, Authorization, Authorization::*};
 use rusqlite::{Connection, Error, ErrorCode::*, MAIN_DB, OpenFlags, params_from_iter, types};
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, time::Duration};
 
 /// A parameter of a statement, or a column of a row.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -16,7 +17,7 @@ enum ValueDef {
     Integer(i64),
     Real(f64),
     Text(String),
-    Blob(Vec<u8>),
+    Blob(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 /// The only connection that writes to the database.
@@ -85,8 +86,10 @@ impl DurableStateMachine for Sqlite {
     }
     fn save(view: Connection, to: &mut dyn io::Write) -> StateResult<()> {
         let mut file = temporary_file(&view)?;
-        view.backup(MAIN_DB, &file, None::<fn(_)>)?;
-        drop(view); // The WAL grows while a view is open.
+        let mut copy = Connection::open(&file)?;
+        copy.execute_batch("PRAGMA synchronous = OFF")?; // A huge sync would delay Holm's log.
+        Backup::new(&view, &mut copy)?.run_to_completion(1000, Duration::ZERO, None)?;
+        drop((view, copy)); // The WAL grows while a view is open.
         Ok(io::copy(&mut file, to).map(drop)?)
     }
     /// Restores in one transaction, which open views do not see.
@@ -107,8 +110,9 @@ impl DurableStateMachine for Sqlite {
             let (columns, mut rows) = (scan.column_count(), scan.raw_query());
             while let Some(row) = rows.next()? {
                 for it in (0..columns).map(|column| row.get_ref_unwrap(column)) {
-                    let value = (it.as_i64().ok(), it.as_f64().ok(), it.as_bytes().ok());
-                    hasher.add(&(it.data_type() as u8, value))?;
+                    let bytes = it.as_bytes().ok().map(serde_bytes::Bytes::new);
+                    let (integer, real) = (it.as_i64().ok(), it.as_f64().ok());
+                    hasher.add(&(it.data_type() as u8, integer, real, bytes))?;
                 }
             }
         }
