@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// The size of a written value, in bytes.
 pub(crate) const VALUE_BYTES: usize = 128;
 /// The number of distinct keys that are written in rotation.
-const KEYS: u64 = 10_000;
+pub(crate) const KEYS: u64 = 10_000;
 
 /// The kind of request that a load sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

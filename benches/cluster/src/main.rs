@@ -7,6 +7,7 @@ mod baseline;
 mod cluster;
 mod couriers;
 mod data;
+mod durable;
 mod failover;
 mod load;
 mod member;
@@ -33,12 +34,16 @@ enum Command {
     /// Run one member process of a cluster (started by `run`)
     #[command(hide = true)]
     Member(member::MemberArgs),
+    /// Run one member process of an SQLite cluster (started by `run`)
+    #[command(hide = true)]
+    SqliteMember(durable::member::SqliteArgs),
 }
 
 fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Run(args) => run::run(&args),
         Command::Member(args) => member::run(args),
+        Command::SqliteMember(args) => durable::member::run(&args).map_err(|it| it.to_string()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -4,11 +4,12 @@
 mod holm;
 
 use crate::load::{Client, Load, LoadResult, drive};
+use ::holm::status::Status;
 use clap::{Args, ValueEnum};
 use rustix::time::{ClockId, clock_gettime};
 use std::io::BufRead;
 use std::path::PathBuf;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// The identity of a member process, and the settings of its cluster.
 #[derive(Args, Clone, Debug)]
@@ -104,6 +105,24 @@ pub(crate) async fn run_loads<C: Client>(clients: impl Fn(Load) -> Vec<C>) -> Re
 /// Prints the id of a new leader (0 for none) and the current time, for the parent process.
 pub(crate) fn report_leader(leader: u64) {
     println!("leader {leader} {}", clock());
+}
+
+/// Spawns a task that reports each new leader of a Holm member.
+pub(crate) fn report_leader_changes(mut status: watch::Receiver<Status>) {
+    tokio::spawn(async move {
+        let mut last_leader = None;
+        loop {
+            let leader = status.borrow_and_update().leader;
+            if leader != last_leader {
+                last_leader = leader;
+                // The parent process reads leader 0 as "no leader".
+                report_leader(leader.unwrap_or(0));
+            }
+            if status.changed().await.is_err() {
+                return;
+            }
+        }
+    });
 }
 
 /// Reads the monotonic clock that all processes share, in nanoseconds.

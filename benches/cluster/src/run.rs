@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::load::Results;
 use crate::load::{Load, Workload};
 use crate::subject::{Executables, Subject};
-use crate::{couriers, data, failover, restart, scale};
+use crate::{couriers, data, durable, failover, restart, scale};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -70,6 +70,9 @@ pub(crate) struct RunArgs {
     /// In the scale benchmark, use random values that compress poorly
     #[arg(long)]
     random: bool,
+    /// The size of the database in the durable benchmark, in MB
+    #[arg(long, default_value_t = 2_000)]
+    database_mb: u64,
     /// The number of worker threads of embedded members; 0 for a single-threaded runtime
     #[arg(long, default_value_t = 0)]
     workers: usize,
@@ -89,6 +92,8 @@ enum Part {
     Scale,
     /// Export and import of courier bundles of up to 256 MiB; not run by default
     Couriers,
+    /// Replicated SQLite that is larger than the heap limit; not run by default
+    Durable,
 }
 
 /// Locates the executables of the subjects (the systems under benchmark), and runs the selected
@@ -137,6 +142,11 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
     }
     if args.parts.contains(&Part::Couriers) {
         couriers::run(&executables, &args.directory).map_err(|error| error.to_string())?;
+    }
+    if args.parts.contains(&Part::Durable) {
+        let measured = Duration::from_millis(args.millis);
+        let result = durable::run(&args.directory, args.database_mb, args.rounds, measured);
+        result.map_err(|error| error.to_string())?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! A benchmark member that embeds the Holm library. The clients are tasks in the same process, and
 //! send their requests to this member whether or not it is the leader.
 
-use super::{MemberArgs, report_leader, run_loads};
+use super::{MemberArgs, report_leader_changes, run_loads};
 use crate::load::{Client, Load, VALUE_BYTES, Workload, key};
 use bytes::Bytes;
 use holm::config::{KeyPair, KeyRing, Listen, Secret, Security, Start, Storage};
@@ -38,21 +38,7 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
         (config.snapshot_entries, config.snapshot_log_bytes) = (u64::MAX, u64::MAX);
     }
     let node = Node::open(config, Store::default()).await.map_err(|error| error.to_string())?;
-    let mut status = node.status();
-    tokio::spawn(async move {
-        let mut last_leader = None;
-        loop {
-            let leader = status.borrow_and_update().leader;
-            if leader != last_leader {
-                last_leader = leader;
-                // The parent process reads leader 0 as "no leader".
-                report_leader(leader.unwrap_or(0));
-            }
-            if status.changed().await.is_err() {
-                return;
-            }
-        }
-    });
+    report_leader_changes(node.status());
     let stopped = node.clone();
     tokio::select! {
         done = run_loads(|load| clients(&node, load)) => done,
