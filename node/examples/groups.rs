@@ -70,7 +70,7 @@ fn share(mut port: Listener) -> Vec<GroupListener> {
                 if let Ok(Ok(group)) = group
                     && let Some(sender) = senders.get(usize::from(group))
                 {
-                    // A connection that finds no room is closed, and its member dials again.
+                    // If the queue is full, the connection is closed, and its member dials again.
                     let _ = sender.try_send(stream);
                 }
             });

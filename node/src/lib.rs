@@ -108,7 +108,7 @@
 //! | task | see |
 //! |---|---|
 //! | keep the state in SQLite or another database | [`DurableStateMachine`] |
-//! | change commands or the state in a running cluster | [`StateMachine::STATE_VERSION`], [`Since`] |
+//! | change the commands or the state later | [`StateMachine::STATE_VERSION`], [`Since`] |
 //! | configure storage, addresses and keys | [`config`], [`topology`] |
 //! | add, remove or replace members | [`join`], [`members`] |
 //! | monitor a member, or detect a divergence | [`status`] |

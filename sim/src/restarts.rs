@@ -29,14 +29,15 @@ const STEPS_PER_PHASE: usize = 30;
 /// [`holm::Durable`].
 ///
 /// Three members apply the workload's commands in batches. They restart and are killed, also
-/// in the middle of a transaction or of loading a snapshot. They lose power, which reverts the directory to its
-/// contents after the last `sync`. They are wiped and receive snapshots, and the cluster is
-/// restored from backups. The following properties are checked.
+/// in the middle of a transaction or of loading a snapshot. They lose power, which reverts the
+/// directory to its contents after the last `sync`. They are wiped and receive snapshots, and the
+/// cluster is restored from backups. The following properties are checked.
 ///
 /// - **exactly once**: each command has the same reply on every member, after every restart, and
 ///   for every retry.
 /// - **equal states**: members at the same index have the same
 ///   [`hash_state`](holm::DurableStateMachine::hash_state).
+/// - **due**: such members also report the same next expiry.
 /// - **no member stops**: every database opens, and has the receipts that Holm needs.
 /// - **invariant**, **model** and **client**: as for [`check`](crate::check()), except that the
 ///   invariant is checked after each batch. A run with a model restores no backups.

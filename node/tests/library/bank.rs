@@ -6,6 +6,7 @@ use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) const BALANCES: TableDefinition<u64, u64> = TableDefinition::new("balances");
 const RECEIPTS: TableDefinition<u32, &[u8]> = TableDefinition::new("receipts");
@@ -22,6 +23,7 @@ pub(crate) enum Mistake {
     NeverSyncs,
     LoadsWithoutClearing,
     SavesLatestState,
+    ForgetsDue,
 }
 
 /// Balances by account. A command adds an amount to an account, or closes it if the amount is 0.
@@ -29,6 +31,7 @@ pub(crate) struct Bank {
     database: Arc<Database>,
     transaction: Option<WriteTransaction>,
     mistake: Option<Mistake>,
+    due: Option<Duration>,
     observer: Observer,
 }
 
@@ -48,7 +51,7 @@ impl Bank {
         let transaction = database.begin_write()?;
         drop((transaction.open_table(BALANCES)?, transaction.open_table(RECEIPTS)?));
         transaction.commit()?;
-        Ok(Durable::new(Self { database, transaction: None, mistake, observer }))
+        Ok(Durable::new(Self { database, transaction: None, mistake, due: None, observer }))
     }
 
     pub(crate) fn balance(&self, account: u64) -> u64 {
@@ -92,6 +95,7 @@ impl DurableStateMachine for Bank {
 
     fn apply(&mut self, (account, amount): (u64, u64)) -> StateResult<u64> {
         (self.observer)("apply")?;
+        self.due = (self.mistake == Some(Mistake::ForgetsDue)).then_some(Duration::MAX);
         let mut table = self.transaction.as_ref().ok_or("no transaction")?.open_table(BALANCES)?;
         let balance = table.remove(account)?.map_or(0, |balance| balance.value()) + amount;
         if amount > 0 {
@@ -106,6 +110,15 @@ impl DurableStateMachine for Bank {
         let transaction = self.transaction.take().ok_or("no transaction")?;
         transaction.open_table(RECEIPTS)?.insert(key, receipt)?;
         Ok(transaction.commit()?)
+    }
+
+    fn rollback(&mut self) {
+        self.transaction = None;
+        let _ = (self.observer)("rollback");
+    }
+
+    fn due(&self) -> StateResult<Option<Duration>> {
+        Ok(self.due)
     }
 
     fn sync(&mut self) -> StateResult<()> {

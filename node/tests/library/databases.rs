@@ -225,7 +225,12 @@ async fn failed_commit_stops_member_without_reply() {
     let stop = member.stopped().await;
     assert!(matches!(&stop, Stop::Disk(why) if why.contains("`commit` (out of ink)")), "{stop}");
     calls.fail("");
-    assert_eq!(balance(&calls.open(&site, 1).await).await, 5);
+    let member = calls.open(&site, 1).await;
+    assert_eq!(balance(&member).await, 5);
+    calls.fail("apply");
+    member.propose((1, 5)).await.unwrap_err();
+    member.stopped().await;
+    assert_eq!(calls.count("rollback"), 1, "only the last transaction was still open");
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! The workloads for Holm's built-in services: tickets, claims, session tokens, backups,
-//! snapshots, leaders' jobs, upgrades and watches. This module dispatches client requests to them, and runs
-//! their final checks.
+//! snapshots, leaders' jobs, upgrades and watches. This module dispatches client requests to them,
+//! and runs their final checks.
 
 pub(super) mod backups;
 pub(super) mod claims;

@@ -99,8 +99,22 @@ impl Member {
     }
 }
 
+/// What a member's state was at some index.
+struct Observed {
+    member: u64,
+    hash: StateHash,
+    due: Option<Duration>,
+}
+
 fn stopped(member: u64, error: &str) -> Violation {
-    Violation { checker: "no member stops", says: format!("member {member}: {error}") }
+    let hint = if error.starts_with("the command at") {
+        ". Does `required_version` declare each new command?"
+    } else if error.starts_with("the snapshot can't") {
+        ". Is each new field marked with `Since`?"
+    } else {
+        ""
+    };
+    Violation { checker: "no member stops", says: format!("member {member}: {error}{hint}") }
 }
 
 pub(super) struct Cluster<'a> {
@@ -113,8 +127,8 @@ pub(super) struct Cluster<'a> {
     version: u32,
     /// The first result of the command at each index, and the member that produced it.
     replies: BTreeMap<Index, (u64, Applied<Vec<u8>>)>,
-    /// The hashes at each index, with their members.
-    hashes: BTreeMap<Index, Vec<(u64, StateHash)>>,
+    /// The states that members had at each index.
+    states: BTreeMap<Index, Vec<Observed>>,
     random: Random,
     history: &'a mut Vec<String>,
     pub(super) counts: Restarted,
@@ -138,7 +152,7 @@ impl<'a> Cluster<'a> {
             snapshot: None,
             applied: Position::default(),
         };
-        let (log, last, replies, hashes, counts) = Default::default();
+        let (log, last, replies, states, counts) = Default::default();
         let mut cluster = Self {
             builds,
             clients: builds.iter().map(|build| build.clients()).collect(),
@@ -147,7 +161,7 @@ impl<'a> Cluster<'a> {
             last,
             version: 0,
             replies,
-            hashes,
+            states,
             random: Random::new(0, 0),
             history,
             counts,
@@ -312,19 +326,26 @@ impl<'a> Cluster<'a> {
     fn compare(&mut self, member: usize) -> Check {
         let member = &mut self.members[member];
         let (hash, index) = (member.run(|replica| replica.hash())?, member.applied.index);
-        let hashes = self.hashes.entry(index).or_default();
-        let differs = |(_, other): &&(u64, StateHash)| {
-            other.unordered() != hash.unordered() && other.has_same_build(&hash)
-        };
-        if let Some((other, _)) = hashes.iter().find(differs) {
-            let says = format!(
-                "after entry {index}, the state of member {} differs from the one that member \
-                 {other} had",
-                member.id
-            );
-            return Err(Violation { checker: "equal states", says });
+        let (id, due) = (member.id, member.run(|replica| replica.due())?);
+        let states = self.states.entry(index).or_default();
+        for other in states.iter().filter(|other| other.hash.has_same_build(&hash)) {
+            ensure((other.hash.unordered() == hash.unordered()).into(), "equal states", || {
+                format!(
+                    "after entry {index}, the state of member {id} differs from the one that \
+                     member {} had. Usual causes: `load` keeps old data, a view sees later \
+                     commits, `hash_state` includes receipts, or `on_upgrade` omits a new field",
+                    other.member
+                )
+            })?;
+            ensure((other.due == due).into(), "due", || {
+                format!(
+                    "after entry {index}, `due` returns {due:?} on member {id}, but returned {:?} \
+                     on member {}. Is a cached value stale after a restart or a snapshot?",
+                    other.due, other.member
+                )
+            })?;
         }
-        hashes.push((member.id, hash));
+        states.push(Observed { member: id, hash, due });
         Ok(())
     }
 
@@ -381,7 +402,10 @@ impl<'a> Cluster<'a> {
         let applied = self.members[member].applied.index;
         let stored = self.start(member)?;
         self.counts.restarts += 1;
-        self.counts.lost_commits += u64::from(Index(0) < stored && stored < applied);
+        if Index(0) < stored {
+            self.counts.lost_commits += u64::from(stored < applied);
+            self.note(member, &format!("finds that its database ends at entry {stored}"));
+        }
         self.catch_up(member)
     }
 

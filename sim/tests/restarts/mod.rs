@@ -34,6 +34,7 @@ fn database_mistakes_are_detected() {
     for (mistake, checkers) in [
         (Mistake::ReturnsNoReceipts, &["exactly once", "no member stops"][..]),
         (Mistake::KeepsOneReceipt, &["no member stops"]),
+        (Mistake::ForgetsDue, &["due"]),
         (Mistake::NeverSyncs, &["no member stops"]),
         (Mistake::LoadsWithoutClearing, &["equal states"]),
         (Mistake::SavesLatestState, &["equal states", "exactly once"]),

@@ -375,7 +375,8 @@ impl Refusal {
             ),
             Self::NotThere { node } => ErrorMessage::new(
                 format!("no new incarnation of member {node} is connected"),
-                "start it on an empty directory first, or specify its new incarnation",
+                "start it on an empty directory and wait until it connects, or specify its new \
+                 incarnation",
             ),
             Self::Contradiction { why } => contradiction_message(why),
             Self::NoVoter { node, standing } => ErrorMessage::new(

@@ -73,7 +73,7 @@ pub(super) struct Exporter {
     /// The index of the latest export. Within a term, a follower ignores a different snapshot
     /// unless it ends at a later index.
     last_index: Index,
-    /// The earliest tick for the next export, after a failed one.
+    /// The earliest tick for the next export, or 0 unless the latest export has failed.
     retry_at: u64,
 }
 
@@ -119,7 +119,9 @@ impl Exporter {
     /// Asks the applier for a view of the database at the entry that `meta` names.
     pub(super) fn start(&mut self, cx: &Context, applier: &ApplierHandle, meta: SnapshotMeta) {
         (self.state, self.last_index) = (ExportState::Running, meta.last.index);
-        tracing::info!(node = cx.config.node, "saving the database for a follower");
+        if self.retry_at == 0 {
+            tracing::info!(node = cx.config.node, "saving the database for a follower");
+        }
         applier.export(meta);
     }
 
@@ -132,9 +134,14 @@ impl Exporter {
 
     pub(super) fn on_saved(&mut self, cx: &Context, result: Result<Export, String>) {
         self.state = match result {
-            Ok(export) => ExportState::Ready(Arc::new(export)),
+            Ok(export) => {
+                self.retry_at = 0;
+                ExportState::Ready(Arc::new(export))
+            }
             Err(error) => {
-                tracing::error!(node = cx.config.node, "a follower cannot catch up: {error}");
+                if self.retry_at == 0 {
+                    tracing::error!(node = cx.config.node, "a follower cannot catch up: {error}");
+                }
                 self.retry_at = cx.ticks + RETRY_TICKS;
                 ExportState::Idle
             }

@@ -29,7 +29,7 @@ pub(super) struct VersionSupport {
 /// The cause of an attempt to raise the version.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    /// The leader's periodic attempt, which nobody waits for.
+    /// The leader's periodic attempt, for which no caller waits.
     Background,
     /// A command needs the version.
     Command,

@@ -298,6 +298,8 @@ impl<S: StateMachine> Applier<S> {
             }
             Work::Restore(snapshot) => self.restore(&snapshot),
         };
+        // A transaction is still open only after an error, or if the member is stopping.
+        self.replica.rollback();
         if let Err(error) = result {
             self.channels.shared.stopping.store(true, Ordering::Relaxed);
             self.report(Report::Failed(error));

@@ -39,7 +39,8 @@ use std::time::Duration;
 ///
 /// All methods run on a thread that may block, also while the node opens, so they can call
 /// `Handle::block_on`. Only [`save`](Self::save) and [`hash_state`](Self::hash_state) run
-/// concurrently with other methods.
+/// concurrently with other methods. All calls of one transaction run on the same thread, but a view
+/// moves between threads.
 ///
 /// An error means that this member's database has failed, and stops the member with
 /// [`Stop::Disk`](crate::Stop::Disk). An error of `view`, `save` or `hash_state` fails only the
@@ -77,6 +78,10 @@ pub trait DurableStateMachine: Send + 'static {
     /// no commands.
     fn commit(&mut self, key: u32, receipt: &[u8]) -> StateResult<()>;
 
+    /// Abandons the open transaction, because the member is stopping. The default does nothing, and
+    /// leaves that to `Drop`, which may run on another thread than the transaction did.
+    fn rollback(&mut self) {}
+
     /// Makes all earlier commits and loads durable. Holm calls this method between transactions,
     /// before it compacts the log.
     fn sync(&mut self) -> StateResult<()>;
@@ -107,7 +112,8 @@ pub trait DurableStateMachine: Send + 'static {
         Ok(())
     }
 
-    /// As [`StateMachine::due`]. Holm calls this method between transactions.
+    /// As [`StateMachine::due`]. Holm calls this method between transactions. A cached result must
+    /// be computed again when the database is opened, and in `load`.
     fn due(&self) -> StateResult<Option<Duration>> {
         Ok(None)
     }
@@ -216,6 +222,7 @@ pub(crate) trait AnyDatabase<C, R> {
     fn begin(&mut self) -> StateResult<()>;
     fn apply(&mut self, command: C) -> StateResult<R>;
     fn commit(&mut self, key: u32, receipt: &[u8]) -> StateResult<()>;
+    fn rollback(&mut self);
     fn sync(&mut self) -> StateResult<()>;
     fn view(&self) -> StateResult<AnyView>;
     fn load(&mut self, from: &mut dyn Read) -> StateResult<()>;
@@ -248,6 +255,10 @@ impl<D: DurableStateMachine> AnyDatabase<D::Command, D::Reply> for D {
 
     fn commit(&mut self, key: u32, receipt: &[u8]) -> StateResult<()> {
         DurableStateMachine::commit(self, key, receipt)
+    }
+
+    fn rollback(&mut self) {
+        DurableStateMachine::rollback(self);
     }
 
     fn sync(&mut self) -> StateResult<()> {

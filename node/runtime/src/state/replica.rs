@@ -32,6 +32,7 @@ use serde::de::DeserializeOwned;
 use std::any::type_name;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// A state machine, together with the state that Holm replicates beside it.
 pub(crate) struct Replica<S> {
@@ -66,12 +67,14 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn publish_expiry(&mut self) -> Result<(), ReplicaError> {
-        let due = match self.state.holm_database() {
-            Some(database) => database.0.due().map_err(ReplicaError::database("due"))?,
-            None => self.state.due(),
-        };
-        self.system.set_app_expiry(due);
-        Ok(())
+        self.due().map(|due| self.system.set_app_expiry(due))
+    }
+
+    fn due(&mut self) -> Result<Option<Duration>, ReplicaError> {
+        match self.state.holm_database() {
+            Some(database) => database.0.due().map_err(ReplicaError::database("due")),
+            None => Ok(self.state.due()),
+        }
     }
 
     /// Publishes the size of the built-in store.

@@ -163,6 +163,13 @@ impl<S: StateMachine> Replica<S> {
         database.0.commit(key, &receipt).map_err(ReplicaError::database("commit"))
     }
 
+    /// Abandons the open transaction, if there is one.
+    pub(crate) fn rollback(&mut self) {
+        if self.database.as_mut().is_some_and(|it| std::mem::take(&mut it.is_in_transaction)) {
+            self.database_parts().0.0.rollback();
+        }
+    }
+
     /// Returns the size of the receipts that were written since the previous call.
     pub(crate) fn take_receipt_bytes(&mut self) -> u64 {
         self.database.as_mut().map_or(0, |state| std::mem::take(&mut state.receipt_bytes))

@@ -20,6 +20,7 @@ use holm_transport::Epoch;
 use holm_wal::Disk;
 use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The content of a log entry.
 #[derive(Clone, Debug)]
@@ -90,6 +91,9 @@ pub trait AnyHarness {
     /// Installs a snapshot from another member.
     fn install(&mut self, snapshot: &SnapshotAt) -> Result<(), String>;
 
+    /// Returns the time of the next expiry.
+    fn due(&mut self) -> Result<Option<Duration>, String>;
+
     /// Hashes the state between two batches.
     fn hash(&mut self) -> Result<StateHash, String>;
 }
@@ -141,6 +145,10 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
 
     fn install(&mut self, (bytes, at): &SnapshotAt) -> Result<(), String> {
         self.strictly(|replica| replica.install(bytes, at.index, log_time(*at)))
+    }
+
+    fn due(&mut self) -> Result<Option<Duration>, String> {
+        self.strictly(Replica::due)
     }
 
     fn hash(&mut self) -> Result<StateHash, String> {
