@@ -79,7 +79,7 @@ holm_raft_core::mutations! {
     /// The log is compacted behind a database that was not synced.
     CheckpointWithoutSync,
     /// After a restart, commands that the database contains are applied again.
-    StoredCommandsApplied,
+    CommandsAppliedAgain,
     /// A database's receipts omit the cached replies.
     ReceiptsWithoutReplies,
     /// Receipts are replaced although a restart may still need them.

@@ -16,7 +16,6 @@ use crate::storage::run_job;
 use bytes::Bytes;
 use holm_raft_core::{
     Body, Chunk, EntryId, Event, Index, MemberId, Message, NodeId, SnapshotId, SnapshotMeta, Term,
-    bug,
 };
 use holm_wal::{Snapshot, Snapshots};
 use std::collections::BTreeMap;
@@ -363,7 +362,6 @@ impl SnapshotManager {
         self.retains_image = had_image && self.index() < index;
         self.has_logged_failure = false;
         tracing::info!(node = cx.config.node, index = last.index.0, "took a snapshot");
-        bug!(ReceiptsReleasedEarly => applier.release_receipts(applier.sent()));
         if let Some(older) = self.newest.replace(saved) {
             let (start, log_bytes) = (older.meta.log_start(), log.wal().bytes());
             let is_needed = |it: &Exporter| it.needs_entries_through(start.id.index, log_bytes);

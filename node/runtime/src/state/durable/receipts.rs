@@ -145,6 +145,7 @@ impl Ledger {
 
     /// Ends the transaction at the entry `last`, and returns its receipt with the receipt's key.
     pub(crate) fn next_receipt(&mut self, last: EntryId, version: u32) -> (u32, Vec<u8>) {
+        bug!(ReceiptsReleasedEarly => self.release_through(self.stored.index));
         let key = self.free.first().copied().unwrap_or(self.key_count);
         self.key_count = self.key_count.max(key + 1);
         let replies = std::mem::take(&mut self.new_replies);

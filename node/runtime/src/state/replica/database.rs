@@ -100,7 +100,7 @@ impl<S: StateMachine> Replica<S> {
     /// Returns whether the database already contains the entry at `index`, which is replayed only
     /// for Holm's own state.
     pub(super) fn is_stored(&self, index: Index) -> bool {
-        bug!(StoredCommandsApplied => return false);
+        bug!(CommandsAppliedAgain => return false);
         self.database.as_ref().is_some_and(|state| index <= state.ledger.stored.index)
     }
 
