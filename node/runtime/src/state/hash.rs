@@ -51,7 +51,8 @@ impl StateHasher {
         Self { current, total, structs, complexity: 0, order: Order::Unknown, is_cancelled }
     }
 
-    /// Adds one part of the state, such as a row or a key with its value.
+    /// Adds one part of the state, such as a row or a key with its value. Serde passes a
+    /// `Vec<u8>` byte by byte, so wrap a large one in `serde_bytes` or `Bytes`.
     ///
     /// # Errors
     /// Fails if `value` cannot be serialized, or if the member is stopping.
