@@ -1,8 +1,10 @@
-//! Tests the state machine without a cluster: rejected SQL, errors and views.
+//! Tests the state machine without processes: rejected SQL, errors, views and simulated crashes.
 
-use holm::DurableStateMachine;
+use holm::{Durable, DurableStateMachine};
+use holm_sim::{Sweep, Workload, check_durable};
 use rusqlite::types::Value::{Blob, Integer, Null, Real, Text};
 use sqlite::{Sqlite, Value, run};
+use std::path::Path;
 use tempfile::TempDir;
 
 type Rows = Vec<Vec<Value>>;
@@ -137,4 +139,22 @@ fn view_is_unchanged_by_commit_and_load() {
     target.load(&mut &image[..]).unwrap();
     assert_eq!(select_all(target.view().unwrap()), [[Value(Integer(1))]]);
     assert_eq!(select_all(old_view), [[Value(Integer(2))]]);
+}
+
+#[test]
+fn members_agree_under_crashes() {
+    let workload = Workload::new(|random| {
+        let sql = match random.below(10) {
+            0 => "DELETE FROM t WHERE id % 3 = ? % 3",
+            1 | 2 => "CREATE TABLE t (id, visits)",
+            3 => "CREATE UNIQUE INDEX i ON t (id)",
+            4..7 => "INSERT OR FAIL INTO t VALUES (?1, 0), (?1 * 2, 0)",
+            _ => "UPDATE t SET visits = visits + 1 WHERE id <= ? RETURNING visits",
+        };
+        let parameter = Value(Integer(random.below(20).cast_signed()));
+        (sql.to_owned(), Vec::from_iter(sql.contains('?').then_some(parameter)))
+    });
+    let open = |directory: &Path| Ok(Durable::new(Sqlite::open(directory)?));
+    let counts = check_durable(open, workload, Sweep::seeds(0..3).jobs(2)).unwrap();
+    assert!(counts.lost_commits > 0 && counts.snapshots > 0, "{counts:?}");
 }
