@@ -144,7 +144,13 @@ pub struct Limits {
     pub snapshot_bytes_per_second: Option<NonZeroU64>,
 }
 
+/// The maximum factor by which a timeout in [`Timing`] grows on a slow link.
+pub(crate) const TIMEOUT_FACTOR_MAX: u32 = 16;
+
 /// The timeouts and intervals of a transport. All must be greater than zero.
+///
+/// The values are minimums. Unless [`Adaptation::Off`](crate::Adaptation::Off) is set, a timeout
+/// grows up to sixteenfold on a slow link, and idle links of large clusters are pinged less often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// The timeout for resolving a peer's name and connecting to it. Default: 1 s.
@@ -160,7 +166,7 @@ pub struct Timing {
     /// The interval between keepalive pings. Default: 500 ms.
     pub keepalive_interval: Duration,
     /// A link that receives nothing for this long is considered dead. Must be greater than
-    /// `keepalive_interval`. All members must use the same `keepalive_interval`. Default: 2 s.
+    /// `keepalive_interval`. Default: 2 s.
     pub keepalive_timeout: Duration,
 }
 
@@ -356,6 +362,14 @@ impl Limits {
 }
 
 impl Timing {
+    /// Returns the timing for another attempt after `failures` failed ones: `connect_timeout`
+    /// doubles with each failure, up to sixteen times its value.
+    #[must_use]
+    pub fn after_failures(self, failures: u32) -> Self {
+        let factor = 2_u32.saturating_pow(failures).min(TIMEOUT_FACTOR_MAX);
+        Self { connect_timeout: self.connect_timeout.saturating_mul(factor), ..self }
+    }
+
     /// Returns an error for the first timeout or interval that is too short.
     fn validate(&self) -> Result<(), Error> {
         // Each row is a field's name, its value, and the exclusive lower bound.

@@ -10,6 +10,9 @@
 //! Two members share one connection for both directions, regardless of which member dialled. If two
 //! members have no direct link, other members relay their frames along the shortest live route.
 //!
+//! The transport measures each path with pings, and adapts its timeouts and the data in flight, so
+//! that urgent messages do not wait behind data on a slow link. See [`Transport::path_estimate`].
+//!
 //! # Delivery guarantees
 //!
 //! Delivery is best effort, and sending never blocks. A message that has no route, or whose queue
@@ -39,6 +42,7 @@ mod link;
 mod mutation;
 mod network;
 mod non_member;
+mod path;
 mod peer;
 mod relay;
 mod renamed;
@@ -63,6 +67,7 @@ pub use non_member::{
     Caller, NON_MEMBER_REQUEST_BYTES_MAX, NON_MEMBER_RESPONSE_BYTES_MAX, NonMemberError,
     NonMemberRequest, NonMemberResponse, request_as_non_member,
 };
+pub use path::{Adaptation, PathEstimate};
 pub use renamed::*;
 pub use status::{DropReason, Neighbours, PeerStatus, Reachability, RefusalReason, Traffic};
 pub use transport::{Inbound, Transport};

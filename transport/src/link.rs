@@ -25,7 +25,8 @@ pub(crate) mod scheduler;
 
 use crate::config::Dial;
 use crate::link::connection::{CloseReason, Connection, Dialler, Mode, run};
-use crate::link::dial::{Backoff, DialError, dial};
+use crate::link::dial::{Backoff, DialError, Dials};
+use crate::path::PathKind;
 use crate::peer::{PeerHandle, ProcessId};
 use crate::relay::update_route;
 use crate::shared::Shared;
@@ -49,11 +50,11 @@ pub(crate) async fn run_link(
     // Seed the redial jitter differently for each peer and each run of this process.
     let backoff = Backoff::new(shared.start_id ^ peer.node.0.rotate_left(32));
     let mut link = Link {
+        dials: Dials::new(Arc::clone(&shared), Arc::clone(&peer)),
         shared,
         peer,
         current: None,
         draining: None,
-        dialling: None,
         redial_at: None,
         replacement_deadline: None,
         peer_process: None,
@@ -75,7 +76,7 @@ struct Link {
     current: Option<ActiveConnection>,
     /// A duplicate connection whose last frames are still being read.
     draining: Option<ActiveConnection>,
-    dialling: Option<Pinned<Result<Connection, DialError>>>,
+    dials: Dials,
     redial_at: Option<Instant>,
     /// Set when the peer has closed the current connection as a duplicate. Until this deadline, the
     /// task waits for the replacement connection and the peer still counts as reachable.
@@ -123,7 +124,7 @@ impl Link {
             connection = accept => LinkEvent::Accepted(connection),
             reason = poll_optional(current) => LinkEvent::Ended(reason),
             _ = poll_optional(draining) => LinkEvent::Drained,
-            attempt = poll_optional(self.dialling.as_mut()) => LinkEvent::Dialled(attempt),
+            attempt = self.dials.next() => LinkEvent::Dialled(attempt),
             () = sleep_until_optional(self.redial_at) => LinkEvent::Redial,
             () = sleep_until_optional(self.replacement_deadline) => LinkEvent::ReplacementTimedOut,
             () = self.peer.config_changed() => LinkEvent::ConfigChanged,
@@ -139,7 +140,8 @@ impl Link {
             LinkEvent::Ended(CloseReason::Duplicate) => {
                 self.current = None;
                 self.peer.record_duplicate();
-                self.replacement_deadline = Some(Instant::now() + self.shared.timing.hello_timeout);
+                let timeout = self.shared.drain_timeout(&self.peer);
+                self.replacement_deadline = Some(Instant::now() + timeout);
             }
             LinkEvent::Ended(reason) => {
                 self.current = None;
@@ -147,20 +149,19 @@ impl Link {
                 self.schedule_redial();
             }
             LinkEvent::Drained => self.draining = None,
-            LinkEvent::Dialled(Ok(connection)) => {
-                self.dialling = None;
-                self.on_connection(connection).await;
-            }
+            LinkEvent::Dialled(Ok(connection)) => self.on_connection(connection).await,
             LinkEvent::Dialled(Err(error)) => {
-                self.dialling = None;
                 self.record_dial_failure(&error);
                 if self.current.is_none() {
                     self.schedule_redial();
+                } else {
+                    self.dials.cancel_overdue();
                 }
             }
             LinkEvent::Redial => self.start_dialling(),
             LinkEvent::ConfigChanged => {
-                (self.current, self.dialling, self.replacement_deadline) = (None, None, None);
+                (self.current, self.replacement_deadline) = (None, None);
+                self.dials = Dials::new(Arc::clone(&self.shared), Arc::clone(&self.peer));
                 self.mark_down("the member's address or key has changed").await;
                 self.backoff.reset();
                 self.start_dialling();
@@ -240,12 +241,13 @@ impl Link {
         if self.peer_process != Some(process) {
             self.mark_down("the peer has restarted").await;
         }
+        self.dials.cancel_overdue();
+        self.peer.reset_path(PathKind::Direct, new.round_trip);
         self.peer.set_link(process, reachability);
         self.peer.announce_reachability().await;
-        if self.peer_process != Some(process) {
-            self.peer_process = Some(process);
-            self.shared.link_up(process);
-        }
+        self.peer_process = Some(process);
+        // Also when a connection is replaced, because that connection may have lost records.
+        self.shared.link_up(process);
         self.current = Some(self.activate(new, Mode::Live));
         self.redial_at = None;
         self.replacement_deadline = None;
@@ -298,16 +300,16 @@ impl Link {
     /// Schedules the next dial after the backoff delay, unless this member does not dial the peer
     /// or a dial is in progress.
     fn schedule_redial(&mut self) {
-        if self.peer.config().dial == Dial::Dial && self.dialling.is_none() {
-            self.redial_at = Some(Instant::now() + self.backoff.next_delay(&self.shared.timing));
+        if self.peer.config().dial == Dial::Dial && !self.dials.is_dialling() {
+            let timing = self.dials.backoff_timing();
+            self.redial_at = Some(Instant::now() + self.backoff.next_delay(&timing));
         }
     }
 
     fn start_dialling(&mut self) {
         self.redial_at = None;
-        if self.peer.config().dial == Dial::Dial {
-            let attempt = dial(Arc::clone(&self.shared), Arc::clone(&self.peer));
-            self.dialling = Some(Box::pin(attempt));
+        if self.peer.config().dial == Dial::Dial && !self.dials.is_dialling() {
+            self.dials.start();
         }
     }
 }

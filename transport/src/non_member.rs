@@ -5,7 +5,7 @@
 //! The connection counts as a pending handshake until the response is sent, and has no access to
 //! the links between members.
 
-use crate::config::{Security, Timing};
+use crate::config::{Security, TIMEOUT_FACTOR_MAX, Timing};
 use crate::epoch::Epoch;
 use crate::keys::PublicKey;
 use crate::link::dial::DialError;
@@ -85,8 +85,10 @@ pub struct NonMemberError {
 /// response. Dropping the future cancels the request.
 ///
 /// # Errors
-/// If the member is unreachable, belongs to another cluster, has another secret, or does not
-/// respond within [`Timing::hello_timeout`], which both ends enforce.
+/// If the member belongs to another cluster, has another secret, does not accept the connection
+/// within [`Timing::connect_timeout`], or does not respond within sixteen times
+/// [`Timing::hello_timeout`]. Retry with [`Timing::after_failures`], in case the link or the name
+/// lookup is slow.
 pub async fn request_as_non_member(
     network: &dyn Network,
     address: &str,
@@ -103,7 +105,7 @@ pub async fn request_as_non_member(
         Ok(Err(error)) => return Err(request_error(error.to_string())),
         Ok(Ok(stream)) => stream,
     };
-    let limit = timing.hello_timeout;
+    let limit = timing.hello_timeout.saturating_mul(TIMEOUT_FACTOR_MAX);
     match timeout(limit, exchange(stream, &caller, request)).await {
         Err(_) => Err(request_error(format!("the request timed out after {limit:?}"))),
         // `Silent` means that the connection closed or failed. A member refuses a wrong cluster

@@ -4,9 +4,12 @@
 use crate::config::{Limits, Peer};
 use crate::link::connection::Connection;
 use crate::link::queue::{Item, Payload, Queue};
+use crate::path::window::WINDOW_BYTES_MAX;
+use crate::path::{Path, PathEstimate, PathKind};
 use crate::relay::session::{PeerSessions, RelayChannel};
 use crate::status::{Counts, DropReason, PeerStatus, Reachability, Traffic};
 use crate::transport::Inbound;
+use crate::wire::frame::FrameKind;
 use holm_raft_core::{MemberId, NodeId};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,6 +19,8 @@ use tokio::time::Instant;
 
 /// The maximum number of accepted connections from one peer that wait for the peer's link task.
 const ACCEPTED_MAX: usize = 4;
+/// The minimum of [`PathEstimate::window_bytes`].
+const ESTIMATED_WINDOW_BYTES_MIN: usize = 1 << 20;
 
 /// Identifies one run of a member's process: the member id, and the random start id that its
 /// transport generated at start.
@@ -35,6 +40,11 @@ pub(crate) struct PeerHandle {
     pub(crate) relay_channel: RelayChannel,
     config: Mutex<Peer>,
     routes: Mutex<Routes>,
+    /// The measurements of the direct link and of the route through relays.
+    direct_path: Mutex<Path>,
+    relayed_path: Mutex<Path>,
+    /// Cloned for each message to the peer that is partly sent.
+    pub(crate) partly_sent: Arc<()>,
     pub(crate) announced: AnnouncedProcess,
     started_at: Instant,
     stats: Mutex<Stats>,
@@ -45,14 +55,9 @@ pub(crate) struct PeerHandle {
     config_changed: Notify,
 }
 
-/// The current routes to a peer. Times are measured from the start of the transport.
+/// The current routes to a peer.
 #[derive(Debug, Default)]
 struct Routes {
-    /// The time at which the next ping through relays is due.
-    ping_at: Duration,
-    /// The time at which the last relayed frame arrived from the peer, or the relay route was
-    /// established.
-    last_relayed_at: Duration,
     /// The peer's process and the direction of the direct link, while that link is up.
     link: Option<(ProcessId, Reachability)>,
     /// The route through relays, if one exists.
@@ -114,6 +119,9 @@ impl PeerHandle {
             relay_channel: RelayChannel::new(limits),
             config: Mutex::new(config),
             routes: Mutex::default(),
+            direct_path: Mutex::new(Path::new(PathKind::Direct, None, Duration::ZERO)),
+            relayed_path: Mutex::new(Path::new(PathKind::Relayed, None, Duration::ZERO)),
+            partly_sent: Arc::default(),
             announced: AnnouncedProcess::default(),
             started_at,
             stats: Mutex::new(stats),
@@ -160,6 +168,12 @@ impl PeerHandle {
         result.inspect_err(|reason| self.record_dropped(*reason, 1))
     }
 
+    /// Queues the pong for a ping that arrived through relays. Fails if this member has no route
+    /// through relays: a pong on the direct link would be mistaken for a measurement of that link.
+    pub(crate) fn send_relayed_pong(self: &Arc<Self>, timestamp: u64) -> Result<(), DropReason> {
+        self.send_relayed(Payload::Signal(FrameKind::Pong, timestamp))
+    }
+
     /// Queues `payload` on the link to the next hop of the peer's relay route.
     fn send_relayed(self: &Arc<Self>, payload: Payload) -> Result<(), DropReason> {
         let RelayRoute { process: (member, _), next_hop } =
@@ -178,36 +192,47 @@ impl PeerHandle {
     /// Sets or clears the route to the peer through relays. A removed peer never gets a route.
     pub(crate) fn set_relay_route(&self, relay_route: Option<RelayRoute>) {
         let mut routes = lock(&self.routes);
-        // Start the silence timeout of a new route now.
-        if routes.relay_route.is_none() {
-            routes.last_relayed_at = self.started_at.elapsed();
-        }
         routes.relay_route = relay_route.filter(|_| !routes.is_removed);
     }
 
-    /// Records that a relayed frame has arrived from the peer.
-    pub(crate) fn record_relayed_frame(&self) {
-        lock(&self.routes).last_relayed_at = self.started_at.elapsed();
+    /// Returns whether the peer has a route through relays.
+    pub(crate) fn has_relay_route(&self) -> bool {
+        lock(&self.routes).relay_route.is_some()
     }
 
-    /// Returns whether the peer has a relay route, but no relayed frame has arrived from it for
-    /// `timeout`.
-    pub(crate) fn is_silent(&self, timeout: Duration) -> bool {
-        let routes = lock(&self.routes);
-        routes.relay_route.is_some()
-            && self.started_at.elapsed() >= routes.last_relayed_at + timeout
-    }
-
-    /// Calls `send_ping` if a ping through relays is due. Returns the time at which the next ping
-    /// is due.
-    pub(crate) fn ping_if_due(&self, interval: Duration, send_ping: impl FnOnce()) -> Duration {
-        let now = self.started_at.elapsed();
-        let mut routes = lock(&self.routes);
-        if now >= routes.ping_at {
-            routes.ping_at = now + interval;
-            send_ping();
+    /// Locks the measurements of one of the two paths to the peer.
+    pub(crate) fn path(&self, kind: PathKind) -> MutexGuard<'_, Path> {
+        match kind {
+            PathKind::Direct => lock(&self.direct_path),
+            PathKind::Relayed => lock(&self.relayed_path),
         }
-        routes.ping_at
+    }
+
+    /// Discards the measurements of a path, because a new connection or route has replaced the path.
+    /// `round_trip` is the round-trip time of the handshake.
+    pub(crate) fn reset_path(&self, kind: PathKind, round_trip: Option<Duration>) {
+        *self.path(kind) = Path::new(kind, round_trip, self.started_at.elapsed());
+    }
+
+    /// Returns the measurements of the path that is in use.
+    pub(crate) fn path_estimate(&self, limits: &Limits) -> Option<PathEstimate> {
+        let (kind, is_queued, bytes_max) = if self.queue.member().is_some() {
+            (PathKind::Direct, self.queue.has_data_for(None), WINDOW_BYTES_MAX)
+        } else {
+            let is_queued = self.relay_route()?.next_hop.queue.has_data_for(Some(self.node));
+            (PathKind::Relayed, is_queued, limits.relay_queue_bytes_max.min(WINDOW_BYTES_MAX))
+        };
+        let is_queued = is_queued || Arc::strong_count(&self.partly_sent) > 1;
+        let (path, now) = (self.path(kind), self.started_at.elapsed());
+        Some(PathEstimate {
+            round_trip: path.keepalive.round_trip()?,
+            bytes_per_second: path.window.rate(),
+            // Twice the send window, so that the send window can grow.
+            window_bytes: (2 * path.window.bytes()).max(ESTIMATED_WINDOW_BYTES_MIN).min(bytes_max),
+            silence: path.keepalive.silence(now),
+            is_sending: is_queued || path.window.is_awaiting_pong(now),
+            is_receiving: path.is_receiving,
+        })
     }
 
     /// Records that a direct link to `process` (one run of the peer) is up, and opens the send
@@ -347,17 +372,16 @@ impl PeerHandle {
         self.stats().received.add(frames, bytes);
     }
 
-    /// Returns the timestamp for a ping: the microseconds since this transport started.
-    pub(crate) fn ping_timestamp(&self) -> u64 {
-        u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX)
-    }
-
-    /// Records the round-trip time of the ping whose `timestamp` a pong has echoed. A timestamp in
-    /// the future is forged and is ignored.
-    pub(crate) fn record_pong(&self, timestamp: u64) {
-        if let Some(time) = self.started_at.elapsed().checked_sub(Duration::from_micros(timestamp))
-        {
-            self.stats().round_trip = Some(time);
+    /// Handles a pong that arrived on the path `kind`, and wakes the writer, because the pong may
+    /// have opened the send window.
+    pub(crate) fn record_pong(&self, kind: PathKind, timestamp: u64) {
+        let round_trip = self.path(kind).on_pong(timestamp, self.started_at.elapsed());
+        if round_trip.is_some() {
+            self.stats().round_trip = round_trip;
+        }
+        match kind {
+            PathKind::Direct => self.queue.wake(),
+            PathKind::Relayed => self.relay_route().iter().for_each(|to| to.next_hop.queue.wake()),
         }
     }
 

@@ -19,6 +19,7 @@ mod tests;
 
 use crate::link::queue::{Lane, Payload, Queue};
 use crate::network;
+use crate::path::PathKind;
 use crate::peer::{PeerHandle, ProcessId, RelayRoute};
 use crate::relay::handshake::{LocalSide, Reply};
 use crate::relay::table::Update;
@@ -233,18 +234,30 @@ pub(crate) async fn update_route(shared: &Shared, peer: &Arc<PeerHandle>) -> Dur
 fn poll_relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRoute>, Duration) {
     let now = shared.now();
     let Some(route) = shared.relay_route_to(peer) else { return (None, Duration::MAX) };
+    let policy = shared.keepalive_policy();
+    let is_same_route = peer.relay_route().is_some_and(|current| {
+        (current.process, current.next_hop.node) == (route.process, route.next_hop.node)
+    });
     let keep_alive = |route: RelayRoute| {
-        let ping_at = peer.ping_if_due(shared.timing.keepalive_interval, || {
-            let payload = Payload::Signal(FrameKind::Ping, peer.ping_timestamp());
+        if !is_same_route {
+            let handshake = peer.relay_channel.with_sessions(|all| all.handshakes.round_trip());
+            peer.reset_path(PathKind::Relayed, handshake);
+        }
+        let mut path = peer.path(PathKind::Relayed);
+        if now >= path.keepalive.ping_due_at(&policy) {
+            let payload = Payload::Signal(FrameKind::Ping, path.ping(now));
             // A dropped ping is harmless, because another one follows.
             let _ = route.next_hop.queue.send_relayed(payload, peer);
-        });
+        }
+        // An idle route may come into use at any time, which brings its next ping forward.
+        let ping_at = path.keepalive.ping_due_at(&policy).min(now + policy.active_interval());
         (Some(route), ping_at)
     };
     // Without credentials, links are unencrypted and need no session.
     let Some(credentials) = shared.credentials() else { return keep_alive(route) };
     let introduction = shared.introduction();
-    let is_silent = peer.is_silent(shared.timing.keepalive_timeout);
+    let is_silent =
+        is_same_route && now >= peer.path(PathKind::Relayed).keepalive.deadline(&policy);
     let (has_session, due_at) = peer.relay_channel.with_sessions(|sessions| {
         // Discard the sessions from before the peer's restart. `route.process` is the peer's
         // current run.

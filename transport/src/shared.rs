@@ -1,12 +1,14 @@
 //! The state that all tasks of a transport share: this member's identity and credentials, the
 //! limits, the peers and the routing table.
 
-use crate::config::{Config, Limits, Security, Timing};
+use crate::config::{Config, Limits, Security, TIMEOUT_FACTOR_MAX, Timing};
 use crate::epoch::Epoch;
 use crate::keys::KeyRing;
 use crate::link::connection::Connection;
 use crate::network::Network;
 use crate::non_member::NonMemberRequest;
+use crate::path::keepalive::KeepalivePolicy;
+use crate::path::{Adaptation, PathKind};
 use crate::peer::{AnnouncedProcess, PeerHandle, ProcessId, lock};
 use crate::relay::quota::RelayQuotas;
 use crate::relay::table::RoutingTable;
@@ -18,7 +20,7 @@ use crate::wire::hello::Hello;
 use holm_raft_core::{MemberId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
@@ -34,6 +36,7 @@ pub(crate) struct Shared {
     pub(crate) start_id: u64,
     pub(crate) limits: Limits,
     pub(crate) timing: Timing,
+    is_adaptive: AtomicBool,
     /// This member's credentials, or `None` if links are insecure. A handshake in progress keeps
     /// the credentials with which it started.
     credentials: Option<Mutex<Arc<Credentials>>>,
@@ -42,6 +45,8 @@ pub(crate) struct Shared {
     /// Wakes the task that recomputes routes.
     pub(crate) routes_changed: Notify,
     peers: Mutex<BTreeMap<NodeId, Arc<PeerHandle>>>,
+    /// The number of `peers`, which is read without their lock.
+    peer_count: AtomicU32,
     routing: Mutex<Routing>,
     random: Mutex<SecureRng>,
     refusal_counts: Mutex<Counts<RefusalReason>>,
@@ -124,11 +129,13 @@ impl Shared {
             start_id,
             limits,
             timing,
+            is_adaptive: AtomicBool::new(true),
             credentials: credentials.map(|credentials| Mutex::new(Arc::new(credentials))),
             network,
             started_at: Instant::now(),
             routes_changed: Notify::new(),
             peers: Mutex::default(),
+            peer_count: AtomicU32::new(0),
             routing: Mutex::new(Routing {
                 table: RoutingTable::new(me, start_id, relaying),
                 quotas: RelayQuotas::new(relaying, limits),
@@ -141,6 +148,34 @@ impl Shared {
             fallback_addresses: Mutex::default(),
             non_member_requests: Mutex::default(),
         }
+    }
+
+    pub(crate) fn adaptation(&self) -> Adaptation {
+        if self.is_adaptive.load(Ordering::Relaxed) { Adaptation::On } else { Adaptation::Off }
+    }
+
+    pub(crate) fn set_adaptation(&self, adaptation: Adaptation) {
+        self.is_adaptive.store(adaptation == Adaptation::On, Ordering::Relaxed);
+    }
+
+    /// Returns the value to which the configured `timeout` may grow on a slow link.
+    pub(crate) fn timeout_max(&self, timeout: Duration) -> Duration {
+        match self.adaptation() {
+            Adaptation::On => timeout.saturating_mul(TIMEOUT_FACTOR_MAX),
+            Adaptation::Off => timeout,
+        }
+    }
+
+    pub(crate) fn keepalive_policy(&self) -> KeepalivePolicy {
+        let peers = self.peer_count.load(Ordering::Relaxed);
+        KeepalivePolicy { timing: self.timing, adaptation: self.adaptation(), peers }
+    }
+
+    /// Returns the time for which a duplicate connection to `peer` is still read, and its
+    /// replacement is awaited.
+    pub(crate) fn drain_timeout(&self, peer: &PeerHandle) -> Duration {
+        let round_trip = peer.path(PathKind::Direct).keepalive.round_trip();
+        self.keepalive_policy().scale(self.timing.hello_timeout, round_trip)
     }
 
     /// Returns whether links are encrypted.
@@ -192,6 +227,7 @@ impl Shared {
     /// Removes all peers that are not in `nodes`, and returns the removed peers.
     pub(crate) fn retain_peers(&self, nodes: &BTreeSet<NodeId>) -> Vec<Arc<PeerHandle>> {
         self.routing().set_peers(nodes);
+        self.peer_count.store(u32::try_from(nodes.len()).unwrap_or(u32::MAX), Ordering::Relaxed);
         let mut peers = lock(&self.peers);
         let removed = peers.extract_if(.., |node, _| !nodes.contains(node));
         removed.map(|(_, peer)| peer).collect()
@@ -267,7 +303,7 @@ impl Shared {
 
     /// Returns the hop limit for the frames that this member sends through relays.
     pub(crate) fn hops_max(&self) -> u8 {
-        let peers = || u8::try_from(lock(&self.peers).len()).unwrap_or(u8::MAX);
+        let peers = || u8::try_from(self.peer_count.load(Ordering::Relaxed)).unwrap_or(u8::MAX);
         self.limits.hops_max.unwrap_or_else(peers)
     }
 

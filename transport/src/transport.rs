@@ -6,6 +6,7 @@ use crate::keys::{KeyRing, PublicKey};
 use crate::link::accept;
 use crate::link::queue::Payload;
 use crate::non_member::{NonMemberRequest, PENDING_REQUESTS_MAX};
+use crate::path::{Adaptation, PathEstimate};
 use crate::peer::{PeerHandle, lock};
 use crate::secure::primitives::SecureRng;
 use crate::shared::Shared;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use holm_raft_core::{MemberId, Message, NodeId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -100,7 +102,8 @@ impl Transport {
         // both.
         let (listener, peers) = (config.listener, config.peers);
         let config = Config { listener: None, peers: Vec::new(), ..config };
-        let shared = Arc::new(Shared::new(config, u64::from_le_bytes(start_id), random));
+        let start_id = relay::record::long_lived_start_id(u64::from_le_bytes(start_id));
+        let shared = Arc::new(Shared::new(config, start_id, random));
         let routes = tokio::task::spawn(relay::maintain_routes(Arc::clone(&shared)));
         let mut transport = Self {
             shared: Arc::clone(&shared),
@@ -210,6 +213,34 @@ impl Transport {
     /// As for [`Transport::send`].
     pub fn send_control(&self, to: NodeId, message: Bytes) -> Result<(), DropReason> {
         self.peer(to)?.send(Payload::Control(message))
+    }
+
+    /// Like [`send_control`](Self::send_control), but the message overtakes queued data, as a
+    /// heartbeat does. A message of more than 768 bytes is not treated as urgent.
+    ///
+    /// # Errors
+    /// As for [`Transport::send`].
+    pub fn send_urgent_control(&self, to: NodeId, message: Bytes) -> Result<(), DropReason> {
+        self.peer(to)?.send(Payload::UrgentControl(message))
+    }
+
+    /// Switches the adaptation to the measured links on or off. The default is [`Adaptation::On`].
+    /// Round-trip times are measured in either case.
+    pub fn set_adaptation(&self, adaptation: Adaptation) {
+        self.shared.set_adaptation(adaptation);
+    }
+
+    /// Returns the measurements of the current path to `peer`, direct or through relays. Returns
+    /// `None` while the peer is unreachable, or before the first measurement.
+    #[must_use]
+    pub fn path_estimate(&self, peer: NodeId) -> Option<PathEstimate> {
+        self.shared.peer(peer)?.path_estimate(&self.shared.limits)
+    }
+
+    /// Returns the [`round_trip`](PathEstimate::round_trip) of the current path to `peer`.
+    #[must_use]
+    pub fn round_trip(&self, peer: NodeId) -> Option<Duration> {
+        Some(self.path_estimate(peer)?.round_trip)
     }
 
     /// Returns the status of each peer, ordered by node id.

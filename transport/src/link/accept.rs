@@ -148,9 +148,10 @@ impl PendingHandshakes {
     }
 }
 
-/// Runs the accepting side of the handshake, and fails it after `hello_timeout`.
+/// Runs the accepting side of the handshake, and fails it after a timeout. The link is unknown, so
+/// the timeout is the longest that a dialler may use.
 async fn handshake_with_timeout(stream: Stream, shared: Arc<Shared>) -> HandshakeResult {
-    let limit = shared.timing.hello_timeout;
+    let limit = shared.timeout_max(shared.timing.hello_timeout);
     let on_timeout = |_| {
         let detail = format!("the peer did not finish the handshake within {limit:?}");
         // `Silent` is the refusal reason for an unfinished handshake.

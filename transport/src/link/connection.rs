@@ -4,6 +4,7 @@
 
 use crate::link::receive::handle_frame;
 use crate::link::scheduler::Scheduler;
+use crate::path::{Path, PathKind};
 use crate::peer::PeerHandle;
 use crate::shared::Shared;
 use crate::status::DropReason;
@@ -16,7 +17,7 @@ use bytes::BufMut;
 use holm_raft_core::MemberId;
 use std::fmt;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -51,6 +52,8 @@ pub(crate) struct Connection {
     pub(crate) dialler: Dialler,
     /// The time at which the handshake began. The peer is known to have been alive after this time.
     pub(crate) handshake_started_at: Instant,
+    /// The round-trip time that the handshake has measured.
+    pub(crate) round_trip: Option<Duration>,
 }
 
 /// The side that dialled a connection.
@@ -119,7 +122,11 @@ struct ConnectionIo<'a> {
     member: MemberId,
 }
 
-impl ConnectionIo<'_> {
+impl<'a> ConnectionIo<'a> {
+    fn path(self) -> MutexGuard<'a, Path> {
+        self.peer.path(PathKind::Direct)
+    }
+
     /// The read loop: decodes frames and handles each, until the connection fails, times out or is
     /// closed.
     async fn read(
@@ -127,8 +134,7 @@ impl ConnectionIo<'_> {
         reader: &mut (impl AsyncRead + Unpin),
         decoder: &mut FrameDecoder,
     ) -> CloseReason {
-        let idle_timeout = self.shared.timing.keepalive_timeout;
-        let mut deadline = ReadDeadline { idle_timeout, frame_started_at: None };
+        let mut frame_deadline = FrameDeadline::default();
         let limits = &self.shared.limits;
         // Fragments may belong to a Raft message or to a control message (note).
         let mut reassembler = Reassembler::new(limits.message_bytes_max.max(limits.note_bytes_max));
@@ -139,7 +145,7 @@ impl ConnectionIo<'_> {
         loop {
             match decoder.next_frame() {
                 Ok(Some(frame)) => {
-                    deadline.frame_started_at = None;
+                    frame_deadline = FrameDeadline::default();
                     let bytes = LENGTH_BYTES + Header::BYTES + frame.body.len();
                     self.peer.record_received(1, bytes);
                     let received =
@@ -156,13 +162,27 @@ impl ConnectionIo<'_> {
                     return CloseReason::Failed(format!("the peer sent {error}"));
                 }
             }
-            let (wait, awaiting) =
-                deadline.next_timeout(decoder.partial_frame_length(), Instant::now());
+            let (length, now) = (decoder.partial_frame_length(), self.shared.now());
+            let (idle_timeout, silent_at) = {
+                let (mut path, policy) = (self.path(), self.shared.keepalive_policy());
+                path.is_receiving = length > 0 || reassembler.is_incomplete();
+                (path.keepalive.timeout(&policy), path.keepalive.deadline(&policy))
+            };
+            let incomplete_at = frame_deadline.get(length, idle_timeout, now);
+            // `silent_at` comes closer if the writer sends something, but then stays at least
+            // `idle_timeout` away. Both deadlines are checked again after each wait.
+            let wait = silent_at.min(incomplete_at).saturating_sub(now).min(idle_timeout);
             match timeout(wait, reader.read_buf(decoder.buffer())).await {
                 Ok(Ok(0)) => return CloseReason::Failed("the peer closed the connection".into()),
-                Ok(Ok(_)) => (),
+                Ok(Ok(_)) => self.path().keepalive.on_received(self.shared.now()),
                 Ok(Err(error)) => return CloseReason::Failed(format!("reading failed: {error}")),
-                Err(_) => return CloseReason::Failed(deadline.timeout_message(awaiting)),
+                Err(_) if now >= silent_at => {
+                    return CloseReason::Failed(format!("nothing received for {idle_timeout:.0?}"));
+                }
+                Err(_) if now >= incomplete_at => {
+                    return CloseReason::Failed(slow_frame_message(length, idle_timeout));
+                }
+                Err(_) => (),
             }
         }
     }
@@ -178,14 +198,14 @@ impl ConnectionIo<'_> {
     ) -> CloseReason {
         // Any other mode marks a duplicate connection, which only sends a close frame.
         let Mode::Live(mut superseded) = mode else { return self.close(writer, out).await };
-        let Shared { limits, timing, .. } = self.shared;
+        let Shared { limits, started_at, .. } = self.shared;
         let mut scheduler = Scheduler::new(self.shared, self.peer);
-        let mut ping_at = Instant::now();
         if dialler == Dialler::Peer {
             // A peer that dialled is still waiting for the confirmation of its connection.
             self.encode_welcome(out);
         }
         loop {
+            let ping_at = self.path().keepalive.ping_due_at(&self.shared.keepalive_policy());
             tokio::select! { biased;
                 _ = &mut superseded => {
                     if let Err(error) = self.finish_fragmented(writer, out, &mut scheduler).await {
@@ -194,14 +214,18 @@ impl ConnectionIo<'_> {
                     return self.close(writer, out).await;
                 }
                 () = scheduler.wait_for_work() => (),
-                () = sleep_until(ping_at) => (),
+                () = sleep_until(*started_at + ping_at) => (),
             }
-            if Instant::now() >= ping_at {
+            let now = self.shared.now();
+            if now >= ping_at {
+                let timestamp = self.path().ping(now);
                 // `None` addresses the ping to the direct peer, not to a member behind a relay.
-                scheduler.encode_signal(out, None, FrameKind::Ping, self.peer.ping_timestamp());
-                ping_at = Instant::now() + timing.keepalive_interval;
+                scheduler.encode_signal(out, None, FrameKind::Ping, timestamp);
             }
             scheduler.fill_batch(out);
+            if out.pending_bytes() == 0 {
+                continue;
+            }
             if let Err(error) = write_and_flush(writer, out).await {
                 return CloseReason::Failed(format!("writing failed: {error}"));
             }
@@ -242,8 +266,8 @@ impl ConnectionIo<'_> {
         out.encode_frame(header, |sink| hello.encode(sink.fields()));
     }
 
-    /// Sends a close frame that marks this connection as a duplicate, then waits for
-    /// `hello_timeout` so that the peer's frames in flight can still be read.
+    /// Sends a close frame that marks this connection as a duplicate, then waits so that the
+    /// peer's frames in flight can still be read.
     async fn close(
         self,
         writer: &mut (impl AsyncWrite + Unpin),
@@ -257,64 +281,39 @@ impl ConnectionIo<'_> {
         });
         if write_and_flush(writer, out).await.is_ok() {
             self.peer.record_sent(1, out.pending_bytes());
-            sleep(self.shared.timing.hello_timeout).await;
+            sleep(self.shared.drain_timeout(self.peer)).await;
         }
         CloseReason::Drained
     }
 }
 
-/// Computes the timeout for each read: an idle timeout, shortened if a partly received frame is
-/// arriving too slowly.
-struct ReadDeadline {
-    /// The maximum time without receiving any bytes.
-    idle_timeout: Duration,
-    /// The time at which the first bytes of the current incomplete frame were seen.
-    frame_started_at: Option<Instant>,
+/// The deadline for the rest of a partly received frame.
+#[derive(Default)]
+struct FrameDeadline {
+    /// The time at which the first bytes of the frame were seen.
+    started_at: Option<Duration>,
 }
 
-/// The data that the reader is waiting for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Awaiting {
-    AnyBytes,
-    /// The rest of a frame with this total length in bytes.
-    RestOfFrame(usize),
-}
-
-impl ReadDeadline {
-    /// Returns the timeout for the next read, and the data that the timeout applies to. `length` is
-    /// the total length of the partly received frame, or 0 if no frame is partly received.
-    ///
-    /// A frame must be complete within the idle timeout plus its transfer time at
-    /// `FRAME_BYTES_PER_SECOND_MIN`.
-    fn next_timeout(&mut self, length: usize, now: Instant) -> (Duration, Awaiting) {
-        let idle = (self.idle_timeout, Awaiting::AnyBytes);
+impl FrameDeadline {
+    /// Returns the time by which a frame of `length` bytes must be complete: after `idle_timeout`
+    /// plus its transfer time at `FRAME_BYTES_PER_SECOND_MIN`. A `length` of 0 means that no frame
+    /// is partly received.
+    fn get(&mut self, length: usize, idle_timeout: Duration, now: Duration) -> Duration {
         if length == 0 {
-            self.frame_started_at = None;
-            return idle;
+            return Duration::MAX;
         }
         let bytes = u32::try_from(length).unwrap_or(u32::MAX);
         let transfer_time = Duration::from_secs(bytes.into()) / FRAME_BYTES_PER_SECOND_MIN;
-        let frame_deadline =
-            *self.frame_started_at.get_or_insert(now) + self.idle_timeout + transfer_time;
-        let remaining = frame_deadline.saturating_duration_since(now);
-        if remaining < self.idle_timeout {
-            (remaining, Awaiting::RestOfFrame(length))
-        } else {
-            idle
-        }
+        (*self.started_at.get_or_insert(now) + transfer_time).saturating_add(idle_timeout)
     }
+}
 
-    /// Returns the error message for a read that timed out.
-    fn timeout_message(&self, awaiting: Awaiting) -> String {
-        let idle_timeout = self.idle_timeout;
-        match awaiting {
-            Awaiting::AnyBytes => format!("nothing received for {idle_timeout:?}"),
-            Awaiting::RestOfFrame(length) => format!(
-                "a frame of {length} bytes took longer than {idle_timeout:?} plus a second for \
-                 each {FRAME_BYTES_PER_SECOND_MIN} bytes; give a slow link a smaller frame_bytes_max"
-            ),
-        }
-    }
+/// Returns the error message for a frame that has missed its deadline.
+fn slow_frame_message(length: usize, idle_timeout: Duration) -> String {
+    format!(
+        "a frame of {length} bytes took longer than {idle_timeout:.0?} plus a second for each \
+         {FRAME_BYTES_PER_SECOND_MIN} bytes; give a slow link a smaller frame_bytes_max"
+    )
 }
 
 /// Counts the frames and bytes that the reader has delivered since it last yielded to the runtime.
@@ -374,27 +373,17 @@ mod tests {
         after
     }
 
-    #[tokio::test]
-    async fn partial_frame_has_completion_deadline() {
+    #[test]
+    fn partial_frame_has_completion_deadline() {
         let (idle_timeout, second) = (Duration::from_secs(2), Duration::from_secs(1));
-        let mut deadline = ReadDeadline { idle_timeout, frame_started_at: None };
-        let start_time = Instant::now();
+        let mut deadline = FrameDeadline::default();
         let length = 2 * usize::try_from(FRAME_BYTES_PER_SECOND_MIN).unwrap();
-        let idle = (idle_timeout, Awaiting::AnyBytes);
+        assert_eq!(deadline.get(0, idle_timeout, Duration::ZERO), Duration::MAX);
         // First only part of the length field has arrived, then the whole length field.
-        assert_eq!(deadline.next_timeout(4, start_time), idle);
-        assert_eq!(deadline.next_timeout(length, start_time + second), idle);
-        assert_eq!(deadline.next_timeout(length, start_time + 2 * second), idle);
-        let remaining = (second, Awaiting::RestOfFrame(length));
-        assert_eq!(
-            deadline.next_timeout(length, start_time + 3 * second),
-            remaining,
-            "although bytes keep arriving"
-        );
-        deadline.frame_started_at = None;
-        assert_eq!(deadline.next_timeout(length, start_time + 3 * second), idle, "a new frame");
-        assert_eq!(deadline.next_timeout(0, start_time + 4 * second), idle);
-        assert_eq!(deadline.frame_started_at, None, "no partial frame");
+        assert!(deadline.get(4, idle_timeout, second) < 4 * second);
+        for now in [2 * second, 4 * second] {
+            assert_eq!(deadline.get(length, idle_timeout, now), 5 * second, "bytes keep arriving");
+        }
     }
 
     #[tokio::test]

@@ -1,21 +1,53 @@
-//! Outgoing connections: [`dial`] connects to a peer and runs the handshake, and [`Backoff`]
+//! Outgoing connections: [`Dials`] connects to a peer and runs the handshake, and [`Backoff`]
 //! computes the delay before the next attempt.
 
 use crate::config::Timing;
 use crate::link::connection::Connection;
 use crate::link::handshake::dial_handshake;
+use crate::link::{Pinned, sleep_until_optional};
+use crate::network::Stream;
 use crate::peer::PeerHandle;
 use crate::shared::Shared;
 use crate::status::{HandshakeError, RefusalReason};
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+
+/// The connection attempts to one peer.
+///
+/// An attempt that exceeds `connect_timeout` counts as failed, and the next one starts, so that the
+/// end of a partition is noticed quickly. The link or the name lookup may merely be slow, however,
+/// so one *overdue* attempt per address keeps running, up to the maximum timeout.
+///
+/// Only one handshake runs at a time. Its timeout doubles after each expiry.
+pub(crate) struct Dials {
+    shared: Arc<Shared>,
+    peer: Arc<PeerHandle>,
+    attempts: Vec<Attempt>,
+    /// The handshake in progress, with its start time.
+    handshake: Option<(Instant, Pinned<Result<Connection, DialError>>)>,
+    handshake_timeout: Duration,
+    /// The duration of the latest handshake, if the peer refused it.
+    refused_after: Duration,
+}
+
+/// An attempt to resolve an address and connect to it.
+struct Attempt {
+    address: String,
+    started_at: Instant,
+    is_overdue: bool,
+    future: Pinned<Result<Stream, DialError>>,
+}
 
 /// The reason why dialling a peer failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     #[error("connecting to {address} failed: {error}")]
     Connect { address: String, error: std::io::Error },
+    #[error("resolving and connecting to {address} took longer than {limit:?}")]
+    ConnectTimeout { address: String, limit: Duration },
     #[error("{address} did not respond within {limit:?}")]
     Timeout { address: String, limit: Duration },
     #[error("{}; if this persists, see the peer's log for the reason", .0.detail)]
@@ -24,26 +56,137 @@ pub(crate) enum DialError {
     Duplicate,
 }
 
-/// Connects to `peer` and runs the dialling side of the handshake. The peer's address is resolved
-/// again on every call.
-pub(crate) async fn dial(
-    shared: Arc<Shared>,
-    peer: Arc<PeerHandle>,
-) -> Result<Connection, DialError> {
-    let address = shared.next_dial_address(&peer);
-    let timeout_error = |limit| DialError::Timeout { address: address.clone(), limit };
-    let limit = shared.timing.connect_timeout;
-    // `dial_again` takes the number of failed attempts for this address. Attempts alternate between
-    // the peer's configured address and its fallback address, so that number is half of the peer's
-    // failures.
-    let attempt = shared.network.dial_again(&address, peer.dials_failed() / 2);
-    let timed_result = timeout(limit, attempt).await;
-    let result = timed_result.map_err(|_| timeout_error(limit))?;
-    let stream = result.map_err(|error| DialError::Connect { address: address.clone(), error })?;
-    let limit = shared.timing.hello_timeout;
-    timeout(limit, dial_handshake(&shared, stream, peer.node))
-        .await
-        .map_err(|_| timeout_error(limit))?
+impl Dials {
+    pub(crate) fn new(shared: Arc<Shared>, peer: Arc<PeerHandle>) -> Self {
+        let (handshake_timeout, refused_after) = (shared.timing.hello_timeout, Duration::ZERO);
+        let attempts = Vec::new();
+        Self { shared, peer, attempts, handshake: None, handshake_timeout, refused_after }
+    }
+
+    /// Returns whether a handshake, or an attempt that is not overdue, is in progress.
+    pub(crate) fn is_dialling(&self) -> bool {
+        self.handshake.is_some() || self.attempts.iter().any(|attempt| !attempt.is_overdue)
+    }
+
+    /// Starts an attempt, which resolves the peer's address again.
+    pub(crate) fn start(&mut self) {
+        let (shared, address) = (&self.shared, self.shared.next_dial_address(&self.peer));
+        let limit = shared.timeout_max(shared.timing.connect_timeout);
+        let (network, target) = (Arc::clone(&shared.network), address.clone());
+        // `dial_again` takes the number of failed attempts for this address. Attempts alternate
+        // between the peer's configured address and its fallback address, so that number is half of
+        // the peer's failures.
+        let failures = self.peer.dials_failed() / 2;
+        let future = Box::pin(async move {
+            let result = timeout(limit, network.dial_again(&target, failures)).await;
+            let address = target;
+            match result {
+                Ok(result) => result.map_err(|error| DialError::Connect { address, error }),
+                Err(_) => Err(DialError::ConnectTimeout { address, limit }),
+            }
+        });
+        self.refused_after = Duration::ZERO;
+        self.attempts.push(Attempt {
+            address,
+            started_at: Instant::now(),
+            is_overdue: false,
+            future,
+        });
+    }
+
+    /// Cancels the overdue attempts, because the link is up.
+    pub(crate) fn cancel_overdue(&mut self) {
+        self.attempts.retain(|attempt| !attempt.is_overdue);
+    }
+
+    /// Returns the timing for the delay before the next attempt. After a slow handshake that the
+    /// peer refused, the delay may grow further. Otherwise many members behind one address would
+    /// keep evicting each other's handshakes.
+    pub(crate) fn backoff_timing(&self) -> Timing {
+        let timing = self.shared.timing;
+        let policy = self.shared.keepalive_policy();
+        Timing { backoff_max: policy.scale(timing.backoff_max, Some(self.refused_after)), ..timing }
+    }
+
+    /// Waits until an attempt has failed or has completed its handshake. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<Connection, DialError> {
+        loop {
+            if let Some((started_at, handshake)) = &mut self.handshake {
+                let result = handshake.await;
+                let duration = started_at.elapsed();
+                self.end_handshake(&result, duration);
+                return result;
+            }
+            let limit = self.shared.timing.connect_timeout;
+            let current = self.attempts.iter().find(|attempt| !attempt.is_overdue);
+            let overdue_at = current.map(|attempt| attempt.started_at + limit);
+            tokio::select! { biased;
+                (attempt, result) = next_finished(&mut self.attempts) => match result {
+                    Ok(stream) => self.start_handshake(attempt, stream),
+                    Err(error) if !attempt.is_overdue => return Err(error),
+                    // The attempt has already been counted as failed.
+                    Err(DialError::ConnectTimeout { .. }) => (),
+                    Err(error) => self.peer.set_last_error(error.to_string()),
+                },
+                () = sleep_until_optional(overdue_at) => {
+                    return Err(DialError::ConnectTimeout { address: self.mark_overdue(), limit });
+                }
+            }
+        }
+    }
+
+    /// Marks the newest attempt as overdue, or cancels it if an older attempt has the same address.
+    /// Returns the address.
+    fn mark_overdue(&mut self) -> String {
+        let newest = self.attempts.pop().expect("an attempt has timed out");
+        let address = newest.address.clone();
+        if self.attempts.iter().all(|attempt| attempt.address != address) {
+            self.attempts.push(Attempt { is_overdue: true, ..newest });
+        }
+        address
+    }
+
+    /// Starts the handshake on the connection of `attempt`, and cancels all other attempts.
+    fn start_handshake(&mut self, attempt: Attempt, stream: Stream) {
+        self.attempts.clear();
+        let Attempt { address, started_at, .. } = attempt;
+        let (shared, node) = (Arc::clone(&self.shared), self.peer.node);
+        // Connecting took at least one round trip.
+        let policy = shared.keepalive_policy();
+        let limit = policy.scale(shared.timing.hello_timeout, Some(started_at.elapsed()));
+        let limit = limit.max(self.handshake_timeout);
+        let handshake = Box::pin(async move {
+            let result = timeout(limit, dial_handshake(&shared, stream, node)).await;
+            result.map_err(|_| DialError::Timeout { address, limit })?
+        });
+        self.handshake = Some((Instant::now(), handshake));
+    }
+
+    /// Adapts the timeouts to a handshake that has ended after `duration`.
+    fn end_handshake(&mut self, result: &Result<Connection, DialError>, duration: Duration) {
+        self.handshake = None;
+        let duration = match result {
+            Err(DialError::Timeout { limit, .. }) => *limit,
+            Err(DialError::Refused(_)) => return self.refused_after = duration,
+            _ => duration,
+        };
+        let configured = self.shared.timing.hello_timeout;
+        self.handshake_timeout =
+            duration.saturating_mul(2).clamp(configured, self.shared.timeout_max(configured));
+    }
+}
+
+/// Waits until one of `attempts` finishes, removes that attempt, and returns it with its result.
+async fn next_finished(attempts: &mut Vec<Attempt>) -> (Attempt, Result<Stream, DialError>) {
+    poll_fn(|context| {
+        for index in 0..attempts.len() {
+            if let Poll::Ready(result) = attempts[index].future.as_mut().poll(context) {
+                return Poll::Ready((attempts.remove(index), result));
+            }
+        }
+        Poll::Pending
+    })
+    .await
 }
 
 impl DialError {

@@ -39,6 +39,7 @@ use crate::wire::frame::{Frame, FrameKind, Header, OVERHEAD_BYTES_MAX};
 use crate::wire::hello::{BODY_BYTES_MAX, Hello, LinkSecurity, Opening};
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::{MemberId, NodeId};
+use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -260,7 +261,7 @@ impl<'a> Handshake<'a> {
     }
 
     fn into_connection(self, (member, start_id): ProcessId, dialler: Dialler) -> Connection {
-        let FrameStream { stream, decoder, encoder, .. } = self.frames;
+        let FrameStream { stream, decoder, encoder, round_trip, .. } = self.frames;
         let (Stream { reader, writer, .. }, started_at) = (stream, self.started_at);
         Connection {
             reader,
@@ -271,6 +272,7 @@ impl<'a> Handshake<'a> {
             start_id,
             dialler,
             handshake_started_at: started_at,
+            round_trip,
         }
     }
 }
@@ -281,12 +283,23 @@ pub(crate) struct FrameStream {
     decoder: FrameDecoder,
     encoder: FrameEncoder,
     me: NodeId,
+    /// The time at which the latest frame was sent.
+    sent_at: Option<Instant>,
+    /// The shortest time between a frame and its response.
+    round_trip: Option<Duration>,
 }
 
 impl FrameStream {
     pub(crate) fn new(stream: Stream, me: NodeId) -> Self {
         let decoder = FrameDecoder::new(BODY_BYTES_MAX + OVERHEAD_BYTES_MAX);
-        Self { stream, decoder, encoder: FrameEncoder::default(), me }
+        Self {
+            stream,
+            decoder,
+            encoder: FrameEncoder::default(),
+            me,
+            sent_at: None,
+            round_trip: None,
+        }
     }
 
     /// Sets the maximum body size of the frames that are received from now on.
@@ -322,6 +335,7 @@ impl FrameStream {
     ) -> Result<(), HandshakeError> {
         self.encoder
             .encode_frame(Header::new(kind, self.me, to), |sink| encode_body(sink.fields()));
+        self.sent_at = Some(Instant::now());
         let result = write_and_flush(&mut self.stream.writer, &self.encoder).await;
         // Discard the written frame. `usize::MAX` keeps the buffer allocated, whatever its size.
         self.encoder.clear(usize::MAX);
@@ -332,6 +346,8 @@ impl FrameStream {
     pub(crate) async fn receive(&mut self) -> Result<Frame, HandshakeError> {
         loop {
             if let Some(frame) = self.decoder.next_frame()? {
+                let elapsed = self.sent_at.take().map(|sent_at| sent_at.elapsed());
+                self.round_trip = self.round_trip.into_iter().chain(elapsed).min();
                 return Ok(frame);
             }
             match self.stream.reader.read_buf(self.decoder.buffer()).await {

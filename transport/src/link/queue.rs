@@ -1,6 +1,7 @@
 //! The send queue of one link. A [`Queue`] has one bounded lane (FIFO queue) per priority, and
 //! urgent items are sent ahead of all others. Frames that this member relays have lanes of their
-//! own, so that relayed and local traffic cannot starve each other.
+//! own, so that relayed and local traffic cannot starve each other. This member's data is kept apart
+//! by destination, so that a slow destination behind a relay does not hold up the others.
 
 use crate::config::Limits;
 use crate::peer::{PeerHandle, lock};
@@ -9,10 +10,13 @@ use crate::wire::frame::{FrameKind, Header, OVERHEAD_BYTES_MAX};
 use crate::wire::message;
 use crate::wire::message::Priority;
 use bytes::Bytes;
-use holm_raft_core::{MemberId, Message};
-use std::collections::VecDeque;
+use holm_raft_core::{MemberId, Message, NodeId};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
+
+/// The maximum size of an urgent control message. It fits into the smallest allowed frame.
+const URGENT_CONTROL_BYTES_MAX: usize = 768;
 
 /// The frames that wait to be written to one link. The queue is empty while the link is down.
 #[derive(Debug)]
@@ -37,6 +41,8 @@ pub(crate) enum Payload {
     Message(Message),
     /// A control message from the application above the transport.
     Control(Bytes),
+    /// A control message that overtakes data, if it is small.
+    UrgentControl(Bytes),
     /// A frame whose body is one number: a ping, a pong, or the welcome that confirms a relay
     /// session.
     Signal(FrameKind, u64),
@@ -73,7 +79,9 @@ struct QueueState {
 /// The contents of one lane: the items with their sizes, and the total size in bytes.
 #[derive(Debug, Default)]
 struct LaneItems {
-    items: VecDeque<(Item, usize)>,
+    /// The items by their destination behind the next hop. Urgent items all have the key `None`.
+    items: BTreeMap<Option<NodeId>, VecDeque<(Item, usize)>>,
+    count: usize,
     bytes: usize,
 }
 
@@ -90,7 +98,12 @@ impl Payload {
                 };
                 (lane, message::encoded_len(message), limits.message_bytes_max)
             }
-            Self::Control(control) => (Lane::Bulk, control.len(), limits.note_bytes_max),
+            Self::UrgentControl(control) if control.len() <= URGENT_CONTROL_BYTES_MAX => {
+                (Lane::Urgent, control.len(), limits.note_bytes_max)
+            }
+            Self::Control(control) | Self::UrgentControl(control) => {
+                (Lane::Bulk, control.len(), limits.note_bytes_max)
+            }
             // A ping, pong or welcome frame holds one `u64`, and needs no size limit.
             Self::Signal(..) => (Lane::Urgent, size_of::<u64>(), usize::MAX),
             Self::Frame(_, body) => (Lane::Urgent, body.len(), limits.frame_bytes_max),
@@ -166,11 +179,12 @@ impl Queue {
     ) -> Result<(), DropReason> {
         let items = state.lane(lane);
         let fits = items.bytes.saturating_add(bytes) <= self.limits.queue_bytes_max;
-        if items.items.len() >= self.limits.queue_frames_max || !fits {
+        if items.count >= self.limits.queue_frames_max || !fits {
             return Err(DropReason::QueueFull);
         }
-        items.bytes += bytes;
-        items.items.push_back((item, bytes));
+        (items.count, items.bytes) = (items.count + 1, items.bytes + bytes);
+        let destination = item.destination.as_ref().filter(|_| lane != Lane::Urgent);
+        items.items.entry(destination.map(|peer| peer.node)).or_default().push_back((item, bytes));
         self.wake.notify_one();
         Ok(())
     }
@@ -196,15 +210,18 @@ impl Queue {
     pub(crate) fn close(&self) -> Vec<Item> {
         let state = std::mem::take(&mut *self.lock());
         let lanes = state.lanes.into_iter();
-        lanes.flat_map(|lane| lane.items).map(|(item, _)| item).collect()
+        lanes.flat_map(|lane| lane.items.into_values()).flatten().map(|(item, _)| item).collect()
     }
 
-    /// Waits until one of `lanes` has an item, or a pong is pending. Only one task may wait at a
-    /// time.
-    pub(crate) async fn wait_for_work(&self, lanes: &[Lane]) {
-        while !self.lock().has_work(lanes) {
-            self.wake.notified().await;
-        }
+    /// Waits until an item or a pong was queued, or `wake` was called, since the previous wait.
+    /// Only one task may wait at a time.
+    pub(crate) async fn changed(&self) {
+        self.wake.notified().await;
+    }
+
+    /// Wakes the writer.
+    pub(crate) fn wake(&self) {
+        self.wake.notify_one();
     }
 
     /// Removes and returns the timestamp of the pending pong.
@@ -212,16 +229,34 @@ impl Queue {
         self.lock().pending_pong.take()
     }
 
-    /// Removes and returns the oldest item of `lane`.
-    pub(crate) fn pop(&self, lane: Lane) -> Option<Item> {
-        self.lock().lane(lane).pop()
+    /// Removes and returns the oldest item of `lane` for `destination`. `None` stands for the peer
+    /// at the other end of the link, and for all items of the urgent and relayed lanes.
+    pub(crate) fn pop(&self, lane: Lane, destination: Option<NodeId>) -> Option<Item> {
+        self.lock().lane(lane).pop(destination)
+    }
+
+    /// Returns whether data of this member is queued for `destination`.
+    pub(crate) fn has_data_for(&self, destination: Option<NodeId>) -> bool {
+        let mut state = self.lock();
+        Lane::DATA.into_iter().any(|lane| {
+            state.lane(lane).items.get(&destination).is_some_and(|items| !items.is_empty())
+        })
+    }
+
+    /// Calls `visit` with each destination for which data of this member is queued.
+    pub(crate) fn visit_destinations(&self, mut visit: impl FnMut(Option<&Arc<PeerHandle>>)) {
+        let mut state = self.lock();
+        for lane in Lane::DATA {
+            let oldest = state.lane(lane).items.values().filter_map(VecDeque::front);
+            oldest.for_each(|(item, _)| visit(item.destination.as_ref()));
+        }
     }
 
     /// Returns the number of items and bytes in each lane. Used by tests.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn lane_sizes(&self) -> [(usize, usize); 5] {
         let state = self.lock();
-        [0, 1, 2, 3, 4].map(|index| (state.lanes[index].items.len(), state.lanes[index].bytes))
+        [0, 1, 2, 3, 4].map(|index| (state.lanes[index].count, state.lanes[index].bytes))
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState> {
@@ -230,12 +265,8 @@ impl Queue {
 }
 
 impl Lane {
-    /// All lanes.
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Urgent, Self::Bulk, Self::UrgentRelayed, Self::Relayed, Self::Snapshots];
-    /// The lanes without a rate limit.
-    pub(crate) const UNLIMITED: [Self; 4] =
-        [Self::Urgent, Self::Bulk, Self::UrgentRelayed, Self::Relayed];
+    /// The lanes of this member's own data.
+    const DATA: [Self; 2] = [Self::Bulk, Self::Snapshots];
 
     const fn index(self) -> usize {
         match self {
@@ -252,18 +283,12 @@ impl QueueState {
     fn lane(&mut self, lane: Lane) -> &mut LaneItems {
         &mut self.lanes[lane.index()]
     }
-
-    /// Returns whether a pong is pending or one of `lanes` has an item.
-    fn has_work(&self, lanes: &[Lane]) -> bool {
-        let is_non_empty = |lane: &Lane| !self.lanes[lane.index()].items.is_empty();
-        self.pending_pong.is_some() || lanes.iter().any(is_non_empty)
-    }
 }
 
 impl LaneItems {
-    fn pop(&mut self) -> Option<Item> {
-        let (item, bytes) = self.items.pop_front()?;
-        self.bytes -= bytes;
+    fn pop(&mut self, destination: Option<NodeId>) -> Option<Item> {
+        let (item, bytes) = self.items.get_mut(&destination)?.pop_front()?;
+        (self.count, self.bytes) = (self.count - 1, self.bytes - bytes);
         Some(item)
     }
 }
@@ -271,7 +296,7 @@ impl LaneItems {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holm_raft_core::{Body, Cause, EntryId, Incarnation, NodeId, Term};
+    use holm_raft_core::{Body, Cause, EntryId, Incarnation, Term};
 
     const PEER: MemberId = MemberId::new(NodeId(2), Incarnation(7));
 
@@ -306,7 +331,7 @@ mod tests {
         let item_bytes = 64 + OVERHEAD_BYTES_MAX;
         let by_bytes = queue(8, 2 * item_bytes);
         assert_eq!([(); 3].map(|()| by_bytes.send(control())), [Ok(()), Ok(()), full]);
-        assert!(by_bytes.pop(Lane::Bulk).is_some());
+        assert!(by_bytes.pop(Lane::Bulk, None).is_some());
         assert_eq!(by_bytes.send(control()), Ok(()), "popping frees capacity");
     }
 

@@ -3,7 +3,7 @@
 //! delivered in the same way.
 
 use crate::link::connection::{CLOSE_DUPLICATE, CloseReason};
-use crate::link::queue::Payload;
+use crate::path::PathKind;
 use crate::peer::{PeerHandle, ProcessId};
 use crate::relay::session::{InnerFrame, RelayChannel};
 use crate::shared::Shared;
@@ -56,9 +56,7 @@ pub(crate) fn handle_frame(
             if let Some(body) =
                 reassemble(peer, header.flags, body, |fragment| reassembler.push(fragment))
             {
-                deliver(shared, peer, member, header.kind, body, |timestamp| {
-                    peer.queue.queue_pong(timestamp)
-                });
+                deliver(shared, peer, member, PathKind::Direct, header.kind, body);
             }
         }
     }
@@ -85,15 +83,20 @@ fn handle_relayed(shared: &Shared, link: &PeerHandle, header: Header, body: Byte
         Ok(decoded) => decoded,
         Err(reason) => return source.record_dropped(reason, 1),
     };
-    source.record_relayed_frame();
     source.record_received(1, Header::BYTES + body.len());
     let push_fragment = |fragment| source.relay_channel.push_fragment(fragment);
-    let Some(body) = reassemble(&source, flags, body, push_fragment) else { return };
-    let send_pong = |timestamp| {
-        // A dropped pong is harmless, because another ping follows.
-        let _ = source.send(Payload::Signal(FrameKind::Pong, timestamp));
-    };
-    deliver(shared, &source, member, kind, body, send_pong);
+    let body = reassemble(&source, flags, body, push_fragment);
+    {
+        let mut path = source.path(PathKind::Relayed);
+        path.keepalive.on_received(shared.now());
+        // A relay may drop the rest of a message, so any other message ends the wait for the rest.
+        if matches!(kind, FrameKind::Message | FrameKind::Control) {
+            path.is_receiving = body.is_none();
+        }
+    }
+    if let Some(body) = body {
+        deliver(shared, &source, member, PathKind::Relayed, kind, body);
+    }
 }
 
 /// Returns the complete message if `body` is unfragmented or is the last fragment. Fragments are
@@ -122,9 +125,9 @@ fn deliver(
     shared: &Shared,
     peer: &Arc<PeerHandle>,
     member: MemberId,
+    path: PathKind,
     kind: FrameKind,
     body: BytesMut,
-    send_pong: impl FnOnce(u64),
 ) {
     match kind {
         FrameKind::Message => match message::decode(member.node, shared.me.node, body.freeze()) {
@@ -147,10 +150,11 @@ fn deliver(
             let Ok(timestamp) = body[..].try_into().map(u64::from_le_bytes) else {
                 return peer.record_dropped(DropReason::Malformed, 1);
             };
-            if kind == FrameKind::Pong {
-                peer.record_pong(timestamp);
-            } else {
-                send_pong(timestamp);
+            match (kind, path) {
+                (FrameKind::Pong, _) => peer.record_pong(path, timestamp),
+                (_, PathKind::Direct) => peer.queue.queue_pong(timestamp),
+                // A dropped pong is harmless, because another ping follows.
+                (_, PathKind::Relayed) => _ = peer.send_relayed_pong(timestamp),
             }
         }
         // A welcome frame confirms a new relay session. Decrypting the frame has already activated

@@ -1,8 +1,14 @@
 //! The write scheduler of a link. A [`Scheduler`] takes items from the link's queue in priority
-//! order, splits large items into fragments, and encodes them as frames. Urgent frames are sent
-//! between two fragments, so they wait for at most one write batch.
+//! order, splits large items into fragments, and encodes them as frames.
+//!
+//! Urgent frames are always sent at once. Data is sent only within the send window of the link, and
+//! data for a member behind a relay also within the send window of the whole route. The windows
+//! determine the size of the fragments, so that no hop delays an urgent frame for long.
 
 use crate::link::queue::{Item, Lane, Payload};
+use crate::link::sleep_until_optional;
+use crate::path::window::{Permit, WINDOW_BYTES_MAX};
+use crate::path::{Adaptation, PathKind};
 use crate::peer::PeerHandle;
 use crate::relay::session::ENVELOPE_BYTES_MAX;
 use crate::shared::Shared;
@@ -12,26 +18,47 @@ use crate::wire::fragment::{FRAGMENT_HEADER_BYTES, FragmentHeader, Rope};
 use crate::wire::frame::{Flags, FrameKind, Header, OVERHEAD_BYTES_MAX};
 use crate::wire::message;
 use bytes::BufMut;
+use holm_raft_core::NodeId;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
 
 /// The maximum number of bytes that framing and the relay envelope add to a message.
 const FRAMING_BYTES_MAX: usize = OVERHEAD_BYTES_MAX + ENVELOPE_BYTES_MAX;
 
-/// Selects and encodes the frames that one connection writes.
+/// Selects and encodes the frames that one connection writes. Times are measured from the start of
+/// the transport.
 pub(crate) struct Scheduler<'a> {
     shared: &'a Shared,
     peer: &'a PeerHandle,
-    /// The large message whose fragments are being sent.
-    partial: Option<PartlySent>,
+    /// The destinations for which this member has data, in the order of their next turns.
+    flows: VecDeque<Flow>,
+    /// Whether the next turn belongs to the frames that this member relays.
+    is_relayed_turn: bool,
     /// The number of the most recent fragmented message.
     fragmented_number: u32,
     /// The earliest time at which the rate limit allows the next snapshot chunk.
-    next_snapshot_at: Instant,
+    next_snapshot_at: Duration,
+    /// The time of the current batch.
+    now: Duration,
+    /// The time at which more can be sent, even if the queue does not change.
+    wake_at: Option<Duration>,
     /// The number of frames encoded since the last call of `take_frame_count`. They are counted as
     /// dropped if the connection ends before they are written.
     unwritten_frames: usize,
+}
+
+/// A member behind the next hop, or `None` for the peer at the other end of the link.
+type Destination<'a> = Option<&'a Arc<PeerHandle>>;
+
+/// A function that writes the body of a frame.
+type BodyWriter<'a> = &'a dyn Fn(&mut dyn Sink);
+
+/// This member's data for one destination.
+struct Flow {
+    destination: Option<Arc<PeerHandle>>,
+    /// The large message whose fragments are being sent.
+    partial: Option<PartlySent>,
 }
 
 /// The unsent part of a fragmented message.
@@ -40,7 +67,14 @@ struct PartlySent {
     kind: FrameKind,
     rope: Rope,
     header: FragmentHeader,
-    destination: Option<Arc<PeerHandle>>,
+    /// A clone of the destination's `partly_sent`.
+    _marker: Arc<()>,
+}
+
+impl Flow {
+    fn node(&self) -> Option<NodeId> {
+        self.destination.as_ref().map(|peer| peer.node)
+    }
 }
 
 impl<'a> Scheduler<'a> {
@@ -48,46 +82,52 @@ impl<'a> Scheduler<'a> {
         Self {
             shared,
             peer,
-            partial: None,
+            flows: VecDeque::new(),
+            is_relayed_turn: false,
             fragmented_number: 0,
-            next_snapshot_at: Instant::now(),
+            next_snapshot_at: Duration::ZERO,
+            now: shared.now(),
+            wake_at: Some(Duration::ZERO),
             unwritten_frames: 0,
         }
     }
 
-    /// Waits until the queue may have something to write, taking the snapshot rate limit into
-    /// account.
+    /// Waits until there may be something to write.
     pub(crate) async fn wait_for_work(&self) {
-        if self.partial.is_some() {
+        if self.wake_at.is_some_and(|wake_at| wake_at <= self.now) {
             return;
         }
-        if Instant::now() >= self.next_snapshot_at {
-            return self.peer.queue.wait_for_work(&Lane::ALL).await;
-        }
+        let wake_at = self.wake_at.map(|wake_at| self.shared.started_at + wake_at);
         tokio::select! { biased;
-            () = self.peer.queue.wait_for_work(&Lane::UNLIMITED) => (),
-            () = sleep_until(self.next_snapshot_at) => (),
+            () = self.peer.queue.changed() => (),
+            () = sleep_until_optional(wake_at) => (),
         }
     }
 
-    /// Encodes queued items into `out` until it holds one write batch or the queue is empty. Urgent
-    /// items come first. After them, this member's own items alternate with relayed ones.
+    /// Encodes queued items into `out` until it holds one write batch or nothing more may be sent.
+    /// Urgent items come first. After them, this member's own items alternate with relayed ones.
     pub(crate) fn fill_batch(&mut self, out: &mut FrameEncoder) {
+        (self.now, self.wake_at) = (self.shared.now(), None);
         let batch_bytes = self.shared.limits.write_batch_bytes;
         if let Some(ping_timestamp) = self.peer.queue.take_pong() {
-            // `None` addresses the pong to the direct peer, not to a member behind a relay.
             self.encode_signal(out, None, FrameKind::Pong, ping_timestamp);
         }
+        let bytes_before = out.pending_bytes();
         while out.pending_bytes() < batch_bytes
             && let Some(item) = self.pop_urgent()
         {
-            self.encode_item(out, item, Flags::URGENT);
+            self.encode_item(out, item, Flags::URGENT, usize::MAX);
         }
-        while out.pending_bytes() < batch_bytes {
-            let encoded = [self.encode_next_local(out), self.encode_next_relayed(out)];
-            if encoded == [false; 2] {
-                break;
-            }
+        let mut has_sent = out.pending_bytes() > bytes_before;
+        self.add_flows();
+        while out.pending_bytes() < batch_bytes && self.encode_data(out) {
+            has_sent = true;
+        }
+        if out.pending_bytes() >= batch_bytes {
+            self.wake_by(self.now);
+        }
+        if has_sent {
+            self.peer.path(PathKind::Direct).keepalive.on_sent(self.now);
         }
     }
 
@@ -98,12 +138,11 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Encodes an urgent frame whose body is the single integer `number`: a ping, a pong, or the
-    /// welcome that confirms a relay session. `destination` is the final receiver if the frame
-    /// travels through relays.
+    /// welcome that confirms a relay session.
     pub(crate) fn encode_signal(
         &mut self,
         out: &mut FrameEncoder,
-        destination: Option<&Arc<PeerHandle>>,
+        destination: Destination<'_>,
         kind: FrameKind,
         number: u64,
     ) {
@@ -112,146 +151,243 @@ impl<'a> Scheduler<'a> {
         self.encode_frame(out, destination, (kind, Flags::NONE), Flags::URGENT, write_body);
     }
 
+    /// Encodes the next fragment of a partly sent message, regardless of the send windows. Returns
+    /// false if no message is partly sent.
+    pub(crate) fn encode_next_fragment(&mut self, out: &mut FrameEncoder) -> bool {
+        self.flows.retain(|flow| flow.partial.is_some());
+        let Some(mut flow) = self.flows.pop_front() else { return false };
+        self.encode_fragment(out, &mut flow, usize::MAX);
+        self.flows.push_front(flow);
+        true
+    }
+
+    fn wake_by(&mut self, time: Duration) {
+        self.wake_at = Some(self.wake_at.map_or(time, |wake_at| wake_at.min(time)));
+    }
+
     fn pop_urgent(&self) -> Option<Item> {
-        let pop = |lane| self.peer.queue.pop(lane);
+        let pop = |lane| self.peer.queue.pop(lane, None);
         pop(Lane::Urgent).or_else(|| pop(Lane::UrgentRelayed))
+    }
+
+    /// Adds a flow for each destination that has queued data and no flow yet.
+    fn add_flows(&mut self) {
+        self.peer.queue.visit_destinations(|destination| {
+            let node = destination.map(|peer| peer.node);
+            if self.flows.iter().all(|flow| flow.node() != node) {
+                self.flows.push_back(Flow { destination: destination.cloned(), partial: None });
+            }
+        });
+    }
+
+    /// Encodes the next frame that is not urgent. Returns false if none is queued or may be sent.
+    fn encode_data(&mut self, out: &mut FrameEncoder) -> bool {
+        let Some(bytes_max) = self.permit(out, None) else { return false };
+        let bytes_before = out.pending_bytes();
+        let is_encoded = (0..2).any(|_| {
+            self.is_relayed_turn = !self.is_relayed_turn;
+            if self.is_relayed_turn {
+                self.encode_next_relayed(out)
+            } else {
+                self.encode_next_local(out, bytes_max)
+            }
+        });
+        if is_encoded {
+            self.record_data(out, None, bytes_before);
+        }
+        is_encoded
     }
 
     /// Encodes the next non-urgent frame that this member relays. Returns false if none is queued.
     fn encode_next_relayed(&mut self, out: &mut FrameEncoder) -> bool {
-        let item = self.peer.queue.pop(Lane::Relayed);
-        item.map(|item| self.encode_item(out, item, Flags::NONE)).is_some()
+        let item = self.peer.queue.pop(Lane::Relayed, None);
+        item.map(|item| self.encode_item(out, item, Flags::NONE, usize::MAX)).is_some()
     }
 
-    /// Encodes the next fragment or non-urgent message of this member's own traffic. Returns false
-    /// if none is queued.
-    fn encode_next_local(&mut self, out: &mut FrameEncoder) -> bool {
-        if self.encode_next_fragment(out) {
-            return true;
+    /// Encodes at most `bytes_max` bytes of this member's own data, for the next destination that
+    /// has data and an open window. Returns false if there is no such destination.
+    fn encode_next_local(&mut self, out: &mut FrameEncoder, bytes_max: usize) -> bool {
+        for _ in 0..self.flows.len() {
+            let Some(mut flow) = self.flows.pop_front() else { break };
+            let is_encoded = self.encode_flow(out, &mut flow, bytes_max);
+            if flow.partial.is_some() || self.peer.queue.has_data_for(flow.node()) {
+                self.flows.push_back(flow);
+            }
+            if is_encoded {
+                return true;
+            }
         }
-        let item = self.peer.queue.pop(Lane::Bulk).or_else(|| self.pop_snapshot_chunk());
-        item.map(|item| self.encode_item(out, item, Flags::NONE)).is_some()
+        false
     }
 
-    /// Encodes the next fragment of the partly sent message. Returns false if no message is partly
-    /// sent.
-    pub(crate) fn encode_next_fragment(&mut self, out: &mut FrameEncoder) -> bool {
-        let Some(partial) = self.partial.take() else { return false };
-        self.partial = self.encode_fragment(out, partial);
+    /// Encodes the next message or fragment of `flow`. Returns false if the flow has to wait.
+    fn encode_flow(&mut self, out: &mut FrameEncoder, flow: &mut Flow, bytes_max: usize) -> bool {
+        // Data whose route has disappeared gets no pongs, and must not stay queued.
+        let routed = flow.destination.clone().filter(|peer| peer.has_relay_route());
+        let permit = routed.as_ref().map_or(Some(bytes_max), |peer| self.permit(out, Some(peer)));
+        let Some(bytes_max) = permit.map(|bytes| bytes.min(bytes_max)) else { return false };
+        let bytes_before = out.pending_bytes();
+        if flow.partial.is_none() {
+            let item = self.peer.queue.pop(Lane::Bulk, flow.node());
+            let Some(item) = item.or_else(|| self.pop_snapshot_chunk(flow.node())) else {
+                return false;
+            };
+            flow.partial = self.encode_item(out, item, Flags::NONE, bytes_max);
+        }
+        self.encode_fragment(out, flow, bytes_max);
+        if routed.is_some() {
+            self.record_data(out, routed.as_ref(), bytes_before);
+        }
         true
     }
 
+    /// Returns the peer at the end of the path to `destination`, and the kind of that path.
+    fn path_to<'b>(&self, destination: Destination<'b>) -> (&'b PeerHandle, PathKind)
+    where
+        'a: 'b,
+    {
+        destination.map_or((self.peer, PathKind::Direct), |peer| (peer, PathKind::Relayed))
+    }
+
+    /// Returns the size of the next frame's data if the send window of the path to `destination` is
+    /// open. Otherwise arranges for the writer to be woken when the window may have opened.
+    fn permit(&mut self, out: &mut FrameEncoder, destination: Destination<'_>) -> Option<usize> {
+        if self.shared.adaptation() == Adaptation::Off {
+            return Some(usize::MAX);
+        }
+        let (peer, kind) = self.path_to(destination);
+        let limits = &self.shared.limits;
+        let window_bytes_max = match kind {
+            PathKind::Direct => WINDOW_BYTES_MAX,
+            // The last frame may exceed the window, and must still fit into a relay's queue.
+            PathKind::Relayed => (limits.relay_queue_bytes_max - limits.frame_bytes_max).max(1),
+        };
+        loop {
+            let permit = peer.path(kind).window.permit(window_bytes_max, self.now);
+            match permit {
+                Permit::Send(bytes) => return Some(bytes),
+                Permit::Probe => self.encode_probe(out, destination),
+                Permit::Wait(until) => {
+                    self.wake_by(until);
+                    return None;
+                }
+            }
+        }
+    }
+
+    /// Charges the data in `out` after the offset `start` to the send window of the path to
+    /// `destination`, and encodes a probe if one is due.
+    fn record_data(&mut self, out: &mut FrameEncoder, destination: Destination<'_>, start: usize) {
+        let (peer, kind) = self.path_to(destination);
+        if self.shared.adaptation() == Adaptation::On
+            && peer.path(kind).window.on_sent(out.pending_bytes() - start, self.now)
+        {
+            self.encode_probe(out, destination);
+        }
+    }
+
+    /// Encodes a ping that is not urgent, so that relays keep it behind the preceding data.
+    fn encode_probe(&mut self, out: &mut FrameEncoder, destination: Destination<'_>) {
+        let (peer, kind) = self.path_to(destination);
+        let timestamp = peer.path(kind).probe(self.now);
+        let write_body = |sink: &mut dyn Sink| sink.fields().put_u64_le(timestamp);
+        self.encode_frame(
+            out,
+            destination,
+            (FrameKind::Ping, Flags::NONE),
+            Flags::NONE,
+            write_body,
+        );
+    }
+
     /// Dequeues the next snapshot chunk, unless the snapshot rate limit forbids sending one now.
-    fn pop_snapshot_chunk(&mut self) -> Option<Item> {
-        let now = Instant::now();
-        if now < self.next_snapshot_at {
+    fn pop_snapshot_chunk(&mut self, destination: Option<NodeId>) -> Option<Item> {
+        if self.now < self.next_snapshot_at {
+            self.wake_by(self.next_snapshot_at);
             return None;
         }
-        let item = self.peer.queue.pop(Lane::Snapshots)?;
+        let item = self.peer.queue.pop(Lane::Snapshots, destination)?;
         if let (Some(rate), Payload::Message(message)) =
             (self.shared.limits.snapshot_bytes_per_second, &item.payload)
         {
             // Delay the next chunk by the time that this chunk takes at the configured rate.
             let bytes = u64::try_from(message::encoded_len(message)).unwrap_or(u64::MAX);
             let micros = bytes.saturating_mul(1_000_000) / rate;
-            self.next_snapshot_at = now + Duration::from_micros(micros);
+            self.next_snapshot_at = self.now + Duration::from_micros(micros);
         }
         Some(item)
     }
 
-    /// Encodes `item` as one frame, or starts fragmenting it if it exceeds the frame size. `flags`
-    /// apply to the outer header if the item travels through relays.
-    fn encode_item(&mut self, out: &mut FrameEncoder, item: Item, flags: Flags) {
-        let Item { payload, destination } = item;
-        let needs_fragmenting =
-            |bytes| bytes > self.shared.limits.frame_bytes_max - FRAMING_BYTES_MAX;
+    /// Encodes `item` as one frame. `flags` apply to the outer header if the item travels through
+    /// relays. A message that exceeds `bytes_max` or the frame size is not encoded, but returned
+    /// for fragmentation. Urgent messages always fit into one frame.
+    fn encode_item(
+        &mut self,
+        out: &mut FrameEncoder,
+        Item { payload, destination }: Item,
+        flags: Flags,
+        bytes_max: usize,
+    ) -> Option<PartlySent> {
         let destination = destination.as_ref();
-        match payload {
+        let (kind, bytes, write_body): (_, _, BodyWriter<'_>) = match &payload {
             // An already encoded frame. If this member is relaying it, the frame no longer counts
             // as queued against the relay quota.
             Payload::Frame(header, body) => {
-                self.shared.release_relay_quota(header, body.len());
-                out.encode_frame(header, |sink| sink.data(&body));
+                self.shared.release_relay_quota(*header, body.len());
+                out.encode_frame(*header, |sink| sink.data(body));
                 self.unwritten_frames += 1;
+                return None;
             }
-            Payload::Signal(kind, number) => self.encode_signal(out, destination, kind, number),
+            Payload::Signal(kind, number) => {
+                self.encode_signal(out, destination, *kind, *number);
+                return None;
+            }
             Payload::Message(message) => {
-                let write_body = |sink: &mut dyn Sink| message::encode(&message, sink);
-                if needs_fragmenting(message::encoded_len(&message)) {
-                    return self.start_fragmenting(
-                        FrameKind::Message,
-                        Rope::from_writer(write_body),
-                        destination,
-                    );
-                }
-                self.encode_frame(
-                    out,
-                    destination,
-                    (FrameKind::Message, Flags::NONE),
-                    flags,
-                    write_body,
-                );
+                (FrameKind::Message, message::encoded_len(message), &|sink| {
+                    message::encode(message, sink);
+                })
             }
-            Payload::Control(control) => {
-                let write_body = |sink: &mut dyn Sink| sink.data(&control);
-                if needs_fragmenting(control.len()) {
-                    return self.start_fragmenting(
-                        FrameKind::Control,
-                        Rope::from_writer(write_body),
-                        destination,
-                    );
-                }
-                self.encode_frame(
-                    out,
-                    destination,
-                    (FrameKind::Control, Flags::NONE),
-                    flags,
-                    write_body,
-                );
+            Payload::Control(control) | Payload::UrgentControl(control) => {
+                (FrameKind::Control, control.len(), &|sink| sink.data(control))
             }
+        };
+        if let Some(peer) = destination {
+            peer.path(PathKind::Relayed).keepalive.on_sent(self.now);
         }
-    }
-
-    /// Starts sending a message that is too large for one frame. `rope` holds the encoded message.
-    /// Later calls of `encode_next_fragment` encode the fragments.
-    fn start_fragmenting(
-        &mut self,
-        kind: FrameKind,
-        rope: Rope,
-        destination: Option<&Arc<PeerHandle>>,
-    ) {
+        if bytes <= bytes_max.min(self.shared.limits.frame_bytes_max - FRAMING_BYTES_MAX) {
+            self.encode_frame(out, destination, (kind, Flags::NONE), flags, write_body);
+            return None;
+        }
         self.fragmented_number = self.fragmented_number.wrapping_add(1);
-        let total =
-            u32::try_from(rope.remaining()).expect("the size was checked when the item was queued");
-        let header = FragmentHeader { number: self.fragmented_number, offset: 0, total };
-        self.partial = Some(PartlySent { kind, rope, header, destination: destination.cloned() });
+        let total = u32::try_from(bytes).expect("the size was checked when the item was queued");
+        Some(PartlySent {
+            kind,
+            rope: Rope::from_writer(write_body),
+            header: FragmentHeader { number: self.fragmented_number, offset: 0, total },
+            _marker: Arc::clone(&self.path_to(destination).0.partly_sent),
+        })
     }
 
-    /// Encodes the next fragment of `partial`. Returns the rest of the message, or `None` after the
-    /// last fragment.
-    fn encode_fragment(
-        &mut self,
-        out: &mut FrameEncoder,
-        mut partial: PartlySent,
-    ) -> Option<PartlySent> {
+    /// Encodes the next fragment of the partly sent message of `flow`, if there is one, with at
+    /// most `bytes_max` bytes of data.
+    fn encode_fragment(&mut self, out: &mut FrameEncoder, flow: &mut Flow, bytes_max: usize) {
+        let Some(PartlySent { kind, rope, header, .. }) = &mut flow.partial else { return };
         let capacity =
             self.shared.limits.frame_bytes_max - FRAMING_BYTES_MAX - FRAGMENT_HEADER_BYTES;
-        let fragment_bytes = capacity.min(partial.rope.remaining());
-        let (header, rope) = (partial.header, &mut partial.rope);
+        let bytes = capacity.min(bytes_max).min(rope.remaining());
+        // The bytes are removed first, because `write_body` is not called if the frame is dropped.
+        let mut fragment = Rope::default();
+        rope.move_to(bytes, &mut fragment);
         let write_body = |sink: &mut dyn Sink| {
             header.encode(sink.fields());
-            rope.move_to(capacity, sink);
+            fragment.move_to(bytes, sink);
         };
-        self.encode_frame(
-            out,
-            partial.destination.as_ref(),
-            (partial.kind, Flags::FRAGMENT),
-            Flags::NONE,
-            write_body,
-        );
-        partial.header.offset +=
-            u32::try_from(fragment_bytes).expect("a fragment is smaller than its message");
-        (partial.rope.remaining() > 0).then_some(partial)
+        let destination = flow.destination.as_ref();
+        self.encode_frame(out, destination, (*kind, Flags::FRAGMENT), Flags::NONE, write_body);
+        header.offset += u32::try_from(bytes).expect("a fragment is smaller than its message");
+        if rope.remaining() == 0 {
+            flow.partial = None;
+        }
     }
 
     /// Encodes one frame. If `destination` is `None`, the frame is for the peer at the other end of
@@ -260,7 +396,7 @@ impl<'a> Scheduler<'a> {
     fn encode_frame(
         &mut self,
         out: &mut FrameEncoder,
-        destination: Option<&Arc<PeerHandle>>,
+        destination: Destination<'_>,
         (kind, flags): (FrameKind, Flags),
         outer_flags: Flags,
         body: impl FnOnce(&mut dyn Sink),
@@ -288,7 +424,7 @@ impl<'a> Scheduler<'a> {
 /// Counts the frames that were encoded but not written, and any partly sent message, as dropped.
 impl Drop for Scheduler<'_> {
     fn drop(&mut self) {
-        let partial_count = self.partial.iter().len();
+        let partial_count = self.flows.iter().filter(|flow| flow.partial.is_some()).count();
         self.peer.record_dropped(DropReason::LinkEnded, self.unwritten_frames + partial_count);
     }
 }

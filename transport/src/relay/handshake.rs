@@ -23,6 +23,7 @@ use crate::secure::primitives::SecureRng;
 use crate::status::{HandshakeError, RefusalReason};
 use bytes::{BufMut, Bytes, BytesMut};
 use holm_raft_core::NodeId;
+use std::collections::VecDeque;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
@@ -30,6 +31,10 @@ const HEADER_BYTES: usize = 9;
 /// The delay before the first retry. The delay doubles with each attempt.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(4);
+/// The limit on the delay on a route whose round-trip time is too long for `RETRY_DELAY_MAX`.
+const SLOW_RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+/// The number of first messages whose responses are still timed.
+const TIMED_MESSAGES_MAX: usize = 8;
 /// The minimum interval between two handshakes that one peer starts. A first handshake message that
 /// arrives sooner is ignored, because each one costs the responder a key exchange.
 const FIRST_MESSAGE_INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -56,6 +61,10 @@ pub(crate) struct RelayHandshakes {
     retry_at: Duration,
     /// The earliest time at which another first message from the peer is processed.
     next_first_message_at: Duration,
+    /// The exchange ids of the latest first messages that this member sent, with their times.
+    timed: VecDeque<(u64, Duration)>,
+    /// The time that the latest response took, even if it came too late for its handshake.
+    round_trip: Option<Duration>,
 }
 
 /// A session that the peer has not confirmed yet, with the third handshake message for
@@ -74,6 +83,7 @@ struct FirstMessage {
     first: Bytes,
     introduction: Introduction,
     seed: Zeroizing<[u8; 32]>,
+    received_at: Duration,
     /// The number of invalid third messages received so far.
     invalid_count: u32,
 }
@@ -137,6 +147,25 @@ impl RelayHandshakes {
         }
     }
 
+    /// Returns the round-trip time of the latest handshake.
+    pub(crate) const fn round_trip(&self) -> Option<Duration> {
+        self.round_trip
+    }
+
+    /// Returns the time for which a response is awaited at least: two round trips.
+    fn response_timeout(&self) -> Duration {
+        (self.round_trip.unwrap_or_default() * 2).min(SLOW_RETRY_DELAY_MAX)
+    }
+
+    /// Measures the round-trip time from the second message of the handshake `exchange`, and
+    /// postpones the next attempt, so that it does not supersede a handshake in progress.
+    fn time_response(&mut self, exchange: u64, now: Duration) {
+        let index = self.timed.iter().position(|(timed, _)| *timed == exchange);
+        let Some((_, sent_at)) = index.and_then(|index| self.timed.remove(index)) else { return };
+        self.round_trip = Some(now.saturating_sub(sent_at));
+        self.retry_at = self.retry_at.max(now + self.response_timeout());
+    }
+
     /// Returns the time at which the next attempt is due.
     pub(crate) fn due_at(&self) -> Duration {
         self.retry_at
@@ -152,8 +181,8 @@ impl RelayHandshakes {
         if local.now < self.retry_at {
             return None;
         }
-        self.retry_at =
-            local.now + exponential_delay(RETRY_DELAY_MIN, self.attempts).min(RETRY_DELAY_MAX);
+        let delay = exponential_delay(RETRY_DELAY_MIN, self.attempts).min(RETRY_DELAY_MAX);
+        self.retry_at = local.now + delay.max(self.response_timeout());
         self.attempts = self.attempts.saturating_add(1);
         if let Some(unconfirmed) = self
             .unconfirmed
@@ -167,6 +196,10 @@ impl RelayHandshakes {
         let mut exchange = [0; 8];
         local.random.fill(&mut exchange);
         let exchange = u64::from_le_bytes(exchange);
+        if self.timed.len() == TIMED_MESSAGES_MAX {
+            self.timed.pop_front();
+        }
+        self.timed.push_back((exchange, local.now));
         let LocalSide { credentials, introduction, random, .. } = local;
         let (initiator, first) =
             Initiator::begin(credentials, Channel::Relayed, introduction, peer, random);
@@ -206,6 +239,7 @@ impl PeerSessions {
                     first,
                     introduction: local.introduction,
                     seed,
+                    received_at: local.now,
                     invalid_count: 0,
                 };
                 let (responder, second) = message.respond(local.credentials)?;
@@ -216,6 +250,7 @@ impl PeerSessions {
                 Ok(Reply::Handshake(encode_body(exchange, 2, &second)))
             }
             (2, second) => {
+                handshakes.time_response(exchange, local.now);
                 let pending = handshakes.initiated.take_if(|(pending, _)| *pending == exchange);
                 let Some((_, initiator)) = pending else { return Ok(Reply::Nothing) };
                 let (third, established) = initiator.finish(second)?;
@@ -230,10 +265,12 @@ impl PeerSessions {
                 let responding =
                     handshakes.responding.take_if(|(responding, ..)| *responding == exchange);
                 let Some((_, responder, message)) = responding else { return Ok(Reply::Nothing) };
+                let round_trip = local.now.saturating_sub(message.received_at);
                 let established = responder.finish(third).inspect_err(|_| {
                     handshakes.responding =
                         recreate_responder(exchange, message, local.credentials);
                 })?;
+                handshakes.round_trip = Some(round_trip);
                 self.activate(Session::new(exchange, verify(&established)?, established));
                 Ok(Reply::Welcome)
             }

@@ -5,6 +5,11 @@
 //! then tie-breakers), so the tables converge regardless of the order of arrival. The next periodic
 //! refresh replaces a lost record.
 //!
+//! Versions 0.1.0 and 0.1.1 expire every record after 5 s, so all members refresh their records
+//! every second while such a member is present. Otherwise records are *long-lived*: after each
+//! change, the refreshes become less frequent, and a record expires early only if its publisher is
+//! disconnected.
+//!
 //! The caller passes in the time, and calls `link_up` and `link_down` when a direct link changes,
 //! `receive` for each received record, and `tick` at the table's `deadline`. After each call, the
 //! caller sends the records that `drain` returns.
@@ -16,21 +21,27 @@
 //! member are forwarded at most every 20 ms.
 
 use crate::config::Relaying;
-use crate::relay::record::{Age, LinkStateRecord, NEIGHBOURS_MAX, RecordError};
+use crate::relay::record::{Age, LinkStateRecord, NEIGHBOURS_MAX, RecordError, is_long_lived};
 use crate::status::Neighbours;
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::{MemberId, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The interval at which a member republishes its record if its links have not changed.
+/// The interval at which a member republishes its record after a change of any member's links.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// With long-lived records, each refresh multiplies the interval by this factor.
+const REFRESH_BACKOFF: u32 = 8;
+const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// The minimum interval between two records of one member, so that a flapping link cannot flood the
 /// cluster.
 pub(crate) const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// The age at which a record expires. The age includes the time spent at each forwarding member, so
 /// no record circulates forever.
 pub(crate) const AGE_MAX: Duration = Duration::from_secs(5);
+/// The age at which a long-lived record expires, unless its publisher has been disconnected for
+/// `AGE_MAX`.
+const LONG_LIVED_AGE_MAX: Duration = Duration::from_secs(900);
 
 /// One member's view of all links in the cluster, built from link-state records.
 #[derive(Debug)]
@@ -47,7 +58,14 @@ pub(crate) struct RoutingTable {
     published_at: Option<Duration>,
     /// Whether this member must publish a new record.
     is_unpublished: bool,
+    /// The current interval between refreshes of a long-lived record.
+    refresh_interval: Duration,
     records: BTreeMap<NodeId, StoredRecord>,
+    /// The long-lived records of at most `NEIGHBOURS_MAX` nodes that are not peers. Such a node may
+    /// become a peer long before its next refresh.
+    non_members: BTreeMap<NodeId, StoredRecord>,
+    /// Whether links have changed since `disconnected_at` of the records was updated.
+    is_connectivity_stale: bool,
     /// The forwarding state of each member's record.
     forwarding: BTreeMap<NodeId, ForwardState>,
     outbox: Vec<OutgoingRecord>,
@@ -60,11 +78,14 @@ pub(crate) struct RoutingTable {
 #[derive(Debug)]
 struct StoredRecord {
     record: LinkStateRecord,
-    /// The time of publication on this member's clock, or `None` if that was before this member
-    /// started.
-    published_at: Option<Duration>,
-    /// The time at which the record expires.
+    received_at: Duration,
+    /// The time at which the record reaches its maximum age.
     expires_at: Duration,
+    /// The time since which no links lead to the publisher.
+    disconnected_at: Option<Duration>,
+    /// Whether the record has replaced a record of another process. The record may then date from
+    /// before a restart, and must reach the publisher, which outranks it.
+    has_replaced_process: bool,
 }
 
 /// The time at which one member's record was last forwarded, and any newer record that is being
@@ -107,20 +128,44 @@ impl RoutingTable {
             sequence: 0,
             published_at: None,
             is_unpublished: true,
+            refresh_interval: REFRESH_INTERVAL,
             records: BTreeMap::new(),
+            non_members: BTreeMap::new(),
+            is_connectivity_stale: false,
             forwarding: BTreeMap::new(),
             outbox: Vec::new(),
             routes: BTreeMap::new(),
         }
     }
 
-    /// Sets the other members of the cluster. Records from any other node are dropped, and rejected
-    /// from now on.
+    /// Sets the other members of the cluster. Records from any other node are no longer used.
     pub(crate) fn set_peers(&mut self, peers: BTreeSet<NodeId>) {
-        self.records.retain(|node, _| peers.contains(node));
+        let removed: Vec<_> =
+            self.records.extract_if(.., |node, _| !peers.contains(node)).collect();
+        removed.into_iter().for_each(|(_, stored)| self.set_aside(stored));
         self.forwarding.retain(|node, _| peers.contains(node));
         self.peers = peers;
-        self.routes.clear();
+        self.invalidate_routes();
+    }
+
+    /// Keeps the record of a non-member, if the record is long-lived and the newest of its node.
+    fn set_aside(&mut self, stored: StoredRecord) {
+        let is_wanted = match self.non_members.get(&stored.record.node) {
+            Some(other) => other.record.rank() < stored.record.rank(),
+            None => self.non_members.len() < NEIGHBOURS_MAX,
+        };
+        if is_wanted && is_long_lived(stored.record.start_id) {
+            self.non_members.insert(stored.record.node, stored);
+        }
+    }
+
+    /// Prepares a record that arrives at `now` for storage.
+    fn to_stored(&self, record: LinkStateRecord, now: Duration) -> StoredRecord {
+        let is_long_lived = is_long_lived(self.start_id) && is_long_lived(record.start_id);
+        let age_max = if is_long_lived { LONG_LIVED_AGE_MAX } else { AGE_MAX };
+        let expires_at = now + age_max.saturating_sub(record.age.duration());
+        let (disconnected_at, has_replaced_process) = (None, false);
+        StoredRecord { record, received_at: now, expires_at, disconnected_at, has_replaced_process }
     }
 
     /// Returns whether `node` is one of the other members.
@@ -165,43 +210,44 @@ impl RoutingTable {
             self.handle_own_record(&record, now);
             return Ok(Update::Unchanged);
         }
-        if !self.peers.contains(&record.node) {
+        let new = self.to_stored(record, now);
+        if !self.peers.contains(&new.record.node) {
+            self.set_aside(new);
             return Ok(Update::NonMember);
         }
-        // Ignore an expired record.
-        if record.age.duration() >= AGE_MAX {
+        if new.expires_at <= now {
             return Ok(Update::Unchanged);
         }
-        let stored = self.records.get(&record.node);
-        match stored.map(|stored| stored.record.rank().cmp(&record.rank())) {
+        let stored = self.records.get(&new.record.node);
+        match stored.map(|stored| stored.record.rank().cmp(&new.record.rank())) {
             Some(std::cmp::Ordering::Equal) => Ok(Update::Unchanged),
             Some(std::cmp::Ordering::Greater) => {
                 let bytes = stored.map(|stored| stored.encode(now)).unwrap_or_default();
                 self.outbox.push(OutgoingRecord { to: from, bytes });
                 Ok(Update::Unchanged)
             }
-            Some(std::cmp::Ordering::Less) | None => Ok(self.store(from, record, now)),
+            Some(std::cmp::Ordering::Less) | None => Ok(self.store(from, new, now)),
         }
     }
 
     /// Stores a link-state record that is newer than its publisher's stored one, and forwards the
     /// record, either now or once `PUBLISH_INTERVAL_MIN` has passed. Returns `Changed` if the
     /// record's content has changed or its forwarding was delayed.
-    fn store(&mut self, from: NodeId, record: LinkStateRecord, now: Duration) -> Update {
-        let node = record.node;
-        let age = record.age.duration();
-        let expires_at = now + AGE_MAX.saturating_sub(age);
-        let stored = StoredRecord { record, published_at: now.checked_sub(age), expires_at };
+    fn store(&mut self, from: NodeId, mut stored: StoredRecord, now: Duration) -> Update {
+        let node = stored.record.node;
         let content = |stored: &StoredRecord| {
             let LinkStateRecord { incarnation, start_id, relaying, neighbours, .. } =
                 &stored.record;
             (*incarnation, *start_id, *relaying, neighbours.clone())
         };
-        let previous = self.records.get(&node).map(content);
-        let is_unchanged = previous == Some(content(&stored));
+        let previous = self.records.get(&node);
+        let is_unchanged = previous.map(content) == Some(content(&stored));
+        stored.has_replaced_process =
+            previous.is_some_and(|previous| previous.record.start_id != stored.record.start_id);
         self.records.insert(node, stored);
+        self.is_connectivity_stale = true;
         if !is_unchanged {
-            self.routes.clear();
+            self.on_topology_changed();
         }
         match self
             .forwarding
@@ -226,14 +272,10 @@ impl RoutingTable {
     fn forward(&mut self, node: NodeId, from: NodeId, now: Duration) {
         self.forwarding.insert(node, ForwardState { forwarded_at: now, pending_from: None });
         let Some(stored) = self.records.get(&node) else { return };
-        let is_other_member = |to: &NodeId| *to != from && *to != node;
-        let is_publisher_neighbour = |to: &NodeId| stored.record.neighbours.contains(to);
-        for to in self
-            .links
-            .iter()
-            .copied()
-            .filter(|to| is_other_member(to) && !is_publisher_neighbour(to))
-        {
+        let has_record = |to: &NodeId| {
+            !stored.has_replaced_process && (*to == node || stored.record.neighbours.contains(to))
+        };
+        for to in self.links.iter().copied().filter(|to| *to != from && !has_record(to)) {
             self.outbox.push(OutgoingRecord { to, bytes: stored.encode(now) });
         }
     }
@@ -254,10 +296,20 @@ impl RoutingTable {
     /// Expires old records, forwards records that were held back, and republishes this member's
     /// record if that is due.
     pub(crate) fn tick(&mut self, now: Duration) {
+        self.non_members.retain(|_, stored| stored.expires_at > now);
+        let added = self.non_members.extract_if(.., |node, _| self.peers.contains(node));
+        for (node, stored) in added.collect::<Vec<_>>() {
+            if !self.records.contains_key(&node) {
+                self.store(self.me.node, StoredRecord { disconnected_at: None, ..stored }, now);
+            }
+        }
+        if std::mem::take(&mut self.is_connectivity_stale) {
+            self.mark_disconnected(now);
+        }
         let count_before = self.records.len();
-        self.records.retain(|_, stored| stored.expires_at > now);
+        self.records.retain(|_, stored| stored.expiry() > now);
         if self.records.len() < count_before {
-            self.routes.clear();
+            self.invalidate_routes();
         }
         let due = |(node, forwarding): (&NodeId, &ForwardState)| {
             forwarding
@@ -268,19 +320,49 @@ impl RoutingTable {
         for (node, from) in self.forwarding.iter().filter_map(due).collect::<Vec<_>>() {
             self.forward(node, from, now);
         }
-        if self.published_at.is_none_or(|published| now >= published + REFRESH_INTERVAL) {
+        let interval = self.refresh_interval();
+        if self.published_at.is_none_or(|published| now >= published + interval) {
             self.is_unpublished = true;
+            self.refresh_interval = (interval * REFRESH_BACKOFF).min(REFRESH_INTERVAL_MAX);
         }
         self.publish_if_due(now);
+    }
+
+    /// Returns the time from this member's latest record to its refresh.
+    fn refresh_interval(&self) -> Duration {
+        let start_ids = self.records.values().map(|stored| stored.record.start_id);
+        let are_long_lived = start_ids.chain([self.start_id]).all(is_long_lived)
+            && self.links.iter().all(|node| self.records.contains_key(node));
+        if are_long_lived { self.refresh_interval } else { REFRESH_INTERVAL }
+    }
+
+    /// Updates `disconnected_at` of all records. Unlike routes, records also pass through members
+    /// that do not relay.
+    fn mark_disconnected(&mut self, now: Duration) {
+        let neighbours = |node| self.records.get(&node).map(|stored| &stored.record.neighbours);
+        let (mut connected, mut queue) = (self.links.clone(), Vec::from_iter(self.links.clone()));
+        while let Some(node) = queue.pop() {
+            for other in neighbours(node).into_iter().flatten().copied() {
+                let is_mutual = || neighbours(other).is_some_and(|links| links.contains(&node));
+                if !connected.contains(&other) && is_mutual() {
+                    connected.insert(other);
+                    queue.push(other);
+                }
+            }
+        }
+        for (node, stored) in &mut self.records {
+            let since = stored.disconnected_at.unwrap_or(now);
+            stored.disconnected_at = (!connected.contains(node)).then_some(since);
+        }
     }
 
     /// Returns the time at which `tick` must be called next.
     pub(crate) fn deadline(&self) -> Duration {
         // The deadline is the earliest of three events: publishing this member's link-state record,
         // the expiry of a stored record, and a delayed forwarding.
-        let wait = if self.is_unpublished { PUBLISH_INTERVAL_MIN } else { REFRESH_INTERVAL };
+        let wait = if self.is_unpublished { PUBLISH_INTERVAL_MIN } else { self.refresh_interval() };
         let publish_at = self.published_at.map_or(Duration::ZERO, |published| published + wait);
-        let expiries = self.records.values().map(|stored| stored.expires_at);
+        let expiries = self.records.values().map(StoredRecord::expiry);
         let waiting =
             self.forwarding.values().filter(|forwarding| forwarding.pending_from.is_some());
         let forward_times =
@@ -318,25 +400,31 @@ impl RoutingTable {
     /// Returns the direct links of every member, including this one, ordered by node id.
     pub(crate) fn link_matrix(&self, now: Duration) -> Vec<Neighbours> {
         let own = Neighbours { node: self.me.node, links: self.links.clone(), age: None };
-        let others =
-            self.records.values().map(|StoredRecord { record, published_at, .. }| Neighbours {
-                node: record.node,
-                links: record.neighbours.clone(),
-                // A record without `published_at` predates this member's start, so report the
-                // uptime, `now`.
-                age: Some(
-                    published_at.map_or(now, |published_at| now.saturating_sub(published_at)),
-                ),
-            });
+        let others = self.records.values().map(|stored| Neighbours {
+            node: stored.record.node,
+            links: stored.record.neighbours.clone(),
+            age: Some(stored.age(now)),
+        });
         let mut rows: Vec<_> = others.chain([own]).collect();
         rows.sort_by_key(|row| row.node);
         rows
     }
 
-    /// Invalidates the cached routes after a change of this member's links, and publishes a new
-    /// record if the rate limit allows.
-    fn on_links_changed(&mut self, now: Duration) {
+    fn invalidate_routes(&mut self) {
         self.routes.clear();
+        self.is_connectivity_stale = true;
+    }
+
+    /// Handles a change of any member's links. Records may have been lost or purged during the
+    /// change, so the refreshes become frequent again.
+    fn on_topology_changed(&mut self) {
+        self.invalidate_routes();
+        self.refresh_interval = REFRESH_INTERVAL;
+    }
+
+    /// Publishes a new record after a change of this member's links, if the rate limit allows.
+    fn on_links_changed(&mut self, now: Duration) {
+        self.on_topology_changed();
         self.is_unpublished = true;
         self.publish_if_due(now);
     }
@@ -373,14 +461,19 @@ impl RoutingTable {
 }
 
 impl StoredRecord {
+    fn age(&self, now: Duration) -> Duration {
+        self.record.age.duration() + now.saturating_sub(self.received_at)
+    }
+
+    /// Returns the time at which the record is removed.
+    fn expiry(&self) -> Duration {
+        self.disconnected_at.map_or(self.expires_at, |since| self.expires_at.min(since + AGE_MAX))
+    }
+
     /// Encodes the record with its current age.
     fn encode(&self, now: Duration) -> Bytes {
-        // The age is derived from the expiry time, because a record expires at `AGE_MAX`.
-        let remaining = self.expires_at.saturating_sub(now);
-        encode_record(&LinkStateRecord {
-            age: Age::from_duration(AGE_MAX.saturating_sub(remaining)),
-            ..self.record.clone()
-        })
+        let age = Age::from_duration(self.age(now));
+        encode_record(&LinkStateRecord { age, ..self.record.clone() })
     }
 }
 

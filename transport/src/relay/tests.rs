@@ -4,7 +4,7 @@
 use crate::config::{Limits, Relaying};
 use crate::fuzz::check_records;
 use crate::relay::quota::RelayQuotas;
-use crate::relay::record::{Age, LinkStateRecord};
+use crate::relay::record::{Age, LinkStateRecord, long_lived_start_id};
 use crate::relay::table::{AGE_MAX, PUBLISH_INTERVAL_MIN, REFRESH_INTERVAL, RoutingTable, Update};
 use crate::status::DropReason;
 use crate::wire::frame::{FrameKind, Header};
@@ -22,6 +22,8 @@ struct TestNetwork {
     tables: Vec<Option<RoutingTable>>,
     last_start_id: u64,
     non_relays: BTreeSet<usize>,
+    /// The members that support long-lived records from their next start.
+    upgraded: BTreeSet<usize>,
     links: BTreeSet<(usize, usize)>,
     in_flight: Vec<(Duration, usize, usize, Bytes)>,
     sent_count: usize,
@@ -43,6 +45,7 @@ impl TestNetwork {
             tables: Vec::new(),
             last_start_id: seed,
             non_relays,
+            upgraded: BTreeSet::new(),
             links: BTreeSet::new(),
             in_flight: Vec::new(),
             sent_count: 0,
@@ -61,6 +64,9 @@ impl TestNetwork {
         }
         self.last_start_id =
             self.last_start_id.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(99);
+        if self.upgraded.contains(&index) {
+            self.last_start_id = long_lived_start_id(self.last_start_id);
+        }
         let me = MemberId::new(node(index), Incarnation(self.last_start_id % 3));
         let relaying = if self.non_relays.contains(&index) { Relaying::Off } else { Relaying::On };
         let mut table = RoutingTable::new(me, self.last_start_id, relaying);
@@ -70,6 +76,12 @@ impl TestNetwork {
         for other in neighbours {
             self.link(index, other);
         }
+    }
+
+    /// Restarts members with support for long-lived records.
+    fn upgrade(&mut self, members: std::ops::Range<usize>) {
+        self.upgraded.extend(members.clone());
+        members.for_each(|index| self.start(index));
     }
 
     fn neighbours(&self, index: usize) -> impl Iterator<Item = usize> + '_ {
@@ -226,10 +238,12 @@ proptest! {
     fn routes_converge_to_shortest_paths(
         members in 2..=12_usize,
         non_relays in proptest::collection::btree_set(0..12_usize, 0..4),
+        old_members in prop_oneof![2 => Just(0_usize), 1 => 1..=12_usize],
         seed in any::<u64>(),
         steps in proptest::collection::vec(step(), 1..40),
     ) {
         let mut net = TestNetwork::new(members, non_relays, seed);
+        net.upgrade(old_members.min(members)..members);
         for step in steps {
             match step {
                 Step::Link(one, two) => net.link(one % members, two % members),
@@ -239,7 +253,7 @@ proptest! {
                 Step::Run(millis) => net.run(MILLI * millis),
             }
         }
-        net.run(AGE_MAX + REFRESH_INTERVAL * 2);
+        net.run(AGE_MAX + REFRESH_INTERVAL * 6);
         net.check();
         // Only refreshes remain, and each record crosses each link at most once in each direction.
         let before = net.sent_count;
@@ -275,6 +289,53 @@ fn departed_member_expires_from_table() {
     net.run(AGE_MAX + REFRESH_INTERVAL);
     assert_eq!(net.table(0).next_hop(node(3), None), None);
     assert_eq!(net.table(0).link_matrix(Duration::ZERO).len(), 3);
+}
+
+/// Returns a chain of three members with long-lived records, after a minute without changes, and
+/// an older member without links.
+fn quiet_chain() -> TestNetwork {
+    let mut net = TestNetwork::new(4, BTreeSet::new(), 7);
+    net.upgrade(0..3);
+    net.link(0, 1);
+    net.link(1, 2);
+    net.run(REFRESH_INTERVAL * 15);
+    let sent_count = net.sent_count;
+    net.run(REFRESH_INTERVAL * 45);
+    assert_eq!(net.sent_count, sent_count, "no refreshes");
+    net.check();
+    net
+}
+
+#[test]
+fn old_member_gets_frequent_refreshes() {
+    let mut net = quiet_chain();
+    net.link(2, 3);
+    for _ in 0..20 {
+        net.run(REFRESH_INTERVAL);
+        net.check();
+    }
+}
+
+#[test]
+fn long_lived_record_of_departed_expires() {
+    let mut net = quiet_chain();
+    net.unlink(1, 2);
+    let now = net.now + MILLI * 100;
+    net.run(MILLI * 100);
+    net.table(0).tick(now);
+    net.run(AGE_MAX + REFRESH_INTERVAL);
+    assert_eq!(net.table(0).link_matrix(now).len(), 2);
+}
+
+#[test]
+fn added_peer_is_routed_without_refresh() {
+    let mut net = quiet_chain();
+    let now = net.now;
+    for (peers, is_routed) in [(vec![1], false), (vec![1, 2], true)] {
+        net.table(0).set_peers(peers.into_iter().map(node).collect());
+        net.table(0).tick(now);
+        assert_eq!(net.table(0).next_hop(node(2), None).is_some(), is_routed);
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::RefusalReason;
+use crate::config::TIMEOUT_FACTOR_MAX;
 use crate::network::{Accept, BoxFuture, Listener, Network};
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -173,7 +174,7 @@ fn half_open_flood_has_bounded_memory() {
     assert!(held.bytes_max <= bytes_max(&limits), "{} bytes at a time", held.bytes_max);
     assert!(network.0.live.load(Ordering::SeqCst) > 0, "some handshakes are pending");
     runtime.block_on(async {
-        tokio::time::advance(Timing::default().hello_timeout).await;
+        tokio::time::sleep(Timing::default().hello_timeout * TIMEOUT_FACTOR_MAX).await;
         let gone = async {
             while network.0.live.load(Ordering::SeqCst) > 0 {
                 tokio::task::yield_now().await;
@@ -241,7 +242,7 @@ async fn tcp_flood_leaves_link_intact() {
 
 /// Writes `bytes` one byte at a time, with long pauses.
 async fn drip(mut to: impl AsyncWrite + Unpin, bytes: Vec<u8>) {
-    let mut interval = tokio::time::interval(Duration::from_millis(50));
+    let mut interval = tokio::time::interval(Duration::from_millis(500));
     for byte in bytes {
         interval.tick().await;
         if to.write_all(&[byte]).await.is_err() {
@@ -301,7 +302,7 @@ async fn slow_handshake_ends_at_hello_timeout() {
     let (mut one, mut two, network) = connected_pair().await;
     for (number, slow_at) in (1..).zip([SlowAt::FirstMessage, SlowAt::ThirdMessage]) {
         let duration = slow_handshake(&network, slow_at, number).await;
-        let timeout = Timing::default().hello_timeout;
+        let timeout = Timing::default().hello_timeout * TIMEOUT_FACTOR_MAX;
         let tick = Duration::from_millis(2);
         assert!(
             duration >= timeout && duration <= timeout + tick,
@@ -377,8 +378,8 @@ async fn slow_listener_times_out_and_is_redialled() {
     }
     let peer = one.peer(2);
     assert_eq!(peer.dials_failed, 3);
-    assert_eq!(peer.last_error.as_deref(), Some("slow did not respond within 1s"));
-    assert!(started_at.elapsed() >= 3 * Timing::default().hello_timeout);
+    assert_eq!(peer.last_error.as_deref(), Some("slow did not respond within 4s"));
+    assert!(started_at.elapsed() >= (1 + 2 + 4) * Timing::default().hello_timeout);
     assert!(one.inbound.is_empty());
 }
 

@@ -10,6 +10,7 @@ mod hostile_relay;
 mod islands;
 mod links;
 mod non_members;
+mod slow_links;
 
 use crate::epoch::Epoch;
 use crate::keys::{KeyPair, KeyRing, Secret};

@@ -136,6 +136,11 @@ impl Reassembler {
         Self { bytes_max, number: 0, total: 0, buffer: BytesMut::new() }
     }
 
+    /// Returns whether a message has partly arrived.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        !self.buffer.is_empty()
+    }
+
     /// Returns the number of bytes buffered for the incomplete message. Used by tests.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn buffered_bytes(&self) -> usize {

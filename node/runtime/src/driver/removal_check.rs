@@ -39,6 +39,8 @@ pub(super) struct RemovalCheck {
     leader_seen_at: u64,
     /// The tick of the latest query, and the member and address to which it was sent.
     last_query: Option<(u64, (NodeId, String))>,
+    /// The number of times that all addresses were queried since a leader was last known.
+    rounds: u32,
     in_flight: Option<oneshot::Receiver<Result<NonMemberResponse, NonMemberError>>>,
 }
 
@@ -50,7 +52,7 @@ impl RemovalCheck {
         let needs_no_check =
             cx.raft.status_summary().leader.is_some() || cx.raft.configuration().is_empty();
         if needs_no_check || cx.is_stopping() {
-            self.leader_seen_at = cx.ticks;
+            (self.leader_seen_at, self.rounds) = (cx.ticks, 0);
             self.in_flight = None;
             return Ok(());
         }
@@ -94,6 +96,9 @@ impl RemovalCheck {
         let previous = self.last_query.as_ref().map(|(_, target)| target);
         let next = targets.iter().find(|target| Some(*target) > previous).or(targets.first());
         let Some((node, address)) = next.cloned() else { return };
+        // Earlier rounds may have failed because a link or the name lookup is slow.
+        let timing = Timing::default().after_failures(self.rounds);
+        self.rounds = self.rounds.saturating_add(u32::from(next == targets.last()));
         let caller = non_member_identity(&cx.config, &cx.env, cx.me);
         let network = Arc::clone(&cx.env.network);
         let (mut reply, response) = oneshot::channel();
@@ -101,7 +106,7 @@ impl RemovalCheck {
         self.in_flight = Some(response);
         tokio::task::spawn(async move {
             // The request asks which incarnation occupies this member's id in the configuration.
-            let (request, timing) = (occupant_request(), Timing::default());
+            let request = occupant_request();
             let query = request_as_non_member(&*network, &address, caller, &request, timing);
             tokio::select! { biased;
                 // Abandon the query if the driver no longer waits for it.

@@ -238,15 +238,14 @@ async fn request_admission(
     let deadline = deadline_after(timeout);
     let mut last_error = "no address was given".to_owned();
     let mut logged_errors = std::collections::BTreeSet::new();
-    for address in addresses.iter().cycle() {
+    for (attempt, address) in addresses.iter().cycle().enumerate() {
         let mut response = Ok(None);
         // A member of an older version refuses the current request format, so fall back to the old
         // one.
         for request in [&request, &legacy_request] {
-            let (caller, timing) = (non_member_identity(config, env, member_id), Timing::default());
-            let result =
-                transport::request_as_non_member(&*env.network, address, caller, request, timing)
-                    .await;
+            let (caller, round) =
+                (non_member_identity(config, env, member_id), attempt / addresses.len());
+            let result = send_request(env, address, caller, request, (round, deadline)).await;
             response = result.map(|reply| decode(&reply.answer));
             if !matches!(&response, Ok(Some(JoinResponse::Refused(why))) if why == OTHER_VERSION) {
                 break;
@@ -287,6 +286,28 @@ fn load_or_create_identity(config: &Config, env: &Environment) -> Result<MemberI
         return Err(JoinError::Formed { node: member.node.0 });
     }
     Ok(member)
+}
+
+/// Sends a join request. The link or the name lookup may be slow, so the timeout for connecting
+/// doubles with each `round` through all addresses. The request is abandoned at the `deadline` of
+/// the join, but gets at least the time that a fast link needs.
+async fn send_request(
+    env: &Environment,
+    address: &str,
+    caller: transport::Caller,
+    request: &[u8],
+    (round, deadline): (usize, Instant),
+) -> Result<transport::NonMemberResponse, transport::NonMemberError> {
+    let timing = Timing::default();
+    let limit = deadline.saturating_duration_since(Instant::now());
+    let limit = limit.max(timing.connect_timeout + timing.hello_timeout);
+    let timing = timing.after_failures(u32::try_from(round).unwrap_or(u32::MAX));
+    let response =
+        transport::request_as_non_member(&*env.network, address, caller, request, timing);
+    tokio::time::timeout(limit, response).await.unwrap_or_else(|_| {
+        let why = format!("the request timed out after {limit:.0?}");
+        Err(transport::NonMemberError { address: address.to_owned(), why })
+    })
 }
 
 /// Builds the cluster's topology from the admission response that the member at `address` sent. The

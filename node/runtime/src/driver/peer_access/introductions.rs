@@ -51,6 +51,8 @@ pub(super) struct Introductions {
     leader_seen_at: u64,
     /// The last tick at which a round of requests was in flight.
     requested_at: u64,
+    /// The number of consecutive rounds that had a peer to contact.
+    rounds: u32,
     /// The responses of the round in flight, each with the address from which it came.
     responses: Option<mpsc::Receiver<(String, NonMemberResponse)>>,
 }
@@ -123,12 +125,15 @@ impl PeerAccess {
         }
         let (sender, responses) = mpsc::channel(targets.len().max(1));
         self.introductions.responses = Some(responses);
+        // Earlier rounds may have failed because a link or the name lookup is slow.
+        let rounds = &mut self.introductions.rounds;
+        let timing = Timing::default().after_failures(*rounds);
+        *rounds = if targets.is_empty() { 0 } else { rounds.saturating_add(1) };
         for (node, address) in targets {
             let request = encode(&JoinRequest::Credential(self.credential_for(cx, node)));
             let caller = non_member_identity(&cx.config, &cx.env, cx.me);
             let (network, sender) = (Arc::clone(&cx.env.network), sender.clone());
             tokio::task::spawn(async move {
-                let timing = Timing::default();
                 match request_as_non_member(&*network, &address, caller, &request, timing).await {
                     // The send fails if the driver has stopped.
                     Ok(response) => _ = sender.try_send((address, response)),

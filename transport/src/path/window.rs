@@ -1,0 +1,293 @@
+//! Delay-based flow control. A [`SendWindow`] limits the data in flight on one path, so that the
+//! data waits in this member's queue, where urgent frames overtake it, and not in the buffers of
+//! sockets, proxies, routers or relays.
+//!
+//! The sender follows its data with *probes*: pings whose pongs acknowledge all earlier bytes. A
+//! probe's round-trip time, minus that of the unloaded path, is the queueing delay.
+//!
+//! - While the delay is below half of its target, the window doubles in each round trip, or grows
+//!   by a quarter if the path was recently saturated.
+//! - Otherwise the window is the data that the path delivers in a round trip plus the target.
+//! - The data is paced over the round trip, and is split into fragments that each take about
+//!   50 ms to transmit.
+//! - If the delay persists, the sender drains the path and measures the unloaded path again,
+//!   because the cause may be a longer route or other traffic.
+
+use crate::path::PathKind;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The target of the queueing delay on a connection. On a long path, whose jitter is higher, the
+/// target is an eighth of the round-trip time.
+const TARGET_DELAY: Duration = Duration::from_millis(50);
+/// The factor by which the target is higher on a route through relays. Relays forward urgent frames
+/// first, and each link of the route has a window of its own.
+const RELAYED_TARGET_FACTOR: u32 = 4;
+/// The transmission time of one fragment.
+const FRAGMENT_TIME: Duration = Duration::from_millis(50);
+const FRAGMENT_BYTES_MIN: usize = 768;
+/// The minimum window. A path with at most this much data in flight counts as unloaded.
+const WINDOW_BYTES_MIN: usize = 1 << 10;
+pub(crate) const WINDOW_BYTES_MAX: usize = 64 << 20;
+/// The rate that is assumed before the first measurement: 128 kbit/s.
+const INITIAL_BYTES_PER_SECOND: u64 = 16_000;
+/// The burst that pacing allows after a pause.
+const BURST_TIME: Duration = Duration::from_millis(25);
+/// The minimum interval between probes, unless half of the window is unprobed.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
+/// The data between two probes, unless the window is very small or very large.
+const PROBE_SPACING_BYTES: usize = 4 << 10;
+/// The number of round trips after a delayed probe in which the window grows slowly.
+const SLOW_GROWTH_ROUND_TRIPS: u32 = 4;
+/// The maximum number of pings that are remembered until their pongs arrive.
+const PINGS_MAX: usize = 256;
+/// The minimum time for which a measured delivery rate is remembered.
+const RATE_PERIOD_MIN: Duration = Duration::from_millis(250);
+/// The path is drained after a delay that lasts for this many round trips, and for at least
+/// `DRAIN_INTERVAL_MIN`.
+const DRAIN_ROUND_TRIPS: u32 = 16;
+const DRAIN_INTERVAL_MIN: Duration = Duration::from_secs(5);
+
+/// The limit on the data in flight on one path. Urgent frames are neither counted nor limited.
+#[derive(Debug)]
+pub(crate) struct SendWindow {
+    kind: PathKind,
+    window_bytes: usize,
+    /// The totals of the bytes that were sent, followed by a probe, and acknowledged.
+    sent: u64,
+    probed: u64,
+    acknowledged: u64,
+    /// The pings that await their pongs, oldest first.
+    pings: VecDeque<Ping>,
+    probed_at: Duration,
+    /// The time until which the sent data lasts at the pacing rate.
+    paced_until: Duration,
+    /// Whether the window or the pacing has held the sender back since the latest probe.
+    is_limited: bool,
+    /// The latest three round-trip times of the unloaded path, if any is known.
+    unloaded: Option<[Duration; 3]>,
+    /// The highest delivery rates of the previous and the current period, in bytes per second.
+    rates: [u64; 2],
+    rate_period_start: Duration,
+    /// The time since which all probes were delayed.
+    delayed_since: Option<Duration>,
+    slow_growth_until: Duration,
+}
+
+/// A ping or probe that awaits its pong.
+#[derive(Clone, Copy, Debug)]
+struct Ping {
+    timestamp: u64,
+    sent_at: Duration,
+    /// The total of the bytes that the pong acknowledges.
+    sent: u64,
+    in_flight: usize,
+    /// If the ping directly follows data: the window that an undelayed pong justifies.
+    next_window: Option<usize>,
+}
+
+/// The next step of a sender that has data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Permit {
+    /// Send a frame with at most this many bytes of data.
+    Send(usize),
+    /// Send a probe, and ask again.
+    Probe,
+    /// Ask again after the next pong, and at the latest at this time.
+    Wait(Duration),
+}
+
+impl SendWindow {
+    pub(super) fn new(kind: PathKind, round_trip: Option<Duration>, now: Duration) -> Self {
+        let mut window = Self {
+            kind,
+            window_bytes: WINDOW_BYTES_MIN,
+            sent: 0,
+            probed: 0,
+            acknowledged: 0,
+            pings: VecDeque::new(),
+            probed_at: now,
+            paced_until: now,
+            is_limited: false,
+            unloaded: None,
+            rates: [0; 2],
+            rate_period_start: now,
+            delayed_since: None,
+            slow_growth_until: now,
+        };
+        round_trip.into_iter().for_each(|round_trip| window.sample_unloaded(round_trip));
+        window
+    }
+
+    /// Returns the current window.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.window_bytes
+    }
+
+    /// Returns the highest recent delivery rate, in bytes per second.
+    pub(crate) fn rate(&self) -> Option<u64> {
+        Some(self.rates[0].max(self.rates[1])).filter(|rate| *rate > 0)
+    }
+
+    /// Returns whether so little data is in flight that a ping meets no queue.
+    pub(super) fn is_unloaded(&self) -> bool {
+        self.in_flight() <= WINDOW_BYTES_MIN
+    }
+
+    /// Returns whether a probe of data awaits its pong, and is too recent to be considered lost.
+    pub(crate) fn is_awaiting_pong(&self, now: Duration) -> bool {
+        self.acknowledged < self.probed && now < self.probed_at + self.probe_timeout()
+    }
+
+    /// Returns the sender's next step. The window is capped at `bytes_max`.
+    pub(crate) fn permit(&mut self, bytes_max: usize, now: Duration) -> Permit {
+        self.window_bytes = self.window_bytes.min(bytes_max);
+        let drain_interval = (self.cycle() * DRAIN_ROUND_TRIPS).max(DRAIN_INTERVAL_MIN);
+        let is_draining = self.delayed_since.is_some_and(|since| now >= since + drain_interval);
+        if is_draining && self.in_flight() == 0 {
+            self.delayed_since = None;
+            return Permit::Probe;
+        }
+        if is_draining || self.in_flight() >= self.window_bytes {
+            // A relay may have dropped the last probe or its pong.
+            let retry_at = self.probed_at + self.probe_timeout();
+            let needs_probe = self.acknowledged >= self.probed || now >= retry_at;
+            return if needs_probe { Permit::Probe } else { Permit::Wait(retry_at) };
+        }
+        if self.paced_until > now + BURST_TIME {
+            return Permit::Wait(self.paced_until - BURST_TIME);
+        }
+        Permit::Send(self.fragment_bytes())
+    }
+
+    /// Records that `bytes` of data were sent. Returns whether a probe must follow.
+    pub(crate) fn on_sent(&mut self, bytes: usize, now: Duration) -> bool {
+        self.sent += bytes as u64;
+        // The pacing rate is a quarter above one window per round trip.
+        let share = bytes as f64 / self.window_bytes as f64;
+        self.paced_until = self.paced_until.max(now) + self.base().mul_f64(share.min(1.0) * 0.8);
+        self.is_limited |=
+            self.paced_until > now + BURST_TIME || self.in_flight() >= self.window_bytes;
+        let unprobed = to_usize(self.sent - self.probed);
+        let divisor = if now >= self.probed_at + PROBE_INTERVAL_MIN { 8 } else { 2 };
+        let spacing = (self.window_bytes / 3).clamp(WINDOW_BYTES_MIN, PROBE_SPACING_BYTES);
+        unprobed >= (self.window_bytes / divisor).max(spacing)
+    }
+
+    /// Records a keepalive ping that cannot overtake the data in flight.
+    pub(super) fn on_ping(&mut self, timestamp: u64, now: Duration) {
+        self.remember(timestamp, None, now);
+    }
+
+    pub(super) fn on_probe(&mut self, timestamp: u64, now: Duration) {
+        let proven = if self.is_limited { self.window_bytes } else { 0 }.max(self.in_flight());
+        let follows_data = self.sent > self.probed.max(self.acknowledged);
+        let growth = if now < self.slow_growth_until { proven / 4 } else { proven };
+        self.remember(timestamp, follows_data.then_some(proven + growth), now);
+        (self.probed, self.probed_at, self.is_limited) = (self.sent, now, false);
+    }
+
+    /// Acknowledges the data before the ping with this `timestamp`, and adjusts the window.
+    pub(super) fn on_pong(&mut self, timestamp: u64, now: Duration) {
+        let Some(index) = self.pings.iter().position(|ping| ping.timestamp == timestamp) else {
+            return;
+        };
+        let ping = self.pings[index];
+        // A peer answers only the latest of the pings that it reads together.
+        let next_window = self.pings.drain(..=index).filter_map(|ping| ping.next_window).max();
+        self.acknowledged = ping.sent;
+        let round_trip = now.saturating_sub(ping.sent_at);
+        let is_unloaded = ping.in_flight <= WINDOW_BYTES_MIN
+            || self.window_bytes <= WINDOW_BYTES_MIN
+            || round_trip + self.target() < self.base();
+        if is_unloaded || self.unloaded.is_none() {
+            self.sample_unloaded(round_trip);
+            self.delayed_since = None;
+        }
+        let Some(next_window) = next_window else { return };
+        let rate = self.sample_rate(ping.in_flight, round_trip, now);
+        let window_bytes = if round_trip < self.base() + self.target() / 2 {
+            self.delayed_since = None;
+            self.window_bytes.max(next_window)
+        } else {
+            self.delayed_since.get_or_insert(now);
+            self.slow_growth_until = now + self.cycle() * SLOW_GROWTH_ROUND_TRIPS;
+            // One delayed probe does not shrink the window, and an old rate does not enlarge it.
+            let [low, high] = [rate, self.rate().unwrap_or(0)].map(|rate| self.per_cycle(rate));
+            self.window_bytes.max(low).min(high)
+        };
+        self.window_bytes = window_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+    }
+
+    fn remember(&mut self, timestamp: u64, next_window: Option<usize>, sent_at: Duration) {
+        if self.pings.len() == PINGS_MAX {
+            self.pings.pop_front();
+        }
+        let (sent, in_flight) = (self.sent, self.in_flight());
+        self.pings.push_back(Ping { timestamp, sent_at, sent, in_flight, next_window });
+    }
+
+    /// Records a round-trip time of the unloaded path. The first one sets the initial window.
+    fn sample_unloaded(&mut self, round_trip: Duration) {
+        if let Some([_, older, newer]) = self.unloaded {
+            self.unloaded = Some([older, newer, round_trip]);
+        } else {
+            self.unloaded = Some([round_trip; 3]);
+            self.window_bytes = self.per_cycle(INITIAL_BYTES_PER_SECOND).max(2 * WINDOW_BYTES_MIN);
+        }
+    }
+
+    /// Records that `bytes` were delivered in `time`, and returns that rate.
+    fn sample_rate(&mut self, bytes: usize, time: Duration, now: Duration) -> u64 {
+        let rate = bytes as u128 * 1_000_000 / time.as_micros().max(1);
+        let rate = u64::try_from(rate).unwrap_or(u64::MAX);
+        if now >= self.rate_period_start + self.cycle().max(RATE_PERIOD_MIN) {
+            (self.rates, self.rate_period_start) = ([self.rates[1], 0], now);
+        }
+        self.rates[1] = self.rates[1].max(rate);
+        rate
+    }
+
+    fn in_flight(&self) -> usize {
+        to_usize(self.sent - self.acknowledged)
+    }
+
+    /// Returns the round-trip time of the unloaded path: the median of the latest three.
+    fn base(&self) -> Duration {
+        let mut samples = self.unloaded.unwrap_or_default();
+        samples.sort_unstable();
+        samples[1]
+    }
+
+    /// Returns the target of the queueing delay.
+    fn target(&self) -> Duration {
+        let target = match self.kind {
+            PathKind::Direct => TARGET_DELAY,
+            PathKind::Relayed => TARGET_DELAY * RELAYED_TARGET_FACTOR,
+        };
+        target.max(self.base() / 8)
+    }
+
+    /// Returns the round-trip time of the saturated path, in which it delivers one window.
+    fn cycle(&self) -> Duration {
+        self.base() + self.target()
+    }
+
+    /// Returns the bytes that a path with this `rate` delivers in one `cycle`.
+    fn per_cycle(&self, rate: u64) -> usize {
+        to_usize(u128::from(rate) * self.cycle().as_micros() / 1_000_000)
+    }
+
+    fn probe_timeout(&self) -> Duration {
+        self.cycle() * 4
+    }
+
+    fn fragment_bytes(&self) -> usize {
+        let bytes = self.window_bytes as u128 * FRAGMENT_TIME.as_micros();
+        to_usize(bytes / self.cycle().as_micros()).max(FRAGMENT_BYTES_MIN)
+    }
+}
+
+fn to_usize(bytes: impl TryInto<usize>) -> usize {
+    bytes.try_into().unwrap_or(usize::MAX)
+}

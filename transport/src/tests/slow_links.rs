@@ -1,0 +1,332 @@
+//! Long and thin links, slow name lookups, and idle traffic. The tests run in virtual time, on an
+//! in-memory network whose buffers are unlimited, like those of a proxy.
+
+use super::*;
+use crate::network::{Accept, BoxFuture, Listener, Network};
+use crate::{Adaptation, Caller, request_as_non_member};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::io::{DuplexStream, ReadHalf, WriteHalf, duplex};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+const MILLI: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The properties of all connections that one member dials.
+#[derive(Clone, Copy, Debug)]
+struct Shape {
+    round_trip: Duration,
+    bytes_per_second: u32,
+    lookup: Duration,
+}
+
+const LAN: Shape =
+    Shape { round_trip: MILLI, bytes_per_second: 100_000_000, lookup: Duration::ZERO };
+const THIN: Shape =
+    Shape { round_trip: Duration::from_millis(60), bytes_per_second: 32_000, ..LAN };
+const SATELLITE: Shape =
+    Shape { round_trip: Duration::from_millis(600), bytes_per_second: 12_500_000, ..LAN };
+
+/// One member's uplink to the hub.
+#[derive(Clone, Debug)]
+struct Uplink {
+    shape: Arc<Mutex<Shape>>,
+    hub: UnboundedSender<Stream>,
+    /// The bytes that the member has received.
+    received: Arc<AtomicU64>,
+    name: String,
+}
+
+impl Uplink {
+    fn shape(&self) -> Shape {
+        *self.shape.lock().expect("whole")
+    }
+
+    /// Carries one direction of a connection, and adds its bytes to `count`.
+    fn carry(
+        &self,
+        mut source: ReadHalf<DuplexStream>,
+        mut sink: WriteHalf<DuplexStream>,
+        count: Arc<AtomicU64>,
+    ) {
+        let ((sender, mut in_flight), uplink) = (unbounded_channel(), self.clone());
+        tokio::task::spawn(async move {
+            let (mut idle_at, mut buffer) = (Instant::now(), vec![0; 64 << 10]);
+            loop {
+                let Shape { bytes_per_second: rate, .. } = uplink.shape();
+                // A packet takes at most 10 ms.
+                let packet_bytes = (rate as usize / 100).min(buffer.len());
+                let Ok(bytes @ 1..) = source.read(&mut buffer[..packet_bytes]).await else { break };
+                let Shape { round_trip, bytes_per_second: rate, .. } = uplink.shape();
+                idle_at = idle_at.max(Instant::now()) + SECOND * bytes.try_into().unwrap() / rate;
+                let _ = sender.send((idle_at + round_trip / 2, buffer[..bytes].to_vec()));
+            }
+        });
+        tokio::task::spawn(async move {
+            while let Some((arrival, packet)) = in_flight.recv().await {
+                sleep_until(arrival).await;
+                count.fetch_add(packet.len() as u64, Ordering::Relaxed);
+                let _ = sink.write_all(&packet).await;
+            }
+            let _ = sink.shutdown().await;
+        });
+    }
+}
+
+impl Network for Uplink {
+    fn dial(&self, _: &str) -> BoxFuture<'_, Stream> {
+        Box::pin(async {
+            sleep(self.shape().lookup + self.shape().round_trip).await;
+            let [(local, near), (remote, far)] = [(); 2].map(|()| duplex(64 << 10));
+            let [near, far] = [near, far].map(tokio::io::split);
+            self.carry(near.0, far.1, Arc::default());
+            self.carry(far.0, near.1, Arc::clone(&self.received));
+            let [local, remote] =
+                [local, remote].map(tokio::io::split).map(|(reader, writer)| Stream {
+                    reader: Box::new(reader),
+                    writer: Box::new(writer),
+                    from: self.name.clone(),
+                });
+            let _ = self.hub.send(remote);
+            Ok(local)
+        })
+    }
+
+    fn listen(&self, _: &str) -> BoxFuture<'_, Listener> {
+        unreachable!("only the hub listens")
+    }
+}
+
+#[derive(Debug)]
+struct HubListener(UnboundedReceiver<Stream>);
+
+impl Accept for HubListener {
+    fn accept(&mut self) -> BoxFuture<'_, Stream> {
+        Box::pin(async { Ok(self.0.recv().await.expect("the uplinks outlive the hub")) })
+    }
+}
+
+/// A hub, member 1, and the spokes 2, 3 and so on, which dial the hub.
+struct Star {
+    /// The members, by their node ids.
+    ends: BTreeMap<u64, Endpoint>,
+    uplinks: BTreeMap<u64, Uplink>,
+}
+
+impl Star {
+    fn start(
+        shapes: &[Shape],
+        configure: fn(MemberId, Option<TcpListener>, Vec<Peer>) -> Config,
+    ) -> Self {
+        let nodes = 1..=shapes.len() as u64 + 1;
+        let peers = |me| {
+            let others = nodes.clone().filter(|node| *node != me);
+            let peer = |node| if node == 1 { dialled_peer(1, "hub") } else { awaited_peer(node) };
+            configure(member(me), None, others.map(peer).collect())
+        };
+        let (hub, accepted) = unbounded_channel();
+        let listener: Option<Listener> = Some(Box::new(HubListener(accepted)));
+        let mut ends = BTreeMap::from([(1, Endpoint::start(Config { listener, ..peers(1) }))]);
+        let mut uplinks = BTreeMap::new();
+        for (node, shape) in (2..).zip(shapes) {
+            let (shape, name) = (Arc::new(Mutex::new(*shape)), format!("spoke {node}"));
+            let uplink = Uplink { shape, hub: hub.clone(), received: Arc::default(), name };
+            let network = Arc::new(uplink.clone());
+            ends.insert(node, Endpoint::start(Config { network, ..peers(node) }));
+            uplinks.insert(node, uplink);
+        }
+        Self { ends, uplinks }
+    }
+
+    /// Starts the members with encrypted links, and waits until all have reached each other.
+    async fn connected(shapes: &[Shape]) -> Self {
+        let mut star = Self::start(shapes, encrypted_config);
+        star.expect_all_up().await;
+        star
+    }
+
+    async fn expect_all_up(&mut self) {
+        let members: Vec<_> = self.ends.values().map(|end| end.me).collect();
+        for end in self.ends.values_mut() {
+            let others: Vec<_> = members.iter().copied().filter(|other| *other != end.me).collect();
+            end.expect_all_up(&others).await;
+        }
+    }
+
+    fn end(&mut self, node: u64) -> &mut Endpoint {
+        self.ends.get_mut(&node).expect("a member")
+    }
+
+    fn send_data(&mut self, from: u64, to: u64, bytes: usize) {
+        let (boot, number) = (holm_raft_core::Boot(1), holm_raft_core::RequestNumber(1));
+        let body = Body::Propose { boot, number, data: vec![7; bytes].into() };
+        let message = Message { body, ..self.end(from).message(member(to), 0) };
+        self.end(from).transport.send(message).expect("a route");
+    }
+
+    /// Sends a message of `bytes` bytes, and a heartbeat every 100 ms until the message arrives.
+    /// Returns the duration of the transfer, and the highest latency of a heartbeat.
+    async fn transfer(&mut self, from: u64, to: u64, bytes: usize) -> (Duration, Duration) {
+        let (started_at, mut latency) = (Instant::now(), Duration::ZERO);
+        self.send_data(from, to, bytes);
+        for round in 0.. {
+            assert!(round < 3_000, "the message did not arrive");
+            let heartbeat = self.end(from).message(member(to), round);
+            self.end(from).transport.send(heartbeat).expect("a route");
+            let sent_at = |round: u64| started_at + MILLI * 100 * round.try_into().unwrap();
+            let inbound = &mut self.end(to).inbound;
+            while let Ok(event) = tokio::time::timeout_at(sent_at(round + 1), inbound.recv()).await
+            {
+                match event {
+                    Some(Inbound::Message(Message {
+                        body: Body::HeartbeatAck { round }, ..
+                    })) => {
+                        latency = latency.max(sent_at(round).elapsed());
+                    }
+                    Some(Inbound::Message(_)) => {
+                        // Heartbeats that are still in flight have waited this long so far.
+                        return (started_at.elapsed(), latency.max(self.settle(to, sent_at).await));
+                    }
+                    other => panic!("{other:?}"),
+                }
+            }
+        }
+        unreachable!("the rounds are limited")
+    }
+
+    /// Receives the remaining heartbeats at member `to`, and returns their highest latency.
+    async fn settle(&mut self, to: u64, sent_at: impl Fn(u64) -> Instant) -> Duration {
+        let mut latency = Duration::ZERO;
+        while let Ok(event) = timeout(SECOND * 3, self.end(to).inbound.recv()).await {
+            let Some(Inbound::Message(Message { body: Body::HeartbeatAck { round }, .. })) = event
+            else {
+                panic!("{event:?}")
+            };
+            latency = latency.max(sent_at(round).elapsed());
+        }
+        latency
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_links_connect_and_are_measured() {
+    for round_trip in [SATELLITE.round_trip, SECOND * 2] {
+        let mut star = Star::connected(&[Shape { round_trip, ..LAN }; 2]).await;
+        sleep(SECOND * 60).await;
+        for (peer, expected) in [(1, round_trip), (3, round_trip * 2)] {
+            let measured = star.end(2).transport.round_trip(NodeId(peer)).expect("reachable");
+            assert!(measured.abs_diff(expected) < MILLI * 10, "{measured:?} to {peer}");
+        }
+        assert!(star.ends.values().all(|end| end.inbound.is_empty()), "no peer went down");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_lookup_connects_unless_disabled() {
+    let slow = [Shape { lookup: SECOND * 5, ..LAN }];
+    Star::connected(&slow).await;
+    let mut star = Star::start(&slow, config);
+    star.end(2).transport.set_adaptation(Adaptation::Off);
+    assert!(timeout(SECOND * 60, star.end(2).inbound.recv()).await.is_err());
+    let error = star.end(2).peer(1).last_error.expect("a failed dial");
+    assert_eq!(error, "resolving and connecting to hub took longer than 1s");
+}
+
+#[tokio::test(start_paused = true)]
+async fn end_of_partition_is_noticed_quickly() {
+    let mut star = Star::start(&[Shape { lookup: SECOND * 3_600, ..LAN }], config);
+    sleep(SECOND * 100).await;
+    *star.uplinks[&2].shape.lock().expect("whole") = LAN;
+    timeout(MILLI * 2_100, star.expect_all_up()).await.expect("one timeout and one backoff");
+}
+
+#[tokio::test(start_paused = true)]
+async fn non_member_request_crosses_slow_link() {
+    let mut star = Star::start(&[Shape { round_trip: SECOND * 2, ..LAN }], encrypted_config);
+    let mut requests = star.end(1).transport.accept_non_member_requests();
+    tokio::task::spawn(async move {
+        let request = requests.recv().await.expect("a request");
+        request.reply.send(request.question).expect("the caller waits");
+    });
+    let (cluster, security) = (CLUSTER.to_owned(), encrypted(9, &[1]));
+    let caller = Caller { cluster, me: member(9), security, seed: [9; 32] };
+    let request = |failures| {
+        let timing = Timing::default().after_failures(failures);
+        request_as_non_member(&star.uplinks[&2], "hub", caller.clone(), b"echo", timing)
+    };
+    assert_eq!(request(0).await.expect_err("too slow").why, "connecting timed out after 1s");
+    assert_eq!(request(2).await.expect("a response").answer, b"echo"[..]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_overtake_data_on_thin_link() {
+    // Directly, through a relay in front of the thin link, and through a relay behind it.
+    for (from, to) in [(1, 3), (2, 3), (3, 2)] {
+        let mut star = Star::connected(&[LAN, THIN]).await;
+        let (duration, latency) = star.transfer(from, to, 320_000).await;
+        assert!(duration < SECOND * 13, "{from} to {to}: 10 s of data took {duration:?}");
+        assert!(latency < MILLI * 250, "{from} to {to}: a heartbeat took {latency:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn window_fills_long_fast_link() {
+    let shape = Shape { bytes_per_second: 1_250_000, ..SATELLITE };
+    let mut star = Star::start(&[shape], config);
+    star.expect_all_up().await;
+    let (duration, _) = star.transfer(1, 2, 25_000_000).await;
+    assert!(duration < SECOND * 25, "20 s of data took {duration:?}");
+    let estimate = star.end(1).transport.path_estimate(NodeId(2)).expect("reachable");
+    let rate = estimate.bytes_per_second.expect("measured");
+    assert!(
+        rate.abs_diff(1_250_000) < 250_000 && estimate.window_bytes > 1_500_000,
+        "{estimate:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn window_recovers_after_route_lengthens() {
+    let mut star = Star::connected(&[THIN]).await;
+    let shape = Arc::clone(&star.uplinks[&2].shape);
+    tokio::task::spawn(async move {
+        sleep(SECOND * 2).await;
+        shape.lock().expect("whole").round_trip = SATELLITE.round_trip;
+    });
+    let (duration, _) = star.transfer(1, 2, 1_000_000).await;
+    assert!(duration < SECOND * 50, "31 s of data took {duration:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_destination_does_not_block_others() {
+    let mut star = Star::connected(&[LAN, THIN, LAN]).await;
+    star.send_data(2, 3, 1_000_000);
+    let (duration, _) = star.transfer(2, 4, 1_000_000).await;
+    assert!(duration < SECOND, "{duration:?}");
+    let urgent = Bytes::from_static(b"urgent");
+    star.end(2).transport.send_urgent_control(NodeId(3), urgent.clone()).expect("a route");
+    assert_eq!(star.end(3).next().await, Inbound::Note { from: member(2), note: urgent });
+    sleep(SECOND).await;
+    let progress = |star: &mut Star| {
+        let [sender, receiver] = [(2, 3), (3, 2)].map(|(me, peer)| {
+            star.end(me).transport.path_estimate(NodeId(peer)).expect("reachable")
+        });
+        (sender.is_sending, receiver.is_receiving)
+    };
+    assert_eq!(progress(&mut star), (true, true));
+    assert!(matches!(star.end(3).next().await, Inbound::Message(_)));
+    sleep(SECOND).await;
+    assert_eq!(progress(&mut star), (false, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_spoke_receives_few_bytes() {
+    let mut star = Star::start(&[LAN; 24], config);
+    star.expect_all_up().await;
+    sleep(SECOND * 15).await;
+    star.uplinks[&2].received.store(0, Ordering::Relaxed);
+    sleep(SECOND * 100).await;
+    let bytes_per_second = star.uplinks[&2].received.load(Ordering::Relaxed) / 100;
+    assert!(bytes_per_second < 250, "{bytes_per_second}");
+    assert!(star.ends.values().all(|end| end.inbound.is_empty()), "no peer went down");
+}
