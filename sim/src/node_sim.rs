@@ -51,10 +51,13 @@ mod running;
 mod scenario;
 #[cfg(madsim)]
 mod sessions;
+#[cfg(madsim)]
+mod stability;
 pub mod text;
 mod topologies;
 #[cfg(madsim)]
 mod trace;
+mod wide_area;
 #[cfg(madsim)]
 mod workloads;
 

@@ -54,6 +54,7 @@ impl Plan {
             plan.happenings.extend(requests(&plan));
             let run = (seed, plan.founders(), plan.settings.faults_end);
             plan.happenings.extend(corruption::scenarios(run, CORRUPTION));
+            plan.vary_distance();
         }
         plan.happenings.sort();
         plan

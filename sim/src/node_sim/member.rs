@@ -327,7 +327,7 @@ impl Shared {
             election_ticks: ticks(settings.election_ticks),
             heartbeat_ticks: ticks(settings.heartbeat_ticks),
             segment_bytes: settings.segment_bytes,
-            command_bytes_max: 1 << 9,
+            command_bytes_max: if self.plan.is_wide_area() { 1 << 16 } else { 1 << 9 },
             snapshot_entries: settings.snapshot_entries,
             snapshot_chunk_bytes: settings.snapshot_chunk_bytes,
             request_timeout: Duration::from_micros(settings.request_timeout),

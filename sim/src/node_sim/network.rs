@@ -48,6 +48,8 @@ struct NetworkState {
     connections: BTreeMap<u64, Connection>,
     /// The id of the next connection.
     next_connection_id: u64,
+    /// The time that each dial spends on resolving its address.
+    lookup_time: Duration,
 }
 
 /// One member's view of the network.
@@ -81,6 +83,7 @@ impl Net {
             links: qualities.collect(),
             connections: BTreeMap::new(),
             next_connection_id: 0,
+            lookup_time: Duration::ZERO,
         };
         let relays = Relays::new(links, faults, Random::new(seed, 2));
         let (topology, state) = (topology.clone(), Mutex::new(state));
@@ -90,6 +93,11 @@ impl Net {
     /// Returns a member's view of the network.
     pub(super) fn port(&self, host: u64) -> Arc<dyn Network> {
         Arc::new(Port { net: self.clone(), host })
+    }
+
+    /// Makes all further name lookups take this long.
+    pub(super) fn set_lookup_time(&self, time: Duration) {
+        self.state().lookup_time = time;
     }
 
     pub(super) fn relays(&self) -> &Relays {
@@ -109,6 +117,11 @@ impl Net {
     /// Connects `from` to the member at `address`. Hangs while the link is cut or the target is
     /// off, and forever if the topology forbids the dial.
     async fn dial(&self, from: u64, address: &str) -> std::io::Result<Stream> {
+        let lookup_time = self.state().lookup_time;
+        if !lookup_time.is_zero() {
+            count_event("slow name lookups");
+            sleep(lookup_time).await;
+        }
         let Some(to) = self.host_at(address) else {
             return Err(Error::new(ErrorKind::NotFound, format!("no host at {address}")));
         };

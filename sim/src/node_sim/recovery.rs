@@ -203,10 +203,11 @@ impl Nemesis {
     }
 }
 
-/// Returns whether a member is running and serves a linearizable read within one second.
+/// Returns whether a member is running and serves a linearizable read within half of its request
+/// timeout.
 pub(super) async fn serves_read(member: &Member) -> bool {
     let Some(node) = member.running() else { return false };
-    node.read_within(Duration::from_secs(1), |_| ()).await.is_ok()
+    node.read_within(member.request_timeout() / 2, |_| ()).await.is_ok()
 }
 
 /// The graph of open links between members, and the set of members that relay.

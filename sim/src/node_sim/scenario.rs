@@ -11,7 +11,7 @@ use super::network::{LinkSecurity, Net, RelayFaults};
 use super::plan::Plan;
 use super::topologies::Shape;
 use super::workloads::{claims, watches};
-use super::{configurations, divergence, findings, idle_expiry, trace, workloads};
+use super::{configurations, divergence, findings, idle_expiry, stability, trace, workloads};
 use crate::checkers::Violation;
 use crate::core_sim::random::Random;
 use crate::outcome::{Outcome, Tracing};
@@ -29,6 +29,8 @@ use tokio::time::{Instant, sleep};
 const EXTRA_TIME: Duration = Duration::from_secs(600);
 /// The timeout for forming the cluster.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(20);
+/// The durations of a name lookup in wide-area runs.
+const LOOKUP_MILLIS: [u64; 4] = [0, 0, 1_500, 5_000];
 /// The number of readers in the watch workload.
 const MIRRORS: u64 = 2;
 /// The time in microseconds after which the trace shows an undelivered message as lost.
@@ -134,9 +136,6 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     trace_header(&plan);
     let settings = &plan.settings;
     let is_encrypted = settings.sealed == 1;
-    // `beyond` is 0 if all faults stay within the fault model. The seed selects the closing
-    // scenarios.
-    let checks_divergence = settings.beyond == 0 && settings.seed % 8 == 1;
     let links = if is_encrypted { LinkSecurity::Encrypted } else { LinkSecurity::Insecure };
     count_event(if is_encrypted { "links sealed" } else { "links insecure" });
     if let Some(shape) = Shape::from_index(settings.shape) {
@@ -151,8 +150,13 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     let topology = plan.topology(|_| None);
     let quality = |from, to| plan.quality(from, to);
     let net = Net::new(&topology, quality, (links, faults), settings.seed);
+    if plan.is_wide_area() {
+        net.set_lookup_time(Duration::from_millis(
+            Random::new(settings.seed, 42).pick(&LOOKUP_MILLIS),
+        ));
+    }
     let members = Rc::new(Member::create_all(&plan, &net));
-    wait_until_formed(&members[..usize::try_from(plan.founders()).expect("small value")]).await;
+    wait_until_formed(&plan, &members).await;
     trace_event(|| TraceEvent::Phase { phase: "safety" });
     let observations = Observations::new();
     let started = Instant::now();
@@ -169,7 +173,6 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
         ));
     }
     let recovery_timeout = Duration::from_micros(settings.patience);
-    let checks_idle_expiry = settings.beyond == 0 && settings.seed.is_multiple_of(4);
     // The nemesis injects the plan's faults and operator actions.
     let nemesis = Nemesis::new(plan, net, Rc::clone(&members), started);
     madsim::task::spawn_local(nemesis.clone().readmit_members());
@@ -189,21 +192,40 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     }
     with_findings(|findings| findings.operations = observations.history.borrow().counts());
     if !has_violation() {
-        workloads::check_at_end(&members, &observations).await;
+        // Wide-area runs have no service workloads.
+        if !nemesis.plan.is_wide_area() {
+            workloads::check_at_end(&members, &observations).await;
+        }
         check_final_state(&members, &observations).await;
     }
-    if checks_idle_expiry && !has_violation() {
-        idle_expiry::check(&members).await;
+    run_closing_scenarios(&nemesis).await;
+    members
+}
+
+/// Runs the scenarios that end a run, which the seed selects.
+async fn run_closing_scenarios(nemesis: &Nemesis) {
+    let Nemesis { plan, members, .. } = nemesis;
+    // `beyond` is 0 if all faults stay within the fault model.
+    let is_selected = |period, phase| {
+        plan.settings.beyond == 0 && plan.settings.seed % period == phase && !has_violation()
+    };
+    if plan.is_wide_area() {
+        if !has_violation() {
+            stability::check(plan, members).await;
+        }
+        return;
+    }
+    if is_selected(4, 0) {
+        idle_expiry::check(members).await;
     }
     // Drop the handles of the claims (exclusive key ownerships) that clients still hold.
     claims::clear();
-    if checks_divergence && !has_violation() {
-        divergence::check(&members).await;
+    if is_selected(8, 1) {
+        divergence::check(members).await;
     } else {
         // Replace members while some voters (the sleepers) are switched off.
         nemesis.run_sleeper_scenario().await;
     }
-    members
 }
 
 /// Writes the header line of the trace: the format version, the simulator (`world`), the seed, each
@@ -222,17 +244,16 @@ fn trace_header(plan: &Plan) {
     });
 }
 
-/// Waits until all given members have formed the cluster, and reports a liveness violation on
+/// Waits until all founding members have formed the cluster, and reports a liveness violation on
 /// timeout.
-async fn wait_until_formed(members: &[Member]) {
-    let deadline = Instant::now() + FORMATION_TIMEOUT;
+async fn wait_until_formed(plan: &Plan, members: &[Member]) {
+    let members = &members[..usize::try_from(plan.founders()).expect("small value")];
+    let timeout = if plan.is_wide_area() { 3 * FORMATION_TIMEOUT } else { FORMATION_TIMEOUT };
+    let deadline = Instant::now() + timeout;
     let is_formed = |member: &Member| member.status().is_some_and(|status| status.formed);
     while !has_violation() && !members.iter().all(is_formed) {
         if Instant::now() > deadline {
-            report_violation(
-                "liveness",
-                format!("no cluster was formed within {FORMATION_TIMEOUT:?}"),
-            );
+            report_violation("liveness", format!("no cluster was formed within {timeout:?}"));
         }
         sleep(Duration::from_millis(50)).await;
     }
