@@ -26,7 +26,8 @@ pub struct Config {
     /// The seed for randomized election timeouts, which are the core's only source of randomness.
     pub seed: u64,
     /// The minimum election timeout, in ticks. Each timeout is sampled uniformly from
-    /// `election_ticks..2 * election_ticks`.
+    /// `election_ticks..2 * election_ticks`. With
+    /// [`Raft::adapt_to_links`](crate::Raft::adapt_to_links), the timeout in effect may be longer.
     pub election_ticks: u32,
     /// The heartbeat interval, in ticks. Must be less than `election_ticks`.
     pub heartbeat_ticks: u32,
@@ -123,6 +124,7 @@ impl Config {
             appends_max: self.inflight_appends_max,
             entries_max: self.append_entries_max,
             bytes_max: self.inflight_bytes_max,
+            probe_bytes_max: None,
         }
     }
 

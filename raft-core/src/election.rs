@@ -46,6 +46,7 @@ impl Raft {
     /// restarted member may not campaign while a leader's lease may still rely on its earlier
     /// promise not to help elect another leader.
     pub(crate) fn on_election_timeout(&mut self) {
+        self.back_off_after_failed_election();
         match if self.keeps_earlier_promise() { Candidacy::None } else { self.core.candidacy() } {
             Candidacy::None => {
                 // This member cannot campaign. It forgets the leader, so that callers learn of the
@@ -119,10 +120,12 @@ impl Raft {
         bug!(PreVoteByLength => is_log_current = last.index >= own_last.index);
         // Refuse while leader stickiness applies (`is_bound_to_leader`), or if an empty disk may
         // have lost an earlier vote (`has_vote_record`).
-        let granted = term > self.core.term
+        let mut granted = term > self.core.term
             && !self.is_bound_to_leader()
+            && !self.expects_leader()
             && self.core.has_vote_record()
             && is_log_current;
+        bug!(PriorityAffectsVote => granted &= !self.core.outranks(from));
         // A grant echoes the proposed term, and a refusal carries this member's own term.
         let (term, ballot) =
             if granted { (term, Ballot::Granted) } else { (self.core.term, Ballot::Refused) };
@@ -143,6 +146,7 @@ impl Raft {
             Some(vote) => vote == from,
         };
         bug!(DoubleVote => can_vote |= self.core.vote.is_some());
+        bug!(PriorityAffectsVote => can_vote &= !self.core.outranks(from));
         let core = &mut self.core;
         // A member with an empty disk may have lost an earlier vote, and so must refuse.
         let mut has_vote_record = core.has_vote_record();
@@ -237,6 +241,15 @@ impl Raft {
             && (has_recent_contact || matches!(self.role, Role::Leader(_)));
         is_sticky || self.keeps_earlier_promise()
     }
+
+    /// Whether a whole or partial message from a leader has arrived within the effective timeout.
+    /// This member then refuses pre-votes. No lease relies on that refusal.
+    fn expects_leader(&self) -> bool {
+        let core = &self.core;
+        let silence_ticks = self.leader_transmission_silence().unwrap_or(u32::MAX);
+        core.config.check_quorum.is_on()
+            && core.ticks_since_leader.min(silence_ticks) < core.timeouts.effective_ticks
+    }
 }
 
 /// The election restriction (§5.4.1): whether a candidate's log, which ends with `last`, is at
@@ -273,7 +286,8 @@ impl Core {
             return Candidacy::Voter;
         }
         // Without check-quorum, the voters would let a learner replace a healthy leader.
-        let learner_timeout = self.config.election_ticks.saturating_mul(LEARNER_CANDIDACY_TIMEOUTS);
+        let learner_timeout =
+            self.timeouts.effective_ticks.saturating_mul(LEARNER_CANDIDACY_TIMEOUTS);
         let has_timed_out =
             self.config.check_quorum.is_on() && self.ticks_since_leader >= learner_timeout;
         if current.contains(me) && has_timed_out { Candidacy::Learner } else { Candidacy::None }
@@ -285,6 +299,11 @@ impl Core {
     /// lost.
     fn has_vote_record(&self) -> bool {
         !self.configuration().is_empty() || self.repair.is_some()
+    }
+
+    /// Mutation testing only: whether this member has a higher priority than `candidate`.
+    fn outranks(&self, candidate: MemberId) -> bool {
+        self.priority_of(candidate.node).is_some_and(|other| other < self.preference.priority)
     }
 
     fn other_voters(&self) -> Vec<MemberId> {
@@ -397,7 +416,8 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(transfer) = &mut leader.transfer {
             transfer.ticks += 1;
-            let timeout_ticks = self.core.config.election_ticks.saturating_mul(TRANSFER_TIMEOUTS);
+            let timeout_ticks =
+                self.core.timeout_with(transfer.to.node).saturating_mul(TRANSFER_TIMEOUTS);
             if transfer.ticks >= timeout_ticks {
                 leader.transfer = None;
             }
@@ -409,7 +429,7 @@ impl Raft {
     /// succeed within an election timeout, the leader steps down. Returns whether the leader
     /// stepped down.
     pub(crate) fn step_aside_for_failing_disk(&mut self) -> bool {
-        let timeout_ticks = u64::from(self.core.config.election_ticks);
+        let timeout_ticks = u64::from(self.core.timeouts.effective_ticks);
         let stall_limit = u64::from(self.core.config.stalled_write_ticks);
         // For each kind of failure: the ticks since the transfer became due, or `None` if no
         // transfer is due.

@@ -41,6 +41,8 @@ pub(crate) struct SnapshotSender {
     /// A decaying maximum of `stalled_ticks`, which estimates the latency of a chunk. The estimate
     /// delays retransmissions when the network or the follower's disk is slow.
     slowest_ticks: u32,
+    /// Ticks since the last progress or retransmission in which a chunk was in transit.
+    transmission_ticks: u32,
     log_at_start: LogPosition,
 }
 
@@ -91,6 +93,7 @@ impl SnapshotSender {
             silent_ticks: 0,
             stalled_ticks: 0,
             slowest_ticks: 0,
+            transmission_ticks: 0,
             log_at_start,
         }
     }
@@ -153,6 +156,7 @@ impl SnapshotSender {
         // Update the estimate of the chunk latency. The old estimate decays by a quarter.
         self.slowest_ticks = self.stalled_ticks.max(self.slowest_ticks - self.slowest_ticks / 4);
         (self.window, self.retry_elapsed, self.stalled_ticks) = (ChunkWindow::Open, 0, 0);
+        self.transmission_ticks = 0;
         true
     }
 
@@ -166,6 +170,15 @@ impl SnapshotSender {
     /// slow, so the timers restart.
     pub(crate) const fn on_backpressure(&mut self) {
         (self.retry_elapsed, self.stalled_ticks) = (0, 0);
+    }
+
+    /// Restarts the timers, unless the next chunk has had `ticks_max` ticks to cross the link.
+    /// Called before each tick.
+    pub(crate) const fn wait_for_transmission(&mut self, ticks_max: u32) {
+        if self.transmission_ticks < ticks_max {
+            self.transmission_ticks += 1;
+            self.on_backpressure();
+        }
     }
 
     /// Advances the timers by one tick, and schedules the retransmission of one chunk if the
@@ -183,7 +196,8 @@ impl SnapshotSender {
         if self.retry_elapsed < self.backoff_ticks.max(election_ticks).max(slow_chunk_ticks) {
             return;
         }
-        (self.window, self.retry_elapsed) = (ChunkWindow::SingleChunk, 0);
+        (self.window, self.retry_elapsed, self.transmission_ticks) =
+            (ChunkWindow::SingleChunk, 0, 0);
         self.backoff_ticks =
             self.backoff_ticks.max(election_ticks).saturating_mul(2).min(backoff_max);
         match &mut self.state {
@@ -230,7 +244,7 @@ impl Core {
 
     /// Sends the next snapshot chunk if the window allows it. Returns whether a chunk was sent.
     pub(crate) fn send_chunk(&mut self, to: MemberId, sender: &mut SnapshotSender) -> bool {
-        let limits = self.config.chunk_limits();
+        let limits = self.chunk_limits(to.node);
         let Some((snapshot, offset)) = sender.next_chunk(limits) else { return false };
         let (term, bytes_max) = (self.term, limits.bytes_max);
         self.out.send.push(Outbound::Snapshot { to, term, snapshot, offset, bytes_max });
@@ -362,16 +376,17 @@ impl Core {
     /// Passes the new part of a chunk to the driver. The response is sent once the driver has
     /// stored the chunk. A chunk without new bytes gets an immediate response.
     fn accept_chunk(&mut self, leader: MemberId, chunk: Chunk) {
-        let Some(receiver) = &mut self.snapshot_receiver else { return };
-        // Mutation testing only: continues the transfer with a different snapshot.
-        bug!(TransferResumedByEntryAlone => receiver.id = chunk.id());
-        receiver.term = self.term;
-        let (snapshot, stored) = (receiver.id, receiver.stored_bytes());
         // A leader with a larger chunk size than this member's also has more bytes in flight, so
         // scale the buffer limit by the same factor. Each chunk that the buffer drops would delay
         // the transfer by a retransmission timeout.
         let scale = (chunk.data.len() as u64).div_ceil(self.config.snapshot_chunk_bytes).max(1);
         let inflight_max = self.config.snapshot_inflight_bytes_max.saturating_mul(scale);
+        let inflight_max = self.snapshot_buffer_bytes(leader.node, inflight_max);
+        let Some(receiver) = &mut self.snapshot_receiver else { return };
+        // Mutation testing only: continues the transfer with a different snapshot.
+        bug!(TransferResumedByEntryAlone => receiver.id = chunk.id());
+        receiver.term = self.term;
+        let (snapshot, stored) = (receiver.id, receiver.stored_bytes());
         let accepted = receiver.accept(chunk, inflight_max);
         // Mutation testing only: counts bytes as stored before they are durable.
         bug!(StoredBeforeDurable => receiver.stored = Some(receiver.accepted));

@@ -74,6 +74,9 @@ extern crate std;
 // Two more handle disks that break the paper's assumptions: repair (lost entries) and divergence (a
 // leader with another history).
 //
+// Four more use the driver's measurements of the links: peers (the inputs), timeouts (the effective
+// election timeout), pacing (the traffic to each follower) and priority (the preferred leader).
+//
 // config, interface, message and types declare what a driver sees; ready collects the effects.
 
 /// Defines a method that returns the name of an enum variant, and a constant that lists all names.
@@ -107,6 +110,9 @@ mod membership;
 mod message;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
 mod mutation;
+mod pacing;
+mod peers;
+mod priority;
 mod progress;
 mod promise;
 pub mod quorum;
@@ -120,6 +126,7 @@ mod snapshot;
 #[cfg(any(test, feature = "fuzzing"))]
 #[allow(dead_code, reason = "the integration tests use the rest")]
 mod testing;
+mod timeouts;
 mod types;
 mod writes;
 
@@ -137,6 +144,7 @@ pub use membership::{ChangeError, Step};
 pub use message::{Ballot, Body, Cause, Message};
 #[cfg(feature = "mutations")]
 pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};
+pub use peers::{Announcement, PeerLink};
 pub use raft::Raft;
 pub use renamed::root::*;
 pub use snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};

@@ -226,7 +226,7 @@ const GAP_RATIO: u64 = 20;
 /// The maximum size in bytes of the entries between two size samples in the uncompacted log. Flow
 /// control knows sizes only at the samples, so within a gap larger than the in-flight byte limit, a
 /// follower would receive only one entry per round trip.
-const GAP_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const GAP_BYTES_MAX: u64 = 1 << 20;
 
 /// Estimates the size of ranges of log entries, for the limits on in-flight and uncommitted bytes.
 ///

@@ -134,7 +134,7 @@ impl Raft {
     /// Checks that this member may start a membership change. Only a leader may, one change at a
     /// time, and only after committing an entry of its own term. Without the last rule, two leaders
     /// could each make a change unknown to the other, with majorities that do not overlap.
-    fn check_can_change(&self) -> Result<(), ChangeError> {
+    pub(crate) fn check_can_change(&self) -> Result<(), ChangeError> {
         let core = &self.core;
         let Role::Leader(leader) = &self.role else { return Err(ChangeError::NotLeader) };
         if leader.transfer.is_some() {
@@ -214,18 +214,23 @@ impl Raft {
         }
     }
 
-    /// Whether a follower's log is non-empty and lags by at most `caught_up_entries`.
+    /// Whether `member` is a follower of this leader, and has caught up.
     fn has_caught_up(&self, member: MemberId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let last = self.core.log.last().index.0;
-        let min_index = last.saturating_sub(self.core.config.caught_up_entries);
         let progress =
             leader.followers.get(&member.node).filter(|follower| follower.member == member);
-        progress.is_some_and(|progress| progress.matched.0 >= min_index.max(1))
+        progress.is_some_and(|progress| self.core.has_caught_up(progress))
     }
 }
 
 impl Core {
+    /// Whether a follower's log is non-empty, and lags by at most `caught_up_entries` or by at most
+    /// an election timeout. On a long link, many entries are always in flight.
+    pub(crate) fn has_caught_up(&self, progress: &Progress) -> bool {
+        let min_index = self.log.last().index.0.saturating_sub(self.config.caught_up_entries);
+        progress.matched.0 >= min_index.max(1) || progress.pacing.keeps_up
+    }
+
     /// Returns the effective configuration: the latest one in the log, whether committed or not
     /// (§6).
     pub(crate) fn configuration(&self) -> &Configuration {

@@ -205,4 +205,10 @@ mutations! {
     LostEntriesIgnoredInElections,
     /// A leader keeps the acknowledgements of a follower that has lost the entries.
     WithdrawalIgnored,
+    /// The election timeout stays as configured, however long the round trips are.
+    TimeoutIgnoresRoundTrips,
+    /// A lease lasts for the effective election timeout, which depends on measurements.
+    LeaseFromMeasuredTimeout,
+    /// A voter refuses candidates whose priority is lower than its own.
+    PriorityAffectsVote,
 }

@@ -6,6 +6,7 @@
 
 use crate::install_snapshot::{LogPosition, SnapshotSender};
 use crate::log::Weights;
+use crate::pacing::Pacing;
 use crate::types::{Index, MemberId};
 use alloc::collections::VecDeque;
 
@@ -27,6 +28,9 @@ pub(crate) struct Progress {
     last_append_round: u64,
     /// Whether the follower has responded since the last quorum check.
     pub(crate) active: bool,
+    pub(crate) pacing: Pacing,
+    /// The number of ticks for which the follower has been eligible as the preferred leader.
+    pub(crate) eligible_ticks: u32,
     state: ProgressState,
 }
 
@@ -40,6 +44,8 @@ pub(crate) struct InflightLimits {
     /// The maximum number of entries in one append.
     pub(crate) entries_max: u64,
     pub(crate) bytes_max: u64,
+    /// The maximum size of the entries in a probe, if probes have a limit of their own.
+    pub(crate) probe_bytes_max: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -65,6 +71,8 @@ impl Progress {
             round: 0,
             last_append_round: 0,
             active: true,
+            pacing: Pacing::NEW,
+            eligible_ticks: 0,
             state: ProgressState::Probe { in_flight: false },
         }
     }
@@ -72,6 +80,7 @@ impl Progress {
     /// Resets the progress of a follower that has lost entries, and probes again from `next`.
     pub(crate) fn restart(&mut self, next: Index) {
         (self.matched, self.next, self.commit_sent) = (Index(0), next, Index(0));
+        self.pacing = Pacing::NEW;
         self.state = ProgressState::Probe { in_flight: false };
     }
 
@@ -112,6 +121,9 @@ impl Progress {
             _ => prev,
         };
         let end_max = log_end.min(Index(prev.0 + window.entries_max));
+        if let (ProgressState::Probe { .. }, Some(bytes)) = (&self.state, window.probe_bytes_max) {
+            return end_max.min(weights.last_index_within(prev, bytes)).max(prev);
+        }
         // A single entry may be in flight regardless of its size.
         if end_max <= window_start.next() {
             return end_max;
@@ -198,15 +210,16 @@ impl Progress {
     }
 
     /// Handles a heartbeat response. An unacknowledged append that was sent before the heartbeat
-    /// may be lost. Returns whether the leader should send another append to find out.
-    pub(crate) fn on_heartbeat_ack(&mut self, round: u64) -> bool {
+    /// may be lost, unless the heartbeat is among the `overtaking_rounds` that may have overtaken
+    /// it. Returns whether the leader should send another append to find out.
+    pub(crate) fn on_heartbeat_ack(&mut self, round: u64, overtaking_rounds: u64) -> bool {
         self.round = self.round.max(round);
         if let ProgressState::Snapshot(sender) = &mut self.state {
             sender.on_any_response();
             return false;
         }
         // A heartbeat that preceded the last append reveals nothing about that append.
-        if round <= self.last_append_round {
+        if round <= self.last_append_round + overtaking_rounds {
             return false;
         }
         match &mut self.state {
@@ -252,7 +265,8 @@ mod tests {
     use crate::types::{EntryId, Incarnation, NodeId, Term};
 
     const START: LogPosition = LogPosition { appended_bytes: 0, log_start: Index(0) };
-    const WINDOW: InflightLimits = InflightLimits { appends_max: 2, entries_max: 4, bytes_max: 50 };
+    const WINDOW: InflightLimits =
+        InflightLimits { appends_max: 2, entries_max: 4, bytes_max: 50, probe_bytes_max: None };
 
     /// Each entry has 10 bytes, except the tenth, which has 100.
     fn weights() -> Weights {
@@ -306,15 +320,15 @@ mod tests {
     fn only_later_heartbeat_triggers_resend() {
         let mut follower = progress(12);
         follower.on_append_sent(Index(15), Index(0), 3);
-        follower.on_heartbeat_ack(3);
+        follower.on_heartbeat_ack(3, 0);
         assert_eq!(window_end(&follower), None, "the response may still come");
-        follower.on_heartbeat_ack(4);
+        follower.on_heartbeat_ack(4, 0);
         assert_eq!(window_end(&follower), Some(15));
         follower.on_appended(Index(12), START);
         follower.on_append_sent(Index(14), Index(0), 4);
-        follower.on_heartbeat_ack(4);
+        follower.on_heartbeat_ack(4, 0);
         assert!(!follower.needs_probe());
-        follower.on_heartbeat_ack(5);
+        follower.on_heartbeat_ack(5, 0);
         assert!(follower.needs_probe(), "the last append may be lost");
         assert_eq!(window_end(&follower), Some(14), "an empty append");
     }
@@ -348,12 +362,12 @@ mod tests {
     fn lost_appends_trigger_empty_probe() {
         let mut follower = progress(5);
         follower.on_appended(Index(4), START);
-        follower.on_heartbeat_ack(1);
+        follower.on_heartbeat_ack(1, 0);
         assert!(!follower.needs_probe(), "nothing is in flight");
         follower.on_append_sent(Index(5), Index(0), 1);
         follower.on_append_sent(Index(6), Index(0), 1);
         assert!(!follower.can_send(WINDOW));
-        follower.on_heartbeat_ack(2);
+        follower.on_heartbeat_ack(2, 0);
         assert!(follower.needs_probe() && follower.can_send(WINDOW), "however full the window is");
         assert_eq!(window_end(&follower), Some(6), "with nothing in it");
         follower.on_append_sent(Index(6), Index(0), 2);

@@ -9,11 +9,14 @@ use crate::log::{Log, Weights};
 use crate::membership::Membership;
 use crate::message::{Ballot, Body, Message};
 use crate::mutation::bug;
+use crate::peers::Peers;
+use crate::priority::Preference;
 use crate::ready::Outbox;
 use crate::repair::{Repair, WITHDRAWN};
 use crate::replication::Leader;
 use crate::requests::{Dedup, Forwarded, Lease};
 use crate::snapshot::SnapshotId;
+use crate::timeouts::Timeouts;
 use crate::types::{EntryId, HardState, Index, MemberId, Term, WriteNumber};
 use crate::writes::Writes;
 use alloc::boxed::Box;
@@ -77,6 +80,9 @@ pub(crate) struct Core {
     /// The leader lease. Empty unless this member is the leader.
     pub(crate) lease: Lease,
     pub(crate) promise: Option<crate::promise::Promise>,
+    pub(crate) peers: Peers,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) preference: Preference,
     pub(crate) rng: Rng,
     /// The latest clock reading, in milliseconds.
     pub(crate) now: u64,
@@ -135,6 +141,9 @@ impl Raft {
             dedup: None,
             lease: Lease::default(),
             promise: None,
+            peers: Peers::default(),
+            timeouts: Timeouts::new(config.election_ticks),
+            preference: Preference::NEW,
             rng: Rng::new(config.seed),
             now: 0,
             elapsed_ticks: 0,
@@ -230,6 +239,8 @@ impl Raft {
         self.core.ticks_since_leader = self.core.ticks_since_leader.saturating_add(1);
         self.core.tick_promise();
         self.core.writes.tick();
+        self.tick_timeouts();
+        self.tick_priority();
         if matches!(self.role, Role::Leader(_)) {
             self.tick_leader();
         } else if self.core.elapsed_ticks >= self.core.timeout_ticks {
@@ -416,6 +427,7 @@ impl Raft {
     /// Panics if an invariant is violated.
     pub fn check(&self) {
         self.core.log.check();
+        self.core.timeouts.check(&self.core.config);
         assert!(self.configuration().is_well_formed(), "each half has a voter");
         self.core.membership.check(self.core.log.last().index);
         if let Some(snapshot_receiver) = &self.core.snapshot_receiver {
@@ -460,7 +472,7 @@ impl Core {
 
     pub(crate) fn reset_timer(&mut self) {
         self.elapsed_ticks = 0;
-        self.timeout_ticks = self.rng.sample_up_to_twice(self.config.election_ticks);
+        self.timeout_ticks = self.rng.sample_up_to_twice(self.timeouts.effective_ticks);
     }
 
     pub(crate) const fn message_to(&self, to: MemberId, body: Body) -> Message {

@@ -87,12 +87,8 @@ impl Raft {
     /// timeouts, learner promotion, check-quorum and heartbeats.
     pub(crate) fn tick_leader(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let election_ticks = self.core.config.election_ticks;
-        let limits = self.core.config.chunk_limits();
-        for sender in leader.followers.values_mut().filter_map(Progress::snapshot_sender_mut) {
-            sender.tick(election_ticks, limits);
-            leader.dirty = true;
-        }
+        self.core.tick_followers(leader);
+        let round_interval = self.core.round_interval(leader);
         self.compact_deferred();
         self.tick_transfer();
         if self.step_aside_for_failing_disk() {
@@ -100,14 +96,14 @@ impl Raft {
         }
         self.promote_caught_up();
         // On a leader, `elapsed_ticks` counts the ticks since the last quorum check.
-        if self.core.elapsed_ticks >= election_ticks {
+        if self.core.elapsed_ticks >= self.core.timeouts.effective_ticks {
             self.core.elapsed_ticks = 0;
             if self.core.config.check_quorum.is_on() && !self.check_quorum_active() {
                 self.become_follower(self.core.term, None);
                 return;
             }
         }
-        if self.core.elapsed_ticks.is_multiple_of(self.core.config.heartbeat_ticks) {
+        if self.core.elapsed_ticks.is_multiple_of(round_interval) {
             self.broadcast_heartbeat();
         }
     }
@@ -120,19 +116,24 @@ impl Raft {
         };
         // 1 means active. The leader is not among the followers, and always counts as active.
         let quorum_active = quorum::majority_value(self.core.configuration(), |node| {
-            leader.followers.get(&node).map_or(1, |progress| u64::from(progress.active))
+            let has_responded = leader.followers.get(&node).is_none_or(|progress| progress.active);
+            u64::from(has_responded || self.core.is_transmitting_with(node))
         });
         // Mutation testing only: the two counts serve the `bug!` below, which includes learners.
         let active_count = leader.followers.values().filter(|progress| progress.active).count();
         let member_count = leader.followers.len() + 1;
         for progress in leader.followers.values_mut() {
-            progress.active = false;
+            // A follower that has not responded starts its hold time as the preferred leader again.
+            if !core::mem::replace(&mut progress.active, false) {
+                progress.eligible_ticks = 0;
+            }
         }
         bug!(LearnersInCheckQuorum => return active_count + 1 >= quorum::majority(member_count));
         quorum_active == 1
     }
 
-    /// Starts a heartbeat round. The responses to the round also confirm the pending reads.
+    /// Starts a heartbeat round, with the followers whose heartbeat is due. While reads are
+    /// pending, the round includes all voters, whose responses confirm the reads.
     fn broadcast_heartbeat(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.round += 1;
@@ -149,7 +150,14 @@ impl Raft {
         // The upper bits of the round number may ask each follower for how long it will reject
         // other candidates, which bounds the leader lease.
         let round = self.core.request_promises(leader.round);
-        for progress in leader.followers.values() {
+        let round_interval = self.core.round_interval(leader);
+        for progress in leader.followers.values_mut() {
+            let confirms_reads =
+                leader.reads.is_confirming() && self.core.configuration().is_voter(progress.member);
+            if !confirms_reads && !self.core.is_heartbeat_due(progress, round_interval) {
+                continue;
+            }
+            self.core.record_heartbeat(progress);
             let mut commit = committed.min(progress.matched);
             // Mutation testing only: sends a commit index beyond the follower's match index.
             bug!(HeartbeatCommitNotClipped => commit = committed);
@@ -218,9 +226,10 @@ impl Raft {
             self.core.dropped.impossible += 1;
             return;
         }
+        let overtaking_rounds = self.core.overtaking_rounds(from.node);
         let Some(progress) = self.progress_mut(from) else { return };
         progress.active = true;
-        let needs_probe = progress.on_heartbeat_ack(round);
+        let needs_probe = progress.on_heartbeat_ack(round, overtaking_rounds);
         if let Role::Leader(leader) = &mut self.role {
             leader.dirty |= needs_probe;
             // Without pending reads, the lease is extended lazily by the next lease read.
@@ -268,7 +277,7 @@ impl Core {
         if let Some(sender) = progress.snapshot_sender_mut() {
             return self.send_chunk(to, sender);
         }
-        let limits = self.config.inflight_limits();
+        let limits = self.inflight_limits(to.node);
         if !progress.can_send(limits) {
             return false;
         }

@@ -407,6 +407,14 @@ impl Raft {
         // Mutation testing only: lets a former leader use its lease.
         bug!(LeaseKeptOnStepDown => has_committed_in_term |= self.leader() != Some(core.config.me));
         let is_unexpired = core.lease.is_valid_at(now, core.config.lease_millis());
+        // Mutation testing only: derives the lease from the effective timeout.
+        bug!(LeaseFromMeasuredTimeout => {
+            let election_ticks = core.timeouts.effective_ticks;
+            let millis = crate::Config { election_ticks, ..core.config.clone() }.lease_millis();
+            if election_ticks > core.config.election_ticks && core.lease.is_valid_at(now, millis) {
+                return has_committed_in_term.then_some(core.log.committed());
+            }
+        });
         // The lease relies on leader stickiness, which check-quorum enables. If the voters state
         // for how long they will reject other candidates, a quorum of those promises must also be
         // valid.

@@ -163,12 +163,12 @@ impl Raft {
     /// long, or the log has grown beyond `install_log_bytes_max`.
     fn blocks_compaction(&self, start: LogStart) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let (appended_bytes, config) = (self.core.weights.total(), &self.core.config);
-        let (election_ticks, retained_bytes_max) =
-            (config.election_ticks, config.install_log_bytes_max);
-        leader.followers.values().filter_map(Progress::snapshot_sender).any(|sender| {
-            let needed_after =
-                sender.needs_log_after(election_ticks, appended_bytes, retained_bytes_max);
+        let core = &self.core;
+        let (appended_bytes, bytes_max) = (core.weights.total(), core.config.install_log_bytes_max);
+        leader.followers.iter().any(|(node, progress)| {
+            let needed_after = progress.snapshot_sender().and_then(|sender| {
+                sender.needs_log_after(core.timeout_with(*node), appended_bytes, bytes_max)
+            });
             needed_after.is_some_and(|index| index < start.id.index)
         })
     }

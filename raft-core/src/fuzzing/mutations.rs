@@ -19,12 +19,15 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::InstallLeavesWritesInFlight,
     Mutation::JointLeftBeforeItIsCommitted,
     Mutation::LaterTruncationWins,
+    Mutation::LeaseFromMeasuredTimeout,
     Mutation::LeaseIgnoresPromises,
     Mutation::LogTimeOfTheLeadersClock,
     Mutation::LostEntriesIgnoredInElections,
+    Mutation::PriorityAffectsVote,
     Mutation::PromiseShortenedByRestart,
     Mutation::SnapshotOfALaterConfiguration,
     Mutation::StaleAppendResetsTheTimer,
+    Mutation::TimeoutIgnoresRoundTrips,
     Mutation::WithdrawalIgnored,
 ];
 

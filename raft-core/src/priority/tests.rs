@@ -1,0 +1,84 @@
+//! Tests of the preferred leader.
+
+use crate::timeouts::tests::{Cluster, id};
+use crate::{Body, Event, MemberRole, NodeId};
+
+/// Returns three voters and a learner with these priorities. Member 1 leads.
+fn cluster(priorities: [u8; 4]) -> Cluster {
+    let mut cluster = Cluster::led(3, &[MemberRole::Learner], 20);
+    (1..).zip(priorities).for_each(|(node, priority)| cluster.raft(node).set_priority(priority));
+    cluster
+}
+
+/// Returns the whole seconds until `node` leads.
+fn seconds_until_leader(cluster: &mut Cluster, node: u64) -> u64 {
+    cluster.run_until(|cluster| cluster.leader() == Some(node)) / 1_000
+}
+
+#[test]
+fn highest_voter_leads_after_hold_time() {
+    let mut cluster = cluster([50, 60, 70, 100]);
+    let term = cluster.term();
+    assert_eq!(seconds_until_leader(&mut cluster, 3), 10);
+    cluster.run(60_000);
+    assert_eq!((cluster.leader(), cluster.term()), (Some(3), term.next()));
+}
+
+#[test]
+fn equal_priorities_cause_no_transfer() {
+    let mut cluster = cluster([70, 70, 50, 50]);
+    let term = cluster.term();
+    cluster.run(60_000);
+    assert_eq!(cluster.term(), term);
+}
+
+#[test]
+fn lost_leadership_doubles_hold_time() {
+    let mut cluster = cluster([50, 50, 90, 50]);
+    let restart = |cluster: &mut Cluster| {
+        cluster.run(1_000);
+        cluster.stopped.insert(3);
+        cluster.run(2_000);
+        cluster.stopped.clear();
+        cluster.run(500);
+        seconds_until_leader(cluster, 3) + 1
+    };
+    seconds_until_leader(&mut cluster, 3);
+    assert_eq!([(); 3].map(|()| restart(&mut cluster)), [20, 40, 80]);
+    cluster.run(1_200_000);
+    assert_eq!(restart(&mut cluster), 40, "halved twice, and doubled again");
+}
+
+#[test]
+fn failed_transfer_doubles_hold_time() {
+    let mut cluster = cluster([50, 50, 90, 50]);
+    cluster.is_lost = |message| message.body == Body::TimeoutNow;
+    cluster.run(11_000);
+    cluster.is_lost = |_| false;
+    assert_eq!(seconds_until_leader(&mut cluster, 3), 19);
+}
+
+#[test]
+fn unresponsive_voter_is_not_preferred() {
+    let mut cluster = cluster([50, 60, 90, 50]);
+    cluster.is_lost = |message| message.from == id(3);
+    assert_eq!(seconds_until_leader(&mut cluster, 2), 10);
+}
+
+#[test]
+fn voter_without_quorum_cannot_lead() {
+    let mut cluster = cluster([50; 4]);
+    assert!(cluster.raft(3).announcement().can_lead);
+    cluster.stopped.extend([1, 2]);
+    cluster.run(10);
+    assert!(!cluster.raft(3).announcement().can_lead);
+}
+
+#[test]
+fn manual_transfer_suspends_priorities() {
+    let mut cluster = cluster([90, 50, 50, 50]);
+    cluster.raft(1).suspend_priorities(NodeId(2));
+    cluster.raft(1).handle(Event::Transfer { to: NodeId(2) });
+    assert_eq!(seconds_until_leader(&mut cluster, 2), 0);
+    assert!((600..=610).contains(&seconds_until_leader(&mut cluster, 1)));
+}
