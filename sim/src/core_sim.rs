@@ -18,6 +18,7 @@ pub(crate) mod guest;
 mod iteration;
 mod liveness;
 pub mod machine;
+mod measurements;
 mod member;
 mod network;
 mod operators;

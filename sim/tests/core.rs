@@ -44,6 +44,20 @@ fn excess_drift_breaks_only_lease_reads() {
     assert!(stale > 0, "no lease read was stale");
 }
 
+#[test]
+fn lossy_satellite_link_keeps_its_leader() {
+    let mut text = "holm-schedule 3\nset frozen_apart 4\nset loss 10000\n".to_owned();
+    text += "set faults_end 3600000000\n";
+    for (member, next) in [(1, 2), (2, 3), (3, 1)] {
+        text += &format!("island member={member} is={member}\n");
+        text += &format!("link from={member} to={next} low=290000 high=300000\n");
+    }
+    let outcome = core_sim::replay(Plan::parse(&text).expect("a schedule"), Tracing::Off);
+    assert_eq!(outcome.violation, None);
+    // The second election is the transfer to the preferred leader.
+    assert!(outcome.elections <= 2, "{} elections in an hour", outcome.elections);
+}
+
 fn trace(seed: u64) -> String {
     core_sim::run(seed, Mode::Within, Tracing::Kept).trace.json()
 }

@@ -18,6 +18,8 @@ use std::collections::{BTreeMap, VecDeque};
 /// The client's request timeout and its backoff after a refusal, in microseconds.
 const TIMEOUT_MICROS: u64 = 500_000;
 const BACKOFF_MICROS: u64 = 30_000;
+/// The factor by which both are longer in a wide-area run.
+const WIDE_AREA_FACTOR: u64 = 16;
 
 /// The state of all simulated clients.
 #[derive(Default)]
@@ -227,7 +229,7 @@ impl Simulation {
             at: node,
             again: retries,
         });
-        self.schedule_after(TIMEOUT_MICROS, SimEvent::ClientTimeout(client, attempt));
+        self.schedule_for_client(TIMEOUT_MICROS, SimEvent::ClientTimeout(client, attempt));
         if !self.members[member_idx].is_up() {
             return;
         }
@@ -248,6 +250,11 @@ impl Simulation {
             Request::Read(ReadMethod::Lease) => Event::ReadByLease { number, now: clock },
         };
         self.handle(member_idx, event);
+    }
+
+    fn schedule_for_client(&mut self, delay: u64, event: SimEvent) {
+        let factor = if self.plan.settings.is_wide_area() { WIDE_AREA_FACTOR } else { 1 };
+        self.schedule_after(delay * factor, event);
     }
 
     /// Handles the timeout of an attempt: cancels the request at its member, and retries at the
@@ -394,7 +401,10 @@ impl Simulation {
                 response,
                 ClientResponse::Refused | ClientResponse::Proposed(ProposalOutcome::Refused)
             ) {
-                self.schedule_after(BACKOFF_MICROS, SimEvent::ClientRetry(client, current.attempt));
+                self.schedule_for_client(
+                    BACKOFF_MICROS,
+                    SimEvent::ClientRetry(client, current.attempt),
+                );
             }
             return;
         };

@@ -3,6 +3,7 @@
 //! at once.
 
 mod focus;
+mod wide_area;
 
 use super::action::{Action, Class};
 use super::plan::{Plan, Settings};
@@ -24,7 +25,11 @@ impl Plan {
     /// Generates the plan for `seed`.
     #[must_use]
     pub fn generate(seed: u64, mode: Mode) -> Self {
-        Self::generate_with(seed, mode, &Overrides::NONE)
+        let mut plan = Self::generate_with(seed, mode, &Overrides::NONE);
+        if mode == Mode::Within {
+            wide_area::vary(&mut plan);
+        }
+        plan
     }
 
     /// Generates the plan for `seed` on a fixed topology.

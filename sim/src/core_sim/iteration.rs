@@ -24,6 +24,7 @@ impl Simulation {
         }
         let now = self.members[member_idx].clock.millis(self.now);
         self.schedule_tick(member_idx);
+        self.measure_links(member_idx);
         self.members[member_idx].tick(now);
         if let Err(violation) = self.members[member_idx].check_contact() {
             self.record_violation(violation);
@@ -69,6 +70,9 @@ impl Simulation {
             self.coverage.count_message(summary.role, message.body.name());
         }
         self.observe_response(to, &message);
+        if let Err(violation) = self.check_vote_ignores_priority(to, &message) {
+            self.record_violation(violation);
+        }
         if let Some(situations) = &mut self.situations {
             situations.record_delivery(to, &self.members[to], &message);
         }

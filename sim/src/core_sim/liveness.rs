@@ -13,7 +13,7 @@ use holm_wal::Faults;
 const CHECK_INTERVAL_MICROS: u64 = 100_000;
 /// The id of the client that sends probe requests to every member once the faults have ended.
 pub(super) const PROBE_CLIENT: u64 = 60_001;
-/// The number of probe rounds.
+/// The number of probe rounds. A wide-area run, whose requests are slow, has only one.
 const PROBE_ROUNDS: u64 = 3;
 
 impl Simulation {
@@ -67,7 +67,8 @@ impl Simulation {
         // test), because all commands for the guest must come from the schedule. Old schedule files
         // (format version 2) always probe with writes.
         let probe_writes = self.guests.is_none() || self.plan.settings.is_version_2();
-        for member_idx in (1..=PROBE_ROUNDS).flat_map(|_| 0..count) {
+        let rounds = if self.plan.settings.is_wide_area() { 1 } else { PROBE_ROUNDS };
+        for member_idx in (1..=rounds).flat_map(|_| 0..count) {
             if self.is_reachable(member_idx) {
                 let member_idx = member_idx as u64 + 1;
                 if probe_writes {

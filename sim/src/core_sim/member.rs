@@ -62,6 +62,8 @@ pub(super) struct Member {
     /// The number of ticks that the core has received since the last start.
     pub(super) ticks: u64,
     contact: Contact,
+    /// The longest recent effective election timeout, and the tick at which it was last in effect.
+    longest_timeout: (u64, u64),
     /// The number of repair attempts in which no other member had the missing entries.
     pub(super) failed_repairs: u32,
     /// The numbers of overlapping faults that pause the process, prevent it from starting, and
@@ -216,6 +218,7 @@ impl Member {
             lost_power: false,
             ticks: 0,
             contact: Contact::default(),
+            longest_timeout: (0, 0),
             failed_repairs: 0,
             paused: 0,
             held_down: 0,
@@ -315,6 +318,12 @@ impl Member {
         self.ticks += 1;
         running.raft.handle(Event::Tick { now });
         self.own_settings.tick(&running.raft);
+        // A timer that is running now may have started under a longer timeout.
+        let timeout = u64::from(running.raft.effective_election_ticks());
+        let (longest, since) = self.longest_timeout;
+        if timeout >= longest || self.ticks - since > 3 * longest {
+            self.longest_timeout = (timeout, self.ticks);
+        }
     }
 
     /// Runs the contact checker after a tick. The checker verifies that the member has reacted in
@@ -331,8 +340,7 @@ impl Member {
         // replaced.
         let abstains = raft.is_full() || raft.keeps_earlier_promise() || raft.is_repairing();
         let may_campaign = if abstains { MayCampaign::No } else { MayCampaign::Yes };
-        let (member_and_ticks, election_ticks) =
-            ((self.me, self.ticks), self.own_settings.settings.election_ticks);
+        let (member_and_ticks, election_ticks) = ((self.me, self.ticks), self.longest_timeout.0);
         self.contact.check_tick(
             member_and_ticks,
             election_ticks,

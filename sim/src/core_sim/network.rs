@@ -12,12 +12,18 @@ use crate::checkers::reads::Leases;
 use crate::checkers::{Check, election};
 use crate::trace::TraceEvent;
 use bytes::Bytes;
-use holm_raft_core::{Body, Entry, EntryId, Event, Message};
+use holm_raft_core::{Body, Entry, EntryId, Event, Message, PeerLink};
 
 /// The maximum number of relays on a path.
 const HOPS_MAX: usize = 16;
 /// The latency that a relay adds, in microseconds.
 const RELAY_MICROS: u64 = 100;
+/// The size of a message without entries or other data, in bytes.
+const HEADER_BYTES: u64 = 64;
+/// On wide-area links, the longest wait of a message without data behind data, in microseconds.
+const OVERTAKING_MICROS: u64 = 50_000;
+/// The window that a measurement reports, in bytes.
+const WINDOW_BYTES: u64 = 4_096;
 
 /// The state of all links and relays.
 pub(super) struct Network {
@@ -31,6 +37,8 @@ pub(super) struct Network {
     repeat_late: u64,
     reorders: u64,
     relaying: bool,
+    /// Whether messages without data overtake the data that waits for a thin link.
+    has_priorities: bool,
     /// The number of active faults that disable relaying.
     pub(super) no_relay: u32,
     /// Whether each member is running, and can therefore relay.
@@ -99,6 +107,7 @@ impl Network {
             repeat_late: settings.repeat_late,
             reorders: settings.reorders,
             relaying: settings.relaying == 1,
+            has_priorities: settings.is_wide_area(),
             no_relay: 0,
             up: vec![false; member_count],
             routes: vec![None; member_count * member_count],
@@ -157,7 +166,11 @@ impl Network {
             }
             // On a link with limited bandwidth, the message queues behind earlier ones. A bandwidth
             // of 0 means unlimited: `checked_div` then returns `None`.
-            if let Some(transmit_micros) = (bytes * 1_000).checked_div(link.bytes_per_milli) {
+            let overtakes = self.has_priorities && bytes == HEADER_BYTES && link.busy_until > time;
+            if overtakes {
+                time = link.busy_until.min(time + OVERTAKING_MICROS);
+            } else if let Some(transmit_micros) = (bytes * 1_000).checked_div(link.bytes_per_milli)
+            {
                 let starts_at = link.busy_until.max(time);
                 link.busy_until = starts_at + transmit_micros;
                 if link.busy_until > now + 2_000_000 {
@@ -176,7 +189,7 @@ impl Network {
             // other messages arrive in FIFO order.
             if random.happens(self.reorders + link.reorders) {
                 arrives_at += random.between(0, 20 * link.high + 1_000);
-            } else {
+            } else if !overtakes {
                 arrives_at = arrives_at.max(link.last_arrival);
                 link.last_arrival = arrives_at;
             }
@@ -197,6 +210,27 @@ impl Network {
         }
         let duplicate_at = duplicate_delay.map(|delay| time + delay);
         SendOutcome::Arrives { arrives_at: time, duplicate_at }
+    }
+
+    /// Returns the measurements of the path from the member `from` to `to` at the time `now`, or
+    /// `None` unless a path exists in both directions.
+    pub(super) fn measure(&mut self, now: u64, from: usize, to: usize) -> Option<PeerLink> {
+        let (mut measured, mut micros) = (PeerLink::default(), 0);
+        for (source, destination) in [(from, to), (to, from)] {
+            let mut current = source;
+            while current != destination {
+                let next = self.next_hop(current, destination)?;
+                let link = &self.links[current * self.member_count + next];
+                micros += link.high * link.latency_factor;
+                measured.is_relayed |= next != destination;
+                measured.is_sending |= source == from && link.busy_until > now;
+                current = next;
+            }
+        }
+        measured.round_trip_millis = micros / 1_000;
+        // Messages arrive whole, so nothing but a message shows that the peer is alive.
+        (measured.silence_millis, measured.window_bytes) = (u64::MAX, WINDOW_BYTES);
+        Some(measured)
     }
 
     /// Returns whether a direct link exists and is not cut. A half-open link still counts as
@@ -309,13 +343,13 @@ pub(super) fn copy_data(entry: &mut Entry) {
 
 /// Returns the approximate encoded size of `message`, in bytes.
 pub(super) fn bytes(message: &Message) -> u64 {
-    // 64 bytes stand for the fixed-size fields of any message.
-    64 + match &message.body {
-        Body::Append { entries, .. } => entries.iter().map(Entry::weight).sum(),
-        Body::Snapshot(chunk) => chunk.data.len() as u64,
-        Body::Propose { data, .. } => data.len() as u64,
-        _ => 0,
-    }
+    HEADER_BYTES
+        + match &message.body {
+            Body::Append { entries, .. } => entries.iter().map(Entry::weight).sum(),
+            Body::Snapshot(chunk) => chunk.data.len() as u64,
+            Body::Propose { data, .. } => data.len() as u64,
+            _ => 0,
+        }
 }
 
 /// Estimates whether `message` is an `Append` that would truncate a log whose last entry is `last`.

@@ -68,8 +68,10 @@ settings! {
     /// log.
     recent_entries = 64 in 0..=1_000_000;
     /// The differences between members. 0: none. 1: members encode equal states to different
-    /// snapshot bytes. 2: in addition, each start of a member samples its own settings.
-    frozen_apart = 0 in 0..=2;
+    /// snapshot bytes. 2: in addition, each start of a member samples its own settings. 3: in
+    /// addition, members have priorities and adapt to their links, except for those that act as an
+    /// older release. 4: all members adapt, and clients wait longer, as wide-area links require.
+    frozen_apart = 0 in 0..=4;
     /// The size of a log segment, in bytes.
     segment_bytes = 16_384 in 2_048..=1_073_741_824;
     /// The clock drift bound that leases assume, in thousandths. Clocks exceed it only if `beyond`
@@ -108,6 +110,16 @@ impl Settings {
     /// replay with the simulator's behaviour at that version: for example, all random values come
     /// from one stream, and a full disk stops the member's process.
     pub(super) const VERSION_2_FLAG: u64 = 1 << 63;
+    /// The lowest value of `frozen_apart` with which each start of a member samples its settings.
+    pub(super) const PER_MEMBER: u64 = 2;
+    /// The lowest value of `frozen_apart` with which members adapt to their links.
+    pub(super) const ADAPTIVE: u64 = 3;
+    /// The value of `frozen_apart` for a run on wide-area links.
+    pub(super) const WIDE_AREA: u64 = 4;
+
+    pub(super) const fn is_wide_area(&self) -> bool {
+        self.frozen_apart == Self::WIDE_AREA
+    }
 
     /// Returns the longest safe lease on the leader's clock, in milliseconds. That is the election
     /// timeout minus two ticks, which may arrive at once, reduced by the drift of both clocks.

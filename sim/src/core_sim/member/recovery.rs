@@ -65,6 +65,10 @@ impl Member {
             Raft::new(self.config(settings, seed), restored).expect("the settings are valid");
         // Tell the core the longest time for which the member has promised not to join an election.
         self.own_settings.record_promise(&mut raft);
+        if let Some(priority) = self.own_settings.priority {
+            raft.adapt_to_links(Switch::On);
+            raft.set_priority(priority);
+        }
         commit_hint.iter().for_each(|commit_hint| commit_hint.recall(&mut raft));
         let guests = self.guests.clone();
         let me = self.me;
@@ -80,7 +84,7 @@ impl Member {
         };
         self.running = Some(Box::new(Running::new(parts, settings, &checkers.committed)?));
         (self.ticks, self.lost_power) = (0, false);
-        self.contact = Contact::default();
+        (self.contact, self.longest_timeout) = (Contact::default(), (0, 0));
         (self.must_salvage, self.is_salvaged) = (false, false);
         (self.may_be_corrupt, self.failed_repairs, self.proven_after) = (false, 0, 0);
         Ok(())
@@ -295,17 +299,14 @@ impl RepairOffer<'_> {
     }
 }
 
-impl Settings {
-    /// The value of `frozen_apart` with which each start of a member samples its own settings.
-    pub(in crate::core_sim) const PER_MEMBER: u64 = 2;
-}
-
 /// The settings of a member's current process, and the member's durable record of its lease promise
 /// (the time for which it refuses to vote after a heartbeat).
 #[derive(Default)]
 pub(in crate::core_sim) struct MemberSettings {
     pub(in crate::core_sim) settings: Settings,
     exchanges_promises: bool,
+    /// The member's priority, if the member adapts to its links.
+    pub(in crate::core_sim) priority: Option<u8>,
     recorded_millis: u64,
 }
 
@@ -319,8 +320,10 @@ impl MemberSettings {
         // settings vary per member, one member in six acts as an older release that does not
         // exchange these promises. Such a member keeps the plan's settings, because its leases are
         // safe only with the minimum election timeout.
-        self.exchanges_promises = plan.frozen_apart == Settings::PER_MEMBER
-            && !Random::new(plan.seed, 100 + node.0).one_in(6);
+        self.exchanges_promises = plan.frozen_apart >= Settings::PER_MEMBER
+            && (plan.is_wide_area() || !Random::new(plan.seed, 100 + node.0).one_in(6));
+        self.priority = (self.exchanges_promises && plan.frozen_apart >= Settings::ADAPTIVE)
+            .then(|| Random::new(seed, 13).pick(&[0, 50, 50, 90]));
         if !self.exchanges_promises {
             return;
         }

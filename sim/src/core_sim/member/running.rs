@@ -122,7 +122,7 @@ impl Running {
             snapshot_entries: settings.snapshot_entries,
             recent_entries: settings.recent_entries,
             // If `frozen_apart` is not 0, each member pads its snapshots differently.
-            salt: settings.frozen_apart * me.node.0,
+            salt: settings.frozen_apart.min(Settings::PER_MEMBER) * me.node.0,
             newest_snapshot,
             saving_snapshot: None,
             incoming_chunks: Vec::new(),
