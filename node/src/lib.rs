@@ -147,6 +147,8 @@ pub use holm_runtime::{
     SnapshotReport, StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
 };
 #[doc(inline)]
+pub use holm_runtime::{PeerTimeouts, Timeouts};
+#[doc(inline)]
 pub use holm_runtime::{courier, join, members, store, topology};
 #[doc(hidden)]
 pub use renamed::root::*;

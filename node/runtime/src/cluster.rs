@@ -10,4 +10,5 @@ pub(crate) mod member_info;
 pub mod members;
 pub(crate) mod placement;
 pub mod status;
+pub mod timeouts;
 pub mod topology;

@@ -102,11 +102,13 @@ pub struct Config {
     /// The interval of the Raft timer. Default: 10 ms.
     pub tick: Duration,
     /// The minimum election timeout, in ticks. Each timeout is randomized between this value and
-    /// twice this value. Members may use different values. Default: 15.
+    /// twice this value. Members may use different values, and
+    /// [lengthen](crate::NodeBuilder::adaptive_timeouts) the timeout on long links. Default: 15.
     pub election_ticks: u32,
     /// The heartbeat interval, in ticks. Default: 3.
     pub heartbeat_ticks: u32,
-    /// The timeout of proposals and reads that do not specify their own. Default: 5 s.
+    /// The timeout of proposals and reads that do not specify their own. Default: 5 s, which
+    /// [grows](crate::NodeBuilder::adaptive_timeouts) to twelve round trips on long links.
     pub request_timeout: Duration,
     /// The time for which the reply to a command with an idempotency key is retained. Only time
     /// during which the cluster has a leader counts (log time). Default: 10 min.
@@ -205,6 +207,7 @@ impl Config {
     /// The bounds of [`relay_queue_bytes_max`](Self::relay_queue_bytes_max), in bytes (64 KiB to
     /// 1 GiB).
     pub const RELAY_QUEUE_BYTES: RangeInclusive<usize> = 64 << 10..=1 << 30;
+    pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Creates the configuration of member `node` with the default settings and its log in memory.
     #[must_use]
@@ -227,7 +230,7 @@ impl Config {
             tick: Duration::from_millis(10),
             election_ticks: 15,
             heartbeat_ticks: 3,
-            request_timeout: Duration::from_secs(5),
+            request_timeout: Self::DEFAULT_REQUEST_TIMEOUT,
             idempotency_retention: Duration::from_secs(600),
             snapshot_entries: 50_000,
             snapshot_log_bytes: 64 << 20,

@@ -22,10 +22,12 @@ mod entry_cache;
 mod export;
 mod formation;
 mod health_log;
+mod link_monitor;
 mod log_writer;
 mod membership;
 pub(crate) mod memory_budget;
 pub(crate) mod open;
+mod overview_schedule;
 mod peer_access;
 mod removal_check;
 mod requests;
@@ -37,6 +39,7 @@ mod status;
 mod trace;
 
 pub use crate::cluster::control::CallError;
+pub(crate) use link_monitor::LinkOptions;
 pub(crate) use removal_check::non_member_identity;
 pub(crate) use requests::{DriverRequest, Proposal, ReadMode};
 #[cfg(test)]
@@ -58,6 +61,7 @@ use export::Exporter;
 use formation::Formation;
 use holm_raft_core::{Body, Event, MemberId, Outbound, Ready, SnapshotMeta, bug};
 use holm_transport::{Inbound, KeyRing};
+use link_monitor::LinkMonitor;
 use log_writer::LogWriter;
 use membership::{PendingChanges, readmit_restarted_members};
 use peer_access::PeerAccess;
@@ -95,6 +99,7 @@ struct Driver {
     disk_events: mpsc::UnboundedReceiver<DiskEvent>,
     pending: PendingRequests,
     batcher: Batcher,
+    links: LinkMonitor,
     rpc: Rpc,
     formation: Formation,
     membership: PendingChanges,
@@ -149,6 +154,7 @@ impl Driver {
             disk_events,
             pending: PendingRequests::default(),
             batcher: Batcher::default(),
+            links: LinkMonitor::default(),
             rpc: Rpc::default(),
             membership: PendingChanges::default(),
             rollbacks: RollbackDetector::default(),
@@ -286,11 +292,13 @@ impl Driver {
                 tracing::debug!(node = self.cx.config.node, %peer, "connected");
                 StateVersion::on_connect(&self.cx, peer.node);
                 self.access.send_confirmed_configuration(&self.cx, peer.node);
+                self.status.on_connect(&self.cx, peer.node);
                 self.rollbacks.on_reconnect(&self.cx, &mut self.rpc, peer);
                 Ok(())
             }
             Input::Inbound(Inbound::Down { peer }) => {
                 tracing::debug!(node = self.cx.config.node, %peer, "disconnected");
+                self.links.on_disconnect(&mut self.cx, peer.node);
                 self.rpc.fail_calls_to(peer.node);
                 self.rollbacks.cancel_check(peer);
                 Ok(())
@@ -308,7 +316,9 @@ impl Driver {
         let now = self.cx.env.clock.now();
         self.snapshots.defer_queued_chunk_retries(&mut self.cx);
         self.snapshots.complete_requests(&mut self.log);
+        self.links.measure(&mut self.cx);
         self.cx.raft.handle(Event::Tick { now });
+        self.links.report(&self.cx);
         // A lease promise is a period in which this member must not vote. Delete the files that
         // record the promises from before the restart, once those have expired.
         self.log.remove_expired_promises(&self.cx);
@@ -571,6 +581,9 @@ impl Driver {
             }
             Ok(ControlMessage::Overview(overview)) => {
                 self.status.on_overview(&self.cx, &mut self.rollbacks, from, overview)?
+            }
+            Ok(ControlMessage::Announcement(announcement)) => {
+                self.cx.raft.set_announcement(from.node, Some(announcement))
             }
             // The peer reports a committed configuration that may be newer than the local log.
             Ok(ControlMessage::Members(index, members)) => {

@@ -35,6 +35,7 @@ use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::placement::Placement;
 use crate::cluster::status::Status;
+use crate::cluster::timeouts::Timeouts;
 use crate::config::environment::{Clock, Entropy};
 use crate::config::metrics::{Metrics, MetricsRecorder};
 use crate::config::stop::Stop;
@@ -118,6 +119,7 @@ pub struct Node<S: StateMachine> {
     pub(crate) requests: mpsc::Sender<DriverRequest>,
     status: watch::Receiver<Status>,
     placement: watch::Receiver<Placement>,
+    timeouts: watch::Receiver<Timeouts>,
     stopped: watch::Receiver<Option<Stop>>,
     /// Notified when the known leader changes or the member stops. The status channel is not used
     /// for this purpose, because the order in which a `watch` channel wakes its waiters depends on
@@ -158,6 +160,7 @@ impl<S: StateMachine> Clone for Node<S> {
             requests: self.requests.clone(),
             status: self.status.clone(),
             placement: self.placement.clone(),
+            timeouts: self.timeouts.clone(),
             stopped: self.stopped.clone(),
             leader_changed: Arc::clone(&self.leader_changed),
             clock: Arc::clone(&self.clock),
@@ -202,7 +205,7 @@ impl<S: StateMachine> Node<S> {
         let command = encoded;
         let key = options.key.map(|bytes| self.idempotency_key(bytes, &command)).transpose()?;
         let dedup = key.map_or(Dedup::None, Dedup::Keyed);
-        let deadline = Deadline::new(options.timeout.unwrap_or(self.settings.request_timeout));
+        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         self.require_version(version, &deadline).await?;
         Ok(self
             .propose_with_retries(Body::Command(command), dedup, &deadline)
@@ -294,21 +297,18 @@ impl<S: StateMachine> Node<S> {
         self.settings.node
     }
 
-    /// Returns the default timeout of proposals and reads through this handle.
+    /// Returns the default timeout of proposals and reads through this handle, as configured.
+    /// [`timeouts`](Self::timeouts) has the value in effect on long links.
     #[must_use]
     pub const fn request_timeout(&self) -> Duration {
         self.settings.request_timeout
-    }
-
-    pub(crate) const fn transfer_timeout(&self) -> Duration {
-        self.settings.transfer_timeout
     }
 
     /// Returns a handle to the same member with a different default
     /// [`request_timeout`](Self::request_timeout).
     #[must_use]
     pub fn with_request_timeout(&self, request_timeout: Duration) -> Self {
-        let settings = Settings { request_timeout, ..self.settings };
+        let settings = Settings { request_timeout, is_default_timeout: false, ..self.settings };
         Self { settings, ..self.clone() }
     }
 
@@ -469,7 +469,7 @@ impl<S: StateMachine> Node<S> {
             let key = Bytes::copy_from_slice(key.as_flattened());
             Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()))
         };
-        let deadline = Deadline::new(self.request_timeout());
+        let deadline = Deadline::new(self.default_timeout());
         let body = Body::System(bytes);
         match self.propose_with_retries(body.clone(), dedup, &deadline).await {
             // The cluster's table of idempotency keys is full. Clients must not be able to block

@@ -27,6 +27,7 @@ use config::mutation;
 pub use cluster::error::Error;
 pub use cluster::members;
 pub use cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};
+pub use cluster::timeouts::{PeerTimeouts, Timeouts};
 pub use cluster::topology;
 pub use collections::table::{Table, TableEntry};
 pub use config::environment::{Clock, Entropy, Environment};

@@ -379,6 +379,8 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
+    use crate::server::client::ClientRequest;
+
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(line.split_whitespace())
     }
@@ -406,7 +408,15 @@ mod tests {
         };
         let endpoints: Vec<_> = client_args.endpoint.iter().map(ToString::to_string).collect();
         assert_eq!(endpoints, ["a:7680", "b:7680", "c:1"]);
-        assert_eq!(client_args.timeout, Duration::from_millis(500));
+        let body = vec![0; 320_000].into();
+        let large = ClientRequest { body, ..ClientRequest::get("/") };
+        assert_eq!(client_args.timeout_for(&large), Duration::from_millis(500));
+        let Ok(Cli { command: Command::Counter { client_args: defaults, .. } }) =
+            parse("holm counter get n")
+        else {
+            panic!("the command does not parse");
+        };
+        assert_eq!(defaults.timeout_for(&large), Duration::from_secs(30));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use holm_runtime::cluster::topology::FileError;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::stop::Stop;
 use holm_runtime::config::{self, Config, Listen, Start, VerifyLog};
-use holm_runtime::handle::{Node, NodeInternals};
+use holm_runtime::handle::{Node, NodeBuilder, NodeInternals};
 use holm_runtime::storage::open::{self, JOIN_HINT, OpenError};
 use holm_runtime::store::Store;
 use holm_wal::ReadOnlyDisk;
@@ -80,13 +80,14 @@ pub(super) async fn serve(
     let is_unauthenticated = serving.tokens.is_empty() && serving.guarded == Guarded::No;
     let gate = Gate::new(serving.tokens, serving.guarded, serving.limits)
         .with_bodies_bytes_max(memory::bodies_bytes_max());
-    let (layout, store_bytes_max) = (http_options.thread_layout, http_options.store_bytes_max);
+    let store_limit = memory::store_limit(http_options.store_bytes_max, &config);
+    let default_limit = http_options.store_bytes_max.is_none().then_some(store_limit);
+    let (layout, storage) = (http_options.thread_layout, config.storage.clone());
+    let builder = http_options.node_builder(config).store_bytes_max(store_limit);
     let gate = Arc::new(http_options.apply(gate, bound_address));
     let tls = serving.tls.map(watch::Sender::new);
     let interface = (&http, &gate, tls.as_ref().map(watch::Sender::subscribe));
-    let store_limit = memory::store_limit(store_bytes_max, &config);
-    let default_limit = store_bytes_max.is_none().then_some(store_limit);
-    let node_or_stopped = open(&thread, config, store_limit, interface, stop.clone()).await?;
+    let node_or_stopped = open(&thread, builder, &storage, interface, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     log_addresses(member_id, peer_address.as_deref(), &format!("{scheme}://{http_address}"));
     if is_unauthenticated && !is_loopback {
@@ -162,15 +163,13 @@ type Interface<'a> = (&'a TcpListener, &'a Arc<Gate>, Option<watch::Receiver<Arc
 /// may wait here until its peers repair the log, and serves health and status requests meanwhile.
 async fn open(
     thread: &MemberThread,
-    config: Config,
-    store_limit: u64,
+    builder: NodeBuilder<Store>,
+    storage: &config::Storage,
     interface: Interface<'_>,
     mut stop: watch::Receiver<bool>,
 ) -> Result<Option<Node<Store>>, ServeError> {
-    let storage = config.storage.clone();
     let (progress, status) = watch::channel(Status::default());
-    let builder = Node::builder(config).store_bytes_max(store_limit).startup_status(progress);
-    let open = builder.open(Store::default());
+    let open = builder.startup_status(progress).open(Store::default());
     let node = tokio::select! {
         node = thread.run(open) => node,
         _ = stop.wait_for(|stop| *stop) => return Ok(None),
@@ -182,7 +181,7 @@ async fn open(
     // over the returned error.
     let corruption = status.borrow().stopped.clone().map(OpenError::Corrupt);
     node.map(Some)
-        .map_err(|error| ServeError::from_open_error(corruption.unwrap_or(error), &storage))
+        .map_err(|error| ServeError::from_open_error(corruption.unwrap_or(error), storage))
 }
 
 /// Serves the health and status routes while the member waits for a log repair. Dropping the future

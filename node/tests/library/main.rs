@@ -35,6 +35,7 @@ mod stopping;
 mod storage;
 mod support;
 mod tickets;
+mod timeouts;
 mod undecodable;
 mod upgrades;
 mod watch;

@@ -77,3 +77,15 @@ async fn healthy_start_matches_golden_shape() {
     assert!(degraded.starts_with("cluster local is degraded"), "{degraded}");
     assert!(degraded.contains(&format!("member {other} is unreachable")), "{degraded}");
 }
+
+#[tokio::test]
+async fn verbose_status_shows_timeout_settings() {
+    let settings = "election_timeout_ms = 200\npriority = 80\nadaptive_timeouts = false";
+    let cluster = Cluster::start(Path::new(PROGRAM), 1, settings, WAIT_TIMEOUT).await.unwrap();
+    let arguments = ["status", "--verbose", "--endpoint", &cluster.endpoint(1).to_string()];
+    let output = Command::new(PROGRAM).args(arguments).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    let expected = "member 1: priority 80, election timeout 200 ms (configured: 200 ms), heartbeat \
+                    30 ms, request timeout 5000 ms, fixed despite a round trip of 0 ms";
+    assert!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(expected), "{text}");
+}

@@ -20,6 +20,8 @@
 //! 32  chain request        │ the recipients' ids (postcard)
 //! 33  chain                │ Chain (postcard)
 //! 34  version              │ the version of the application's state u32
+//! 40  announcement         │ base timeout │ effective timeout │ heartbeat (all in milliseconds)
+//!                          │ chosen leader, or 0 │ priority u8 │ can lead u8 │ ignored bytes
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
@@ -27,7 +29,7 @@ use crate::cluster::endorsement::Chain;
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
-    Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Term,
+    Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Term,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -45,6 +47,8 @@ pub(crate) enum ControlMessage {
     FormedWithoutYou,
     /// The leader reports each member's progress.
     Overview(Overview),
+    /// The sender's timeouts and priority. Versions 0.1.0 and 0.1.1 ignore this message.
+    Announcement(Announcement),
     /// The sender's log is corrupt, and the sender requests the entries in this range.
     RepairRequest(RangeInclusive<Index>),
     RepairOffer(RepairOffer),
@@ -165,6 +169,7 @@ impl ControlMessage {
                 buffer.put_u8(4);
                 overview.encode_into(&mut buffer);
             }
+            Self::Announcement(announcement) => encode_announcement(announcement, &mut buffer),
             Self::RepairRequest(missing) => {
                 buffer.put_u8(5);
                 buffer.put_u64_le(missing.start().0);
@@ -260,6 +265,7 @@ impl ControlMessage {
             32 => postcard::from_bytes(&buffer).ok().map(Self::ChainRequest),
             33 => postcard::from_bytes(&buffer).ok().map(Self::Chain),
             34 => buffer.try_get_u32_le().ok().map(Self::Version),
+            40 => decode_announcement(buffer).map(Self::Announcement),
             _ => return Err(ControlMessageError::Unknown),
         };
         decoded.ok_or(ControlMessageError::Malformed)
@@ -343,6 +349,28 @@ impl CallNumber {
         let boot = Boot(buffer.try_get_u64_le().ok()?);
         Some(Self { boot, number: buffer.try_get_u64_le().ok()? })
     }
+}
+
+fn encode_announcement(announcement: &Announcement, buffer: &mut BytesMut) {
+    buffer.put_u8(40);
+    buffer.put_u64_le(announcement.base_timeout_millis);
+    buffer.put_u64_le(announcement.effective_timeout_millis);
+    buffer.put_u64_le(announcement.heartbeat_millis);
+    buffer.put_u64_le(announcement.chosen_leader.map_or(0, |node| node.0));
+    buffer.put_slice(&[announcement.priority, u8::from(announcement.can_lead)]);
+}
+
+/// Decodes an announcement. Further bytes are ignored, so that a later version can add fields.
+fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
+    let mut announcement = Announcement::default();
+    announcement.base_timeout_millis = buffer.try_get_u64_le().ok()?;
+    announcement.effective_timeout_millis = buffer.try_get_u64_le().ok()?;
+    announcement.heartbeat_millis = buffer.try_get_u64_le().ok()?;
+    let chosen = buffer.try_get_u64_le().ok()?;
+    announcement.chosen_leader = (chosen != 0).then_some(NodeId(chosen));
+    announcement.priority = buffer.try_get_u8().ok()?;
+    announcement.can_lead = buffer.try_get_u8().ok()? == 1;
+    Some(announcement)
 }
 
 fn encode_entry_id(id: EntryId, buffer: &mut BytesMut) {
@@ -458,6 +486,19 @@ mod tests {
             assert_eq!(message.encode(), bytes, "{message:?}");
             assert_eq!(ControlMessage::decode(bytes.into()), Ok(message));
         }
+    }
+
+    #[test]
+    fn announcement_ignores_later_fields() {
+        let mut announcement = Announcement::default();
+        (announcement.base_timeout_millis, announcement.effective_timeout_millis) = (150, 2_400);
+        (announcement.heartbeat_millis, announcement.chosen_leader) = (480, Some(NodeId(3)));
+        (announcement.priority, announcement.can_lead) = (70, true);
+        let message = ControlMessage::Announcement(announcement);
+        let encoded = |rest| Bytes::from(bytes(40, &[150, 2_400, 480, 3], rest));
+        assert_eq!(message.encode(), encoded(&[70, 1]));
+        assert_eq!(ControlMessage::decode(encoded(&[70, 1, 9])), Ok(message));
+        assert_eq!(ControlMessage::decode(encoded(&[70])), Err(ControlMessageError::Malformed));
     }
 
     #[test]

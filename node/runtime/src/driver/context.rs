@@ -12,6 +12,7 @@ use crate::config::environment::Environment;
 use crate::config::metrics::MetricsRecorder;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
+use crate::config::time::millis;
 use crate::state::system::SharedState;
 use holm_raft_core::{Body, Boot, Event, MemberId, Message, NodeId, Raft, RequestNumber};
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
@@ -107,6 +108,18 @@ impl Context {
     pub(super) const fn next_request_number(&mut self) -> RequestNumber {
         self.last_request_number += 1;
         RequestNumber(self.last_request_number)
+    }
+
+    /// Returns the time in milliseconds to allow for a request that involves a quorum: four round
+    /// trips, but at most the election timeout in effect.
+    pub(super) fn exchange_ms(&self) -> u64 {
+        let timeout_ms = millis(self.config.tick) * u64::from(self.raft.effective_election_ticks());
+        self.raft.quorum_round_trip_millis().saturating_mul(4).min(timeout_ms)
+    }
+
+    /// Returns the [time for an exchange](Self::exchange_ms) in ticks, but at least `ticks_min`.
+    pub(super) fn exchange_ticks(&self, ticks_min: u64) -> u64 {
+        self.exchange_ms().div_ceil(millis(self.config.tick)).max(ticks_min)
     }
 
     /// Whether a graceful shutdown is in progress.
@@ -226,12 +239,12 @@ impl Context {
 
     /// Starts a graceful shutdown, and a leadership transfer if this member is the leader. The
     /// member stops once the transfer has completed and all callers have a response, or after two
-    /// election timeouts.
+    /// configured election timeouts or four round trips, whichever is longer.
     pub(super) fn begin_shutdown(&mut self, stop: Stop) {
         if self.shutdown.is_some() {
             return;
         }
-        let timeout_ticks = u64::from(self.config.election_ticks) * 2;
+        let timeout_ticks = self.exchange_ticks(u64::from(self.config.election_ticks) * 2);
         self.shutdown = Some(Shutdown { stop, deadline: self.ticks + timeout_ticks });
         if self.raft.status_summary().role == "leader"
             && let Some(to) = self.best_successor()

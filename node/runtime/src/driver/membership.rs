@@ -236,6 +236,7 @@ fn begin_transfer(cx: &mut Context, to: Option<u64>) -> Result<LeaderResponse, R
         }
         _ => {}
     }
+    cx.raft.suspend_priorities(NodeId(to));
     if to != from {
         tracing::info!(node = from, "transferring leadership to member {to}, as requested");
         cx.raft.handle(Event::Transfer { to: NodeId(to) });

@@ -5,6 +5,7 @@
 use super::Driver;
 use super::applier::{ApplierHandle, StateKind};
 use super::context::ContextParts;
+use super::link_monitor::{LinkMonitor, LinkOptions};
 use super::log_writer::LogWriter;
 use super::peer_access::PeerAccess;
 use super::requests::DriverRequest;
@@ -14,6 +15,7 @@ use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::placement::Placement;
 use crate::cluster::status::Status;
+use crate::cluster::timeouts::Timeouts;
 use crate::cluster::topology::Member;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
@@ -50,6 +52,7 @@ pub(crate) struct DriverHandle {
     pub(crate) requests: mpsc::Sender<DriverRequest>,
     pub(crate) status: watch::Receiver<Status>,
     pub(crate) placement: watch::Receiver<Placement>,
+    pub(crate) timeouts: watch::Receiver<Timeouts>,
     pub(crate) leader_changed: Arc<Notify>,
     pub(crate) system: Arc<system::SharedState>,
     pub(crate) unknown_peers: mpsc::Receiver<NonMemberRequest>,
@@ -73,7 +76,7 @@ pub(crate) type ReplicaFactory =
 pub(crate) fn start(
     config: Config,
     env: Environment,
-    startup: (BootstrapPolicy, watch::Sender<Status>),
+    startup: (BootstrapPolicy, watch::Sender<Status>, LinkOptions),
     make_replica: ReplicaFactory,
 ) -> Pin<Box<dyn Future<Output = Result<DriverHandle, OpenError>> + Send>> {
     Box::pin(async move {
@@ -99,7 +102,7 @@ pub(crate) fn start(
 pub(super) async fn open(
     mut config: Config,
     env: Environment,
-    (policy, progress): (BootstrapPolicy, watch::Sender<Status>),
+    (policy, progress, link_options): (BootstrapPolicy, watch::Sender<Status>, LinkOptions),
     make_replica: ReplicaFactory,
     stopped: watch::Receiver<Option<Stop>>,
 ) -> Result<(Driver, DriverHandle), OpenError> {
@@ -135,6 +138,7 @@ pub(super) async fn open(
     let (requests, inbox) = mpsc::channel(config.inbox_requests_max);
     let (status_sender, status) = watch::channel(Status::default());
     let (placement_sender, placement) = watch::channel(Placement::default());
+    let (timeouts_sender, timeouts) = watch::channel(Timeouts::default());
     let leader_changed = Arc::<Notify>::default();
     let publisher =
         StatusPublisher::new(status_sender, placement_sender, Arc::clone(&leader_changed));
@@ -145,6 +149,7 @@ pub(super) async fn open(
         requests,
         status,
         placement,
+        timeouts,
         leader_changed,
         system: Arc::clone(&system),
         unknown_peers,
@@ -152,6 +157,7 @@ pub(super) async fn open(
     let context = ContextParts { config, env, me, boot_id, raft, transport, system, metrics };
     let mut driver =
         Driver::new(context, log, snapshots, applier, access, publisher, (inbound, inbox));
+    driver.links = LinkMonitor::start(&mut driver.cx, link_options, timeouts_sender);
     driver.publish_status(None);
     Ok((driver, handle))
 }

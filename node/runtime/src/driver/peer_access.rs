@@ -191,7 +191,7 @@ impl PeerAccess {
             is_new.then(|| [&self.committed.1, &self.newest].map(member_keys).concat());
         if is_new && !self.committed.1.is_empty() {
             // Removed members may connect a little longer, so that they learn of their removal.
-            self.keep_previous(cx.ticks + REMOVED_GRACE_TICKS);
+            self.keep_previous(cx.ticks + cx.exchange_ticks(REMOVED_GRACE_TICKS));
         }
         let grace_expired = self.previous.take_if(|(deadline, _)| *deadline < cx.ticks).is_some();
         let has_changed = self.update_from_log(cx.raft.configuration(), committed);

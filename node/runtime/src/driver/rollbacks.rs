@@ -21,6 +21,7 @@ use crate::cluster::control::{Call, CallError, Overview};
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::status::Role;
 use crate::config::stop::Stop;
+use crate::config::time::millis;
 use bytes::Bytes;
 use holm_raft_core::{Ballot, Body, Configuration, Event, Index, MemberId, Message, NodeId};
 use serde::Deserialize;
@@ -30,10 +31,10 @@ use tokio::sync::oneshot;
 /// The number of ticks between two status requests to the same member. A member republishes its
 /// status on each tick, so the second response is newer than the first.
 const POLL_TICKS: u64 = 5;
-/// The timeout of a status request, in milliseconds.
+/// The timeout of a status request in milliseconds, in addition to two round trips.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;
-/// The number of consecutive overviews (the leader's broadcasts of match indexes, ten per second by
-/// default) that must show that this member has lost entries before it stops. One is not enough,
+/// The number of consecutive overviews (the leader's broadcasts of match indexes, up to ten per
+/// second) that must show that this member has lost entries before it stops. One is not enough,
 /// because a delayed overview may describe this node before its storage was replaced.
 const CONFIRMING_OVERVIEWS: u32 = 10;
 
@@ -302,7 +303,8 @@ impl RollbackDetector {
         }
         let (reply, response) = oneshot::channel();
         check.response = Some(response);
-        let deadline = cx.env.clock.now() + RESPONSE_TIMEOUT_MS;
+        let round_trip_ms = cx.transport.round_trip(member.node).map_or(0, millis);
+        let deadline = cx.env.clock.now() + RESPONSE_TIMEOUT_MS + 2 * round_trip_ms;
         rpc.call(cx, member.node, Call::Status, deadline, RpcCaller::Member(reply));
     }
 
@@ -449,7 +451,8 @@ mod tests {
         );
         let make_replica = |own| Box::new(Replica::new(state, own)) as Box<dyn AnyReplica>;
         let stopped = tokio::sync::watch::channel(None).1;
-        let startup = (super::super::open::BootstrapPolicy::AsConfigured, Default::default());
+        let startup =
+            (super::super::open::BootstrapPolicy::AsConfigured, <_>::default(), <_>::default());
         let result =
             super::super::open::open(config, env, startup, Box::new(make_replica), stopped).await;
         let (mut driver, _handle) = result.unwrap();

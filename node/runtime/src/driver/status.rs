@@ -6,6 +6,7 @@
 
 use super::context::Context;
 use super::health_log::HealthLog;
+use super::overview_schedule::{OverviewSchedule, SLOT_TICKS};
 use super::rollbacks::RollbackDetector;
 use crate::cluster::control::{ControlMessage, Overview};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
@@ -24,9 +25,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-
-/// The number of ticks between two overviews.
-const OVERVIEW_TICKS: u64 = 10;
 
 /// The connection state and replication progress of the other members at one moment.
 struct PeerView {
@@ -67,6 +65,7 @@ impl PeerView {
 pub(super) struct StatusPublisher {
     /// The sender and the content of the last replication overview that was received from a leader.
     overview: (NodeId, Overview),
+    overview_schedule: OverviewSchedule,
     /// The assignment of keys to members under the newest committed configuration.
     placement: watch::Sender<Placement>,
     status: watch::Sender<Status>,
@@ -93,8 +92,8 @@ impl StatusPublisher {
         placement: watch::Sender<Placement>,
         leader_changed: Arc<Notify>,
     ) -> Self {
-        let health_log = HealthLog::default();
-        Self { overview: Default::default(), placement, status, leader_changed, health_log }
+        let (overview, overview_schedule, health_log) = Default::default();
+        Self { overview, overview_schedule, placement, status, leader_changed, health_log }
     }
 
     /// Returns the status channel and the notification of leader changes, which can report a stop
@@ -324,25 +323,35 @@ impl StatusPublisher {
         }
     }
 
-    /// On the leader, periodically sends every follower an overview of all members' match indexes.
-    /// Called on each tick.
+    /// Sends a member that has just connected every overview for a while.
+    pub(super) fn on_connect(&mut self, cx: &Context, node: NodeId) {
+        self.overview_schedule.start_burst(node, cx.ticks / SLOT_TICKS);
+    }
+
+    /// On the leader, sends an overview of all members' match indexes to the followers that are due
+    /// for one. Called on each tick.
     pub(super) fn broadcast_overview(
-        &self,
+        &mut self,
         cx: &Context,
         rollbacks: &mut RollbackDetector,
     ) -> Result<(), Stop> {
-        if !cx.ticks.is_multiple_of(OVERVIEW_TICKS) || cx.raft.status_summary().role != "leader" {
+        if !cx.ticks.is_multiple_of(SLOT_TICKS) || cx.raft.status_summary().role != "leader" {
             return Ok(());
         }
         let raft_status = cx.raft.status();
         let overview = leader_overview(&raft_status);
         // Record what each member has acknowledged, to detect a later loss of data (a rollback).
         rollbacks.check_overview(cx, cx.me.node, &overview)?;
-        for node in raft_status.followers.keys() {
-            cx.send_control(
-                *node,
-                &ControlMessage::Overview(rollbacks.overview_for(*node, overview.clone())),
-            );
+        let (schedule, slot) = (&mut self.overview_schedule, cx.ticks / SLOT_TICKS);
+        schedule.update(&overview, slot);
+        for (member, role) in cx.raft.configuration().members() {
+            let node = member.id.node;
+            // The overviews tell a member of its rollback.
+            let is_rolled_back = rollbacks.rollback_of(member.id).is_some();
+            if node != cx.me.node && (schedule.take_turn(node, *role, slot) || is_rolled_back) {
+                let overview = rollbacks.overview_for(node, overview.clone());
+                cx.send_control(node, &ControlMessage::Overview(overview));
+            }
         }
         Ok(())
     }

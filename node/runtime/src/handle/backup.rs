@@ -127,7 +127,7 @@ impl<S: StateMachine> Node<S> {
     async fn copy_state(&self, options: ReadOptions) -> Result<(StateCopy, Reservation), Error> {
         let reservation = self.backups.budget.reserve(1);
         let reservation = reservation.ok_or(Error::Busy { limit: "backups_max" })?;
-        let deadline = Deadline::new(options.timeout.unwrap_or(self.request_timeout()));
+        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         // The read waits until the local state satisfies the requested consistency.
         self.read_with(options, |_| ()).await?;
         let (reply, response) = oneshot::channel();

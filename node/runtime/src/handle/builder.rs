@@ -14,6 +14,7 @@ use crate::StateMachine;
 use crate::cluster::status::Status;
 use crate::config::Config;
 use crate::config::environment::Environment;
+use crate::driver::LinkOptions;
 use crate::driver::memory_budget::MemoryBudget;
 use crate::driver::open::{BootstrapPolicy, DriverHandle, start};
 use crate::kv::store::Store;
@@ -41,6 +42,7 @@ use tokio::sync::watch;
 #[must_use = "the member starts only when `open` is called"]
 pub struct NodeBuilder<S: StateMachine> {
     config: Config,
+    link_options: LinkOptions,
     form_if_new: bool,
     upgrades_automatically: bool,
     env: Option<Environment>,
@@ -54,6 +56,7 @@ impl<S: StateMachine> Node<S> {
     pub fn builder(config: Config) -> NodeBuilder<S> {
         NodeBuilder {
             config,
+            link_options: LinkOptions::default(),
             form_if_new: false,
             upgrades_automatically: true,
             env: None,
@@ -127,6 +130,27 @@ impl<S: StateMachine> NodeBuilder<S> {
         Self { upgrades_automatically, ..self }
     }
 
+    /// If `true`, the member adapts its timeouts and its in-flight windows to the measured round
+    /// trips and rates. The election timeout in effect is then four times the round-trip time to a
+    /// quorum, at least [`Config::election_ticks`], and otherwise at most 10 s. Leases depend only
+    /// on the configured value. [`Node::timeouts`] returns the values in effect. Default: `true`.
+    pub fn adaptive_timeouts(mut self, adaptive_timeouts: bool) -> Self {
+        self.link_options.adaptive_timeouts = adaptive_timeouts;
+        self
+    }
+
+    /// Sets this member's priority as leader, from 0 to 100. Default: 50.
+    ///
+    /// A leader transfers leadership to the voter with the highest priority above its own, once
+    /// that voter has been connected, caught up and healthy for 10 s. That time doubles, up to ten
+    /// minutes, whenever a transfer fails or the preferred member loses leadership. A manual
+    /// [`transfer`](Node::transfer) overrides priorities for ten minutes. Votes never depend on
+    /// priorities, so any voter can be elected.
+    pub fn priority(mut self, priority: u8) -> Self {
+        self.link_options.priority = priority;
+        self
+    }
+
     /// Replaces the member's disk, clock, entropy source and network, for example in a simulation.
     /// [`Config::storage`] is then ignored. Default: the machine's own resources.
     pub fn environment(self, env: Environment) -> Self {
@@ -155,7 +179,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     pub async fn open(self, state: S) -> Result<Node<S>, OpenError> {
         let Self { config, form_if_new, env, startup_status, store_bytes_max, .. } = self;
         // Validate first, so that an invalid configuration creates no data directory.
-        config.check().map_err(OpenError::Config)?;
+        config.check().and(self.link_options.check()).map_err(OpenError::Config)?;
         let env = env.map_or_else(|| system_environment(&config.storage), Ok)?;
         let policy =
             if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
@@ -167,23 +191,26 @@ impl<S: StateMachine> NodeBuilder<S> {
         let links = config.topology.links.clone().into();
         let make_replica =
             move |system| Box::new(Replica::new(state, system)) as Box<dyn AnyReplica>;
+        let startup = (policy, startup_status, self.link_options);
         let DriverHandle {
             me,
             requests,
             status,
             placement,
+            timeouts,
             stopped,
             leader_changed,
             system,
             unknown_peers: non_members,
             metrics,
-        } = start(config, env, (policy, startup_status), Box::new(make_replica)).await?;
+        } = start(config, env, startup, Box::new(make_replica)).await?;
         // A budget of 1 allows one backup at a time.
         let backups = Arc::new(BackupState { cluster, member: me, budget: MemoryBudget::new(1) });
         let node = Node {
             requests,
             status,
             placement,
+            timeouts,
             stopped,
             leader_changed,
             clock,

@@ -110,7 +110,7 @@ impl<S: StateMachine> Client<S> {
     /// After [`Error::ReplyLost`], the command has taken effect. After any other error, the command
     /// never takes effect.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
-        self.propose_within(self.node.request_timeout(), command).await
+        self.propose_within(self.node.default_timeout(), command).await
     }
 
     /// Like [`propose`](Self::propose), with a custom timeout.

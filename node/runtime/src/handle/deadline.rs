@@ -1,16 +1,16 @@
-//! `Deadline`, which bounds how long a caller waits and builds the timeout errors, and the
-//! `Settings` of a handle.
+//! `Deadline`, which bounds how long a caller waits and builds the timeout errors, the
+//! `Settings` of a handle, and the timeouts that follow the links.
 
+use super::Node;
+use crate::StateMachine;
 use crate::cluster::error::Error;
+use crate::cluster::timeouts::Timeouts;
 use crate::config::Config;
 use crate::config::time::{millis, saturating_add};
 use crate::state::reply::RequestError;
 use holm_raft_core::Term;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-
-/// The timeout of a single attempt of a read or a membership request.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The time limit of one request from a caller.
 pub(crate) struct Deadline {
@@ -25,8 +25,8 @@ pub(crate) struct Deadline {
 pub(crate) struct Settings {
     pub(crate) node: u64,
     pub(crate) request_timeout: Duration,
-    /// The longest wait for a leadership transfer. The old leader aborts the transfer earlier.
-    pub(crate) transfer_timeout: Duration,
+    /// Whether `request_timeout` is the default, which grows on long links.
+    pub(crate) is_default_timeout: bool,
     pub(crate) retention_ms: u64,
     pub(crate) command_bytes_max: usize,
     /// If set, proposals succeed only while this member is the leader of this term.
@@ -36,19 +36,45 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Copies the settings from `config`, and derives the leadership transfer timeout.
+    /// Copies the settings from `config`.
     pub(crate) fn from_config(config: &Config) -> Self {
         Self {
             node: config.node,
             request_timeout: config.request_timeout,
-            // Election timeouts are randomized up to twice `election_ticks`. Allow for two such
-            // timeouts, hence the factor 4.
-            transfer_timeout: (config.tick * config.election_ticks).saturating_mul(4),
+            is_default_timeout: config.request_timeout == Config::DEFAULT_REQUEST_TIMEOUT,
             retention_ms: millis(config.idempotency_retention),
             command_bytes_max: config.command_bytes_max,
             leader_term: None,
             upgrades_automatically: true,
         }
+    }
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Returns the timeouts in effect on this member, and the round-trip times that they follow.
+    /// The values are updated every ten ticks.
+    #[must_use]
+    pub fn timeouts(&self) -> Timeouts {
+        self.timeouts.borrow().clone()
+    }
+
+    /// Returns the timeout of a request that does not specify its own.
+    pub(crate) fn default_timeout(&self) -> Duration {
+        if !self.settings.is_default_timeout {
+            return self.settings.request_timeout;
+        }
+        Duration::from_millis(self.timeouts.borrow().request_timeout_ms)
+    }
+
+    /// Returns the deadline for a single attempt of a request, after which it is sent again.
+    pub(crate) fn attempt_within(&self, deadline: &Deadline) -> Deadline {
+        deadline.at_most(Duration::from_millis(self.timeouts.borrow().attempt_timeout_ms))
+    }
+
+    /// Returns the longest wait for a leadership transfer: two election timeouts, each randomized
+    /// up to twice its minimum. The old leader aborts the transfer earlier.
+    pub(crate) fn transfer_timeout(&self) -> Duration {
+        Duration::from_millis(self.timeouts.borrow().election_timeout_ms.saturating_mul(4))
     }
 }
 
@@ -62,11 +88,6 @@ impl Deadline {
     pub(crate) fn at_most(&self, timeout: Duration) -> Self {
         let shorter = Self::new(timeout);
         Self { expires_at: self.expires_at.min(shorter.expires_at), ..shorter }
-    }
-
-    /// Returns the deadline for a single attempt, after which the request is sent again.
-    pub(crate) fn for_attempt(&self) -> Self {
-        self.at_most(ATTEMPT_TIMEOUT)
     }
 
     pub(crate) fn remaining(&self) -> Duration {

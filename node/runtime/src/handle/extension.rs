@@ -65,7 +65,7 @@ impl Node<Store> {
             // No claim can exist for an invalid key.
             return Err(Error::ClaimOver);
         }
-        let deadline = Deadline::new(options.timeout.unwrap_or(self.request_timeout()));
+        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         // Only the cluster's first multi-key change has to ask the members whether they can decode
         // it. Later changes never wait for a member. A background task upgrades the store to newer
         // command formats.
@@ -95,7 +95,7 @@ impl Node<Store> {
         step: &remote::Step,
         options: ProposeOptions,
     ) -> Result<Applied<Result<StepReply, CourierError>>, Error> {
-        let deadline = Deadline::new(options.timeout.unwrap_or(self.request_timeout()));
+        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         // An extension is a level of store commands. `supported` is the newest level that all
         // members can decode, and version 0.1.1 supports only levels below `Checkpoints`.
         let needed = match step {
@@ -253,7 +253,7 @@ impl<S: StateMachine> Node<S> {
     /// Proposes upgrading the store to the newest extension (command format level), if all members
     /// report support for that extension.
     async fn upgrade_store(&self) -> Result<(), Error> {
-        let deadline = Deadline::new(self.request_timeout());
+        let deadline = Deadline::new(self.default_timeout());
         self.query_member_extensions(Extension::NEWEST, &deadline).await?;
         // Upgrade the store without an accompanying command.
         let body = Body::Command(upgrade::encode(&[]).into());

@@ -150,7 +150,7 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         // `AdvanceClock` serves as the no-op command that carries the key.
         let bytes = Command::AdvanceClock.encode();
         let dedup = Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()));
-        let deadline = Deadline::new(self.request_timeout());
+        let deadline = Deadline::new(self.default_timeout());
         self.propose_with_retries(Body::System(bytes), dedup, &deadline).await?;
         Ok(())
     }

@@ -69,7 +69,7 @@ impl Node<Store> {
         if fence.as_ref().is_some_and(|fence| !is_valid_key(&fence.key)) {
             return Err(Error::ClaimOver);
         }
-        let deadline = Deadline::new(options.timeout.unwrap_or(self.request_timeout()));
+        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         let supported = self.cluster_extension(Extension::NEWEST, &deadline).await?;
         let command = edit.encode();
         let dedup = self.dedup_for_key(options.key, &command)?;

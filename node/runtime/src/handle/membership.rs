@@ -98,7 +98,7 @@ impl<S: StateMachine> Node<S> {
         expect: Index,
         mut attempt: Attempt,
     ) -> Result<Index, MembershipError> {
-        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.request_timeout()));
+        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         let mut expect = expect.0;
         let mut other_change_pending = false;
         loop {
@@ -152,7 +152,7 @@ impl<S: StateMachine> Node<S> {
     /// `to` does not become leader; the transfer is not retried. [`Error::Unknown`] if `to` is
     /// `None`, the leader's response was lost, and the leader has not changed.
     pub async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {
-        let deadline = Deadline::new(self.request_timeout());
+        let deadline = Deadline::new(self.default_timeout());
         loop {
             let old_leader = self.status().borrow().leader;
             match self.call_leader(LeaderRequest::Transfer { to }, &deadline).await? {
@@ -214,7 +214,7 @@ impl<S: StateMachine> Node<S> {
         deadline: &Deadline,
     ) -> Result<LeaderResponse, Error> {
         let (reply, response) = oneshot::channel();
-        let attempt = deadline.for_attempt();
+        let attempt = self.attempt_within(deadline);
         self.send_request(DriverRequest::Membership {
             request,
             deadline: self.clock_deadline_ms(&attempt),

@@ -139,7 +139,7 @@ impl<S: StateMachine> Node<S> {
         options: ReadOptions,
         read: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<ReadResult<R>, Error> {
-        let deadline = Deadline::new(options.timeout.unwrap_or(self.settings.request_timeout));
+        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         let (mut response, read) = SharedRead::new(read);
         let mode = match options.consistency {
             Consistency::Linearizable => ReadMode::ReadIndex,
@@ -155,7 +155,7 @@ impl<S: StateMachine> Node<S> {
         loop {
             // Each attempt has a short deadline, so that a lost ReadIndex request is repeated well
             // before the caller's timeout.
-            let attempt = deadline.for_attempt();
+            let attempt = self.attempt_within(&deadline);
             let (serve, failure_receiver) = read.new_attempt();
             let deadline_ms = self.clock_deadline_ms(&attempt);
             self.send_request(DriverRequest::Read { mode, deadline: deadline_ms, serve })?;

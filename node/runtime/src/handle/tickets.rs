@@ -162,7 +162,7 @@ impl<S: StateMachine> Tickets<S> {
                 other => unreachable!("unexpected reply to issuing a ticket: {other:?}"),
             }
         }
-        Err(TicketError::Node(Error::Unavailable { waited: self.node.request_timeout() }))
+        Err(TicketError::Node(Error::Unavailable { waited: self.node.default_timeout() }))
     }
 
     /// Consumes a ticket and returns its payload. `consumer` is an id of 1 to 64 bytes. For at

@@ -92,7 +92,7 @@ impl<S: StateMachine> Node<S> {
         let ids = members.iter().map(|member| member.node).filter(|node| *node != self.id());
         let (ids, marker): (Vec<u64>, _) = (ids.collect(), self.random());
         self.prepare_hash(marker);
-        let timeout = self.request_timeout();
+        let timeout = self.default_timeout();
         let responses = self.call_members::<()>(&ids, Request::PrepareHash(marker), timeout).await;
         let (mut prepared, mut hashes, mut older) = (Vec::new(), BTreeMap::new(), Vec::new());
         for (node, response) in ids.into_iter().zip(responses) {

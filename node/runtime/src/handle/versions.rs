@@ -91,7 +91,7 @@ impl<S: StateMachine> Node<S> {
         let others: Vec<_> = members.iter().filter(|member| member.node != self.id()).collect();
         let ids: Vec<u64> = others.iter().map(|member| member.node).collect();
         // Leave time to name a member that does not respond.
-        let responses = self.call_members(&ids, Request::Version, self.request_timeout() / 2).await;
+        let responses = self.call_members(&ids, Request::Version, self.default_timeout() / 2).await;
         let others = others.iter().zip(responses).filter_map(|(member, response)| match response {
             Err(_) if member.standing == MemberRole::Learner && cause != Cause::Background => None,
             response => Some((member.node, response.ok().flatten().unwrap_or_default())),

@@ -219,7 +219,7 @@ impl<S: StateMachine> Node<S> {
         let (version, command) = (S::required_version(&command), self.encode(&command)?);
         let key = options.key.map(|bytes| self.idempotency_key(bytes, &command)).transpose()?;
         let dedup = key.map_or(Dedup::None, Dedup::Keyed);
-        let deadline = Deadline::new(options.timeout.unwrap_or(self.request_timeout()));
+        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         self.require_version(version, &deadline).await?;
         let body = Body::Fenced(fence, command);
         match self.propose_with_retries(body, dedup, &deadline).await {

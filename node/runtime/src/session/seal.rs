@@ -194,7 +194,7 @@ impl<S: StateMachine> Node<S> {
         &self,
         select: impl Fn(&system::State) -> Option<R>,
     ) -> Result<R, Error> {
-        let deadline = crate::handle::Deadline::new(self.request_timeout());
+        let deadline = crate::handle::Deadline::new(self.default_timeout());
         let found = deadline.run(self.system.wait_for(|state, _| select(state))).await;
         found.ok_or_else(|| deadline.unavailable())
     }

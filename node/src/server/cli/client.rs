@@ -218,6 +218,9 @@ pub(super) struct ClientArgs {
         default_value = "http://127.0.0.1:7680"
     )]
     pub(super) endpoint: Vec<Endpoint>,
+    // This field must precede `timeout`, which removes its value from the parsed arguments.
+    #[command(flatten)]
+    timeout_source: TimeoutSource,
     /// Time limit including retries, such as 10s or 500ms
     #[arg(
         long,
@@ -256,6 +259,35 @@ pub(super) struct ClientArgs {
     writes: AtomicUsize,
 }
 
+/// Whether the user has set `--timeout`. The default grows with the size of the request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TimeoutSource {
+    Default,
+    Flag,
+}
+
+impl clap::FromArgMatches for TimeoutSource {
+    fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+        let is_set =
+            matches.value_source("timeout") == Some(clap::parser::ValueSource::CommandLine);
+        Ok(if is_set { Self::Flag } else { Self::Default })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|source| *self = source)
+    }
+}
+
+impl Args for TimeoutSource {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
+}
+
 const TLS_FLAGS: tls::FileLabels =
     tls::FileLabels { cert: "--cert", key: "--cert-key", ca: "--ca" };
 
@@ -284,8 +316,18 @@ impl ClientArgs {
     }
 
     fn retry<'a>(&'a self, request: &'a ClientRequest, mode: Mode) -> Result<Retry<'a>, Failure> {
-        let retry = Retry::new(self.client()?, &self.endpoint, request, mode, self.timeout);
+        let timeout = self.timeout_for(request);
+        let retry = Retry::new(self.client()?, &self.endpoint, request, mode, timeout);
         Ok(retry.starting_at(self.preferred_endpoint.load(Relaxed)))
+    }
+
+    /// Returns the time limit of a request. The default leaves time to replicate a large body over
+    /// a thin link.
+    pub(super) fn timeout_for(&self, request: &ClientRequest) -> Duration {
+        match self.timeout_source {
+            TimeoutSource::Default => self.timeout + request.transmission_time(),
+            TimeoutSource::Flag => self.timeout,
+        }
     }
 
     /// Returns a final response and remembers its endpoint, or else explains the failure.

@@ -30,7 +30,7 @@ pub(super) struct StatusArgs {
     /// Use only the first endpoint that responds, and list all members in JSON output
     #[arg(long)]
     cluster: bool,
-    /// Also show the links, their history, the secrets' ids and the key shares
+    /// Also show the links, their history, timeouts, secret ids and key shares
     #[arg(short, long)]
     verbose: bool,
     /// Output format

@@ -30,6 +30,8 @@ const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The largest body of a request that is hedged on the same endpoint. Two large uploads would
 /// compete for a slow link.
 const HEDGED_BODY_BYTES_MAX: usize = 16 * 1024;
+/// The rate of the thinnest link for which a large request gets enough time: 128 kbit/s.
+const THIN_LINK_BYTES_PER_SECOND: usize = 16_000;
 /// The maximum `timeout_ms` of a long poll. It bounds the time to fail over from a frozen member,
 /// and is below the timeouts of common proxies (15 to 60 s).
 const LONG_POLL_MAX: Duration = Duration::from_secs(10);
@@ -99,6 +101,13 @@ enum Rank {
 
 /// An attempt in flight: the index of its target, and the pending response head.
 type Attempt<'a> = (usize, Pin<Box<dyn Future<Output = Result<Head, ClientError>> + Send + 'a>>);
+
+impl ClientRequest {
+    /// Returns the whole seconds that the body needs on a thin link.
+    pub(in crate::server) fn transmission_time(&self) -> Duration {
+        Duration::from_secs((self.body.len() / THIN_LINK_BYTES_PER_SECOND) as u64)
+    }
+}
 
 impl<'a> Retry<'a> {
     pub(in crate::server) fn new(
@@ -278,7 +287,11 @@ impl<'a> Retry<'a> {
             Mode::LongPoll if !self.has_started => self.timeout.min(LONG_POLL_MAX),
             Mode::Download => (self.timeout / count.max(2)).min(STALL_TIMEOUT_MAX),
             _ if count == 1 => self.stall_timeout(),
-            _ => (self.timeout / count).min(HEDGE_DELAY_MAX),
+            // A hedged write is replicated twice, so a large one first gets time for a thin link.
+            _ => {
+                let transmission = self.request.transmission_time().min(self.timeout / 2);
+                (self.timeout / count).min(HEDGE_DELAY_MAX).max(transmission)
+            }
         }
     }
 

@@ -104,6 +104,16 @@ async fn long_poll_is_short_at_any_timeout() {
 }
 
 #[test]
+fn large_request_is_hedged_later() {
+    let endpoints = ["a", "b"].map(|host| Endpoint::parse(host).expect("valid"));
+    let delay = |bytes| {
+        let request = ClientRequest { body: vec![0; bytes].into(), ..ClientRequest::get("/") };
+        Retry::new(&Client::new(), &endpoints, &request, Mode::Request, HOUR).hedge_delay()
+    };
+    assert_eq!([1_000, 320_000].map(|bytes| delay(bytes).as_secs()), [3, 20]);
+}
+
+#[test]
 fn name_encodes_as_one_path_segment() {
     assert_eq!(percent_encode("a/b c?ж-_.~"), "a%2Fb%20c%3F%D0%B6-_.~");
 }

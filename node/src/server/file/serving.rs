@@ -13,6 +13,8 @@ use crate::server::tls;
 use crate::web::access::{Grant, InvalidGrant, TokenEntry, TokenHash, TokenRole, Tokens};
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::courier::CHUNK_BYTES_MAX;
+use holm_runtime::store::Store;
+use holm_runtime::{Config, Node, NodeBuilder};
 use rustls::ServerConfig;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
@@ -231,9 +233,11 @@ fn parse_redirect(text: &str) -> Result<Redirect, FileError> {
     }
 }
 
-/// The idle timeout, allowed host names and thread layout of the HTTP server.
+/// The newer options of the HTTP server and of the member.
 #[derive(Debug)]
 pub(in crate::server) struct HttpOptions {
+    priority: Option<u8>,
+    adaptive_timeouts: bool,
     idle_timeout: Option<Duration>,
     known_hosts: KnownHosts,
     /// Set by `auth = "off"`: a request without an `Origin` header may use any host name.
@@ -262,10 +266,19 @@ impl HttpOptions {
         Self {
             idle_timeout: settings.http_idle_timeout_ms.map(Duration::from_millis),
             known_hosts,
+            // `Settings::parse` has checked the bounds.
+            priority: settings.priority.and_then(|priority| priority.try_into().ok()),
+            adaptive_timeouts: settings.adaptive_timeouts.unwrap_or(true),
             allows_any_host: settings.auth == Some(Off::Off),
             thread_layout: settings.thread_layout.unwrap_or_default(),
             store_bytes_max: settings.store_bytes_max,
         }
+    }
+
+    /// Returns a builder for the member, with the options for which `Config` has no fields.
+    pub(in crate::server) fn node_builder(&self, config: Config) -> NodeBuilder<Store> {
+        let builder = Node::builder(config).adaptive_timeouts(self.adaptive_timeouts);
+        self.priority.into_iter().fold(builder, NodeBuilder::priority)
     }
 
     /// Applies the idle timeout and the allowed host names to `gate`, the HTTP access check. If the

@@ -233,6 +233,12 @@ settings! {
         #[arg(value_name = "BYTES", value_parser = units::parse_size)]
         #[serde(deserialize_with = "units::deserialize_size")]
         store_bytes_max: Option<u64>;
+        /// Priority as leader, 0 to 100; the healthy voter with the highest one leads
+        #[arg(value_name = "N")]
+        priority: Option<u64> = 50 in 0..=100;
+        /// Whether timeouts and windows follow the measured links [default: true]
+        #[arg(value_name = "true|false", hide_possible_values = true)]
+        adaptive_timeouts: Option<bool>;
         /// Timeout for idle HTTP connections, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]

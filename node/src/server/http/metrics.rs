@@ -5,6 +5,7 @@ use super::couriers::{imported_keys_age, now_ms};
 use crate::server::log;
 use axum::http::{Method, StatusCode};
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};
+use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::config::metrics::{Distribution, Metrics};
 use holm_runtime::courier::Summary;
 use holm_runtime::store::StoreUsage;
@@ -66,7 +67,7 @@ impl HttpMetrics {
     /// Renders all metrics of a member in the Prometheus text format.
     pub(super) fn render(
         &self,
-        status: &Status,
+        (status, timeouts): (&Status, &Timeouts),
         node_metrics: &Metrics,
         proposal_latency: &Distribution,
         rejections: &BTreeMap<&'static str, u64>,
@@ -75,6 +76,7 @@ impl HttpMetrics {
     ) -> String {
         let mut text = PrometheusWriter::default();
         write_gauges(&mut text, status);
+        write_timeouts(&mut text, timeouts);
         write_counters(&mut text, status, node_metrics);
         write_corruptions(&mut text, corruptions);
         write_histograms(&mut text, node_metrics, proposal_latency);
@@ -190,6 +192,23 @@ fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
             text.sample(&[("node", &member.node.to_string())], lag);
         }
     }
+}
+
+/// Appends the timeouts in effect, the round-trip time that they follow, and the priority.
+fn write_timeouts(text: &mut PrometheusWriter, timeouts: &Timeouts) {
+    let mut gauge =
+        |name, help, value| text.single(name, "gauge", help, Decimal { value, digits: 3 });
+    let help = "Round-trip time to the farthest voter that a quorum may need, or to the leader.";
+    gauge("holm_quorum_round_trip_time_seconds", help, timeouts.round_trip_ms);
+    let help = "The configured election timeout.";
+    gauge("holm_base_election_timeout_seconds", help, timeouts.base_election_timeout_ms);
+    let help = "The election timeout in effect.";
+    gauge("holm_election_timeout_seconds", help, timeouts.election_timeout_ms);
+    let help = "The heartbeat interval that the member requests.";
+    gauge("holm_heartbeat_interval_seconds", help, timeouts.heartbeat_ms);
+    let help = "The default request timeout in effect.";
+    gauge("holm_request_timeout_seconds", help, timeouts.request_timeout_ms);
+    text.single("holm_priority", "gauge", "The member's priority as leader.", timeouts.priority);
 }
 
 /// Appends the store's number of keys, size and size limit.

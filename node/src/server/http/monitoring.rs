@@ -14,6 +14,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::cluster::status::{self, Status};
+use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
 use holm_runtime::handle::{Node, NodeInternals};
 use holm_runtime::store::StoreUsage;
@@ -25,8 +26,10 @@ use tokio::sync::watch;
 
 // All routes accept `timeout_ms`. Most routes here respond immediately and only validate it.
 const PARAMS: &[&str] = &["timeout_ms"];
-/// The maximum time that `/v1/cluster` waits for the other members.
+/// The time for which `/v1/cluster` waits for the other members, or that many round trips to the
+/// farthest one if they take longer.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
+const CLUSTER_ROUND_TRIPS: u64 = 3;
 /// The maximum time that `/metrics` waits to read the state machine.
 const STATE_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -47,15 +50,18 @@ struct StatusJson {
     #[serde(flatten)]
     status: Status,
     store: StoreUsage,
+    timeouts: Timeouts,
 }
 
-/// Handles `GET /v1/status`: returns this member's status, and the size of its store.
+/// Handles `GET /v1/status`: returns this member's status, the size of its store, and the timeouts
+/// in effect.
 pub(super) async fn status(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
-    let body = StatusJson { status: app.node.status_now(), store: app.node.store_usage() };
+    let (store, timeouts) = (app.node.store_usage(), app.node.timeouts());
+    let body = StatusJson { status: app.node.status_now(), store, timeouts };
     Ok(json_response(StatusCode::OK, &body))
 }
 
@@ -67,11 +73,15 @@ pub(super) async fn cluster(
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    let timeouts = app.node.timeouts();
+    let farthest_ms = timeouts.peers.iter().map(|peer| peer.round_trip_ms).max().unwrap_or(0);
+    let wait = CLUSTER_TIMEOUT.max(Duration::from_millis(farthest_ms * CLUSTER_ROUND_TRIPS));
     // Wait for at most half of the client's timeout, so that the response arrives in time even if a
     // member is down.
-    let wait = timeout.map_or(CLUSTER_TIMEOUT, |timeout| (timeout / 2).min(CLUSTER_TIMEOUT));
+    let wait = timeout.map_or(wait, |timeout| (timeout / 2).min(wait));
     let mut body = cluster_body(app.node.id(), &grant, &collect_member_views(&app, wait).await);
     body["store"] = json!(app.node.store_usage());
+    body["timeouts"] = json!(timeouts);
     Ok(json_response(StatusCode::OK, &body))
 }
 
@@ -183,7 +193,7 @@ pub(super) async fn metrics(
     let couriers = couriers::read_summaries(&app, options).await.unwrap_or_default();
     let (rejections, corruptions) = (app.gate.rejections(), app.node.corruptions());
     let text = app.metrics.render(
-        &status,
+        (&status, &app.node.timeouts()),
         &node_metrics,
         &proposal_latency,
         &rejections,

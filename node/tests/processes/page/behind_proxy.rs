@@ -140,6 +140,7 @@ async fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy) {
     browser.wait_for_text("#troubles", "Member 1 is diverged");
     browser.wait_for_text("#troubles", "The store is 80 % full (8.0 MB of 10 MB");
     assert_eq!(browser.text("#role"), "Role: write, limited to app/\\u{202e}");
+    browser.wait_for_text("#timeouts", "Its adaptive election timeout is");
 }
 
 fn outage_is_shown_everywhere(browser: &mut Browser, proxy: &Proxy) {

@@ -150,7 +150,8 @@ impl Endorsements {
         let has_chains = (1..=self.record.chains.len() + 1).contains(&self.recipients.len());
         let is_ready = has_chains && self.save_at.is_none() && self.save_in_flight.is_none();
         // The first dropped message starts the bounded wait.
-        !is_ready && cx.ticks < *self.deferred_at.get_or_insert(cx.ticks) + DEFER_TICKS
+        !is_ready
+            && cx.ticks < *self.deferred_at.get_or_insert(cx.ticks) + cx.exchange_ticks(DEFER_TICKS)
     }
 
     /// Maintains the endorsement chains with which this member proves its membership to peers with

@@ -243,11 +243,6 @@ fn build_admission(members: &Members, links: &[Link]) -> Admission {
     Admission { members: members.members.iter().map(member).collect(), links: links.to_vec() }
 }
 
-/// The timeout of the linearizable read that confirms the configuration before this member tells a
-/// peer whether the peer was removed. The timeout is shorter than the time for which the transport
-/// keeps the peer's request open.
-const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
-
 /// Tells a peer whether the peer is still a member: the response names the incarnation (storage
 /// identity), if any, that holds the peer's id in the committed configuration. A member that was
 /// removed while it was down has to learn of its removal this way, because the remaining members
@@ -275,7 +270,9 @@ async fn find_occupant<S: StateMachine>(
     node: &Node<S>,
     node_id: NodeId,
 ) -> Result<Option<Occupant>, Error> {
-    let options = ReadOptions { timeout: Some(CONFIRM_TIMEOUT), ..ReadOptions::default() };
+    // One attempt is shorter than the time for which the transport keeps the peer's request open.
+    let timeout = Some(Duration::from_millis(node.timeouts().attempt_timeout_ms));
+    let options = ReadOptions { timeout, ..ReadOptions::default() };
     // The empty linearizable read brings this member's configuration up to date.
     node.read_with(options, |_| ()).await?;
     let (reply, response) = oneshot::channel();

@@ -115,7 +115,9 @@ async fn fetch_missing_entries(
             biased;
             event = inbound.recv() => event,
             _ = ticker.tick() => {
-                for to in nodes {
+                // On a thin link, a peer's previous offer may still be arriving.
+                let is_receiving = |to| transport.path_estimate(to).is_some_and(|p| p.is_receiving);
+                for to in nodes.iter().filter(|to| !is_receiving(**to)) {
                     // Ask each peer for the entries after those that it has already offered.
                     let peer_offer = offers.iter().find(|(member, _)| member.node == *to);
                     let next = peer_offer.and_then(|(_, offered)| offered.entries.last());

@@ -4,6 +4,7 @@
 use super::diagnosis::name_members;
 use super::text::{UNKNOWN, WIDTH, append_line, append_table, append_wrapped};
 use holm_runtime::cluster::status::{MemberStatus, Status};
+use holm_runtime::cluster::timeouts::Timeouts;
 use std::collections::{BTreeMap, BTreeSet};
 
 const COLUMNS: [&str; 7] = ["FROM", "TO", "REACHED", "ROUND TRIP", "SENT", "RECEIVED", "LOST"];
@@ -40,6 +41,35 @@ pub(super) fn format_details(statuses: &BTreeMap<u64, &Status>, latest: &Status)
         append_wrapped(&mut text, &message);
     }
     append_epochs(&mut text, statuses);
+    text
+}
+
+/// Formats the timeouts in effect on the member `id`, and those that its peers have announced.
+pub(super) fn format_timeouts(id: u64, timeouts: &Timeouts) -> String {
+    let describe = |id, effective, base, priority| {
+        format!(
+            "member {id}: priority {priority}, election timeout {effective} ms \
+             (configured: {base} ms)"
+        )
+    };
+    let Timeouts { election_timeout_ms, heartbeat_ms, request_timeout_ms, round_trip_ms, .. } =
+        *timeouts;
+    let own =
+        describe(id, election_timeout_ms, timeouts.base_election_timeout_ms, timeouts.priority);
+    let mode = if timeouts.adaptive { "adapted to" } else { "fixed despite" };
+    let mut text = String::new();
+    let own = format!(
+        "{own}, heartbeat {heartbeat_ms} ms, request timeout {request_timeout_ms} ms, {mode} a \
+         round trip of {round_trip_ms} ms"
+    );
+    append_wrapped(&mut text, &own);
+    for peer in &timeouts.peers {
+        if let (Some(effective), Some(base), Some(priority)) =
+            (peer.election_timeout_ms, peer.base_election_timeout_ms, peer.priority)
+        {
+            append_wrapped(&mut text, &describe(peer.node, effective, base, priority));
+        }
+    }
     text
 }
 
@@ -212,6 +242,23 @@ fn format_key_shares(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn timeouts_list_announcing_peers() {
+        let timeouts = serde_json::json!({ "adaptive": true, "round_trip_ms": 600, "priority": 50,
+            "base_election_timeout_ms": 150, "election_timeout_ms": 2400, "heartbeat_ms": 480,
+            "attempt_timeout_ms": 2400, "request_timeout_ms": 7200, "peers": [
+                { "node": 2, "round_trip_ms": 600 },
+                { "node": 3, "round_trip_ms": 9, "base_election_timeout_ms": 300,
+                  "election_timeout_ms": 2500, "priority": 80 }] });
+        let text = format_timeouts(1, &serde_json::from_value(timeouts).expect("valid"));
+        assert_eq!(
+            text.split_whitespace().collect::<Vec<_>>().join(" "),
+            "member 1: priority 50, election timeout 2400 ms (configured: 150 ms), heartbeat 480 \
+             ms, request timeout 7200 ms, adapted to a round trip of 600 ms member 3: priority 80, \
+             election timeout 2500 ms (configured: 300 ms)"
+        );
+    }
 
     #[test]
     fn bytes_and_times_are_abbreviated() {

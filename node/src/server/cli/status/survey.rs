@@ -9,6 +9,7 @@ use crate::server::client::{ClientRequest, Endpoint};
 use futures_util::future::join_all;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
+use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::store::StoreUsage;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -34,6 +35,8 @@ pub(super) struct Survey {
     pub(super) roles: BTreeMap<u64, MemberRole>,
     /// The size of the collector's store. Members of older versions do not report it.
     pub(super) store: Option<StoreUsage>,
+    /// The collector's timeouts in effect. Members of older versions do not report them.
+    pub(super) timeouts: Option<Timeouts>,
     /// The statuses at the start of the survey, against which progress is measured.
     pub(super) baseline: BTreeMap<u64, Status>,
 }
@@ -62,6 +65,7 @@ struct ClusterStatus {
     /// The id of the member that served the request.
     asked: u64,
     members: Vec<MemberView>,
+    timeouts: Option<Timeouts>,
     store: Option<StoreUsage>,
 }
 
@@ -130,6 +134,7 @@ impl Survey {
         };
         self.members = cluster.members.into_iter().map(view).collect();
         (self.collector, self.store) = (Some(cluster.asked), cluster.store);
+        self.timeouts = cluster.timeouts;
     }
 
     /// Iterates over the responses of the endpoints, and then over those of the members.

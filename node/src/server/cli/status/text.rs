@@ -1,6 +1,6 @@
 //! The text output of `holm status`: the verdict, the member table and the problems.
 
-use super::details::format_details;
+use super::details::{format_details, format_timeouts};
 use super::diagnosis::{Cluster, Problem, Severity, Verdict, describe_store, find_endpoint_errors};
 use super::survey::Survey;
 use crate::server::terminal::{align_columns, escape};
@@ -39,6 +39,9 @@ pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
     append_problems(&mut text, &problems);
     if detail == Detail::Verbose {
         text.push_str(&format_details(&cluster.statuses, cluster.latest));
+        if let Some((id, timeouts)) = survey.collector.zip(survey.timeouts.as_ref()) {
+            text.push_str(&format_timeouts(id, timeouts));
+        }
         if let Some(store) = &survey.store {
             append_wrapped(&mut text, &describe_store(store));
         }

@@ -219,7 +219,16 @@ fn render_sample() -> String {
     let (refused, corruptions) = (Gate::default().rejections(), [("log", 1)]);
     let store = json!({ "keys": 2, "bytes": 900, "limit_bytes": 1_024, "limit_node": 1 });
     let state = (&serde_json::from_value(store).expect("a usage"), &couriers[..]);
-    metrics.render(&status(), &node_metrics, &node_metrics.turns, &refused, &corruptions, state)
+    let mut timeouts = holm_runtime::Timeouts::default();
+    (timeouts.base_election_timeout_ms, timeouts.election_timeout_ms) = (150, 2_400);
+    metrics.render(
+        (&status(), &timeouts),
+        &node_metrics,
+        &node_metrics.turns,
+        &refused,
+        &corruptions,
+        state,
+    )
 }
 
 #[test]
@@ -388,6 +397,7 @@ fn indexes_are_gauges_with_legacy_names() {
             "\"} 1"
         ),
         "holm_term 3",
+        "holm_election_timeout_seconds 2.400",
         "holm_trails_entries{node=\"2\"} 5",
         "# TYPE holm_commit_index gauge",
         "# TYPE holm_applied_index gauge",

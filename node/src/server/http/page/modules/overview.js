@@ -40,6 +40,8 @@ export function showCluster() {
   const limits = state.prefixes ? `, limited to ${state.prefixes.map(escape).join(", ")}` : "";
   byId("role").textContent = `Role: ${state.role}${limits}`;
 
+  showTimeouts();
+
   const problems = [...findProblems(state.memberId, members, links), ...showStore()];
   problemsSince = problems.length ? (problemsSince ?? new Date()) : null;
   const up = members.filter((member) => !member.isDown).length;
@@ -47,6 +49,19 @@ export function showCluster() {
     ? `Degraded since ${problemsSince.toLocaleTimeString()}`
     : `Healthy: member ${own.leader} is the leader, and ${up} of ${members.length} members respond`;
   show(verdict, problems.map(escape), members, links);
+}
+
+/** Shows the timeouts in effect on the member that serves the page. */
+function showTimeouts() {
+  const own = state.timeouts;
+  byId("timeouts").hidden = !own;
+  if (!own) return;
+  byId("timeouts").textContent =
+    `This member has priority ${own.priority} and a round trip of ${own.round_trip_ms} ms to a ` +
+    `quorum. Its ${own.adaptive ? "adaptive" : "fixed"} election timeout is ` +
+    `${own.election_timeout_ms} ms (configured: ${own.base_election_timeout_ms} ms), its ` +
+    `heartbeat interval ${own.heartbeat_ms} ms, and its request timeout ` +
+    `${own.request_timeout_ms} ms.`;
 }
 
 /** Shows the size of the store. Returns a problem if the store is nearly full. */

@@ -38,8 +38,11 @@ export async function pollCluster() {
 
 async function updateCluster() {
   try {
-    const cluster = await request("GET", "v1/cluster?timeout_ms=1500", "asked", {
-      timeoutMs: 2500,
+    // The member waits for its peers for half of the timeout.
+    const roundTrips = state.timeouts?.peers.map((peer) => peer.round_trip_ms) ?? [];
+    const timeout = Math.min(Math.max(1500, 4 * Math.max(0, ...roundTrips)), 60000);
+    const cluster = await request("GET", `v1/cluster?timeout_ms=${timeout}`, "asked", {
+      timeoutMs: timeout + 1000,
     });
     const wasStale = state.isStale;
     Object.assign(state, {
@@ -48,6 +51,7 @@ async function updateCluster() {
       prefixes: cluster.prefixes ?? null,
       views: cluster.members,
       store: cluster.store ?? null,
+      timeouts: cluster.timeouts ?? null,
       isStale: false,
     });
     showCluster();

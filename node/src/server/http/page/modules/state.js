@@ -7,6 +7,18 @@
  * @typedef {{ keys: number, bytes: number, limit_bytes: number | null,
  *   limit_node: Id | null }} StoreUsage
  */
+/**
+ * The timeouts in effect on the member that serves the page.
+ * @typedef {object} Timeouts
+ * @property {boolean} adaptive
+ * @property {number} round_trip_ms
+ * @property {number} base_election_timeout_ms
+ * @property {number} election_timeout_ms
+ * @property {number} heartbeat_ms
+ * @property {number} request_timeout_ms
+ * @property {number} priority
+ * @property {{ round_trip_ms: number }[]} peers
+ */
 
 export const POLL_INTERVAL_MS = 1000;
 const ROLES = ["read", "write", "admin"];
@@ -20,6 +32,7 @@ export const state = {
   views: /** @type {MemberView[]} */ ([]),
   members: /** @type {Membership | null} */ (null),
   store: /** @type {StoreUsage | null} */ (null),
+  timeouts: /** @type {Timeouts | null} */ (null),
   /** Whether the member has stopped reporting the state of the cluster. */
   isStale: false,
 };

@@ -1,0 +1,215 @@
+//! Passes the transport's measurements of each link to the Raft core, which derives its timeouts
+//! from them. Also announces this member's timeouts and priority to its peers, and publishes the
+//! timeouts in effect to the node's handles.
+
+use super::context::Context;
+use crate::cluster::control::ControlMessage;
+use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
+use crate::config::Config;
+use crate::config::time::millis;
+use holm_raft_core::{Announcement, NodeId, PeerLink, Raft, Switch};
+use holm_transport::{Adaptation, PeerStatus, Reachability};
+use std::collections::BTreeMap;
+use tokio::sync::watch;
+
+/// The number of ticks between two updates of the published timeouts.
+const PUBLISH_TICKS: u64 = 10;
+/// The bounds of the pause before an announcement is repeated, in case it was lost, in ticks.
+const REPEAT_TICKS_MIN: u64 = 100;
+const REPEAT_TICKS_MAX: u64 = 6_400;
+/// The longest such pause for a peer that has announced nothing itself. The peer may run an older
+/// version, which logs a warning for each announcement, so the repetitions end there.
+const UNANSWERED_TICKS_MAX: u64 = 400;
+/// The shortest timeout of one attempt of a read or a membership request, in milliseconds.
+const ATTEMPT_MS_MIN: u64 = 500;
+/// The number of attempts for which the default request timeout leaves time.
+const ATTEMPTS_PER_REQUEST: u64 = 3;
+
+/// The options of [`NodeBuilder`](crate::NodeBuilder) that depend on the links.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkOptions {
+    pub(crate) adaptive_timeouts: bool,
+    pub(crate) priority: u8,
+}
+
+impl LinkOptions {
+    /// Validates the options. The error states the allowed range.
+    pub(crate) fn check(self) -> Result<(), String> {
+        let priority = self.priority;
+        if priority > 100 { Err(format!("priority is {priority}; use 0 to 100")) } else { Ok(()) }
+    }
+}
+
+impl Default for LinkOptions {
+    fn default() -> Self {
+        Self { adaptive_timeouts: true, priority: Raft::DEFAULT_PRIORITY }
+    }
+}
+
+/// The measurements of the connected peers, and the announcements that were sent to them.
+#[derive(Default)]
+pub(super) struct LinkMonitor {
+    options: LinkOptions,
+    links: BTreeMap<NodeId, PeerLink>,
+    sent: BTreeMap<NodeId, SentAnnouncement>,
+    /// The target of the transfer by priority that was last logged.
+    logged_transfer: Option<NodeId>,
+    timeouts: watch::Sender<Timeouts>,
+}
+
+struct SentAnnouncement {
+    announcement: Announcement,
+    /// The tick at which the announcement was sent, and the pause until it is repeated.
+    sent_at: u64,
+    pause_ticks: u64,
+}
+
+impl LinkMonitor {
+    /// Applies `options` to the Raft core and the transport, and publishes the first timeouts to
+    /// `timeouts`.
+    pub(super) fn start(
+        cx: &mut Context,
+        options: LinkOptions,
+        timeouts: watch::Sender<Timeouts>,
+    ) -> Self {
+        cx.raft.set_priority(options.priority);
+        if options.adaptive_timeouts {
+            cx.raft.adapt_to_links(Switch::On);
+        } else {
+            cx.transport.set_adaptation(Adaptation::Off);
+        }
+        let monitor = Self { options, timeouts, ..Self::default() };
+        monitor.publish(cx);
+        monitor
+    }
+
+    /// Passes the current measurements to the Raft core. Called before each tick of the core.
+    pub(super) fn measure(&mut self, cx: &mut Context) {
+        let link = |peer: PeerStatus| {
+            let estimate = cx.transport.path_estimate(peer.node)?;
+            let mut link = PeerLink::default();
+            link.round_trip_millis = millis(estimate.round_trip);
+            link.silence_millis = millis(estimate.silence);
+            link.bytes_per_second = estimate.bytes_per_second;
+            link.window_bytes = estimate.window_bytes as u64;
+            link.is_relayed = matches!(peer.reached, Reachability::Via(_));
+            (link.is_sending, link.is_receiving) = (estimate.is_sending, estimate.is_receiving);
+            Some((peer.node, link))
+        };
+        self.links = cx.transport.peers().into_iter().filter_map(link).collect();
+        cx.raft.set_links(self.links.iter().map(|(node, link)| (*node, *link)));
+    }
+
+    /// Announces and publishes the timeouts. Called after each tick of the core.
+    pub(super) fn report(&mut self, cx: &Context) {
+        self.announce(cx);
+        let transfer = cx.raft.priority_transfer();
+        if let Some(to) = transfer.filter(|_| transfer != self.logged_transfer) {
+            let node = cx.config.node;
+            tracing::info!(
+                node,
+                "transferring leadership to member {to}, whose priority is higher"
+            );
+        }
+        self.logged_transfer = transfer;
+        if cx.ticks.is_multiple_of(PUBLISH_TICKS) {
+            self.publish(cx);
+        }
+    }
+
+    /// Forgets the announcements from and to a peer, which may return with other settings.
+    pub(super) fn on_disconnect(&mut self, cx: &mut Context, peer: NodeId) {
+        self.sent.remove(&peer);
+        cx.raft.set_announcement(peer, None);
+    }
+
+    /// Sends this member's announcement to the leader, and to the voters, one of which may be the
+    /// next leader. To keep idle links quiet, a learner that has a leader tells only the leader.
+    fn announce(&mut self, cx: &Context) {
+        let mut announcement = cx.raft.announcement();
+        announcement.can_lead &= !cx.is_stopping();
+        let (configuration, leader) = (cx.raft.configuration(), cx.raft.leader());
+        let tells_voters = leader.is_none() || configuration.is_voter(cx.me);
+        let voters = configuration.voters().map(|member| member.id).filter(|_| tells_voters);
+        let recipients = voters.chain(leader).map(|member| member.node);
+        for node in recipients.filter(|node| self.links.contains_key(node)) {
+            let pause_ticks = match self.sent.get(&node) {
+                Some(sent) if is_similar(sent.announcement, announcement) => {
+                    let has_ended = sent.pause_ticks > UNANSWERED_TICKS_MAX
+                        && cx.raft.announcement_of(node).is_none();
+                    if has_ended || cx.ticks < sent.sent_at + sent.pause_ticks {
+                        continue;
+                    }
+                    (sent.pause_ticks * 2).min(REPEAT_TICKS_MAX)
+                }
+                _ => REPEAT_TICKS_MIN,
+            };
+            let message = ControlMessage::Announcement(announcement).encode();
+            if cx.transport.send_urgent_control(node, message).is_ok() {
+                let sent = SentAnnouncement { announcement, sent_at: cx.ticks, pause_ticks };
+                self.sent.insert(node, sent);
+            }
+        }
+    }
+
+    fn publish(&self, cx: &Context) {
+        let own = cx.raft.announcement();
+        let peer = |(node, link): (&NodeId, &PeerLink)| {
+            let announced = cx.raft.announcement_of(*node);
+            PeerTimeouts {
+                node: node.0,
+                round_trip_ms: link.round_trip_millis,
+                bytes_per_second: link.bytes_per_second,
+                base_election_timeout_ms: announced.map(|peer| peer.base_timeout_millis),
+                election_timeout_ms: announced.map(|peer| peer.effective_timeout_millis),
+                priority: announced.map(|peer| peer.priority),
+            }
+        };
+        let (adaptive, exchange_ms) = (self.options.adaptive_timeouts, cx.exchange_ms());
+        let mut request_timeout_ms = millis(cx.config.request_timeout);
+        if adaptive && cx.config.request_timeout == Config::DEFAULT_REQUEST_TIMEOUT {
+            request_timeout_ms = request_timeout_ms.max(exchange_ms * ATTEMPTS_PER_REQUEST);
+        }
+        self.timeouts.send_replace(Timeouts {
+            adaptive,
+            round_trip_ms: cx.raft.quorum_round_trip_millis(),
+            base_election_timeout_ms: own.base_timeout_millis,
+            election_timeout_ms: own.effective_timeout_millis,
+            heartbeat_ms: own.heartbeat_millis,
+            attempt_timeout_ms: exchange_ms.max(ATTEMPT_MS_MIN),
+            request_timeout_ms,
+            priority: own.priority,
+            peers: self.links.iter().map(peer).collect(),
+        });
+    }
+}
+
+/// Whether the announcement `sent` is still accurate enough. Every measurement changes the timeouts
+/// a little.
+fn is_similar(mut sent: Announcement, current: Announcement) -> bool {
+    let is_close =
+        sent.heartbeat_millis.abs_diff(current.heartbeat_millis) <= sent.heartbeat_millis / 8;
+    sent.heartbeat_millis = current.heartbeat_millis;
+    sent.effective_timeout_millis = current.effective_timeout_millis;
+    is_close && sent == current
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_material_changes_are_announced() {
+        let announcement = |heartbeat_millis, priority| {
+            let mut announcement = Announcement::default();
+            (announcement.heartbeat_millis, announcement.priority) = (heartbeat_millis, priority);
+            announcement.effective_timeout_millis = 5 * heartbeat_millis;
+            announcement
+        };
+        let changes = [(430, 50), (530, 50), (410, 50), (550, 50), (480, 51)];
+        let is_announced = |(heartbeat, priority)| {
+            !is_similar(announcement(480, 50), announcement(heartbeat, priority))
+        };
+        assert_eq!(changes.map(is_announced), [false, false, true, true, true]);
+    }
+}

@@ -1,0 +1,101 @@
+//! Decides when the leader sends each member an overview of all members' progress. The overview
+//! grows with the cluster, so its rate is limited, and an unchanged overview is repeated ever more
+//! rarely. Time is counted in *slots*, the shortest interval between two overviews.
+
+use crate::cluster::control::Overview;
+use holm_raft_core::{MemberRole, NodeId};
+use std::collections::BTreeMap;
+
+/// The number of ticks in a slot.
+pub(super) const SLOT_TICKS: u64 = 10;
+/// The average bytes of overviews per slot, for a permanent learner and for any other member.
+const LEARNER_BYTES_PER_SLOT: u64 = 25;
+const VOTER_BYTES_PER_SLOT: u64 = 200;
+/// The number of times that the pause doubles while the overview stays the same.
+const DOUBLINGS_MAX: u32 = 4;
+/// The number of slots in which a member gets every overview after it has connected. A member needs
+/// ten overviews to detect that its disk was rolled back.
+const BURST_SLOTS: u64 = 20;
+
+/// The latest overview, and what each member was sent.
+#[derive(Default)]
+pub(super) struct OverviewSchedule {
+    latest: Overview,
+    /// The slot in which the overview last changed.
+    changed_at: u64,
+    recipients: BTreeMap<NodeId, Recipient>,
+}
+
+#[derive(Default)]
+struct Recipient {
+    /// The slot of the last overview to this member.
+    sent_at: Option<u64>,
+    /// The number of times that the pause has doubled.
+    doublings: u32,
+    /// The slot until which the member gets every overview.
+    burst_until: u64,
+}
+
+impl OverviewSchedule {
+    /// Records the overview of this slot, and forgets the members that it no longer lists.
+    pub(super) fn update(&mut self, overview: &Overview, slot: u64) {
+        if self.latest != *overview {
+            (self.latest, self.changed_at) = (overview.clone(), slot);
+            self.recipients.retain(|node, _| overview.matched.contains_key(node));
+        }
+    }
+
+    /// Sends `node` every overview for a while.
+    pub(super) fn start_burst(&mut self, node: NodeId, slot: u64) {
+        self.recipients.entry(node).or_default().burst_until = slot + BURST_SLOTS;
+    }
+
+    /// Returns whether `node` gets the overview of this slot, and if so records that.
+    pub(super) fn take_turn(&mut self, node: NodeId, role: MemberRole, slot: u64) -> bool {
+        let recipient = self.recipients.entry(node).or_default();
+        let budget =
+            if role == MemberRole::Learner { LEARNER_BYTES_PER_SLOT } else { VOTER_BYTES_PER_SLOT };
+        // The header has two 64-bit numbers, and so has each member.
+        let bytes = 16 * (1 + self.latest.matched.len() as u64);
+        let has_changed = recipient.sent_at.is_none_or(|sent_at| sent_at < self.changed_at);
+        let doublings = if has_changed { 0 } else { (recipient.doublings + 1).min(DOUBLINGS_MAX) };
+        let pause = bytes.div_ceil(budget) << doublings;
+        let is_due = slot < recipient.burst_until
+            || recipient.sent_at.is_none_or(|sent_at| slot >= sent_at + pause);
+        if is_due {
+            (recipient.sent_at, recipient.doublings) = (Some(slot), doublings);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of overviews that a member gets in 1,000 slots, if the cluster has
+    /// `members` members and its log grows by `entries_per_slot`.
+    fn sent(members: u64, role: MemberRole, entries_per_slot: u64) -> usize {
+        let mut schedule = OverviewSchedule::default();
+        let is_sent = |slot: &u64| {
+            let matched = (1..=members).map(|node| (NodeId(node), 0)).collect();
+            schedule.update(&Overview { term: 1, last: slot * entries_per_slot, matched }, *slot);
+            schedule.take_turn(NodeId(2), role, *slot)
+        };
+        (0..1_000).filter(is_sent).count()
+    }
+
+    #[test]
+    fn idle_or_large_cluster_sends_few_overviews() {
+        assert_eq!([1, 0].map(|entries| sent(3, MemberRole::Voter, entries)), [1_000, 65]);
+        assert_eq!([1, 0].map(|entries| sent(63, MemberRole::Learner, entries)), [25, 4]);
+    }
+
+    #[test]
+    fn reconnected_member_gets_every_overview() {
+        let mut schedule = OverviewSchedule::default();
+        schedule.start_burst(NodeId(2), 0);
+        let is_sent = |slot: &u64| schedule.take_turn(NodeId(2), MemberRole::Learner, *slot);
+        assert_eq!((0..30).filter(is_sent).count(), 20);
+    }
+}
