@@ -208,7 +208,7 @@ impl PeerHandle {
         }
     }
 
-    /// Discards the measurements of a path, because a new connection or route has replaced the path.
+    /// Discards the measurements of a path, which a new connection or route has replaced.
     /// `round_trip` is the round-trip time of the handshake.
     pub(crate) fn reset_path(&self, kind: PathKind, round_trip: Option<Duration>) {
         *self.path(kind) = Path::new(kind, round_trip, self.started_at.elapsed());

@@ -1,7 +1,7 @@
 //! The send queue of one link. A [`Queue`] has one bounded lane (FIFO queue) per priority, and
 //! urgent items are sent ahead of all others. Frames that this member relays have lanes of their
-//! own, so that relayed and local traffic cannot starve each other. This member's data is kept apart
-//! by destination, so that a slow destination behind a relay does not hold up the others.
+//! own, so that relayed and local traffic cannot starve each other. This member's data is kept
+//! apart by destination, so that a slow destination behind a relay does not hold up the others.
 
 use crate::config::Limits;
 use crate::peer::{PeerHandle, lock};
