@@ -180,7 +180,7 @@ pub mod backup {
 
 pub mod config {
     //! The types of the fields of [`Config`](crate::Config): storage, listening, startup and link
-    //! security.
+    //! security. Also the outbound [`Proxy`].
     //!
     //! Encrypted links need two credentials. All members share a [`Secret`], which a [`KeyRing`]
     //! holds so that the secret can be rotated. Each member also has its own [`KeyPair`], whose
@@ -189,7 +189,7 @@ pub mod config {
     #[doc(inline)]
     pub use holm_runtime::{Listen, Security, Start, Storage, VerifyLog, WrongKey};
     #[doc(inline)]
-    pub use holm_transport::{KeyPair, KeyRing, PrivateKey, PublicKey, Secret};
+    pub use holm_transport::{KeyPair, KeyRing, PrivateKey, Proxy, ProxyError, PublicKey, Secret};
 }
 
 pub mod env {

@@ -44,6 +44,7 @@ mod network;
 mod non_member;
 mod path;
 mod peer;
+mod proxy;
 mod relay;
 mod renamed;
 mod secure;
@@ -68,6 +69,9 @@ pub use non_member::{
     NonMemberRequest, NonMemberResponse, request_as_non_member,
 };
 pub use path::{Adaptation, PathEstimate};
+#[cfg(any(test, feature = "fuzzing"))]
+pub use proxy::fuzz::{fuzz_proxy_http, fuzz_proxy_socks};
+pub use proxy::{Proxy, ProxyError};
 pub use renamed::*;
 pub use status::{DropReason, Neighbours, PeerStatus, Reachability, RefusalReason, Traffic};
 pub use transport::{Inbound, Transport};

@@ -7,6 +7,7 @@ mod race;
 use crate::wire::frame::{FrameKind, Header};
 use bytes::Bytes;
 use holm_raft_core::NodeId;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -40,6 +41,11 @@ pub trait Network: fmt::Debug + Send + Sync {
     /// Listens on `address` (`host:port`). Fails with [`io::ErrorKind::NotFound`] if the name does
     /// not resolve yet, in which case the caller may retry.
     fn listen(&self, address: &str) -> BoxFuture<'_, Listener>;
+
+    /// Receives the addresses of the members on this member's island, before any of them is dialled
+    /// and whenever they may have changed. A [`Proxy`](crate::Proxy) is bypassed for these
+    /// addresses. The default implementation ignores them.
+    fn set_island_addresses(&self, _addresses: &BTreeSet<String>) {}
 
     /// A hook that is called for each frame that this member relays. Calling `forward` sends a
     /// frame to the next hop, and the default implementation calls `forward` exactly once. A

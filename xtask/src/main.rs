@@ -117,7 +117,7 @@ enum Task {
 }
 
 /// The fuzz targets; a test compares them with the folder.
-const FUZZ_TARGETS: [&str; 11] = [
+const FUZZ_TARGETS: [&str; 13] = [
     "core_events",
     "core_forged",
     "node_bundles",
@@ -125,6 +125,8 @@ const FUZZ_TARGETS: [&str; 11] = [
     "node_sessions",
     "transport_frames",
     "transport_handshake",
+    "transport_proxy_http",
+    "transport_proxy_socks",
     "transport_records",
     "transport_session",
     "wal_operations",

@@ -4,6 +4,7 @@
 pub mod backup;
 pub(crate) mod endorsements;
 pub mod index_jump;
+pub(crate) mod island;
 pub(crate) mod links;
 pub mod open;
 pub(crate) mod promise;

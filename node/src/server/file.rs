@@ -1,6 +1,7 @@
 //! The configuration of `holm serve`. [`ServeConfig`] merges the TOML file, environment variables
 //! and flags, and validates the result. The `settings` module defines all settings.
 
+mod proxy;
 mod serving;
 mod settings;
 
@@ -14,11 +15,11 @@ use secrets::load_security;
 use serde::Deserialize;
 pub(super) use serving::HttpOptions;
 pub use serving::Serving;
-pub(super) use settings::HttpOverrides;
 pub use settings::{
     ELECTION_TIMEOUT_MS, HEARTBEAT_MS, IDEMPOTENCY_RETENTION_S, Overrides, REQUEST_TIMEOUT_MS,
     SEGMENT_BYTES, SNAPSHOT_ENTRIES, SNAPSHOT_LOG_BYTES, ServingOverrides,
 };
+pub(super) use settings::{HttpOverrides, ProxyOverrides};
 use settings::{Settings, env_var_name};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -199,7 +200,7 @@ pub(super) fn load(
     let directory = path.parent().unwrap_or(Path::new(""));
     let result = Settings::parse(&text, directory, overrides, http).and_then(|settings| {
         let config = ServeConfig::from_settings(&settings)?;
-        let options = HttpOptions::from_settings(&settings, &config);
+        let options = HttpOptions::from_settings(&settings, &config)?;
         Ok((config, options))
     });
     // Attribute the error to the configuration file, unless it already names another file.

@@ -20,6 +20,7 @@ mod islands;
 mod keys;
 mod members;
 mod memory;
+mod outbound_proxies;
 mod page;
 mod polling;
 mod proxies;

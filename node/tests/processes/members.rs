@@ -20,13 +20,13 @@ const CLIENTS: u64 = 4;
 /// that member, and one on another member that is about to stop.
 const FAILED_MAX: u64 = 2;
 
-fn holm(args: &[&str]) -> Output {
+pub(crate) fn holm(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holm"));
     command.args(args).stdin(Stdio::null()).output().expect("it ran")
 }
 
 /// Runs a command against a member and returns its output. The command must succeed.
-fn run_ok(endpoint: &Endpoint, args: &[&str]) -> String {
+pub(crate) fn run_ok(endpoint: &Endpoint, args: &[&str]) -> String {
     let (at, timeout) = (endpoint.to_string(), "60s");
     let args = [args, &["--endpoint", &at, "--timeout", timeout]].concat();
     let output = holm(&args);
@@ -41,7 +41,10 @@ async fn members(client: &Client, endpoint: &Endpoint) -> Option<Members> {
 }
 
 /// Waits until the membership reported at `endpoint` satisfies `condition`.
-async fn wait_until(endpoint: &Endpoint, condition: impl Fn(&Members) -> bool) -> Members {
+pub(crate) async fn wait_until(
+    endpoint: &Endpoint,
+    condition: impl Fn(&Members) -> bool,
+) -> Members {
     let (start, client) = (Instant::now(), Client::new());
     loop {
         let membership = members(&client, endpoint).await;
@@ -146,7 +149,7 @@ async fn read_counter(endpoint: &Endpoint) -> i64 {
 }
 
 /// The process of a member that `Cluster` did not start.
-struct Joined {
+pub(crate) struct Joined {
     child: Child,
     http: Endpoint,
 }
@@ -184,7 +187,7 @@ impl Joined {
     }
 
     /// Starts the member whose configuration is in this directory.
-    fn serve(dir: &Path, http: Endpoint) -> Self {
+    pub(crate) fn serve(dir: &Path, http: Endpoint) -> Self {
         let log = File::create(dir.join("log")).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_holm"));
         command.args(["serve", "--stop-with-stdin", "--config"]).arg(dir.join("holm.toml"));
@@ -194,7 +197,7 @@ impl Joined {
 
     /// Waits until the process exits by itself, and returns its exit code. `Child::wait` would
     /// close its standard input, which stops the member.
-    async fn wait_for_exit(&mut self) -> Option<i32> {
+    pub(crate) async fn wait_for_exit(&mut self) -> Option<i32> {
         let start = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {

@@ -24,7 +24,7 @@ fn code_blocks(language: &str) -> Vec<&'static str> {
 }
 
 /// A child process that is killed on drop.
-struct Process(Child);
+pub(crate) struct Process(pub(crate) Child);
 
 impl Drop for Process {
     fn drop(&mut self) {

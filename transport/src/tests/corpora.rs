@@ -5,6 +5,8 @@ use crate::fuzz::session::{SessionCoverage as Session, run_session};
 use crate::fuzz::{
     FrameCoverage, HandshakeOutcome as Handshake, Stage, check_frames, check_records, run_handshake,
 };
+use crate::proxy::fuzz::check_response;
+use holm_raft_core::split_mix;
 use std::path::Path;
 
 /// Reads all inputs in the corpus of the fuzz target `target`.
@@ -90,4 +92,31 @@ fn session_corpus_delivers_both_ways() {
     } = total;
     assert!(direct >= 10 && beyond >= 10 && to_far >= 10, "{total:?}");
     assert!(ups >= 10 && renewed >= 2 && ended >= 10 && lost >= 100, "{total:?}");
+}
+
+#[test]
+fn proxy_corpora_survive_mutations() {
+    for (scheme, target) in [("http", "transport_proxy_http"), ("socks5", "transport_proxy_socks")]
+    {
+        let mut inputs = corpus(target);
+        inputs.sort();
+        let tunnels = inputs.iter().filter(|data| check_response(scheme, data)).count();
+        assert!(tunnels >= 5 && inputs.len() >= tunnels + 4, "{target}: {tunnels} tunnels");
+        let mut seed = 1;
+        let mut below = |end: usize| usize::try_from(split_mix(&mut seed) % end as u64).unwrap();
+        let mut tunnels = 0;
+        for _ in 0..5_000 {
+            let mut data = inputs[below(inputs.len())].clone();
+            for _ in 0..=below(3) {
+                // Replace up to two bytes with a part of another input, or with a random byte.
+                let (other, start) = (&inputs[below(inputs.len())], below(data.len() + 1));
+                let part = other.iter().copied().skip(below(other.len() + 1)).take(below(8));
+                let random = [u8::try_from(below(256)).unwrap()];
+                let bytes = if below(2) == 0 { part.collect() } else { random.to_vec() };
+                data.splice(start..data.len().min(start + below(3)), bytes);
+            }
+            tunnels += usize::from(check_response(scheme, &data));
+        }
+        assert!((250..4_750).contains(&tunnels), "{target}: {tunnels} tunnels after mutations");
+    }
 }

@@ -2,7 +2,7 @@
 //! deterministic, so a simulator that supplies its own `Environment` can replay a run from one
 //! seed.
 
-use holm_transport::{Network, Tcp};
+use holm_transport::{Network, Proxy, Tcp};
 use holm_wal::{Disk, MemoryDisk, RealDisk};
 use std::path::Path;
 use std::sync::Arc;
@@ -60,6 +60,14 @@ impl Environment {
     #[must_use]
     pub fn in_memory() -> Self {
         Self::with_disk(Arc::new(MemoryDisk::new()))
+    }
+
+    /// Makes the network dial other islands through `proxy`. Use this method for
+    /// [`join`](crate::join::join) and [`Recovery`](crate::Recovery), and
+    /// [`NodeBuilder::proxy`](crate::NodeBuilder::proxy) for a member with the default environment.
+    #[must_use]
+    pub fn with_proxy(self, proxy: Proxy) -> Self {
+        Self { network: proxy.wrap(self.network), ..self }
     }
 
     fn with_disk(disk: Arc<dyn Disk>) -> Self {

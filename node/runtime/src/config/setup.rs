@@ -361,7 +361,9 @@ impl MemberFile {
             let mut error = FileError::toml(text, &error);
             if error.problem.starts_with("unknown field") {
                 // `mend` is the error's hint.
-                error.mend = "remove it, and set the field of `Config` in your program".into();
+                error.mend = "remove it, and set the field of `Config` in your program, or the \
+                              option of `Node::builder`"
+                    .into();
             }
             error
         })

@@ -24,6 +24,7 @@ use crate::config::stop::Stop;
 use crate::config::{Config, Start};
 use crate::state::applier::AnyReplica;
 use crate::state::system;
+use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{
     Links, addresses_from_file, configured_peers, peers_from_file, topology_members,
     transport_config,
@@ -239,6 +240,7 @@ async fn start_transport(
     } else {
         (peers_from_file(config), PeerAccess::default())
     };
+    publish_island_addresses(config, env, [configuration]);
     // Handshakes compare the epoch, a number that identifies the cluster's history.
     let identity = (me, epoch_of(configuration));
     let links = Transport::start(transport_config(config, env, identity, peers).await?)?;

@@ -22,6 +22,7 @@ use crate::cluster::endorsement::Chain;
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::placement::Placement;
 use crate::config::stop::Stop;
+use crate::storage::island::publish_island_addresses;
 use crate::storage::links::configured_peers;
 use endorsing::Endorsements;
 use holm_raft_core::{Configuration, Index, MemberId, Message, NodeId, bug};
@@ -360,6 +361,7 @@ impl PeerAccess {
         let epoch = epoch_of(cx.raft.configuration());
         cx.transport.change_epoch(epoch);
         cx.system.set_epoch(epoch);
+        publish_island_addresses(&cx.config, &cx.env, self.configurations());
         if let Err(error) = cx.transport.set_peers(self.allowed_peers(cx)) {
             tracing::warn!(node = cx.config.node, "the member list is inconsistent: {error}");
         }

@@ -21,6 +21,7 @@ use crate::kv::store::Store;
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};
+use holm_transport::Proxy;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -46,6 +47,7 @@ pub struct NodeBuilder<S: StateMachine> {
     form_if_new: bool,
     upgrades_automatically: bool,
     env: Option<Environment>,
+    proxy: Option<Proxy>,
     startup_status: watch::Sender<Status>,
     store_bytes_max: Option<u64>,
     state_machine: PhantomData<fn() -> S>,
@@ -60,6 +62,7 @@ impl<S: StateMachine> Node<S> {
             form_if_new: false,
             upgrades_automatically: true,
             env: None,
+            proxy: None,
             startup_status: watch::Sender::default(),
             store_bytes_max: None,
             state_machine: PhantomData,
@@ -157,6 +160,13 @@ impl<S: StateMachine> NodeBuilder<S> {
         Self { env: Some(env), ..self }
     }
 
+    /// Dials the members on other islands through an HTTP CONNECT or SOCKS5 proxy. Members on this
+    /// member's island are always dialed directly. Default: no proxy, whatever variables such as
+    /// `HTTPS_PROXY` say.
+    pub fn proxy(self, proxy: Proxy) -> Self {
+        Self { proxy: Some(proxy), ..self }
+    }
+
     /// Publishes the member's status to `sender` during [`open`](Self::open), before a [`Node`]
     /// exists. The status is published while the member waits for peers to repair its corrupt log,
     /// and when the member refuses to start because log entries are lost. Once the member is open,
@@ -181,6 +191,10 @@ impl<S: StateMachine> NodeBuilder<S> {
         // Validate first, so that an invalid configuration creates no data directory.
         config.check().and(self.link_options.check()).map_err(OpenError::Config)?;
         let env = env.map_or_else(|| system_environment(&config.storage), Ok)?;
+        let env = self.proxy.into_iter().fold(env, |env, proxy| {
+            tracing::info!(node = config.node, "dialing other islands through the proxy {proxy}");
+            env.with_proxy(proxy)
+        });
         let policy =
             if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
         let upgrades_automatically = self.upgrades_automatically;

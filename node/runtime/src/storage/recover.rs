@@ -16,6 +16,7 @@ use crate::config::time::deadline_after;
 use crate::config::{Config, VerifyLog};
 use crate::state::replica::epoch_start::EpochStart;
 use crate::storage::index_jump::first_index_of_epoch;
+use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{addresses_from_file, configured_peers, transport_config};
 use crate::storage::open::corruption::{Diagnosis, describe_loss, is_corruption};
 use crate::storage::open::{
@@ -367,6 +368,7 @@ async fn find_reachable_members(
     is_enough: impl Fn(&BTreeSet<MemberId>) -> bool,
 ) -> Result<BTreeSet<MemberId>, OpenError> {
     let peers = configured_peers(config, configuration)?;
+    publish_island_addresses(config, env, [configuration]);
     let transport_settings =
         transport_config(config, env, (me, epoch_of(configuration)), peers).await?;
     let (transport, mut inbound) = Transport::start(transport_settings)?;

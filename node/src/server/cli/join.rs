@@ -4,10 +4,10 @@
 use super::init::serve_command;
 use super::{Failure, parse_member_address, print};
 use crate::server::HTTP_PORT;
-use crate::server::file::secrets;
+use crate::server::file::{ProxyOverrides, secrets};
 use crate::server::setup::{
     ENCRYPTED_LINKS_TOML, ListenAddresses, config_text, create_private_directory, key_text,
-    sync_directory, topology_text, write_private_file,
+    sync_directory, toml_string, topology_text, write_private_file,
 };
 use crate::server::units::parse_timeout;
 use clap::Args;
@@ -16,7 +16,7 @@ use holm_runtime::config::environment::Environment;
 use holm_runtime::config::security::Security;
 use holm_runtime::config::{Config, Storage};
 use holm_runtime::handle::join::{JoinTicket, join};
-use holm_transport::KeyPair;
+use holm_transport::{KeyPair, Proxy};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,6 +26,9 @@ Examples:
   holm join --ticket harbour/4/60rk-… --member 10.0.0.1 --secret-file secrets \\
       --address 10.0.0.4 --dir /etc/holm/node4
   holm serve --config /etc/holm/node4/holm.toml";
+
+/// The name of the member's copy of the file with the proxy's credentials.
+const PROXY_CREDENTIALS: &str = "proxy-credentials";
 
 #[derive(Args)]
 pub(super) struct JoinArgs {
@@ -61,7 +64,8 @@ pub(super) struct JoinArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_http_address,
           default_value = "127.0.0.1:7680")]
     http: String,
-    /// Island of this member [default: the contacted member's island]
+    /// Island of this member [default: the contacted member's island, or a new one behind a
+    /// proxy]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     island: String,
     /// Do not relay traffic for other members
@@ -73,6 +77,8 @@ pub(super) struct JoinArgs {
     /// Time limit including retries, such as 10s or 500ms
     #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "30s")]
     timeout: Duration,
+    #[command(flatten)]
+    outbound: ProxyOverrides,
 }
 
 fn parse_http_address(text: &str) -> Result<String, String> {
@@ -91,15 +97,17 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         );
         return Err(message.into());
     }
+    let (proxy, proxy_login) = args.outbound.load().map_err(Failure::usage)?.unzip();
     let security = prepare_credentials(args)?;
-    let mut member = Member::new(args.ticket.node, &args.island, args.address.clone());
+    let island = choose_island(args, proxy.as_ref());
+    let mut member = Member::new(args.ticket.node, &island, args.address.clone());
     member.relay = !args.no_relay;
     // With encrypted (`Sealed`) links, the other members need this member's public key.
     if let Security::Sealed { pair, .. } = &security {
         member.key = Some(pair.public());
     }
     // The initial topology has only this member and its island (its network).
-    let islands = vec![Island { name: args.island.clone() }];
+    let islands = vec![Island { name: island }];
     let topology = Topology { islands, members: vec![member], links: Vec::new() };
     let (cluster, node) = (args.ticket.cluster.clone(), args.ticket.node);
     let mut config = Config::new(cluster, node, topology, security);
@@ -110,16 +118,49 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         config.storage = Storage::Disk(data.clone());
         Environment::in_directory(&data)?
     };
+    let env = proxy.into_iter().fold(env, Environment::with_proxy);
     // On success, `join` replaces `config.topology` with the topology of the whole cluster.
     join(&mut config, &env, &args.ticket, &args.member, args.timeout).await?;
+    let mut text = render_config(args);
+    if let Some(credentials) = proxy_login {
+        text += &save_proxy(args, credentials.as_ref().map(|text| text.as_str()))?;
+    }
     let result =
         write_private_file(&args.dir.join("topology.toml"), &topology_text(&config.topology));
-    let result = result.and_then(|()| write_private_file(&config_path, &self::render_config(args)));
+    let result = result.and_then(|()| write_private_file(&config_path, &text));
     result
         .and_then(|()| sync_directory(&args.dir))
         .map_err(|error| write_error(&args.dir, &error))?;
     let cluster = &args.ticket.cluster;
     print(format!("member {node} was admitted to cluster {cluster}; {start_hint}\n").as_bytes())
+}
+
+/// Returns the new member's island, where an empty name selects that of the contacted member. That
+/// default would not work behind a proxy, because members of one island dial each other directly.
+fn choose_island(args: &JoinArgs, proxy: Option<&Proxy>) -> String {
+    let is_proxied = |address: &String| proxy.is_some_and(|proxy| proxy.applies_to(address));
+    if args.island.is_empty() && args.member.iter().any(is_proxied) {
+        return format!("island-{}", args.ticket.node);
+    }
+    args.island.clone()
+}
+
+/// Copies the proxy's credentials into the member's directory, and returns the proxy's lines of
+/// `holm.toml`.
+fn save_proxy(args: &JoinArgs, credentials: Option<&str>) -> Result<String, Failure> {
+    let (flags, path) = (&args.outbound, args.dir.join(PROXY_CREDENTIALS));
+    if let Some(text) = credentials {
+        // An interrupted attempt may have left a copy. If the removal fails, so does the write.
+        let _ = std::fs::remove_file(&path);
+        write_private_file(&path, text).map_err(|error| write_error(&path, &error))?;
+    }
+    let settings = [
+        ("proxy", flags.proxy.as_deref().map(str::trim)),
+        ("proxy_credentials", credentials.map(|_| PROXY_CREDENTIALS)),
+        ("no_proxy", flags.no_proxy.as_deref()),
+    ];
+    let line = |(key, value): (_, Option<_>)| Some(format!("{key} = {}\n", toml_string(value?)));
+    Ok(settings.into_iter().filter_map(line).collect())
 }
 
 /// Creates the member's directory, private key and copy of the shared secrets, reusing files that

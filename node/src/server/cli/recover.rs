@@ -2,10 +2,11 @@
 
 use super::backup::warn_if_clock_unreliable;
 use super::{Failure, print};
-use crate::server::file::{Overrides, ServeConfig};
+use crate::server::file::{self, HttpOverrides, Overrides, ProxyOverrides};
 use crate::server::units::parse_timeout;
 use clap::Args;
 use holm_runtime::config::Start;
+use holm_runtime::config::environment::Environment;
 use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::Recovery;
 use std::io::{BufRead, IsTerminal, Write};
@@ -32,16 +33,21 @@ pub(super) struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    outbound: ProxyOverrides,
 }
 
 /// Runs `holm recover`, which rebuilds a cluster from one surviving member after a permanent loss
 /// of quorum. Prints the recovery plan, asks for confirmation unless `--yes` is set, and executes
 /// the plan.
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
-    let config = ServeConfig::load(&args.config, &Overrides::default()).map_err(Failure::usage)?;
+    let flags = HttpOverrides { outbound: args.outbound.clone(), ..HttpOverrides::default() };
+    let loaded = file::load(&args.config, &Overrides::default(), &flags);
+    let (config, options) = loaded.map_err(Failure::usage)?;
     // `Start::Join` is the start mode that does not bootstrap a cluster.
     let config = config.into_config(Start::Join);
     let env = system_environment(&config.storage)?;
+    let env = options.proxy.into_iter().fold(env, Environment::with_proxy);
     // Planning spends up to `--wait` checking that no quorum is reachable.
     let plan = Recovery::plan(config, env.clone(), &args.members, args.wait).await?;
     print(plan.corruption().unwrap_or_default().as_bytes())?;

@@ -15,6 +15,7 @@ use holm_runtime::cluster::topology::FileError;
 use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::store::Store;
 use holm_runtime::{Config, Node, NodeBuilder};
+use holm_transport::Proxy;
 use rustls::ServerConfig;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
@@ -244,12 +245,16 @@ pub(in crate::server) struct HttpOptions {
     allows_any_host: bool,
     pub(in crate::server) thread_layout: ThreadLayout,
     pub(in crate::server) store_bytes_max: Option<u64>,
+    pub(in crate::server) proxy: Option<Proxy>,
 }
 
 impl HttpOptions {
     /// Collects the options. The allowed host names are those of the HTTP address, the member's
     /// peer address, `hosts_domain` and `http_origins`.
-    pub(super) fn from_settings(settings: &Settings, config: &ServeConfig) -> Self {
+    pub(super) fn from_settings(
+        settings: &Settings,
+        config: &ServeConfig,
+    ) -> Result<Self, FileError> {
         let member = config.topology.member(config.node);
         let addresses = [Some(&config.http), member.and_then(|member| member.address.as_ref())];
         let host = |address: &String| {
@@ -263,7 +268,7 @@ impl HttpOptions {
             // `read_serving` has rejected invalid origins.
             origins: settings.origins().unwrap_or_default(),
         };
-        Self {
+        Ok(Self {
             idle_timeout: settings.http_idle_timeout_ms.map(Duration::from_millis),
             known_hosts,
             // `Settings::parse` has checked the bounds.
@@ -272,12 +277,14 @@ impl HttpOptions {
             allows_any_host: settings.auth == Some(Off::Off),
             thread_layout: settings.thread_layout.unwrap_or_default(),
             store_bytes_max: settings.store_bytes_max,
-        }
+            proxy: settings.read_proxy()?,
+        })
     }
 
     /// Returns a builder for the member, with the options for which `Config` has no fields.
     pub(in crate::server) fn node_builder(&self, config: Config) -> NodeBuilder<Store> {
         let builder = Node::builder(config).adaptive_timeouts(self.adaptive_timeouts);
+        let builder = self.proxy.iter().cloned().fold(builder, NodeBuilder::proxy);
         self.priority.into_iter().fold(builder, NodeBuilder::priority)
     }
 

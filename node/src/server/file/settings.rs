@@ -246,6 +246,21 @@ settings! {
         /// Whether HTTP shares the member's thread; auto shares it on one or two cores
         #[arg(value_name = "auto|shared|separate", hide_possible_values = true)]
         thread_layout: Option<ThreadLayout>;
+        flatten outbound: ProxyOverrides;
+    }
+
+    /// The flags and environment variables of the outbound proxy.
+    pub(in crate::server) struct ProxyOverrides {
+        /// Dial other islands through this HTTP or SOCKS5 proxy, such as socks5://proxy:1080
+        #[arg(value_name = "URL", hide_env_values = true)]
+        proxy: Option<String>;
+        /// File containing USER:PASSWORD for the proxy
+        #[arg(value_name = "FILE")]
+        proxy_credentials: Option<PathBuf>;
+        /// Domains, addresses and CIDR ranges to dial without the proxy
+        #[arg(value_name = "HOST,HOST")]
+        #[serde(deserialize_with = "super::proxy::deserialize_list")]
+        no_proxy: Option<String>;
     }
 
     file only {
@@ -308,6 +323,7 @@ impl Settings {
             &mut self.tls_cert,
             &mut self.tls_key,
             &mut self.tls_client_ca,
+            &mut self.proxy_credentials,
         ];
         for path in data_dir.chain(files.into_iter().flatten()) {
             *path = directory.join(&path);

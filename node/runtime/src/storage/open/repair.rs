@@ -8,6 +8,7 @@ use super::corruption::is_own_log;
 use crate::cluster::control::{ControlMessage, RepairOffer};
 use crate::config::Config;
 use crate::config::environment::Environment;
+use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{Links, peers_from_file, transport_config};
 use holm_raft_core::{Entry, EntryId, Index, MemberId, NodeId};
 use holm_transport::{Epoch, Inbound, Transport};
@@ -68,6 +69,7 @@ impl PeerRepair {
                 // The cluster's epoch cannot be read from a corrupt log, so connect without one.
                 // This is safe, because offered entries are verified before they are written.
                 let identity = (member, Epoch::UNASSIGNED);
+                publish_island_addresses(config, env, []);
                 let transport = transport_config(config, env, identity, peers).await?;
                 self.links.insert(Transport::start(transport)?)
             }

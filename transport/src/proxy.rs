@@ -1,0 +1,237 @@
+//! Outbound proxies. A [`Proxy`] wraps a [`Network`], whose connections then pass through an HTTP
+//! CONNECT or SOCKS5 tunnel.
+//!
+//! The accepting member sends the first bytes of a handshake, so those bytes may directly follow
+//! the proxy's response. Both protocols therefore read without a buffer, and never past the end of
+//! the response.
+
+mod exceptions;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
+mod http;
+mod socks;
+#[cfg(test)]
+mod tests;
+mod url;
+
+use crate::network::{BoxFuture, Listener, Network, RelayedFrame, Stream};
+use exceptions::Exception;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
+use url::{Host, Target};
+use zeroize::Zeroizing;
+
+/// An HTTP CONNECT or SOCKS5 proxy through which a member dials the members on other islands.
+///
+/// The proxy resolves host names. Encrypted links stay encrypted end to end, but the proxy's own
+/// credentials are sent in plain text. No error or log line contains the credentials.
+///
+/// ```
+/// # use holm_transport::Proxy;
+/// let proxy = Proxy::new("http://proxy.example.com:3128")?
+///     .credentials("holm", "open sesame")?
+///     .no_proxy("10.0.0.0/8, .internal")?;
+/// assert!(proxy.applies_to("hub.example.com:443"));
+/// assert!(!proxy.applies_to("db.internal:7600"));
+/// # Ok::<(), holm_transport::ProxyError>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct Proxy {
+    protocol: Protocol,
+    address: Target,
+    credentials: Option<Credentials>,
+    exceptions: Vec<Exception>,
+}
+
+/// An invalid setting of a [`Proxy`]. The message never contains credentials.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProxyError {
+    /// The URL is invalid.
+    #[error("invalid proxy URL: {0}; write http://HOST:PORT or socks5://HOST:PORT")]
+    Url(&'static str),
+    /// The proxy's protocol cannot carry the user name or the password.
+    #[error("invalid proxy credentials: {0}")]
+    Credentials(&'static str),
+    /// An entry of the list of exceptions is invalid.
+    #[error("invalid exception {0:?}; write a domain, an IP address, a CIDR range or *")]
+    Exception(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Protocol {
+    Http,
+    Socks5,
+}
+
+/// A user name and a password, each of a length that the proxy's protocol can carry.
+#[derive(Clone)]
+struct Credentials {
+    user: Zeroizing<Vec<u8>>,
+    password: Zeroizing<Vec<u8>>,
+}
+
+/// The reason why a proxy opened no tunnel. The message contains no text from the proxy, which
+/// could repeat the credentials.
+#[derive(Debug, thiserror::Error)]
+enum TunnelError {
+    #[error("is unreachable: {0}")]
+    Connect(io::Error),
+    #[error("closed the connection ({0}); check its scheme, its port and its log")]
+    Closed(#[from] io::Error),
+    #[error("sent an invalid response; check its scheme and its port")]
+    Malformed,
+    #[error("responded with status {0}{hint}", hint = http::explain(*.0))]
+    HttpStatus(u16),
+    #[error("responded with SOCKS error {0}{hint}", hint = socks::explain(*.0))]
+    SocksReply(u8),
+    #[error("accepts no offered authentication method (SOCKS method 255); check the credentials")]
+    SocksMethod,
+    #[error("rejected the user name or the password (SOCKS status {0}); check the credentials")]
+    SocksLogin(u8),
+}
+
+impl Proxy {
+    /// Parses a URL of the form `http://HOST:PORT` or `socks5://HOST:PORT`. The scheme defaults to
+    /// `http`, and `socks5h` equals `socks5`. The port defaults to 80 for HTTP and to 1080 for
+    /// SOCKS5. A percent-encoded `USER:PASSWORD@` may precede the host.
+    ///
+    /// # Errors
+    /// If the URL or its credentials are invalid.
+    pub fn new(url: &str) -> Result<Self, ProxyError> {
+        let (protocol, address, credentials) = url::parse(url).map_err(ProxyError::Url)?;
+        Self { protocol, address, credentials: None, exceptions: Vec::new() }.login(credentials)
+    }
+
+    /// Sets the credentials for HTTP Basic or SOCKS5 password authentication, and replaces those of
+    /// the URL.
+    ///
+    /// # Errors
+    /// If the user name is empty or, for HTTP, contains a colon. If either part exceeds 255 bytes
+    /// for SOCKS5, or 8,192 bytes for HTTP.
+    pub fn credentials(self, user: &str, password: &str) -> Result<Self, ProxyError> {
+        let [user, password] = [user, password].map(|part| Zeroizing::new(part.into()));
+        self.login(Some(Credentials { user, password }))
+    }
+
+    fn login(self, credentials: Option<Credentials>) -> Result<Self, ProxyError> {
+        let Some(Credentials { user, password }) = &credentials else { return Ok(self) };
+        let longest = user.len().max(password.len());
+        let problem = match self.protocol {
+            _ if user.is_empty() => "the user name is empty",
+            Protocol::Http if user.contains(&b':') => "HTTP allows no colon in a user name",
+            Protocol::Http if longest > 8_192 => "the user name or password exceeds 8,192 bytes",
+            Protocol::Socks5 if longest > 255 => "the user name or password exceeds 255 bytes",
+            _ => return Ok(Self { credentials, ..self }),
+        };
+        Err(ProxyError::Credentials(problem))
+    }
+
+    /// Adds hosts that are dialled directly. The entries of `list` are separated by commas or
+    /// spaces. An entry is a domain (which includes its subdomains) or an IP address, each with an
+    /// optional port, a CIDR range, or `*` for all hosts. Names are not resolved for the
+    /// comparison.
+    ///
+    /// # Errors
+    /// If an entry is invalid.
+    pub fn no_proxy(mut self, list: &str) -> Result<Self, ProxyError> {
+        let entries = list.split(|c: char| c == ',' || c.is_whitespace());
+        for entry in entries.filter(|entry| !entry.is_empty()) {
+            // A misplaced URL may contain a password before the `@`.
+            let shown = || entry.rsplit('@').next().unwrap_or_default().to_owned();
+            let exception = Exception::parse(entry).ok_or_else(|| ProxyError::Exception(shown()));
+            self.exceptions.push(exception?);
+        }
+        Ok(self)
+    }
+
+    /// Returns whether `address` (`host:port`) matches none of the [exceptions](Self::no_proxy).
+    #[must_use]
+    pub fn applies_to(&self, address: &str) -> bool {
+        let is_exception = |target| self.exceptions.iter().any(|entry| entry.matches(&target));
+        !Target::parse(address, None).is_some_and(is_exception)
+    }
+
+    /// Returns a network that dials through this proxy. The network uses `inner` to reach the
+    /// proxy, the exceptions and the [member's own island](Network::set_island_addresses), and to
+    /// listen.
+    #[must_use]
+    pub fn wrap(self, inner: Arc<dyn Network>) -> Arc<dyn Network> {
+        Arc::new(ProxiedNetwork { proxy: self, inner, island: Mutex::default() })
+    }
+
+    /// Asks the proxy at the other end of `stream` for a tunnel to `target`.
+    async fn open_tunnel(&self, stream: &mut Stream, target: &Target) -> Result<(), TunnelError> {
+        let (Stream { reader, writer, .. }, credentials) = (stream, self.credentials.as_ref());
+        match self.protocol {
+            Protocol::Http => http::connect(reader, writer, target, credentials).await,
+            Protocol::Socks5 => socks::connect(reader, writer, target, credentials).await,
+        }
+    }
+}
+
+/// Shows the URL without the credentials.
+impl fmt::Display for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = if self.protocol == Protocol::Http { "http" } else { "socks5" };
+        write!(f, "{scheme}://{}", self.address)
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+/// A network that dials through a proxy.
+#[derive(Debug)]
+struct ProxiedNetwork {
+    proxy: Proxy,
+    inner: Arc<dyn Network>,
+    /// The addresses of the members on this member's island.
+    island: Mutex<BTreeSet<String>>,
+}
+
+impl ProxiedNetwork {
+    async fn dial_through_proxy(&self, target: &Target, failures: u64) -> io::Result<Stream> {
+        let tunnel = async {
+            let connection = self.inner.dial_again(&self.proxy.address.to_string(), failures);
+            let mut stream = connection.await.map_err(TunnelError::Connect)?;
+            self.proxy.open_tunnel(&mut stream, target).await.map(|()| stream)
+        };
+        tunnel.await.map_err(|error| io::Error::other(format!("the proxy {} {error}", self.proxy)))
+    }
+}
+
+impl Network for ProxiedNetwork {
+    fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
+        self.dial_again(address, 0)
+    }
+
+    fn dial_again(&self, address: &str, failures: u64) -> BoxFuture<'_, Stream> {
+        let is_local = self.island.lock().unwrap_or_else(PoisonError::into_inner).contains(address);
+        if is_local || !self.proxy.applies_to(address) {
+            return self.inner.dial_again(address, failures);
+        }
+        let target = Target::parse(address, None).ok_or_else(|| {
+            let problem = "a proxy needs an IP address or an ASCII host name, and a port";
+            io::Error::new(io::ErrorKind::InvalidInput, problem)
+        });
+        Box::pin(async move { self.dial_through_proxy(&target?, failures).await })
+    }
+
+    fn listen(&self, address: &str) -> BoxFuture<'_, Listener> {
+        self.inner.listen(address)
+    }
+
+    fn set_island_addresses(&self, addresses: &BTreeSet<String>) {
+        self.island.lock().unwrap_or_else(PoisonError::into_inner).clone_from(addresses);
+        self.inner.set_island_addresses(addresses);
+    }
+
+    fn pass_on(&self, frame: RelayedFrame, forward: &mut dyn FnMut(RelayedFrame)) {
+        self.inner.pass_on(frame, forward);
+    }
+}
