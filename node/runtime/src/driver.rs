@@ -20,6 +20,7 @@ mod clock_entries;
 mod context;
 mod entry_cache;
 mod export;
+mod extension_check;
 mod formation;
 mod health_log;
 mod link_monitor;
@@ -58,6 +59,7 @@ use bytes::Bytes;
 use clock_entries::ClockEntries;
 use context::{Context, ContextParts, DiskEvent, SecretsUse};
 use export::Exporter;
+use extension_check::ExtensionCheck;
 use formation::Formation;
 use holm_raft_core::{Body, Event, MemberId, Outbound, Ready, SnapshotMeta, bug};
 use holm_transport::{Inbound, KeyRing};
@@ -106,6 +108,7 @@ struct Driver {
     rollbacks: RollbackDetector,
     access: PeerAccess,
     removal_check: RemovalCheck,
+    extension_check: ExtensionCheck,
     status: StatusPublisher,
     tracer: Tracer,
     state_version: StateVersion,
@@ -160,6 +163,7 @@ impl Driver {
             rollbacks: RollbackDetector::default(),
             access,
             removal_check: RemovalCheck::default(),
+            extension_check: ExtensionCheck::default(),
             status,
             tracer: Tracer::default(),
             state_version: StateVersion::default(),
@@ -301,6 +305,7 @@ impl Driver {
                 self.links.on_disconnect(&mut self.cx, peer.node);
                 self.rpc.fail_calls_to(peer.node);
                 self.rollbacks.cancel_check(peer);
+                self.extension_check.on_disconnect(&mut self.cx, peer.node);
                 Ok(())
             }
         }
@@ -419,6 +424,9 @@ impl Driver {
     /// message that only announces a new commit index is queued instead, because entries that
     /// follow soon may make it unnecessary.
     fn send_outbound(&mut self, outbound: Outbound) -> Result<(), Stop> {
+        if !self.extension_check.allows(&mut self.cx, &mut self.rpc, &outbound) {
+            return Ok(());
+        }
         match outbound {
             Outbound::Message(message) if matches!(message.body, Body::Committed { .. }) => {
                 self.batcher.queue_commit(message);

@@ -18,6 +18,7 @@ mod leadership;
 mod maintenance;
 pub(crate) mod membership;
 pub mod read;
+mod survey;
 pub(crate) mod tickets;
 mod verify;
 mod versions;

@@ -17,6 +17,7 @@ mod embedding;
 mod examples;
 mod expiry;
 mod leadership;
+mod learners;
 mod leases;
 mod membership;
 mod metrics;

@@ -3,6 +3,7 @@
 use crate::members::{Joined, holm, run_ok, wait_until};
 use crate::polling::WAIT_TIMEOUT;
 use crate::proxies::Process;
+use holm::members::MemberRole;
 use holm::server::client::Endpoint;
 use holm::server::cluster::{Cluster, free_ports};
 use std::fs;
@@ -66,6 +67,8 @@ async fn run_member(mut command: Command, scheme: &str, port: u16, refusal: &str
     let (has_joined, error) = join(&["--timeout", "200ms"]);
     assert!(!has_joined && error.contains(refusal), "{error}");
     assert_eq!(join(&["--proxy-credentials", login.to_str().unwrap()]), (true, String::new()));
+
+    assert_eq!(wait_until(hub, |_| true).await.members[1].standing, MemberRole::Learner);
 
     // Without the credentials the link fails, which proves that it passes through the proxy.
     let (path, edge) = (dir.join("holm.toml"), Endpoint::parse(&http).unwrap());

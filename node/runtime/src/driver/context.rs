@@ -47,6 +47,8 @@ pub(super) struct Context {
     pub(super) metrics: Arc<MetricsRecorder>,
     /// The number of ticks since startup.
     pub(super) ticks: u64,
+    /// The connected learners that this member has refused as too old.
+    pub(super) outdated_learners: BTreeSet<NodeId>,
     pub(super) disk_events: mpsc::UnboundedSender<DiskEvent>,
     last_request_number: u64,
     /// The graceful shutdown in progress, if any.
@@ -96,6 +98,7 @@ impl Context {
             system,
             metrics,
             ticks: 0,
+            outdated_learners: BTreeSet::new(),
             disk_events,
             last_request_number: 0,
             shutdown: None,

@@ -12,7 +12,9 @@ use crate::cluster::control::{ControlMessage, Overview};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
 use crate::cluster::placement::Placement;
-use crate::cluster::status::{DiskStatus, Extension, LinksStatus, MemberStatus, Role, Status};
+use crate::cluster::status::{
+    DiskStatus, Extension, LinksStatus, MemberStatus, OUTDATED, Role, Status,
+};
 use crate::cluster::topology;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
@@ -282,7 +284,8 @@ impl StatusPublisher {
             let status = self.member_status(cx, member.id.node, info, view);
             // If the member has lost acknowledged data, report that instead of a connection error.
             let rolled_back = rollbacks.rollback_of(member.id).cloned();
-            MemberStatus { last_error: rolled_back.or(status.last_error), ..status }
+            let outdated = cx.outdated_learners.get(&member.id.node).map(|_| OUTDATED.to_owned());
+            MemberStatus { last_error: rolled_back.or(outdated).or(status.last_error), ..status }
         };
         configuration.members().map(status).collect()
     }

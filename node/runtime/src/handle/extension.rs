@@ -2,18 +2,21 @@
 //!
 //! An extension is a numbered group of store commands that was added after the first release. A
 //! member stops when it cannot decode a committed command, so the first command of each extension
-//! is proposed only after every member has reported support for the extension.
+//! is proposed only after every member has reported support for the extension. Learners that are
+//! offline are exempt, and the leader checks them when they return.
 //!
-//! Once every member supports the newest extension, a store that uses any extension is upgraded to
-//! the newest one (see the store's `upgrade` module). From then on, older binaries refuse the
-//! store's log and snapshots.
+//! Once every member, even an offline learner, is known to support the newest extension, a store
+//! that uses any extension is upgraded to the newest one (see the store's `upgrade` module). From
+//! then on, older binaries refuse the store's log and snapshots.
 
 use crate::StateMachine;
 use crate::cluster::control::Call;
 use crate::cluster::digest::digest;
 use crate::cluster::error::Error;
-use crate::cluster::status::{Extension, Status};
+use crate::cluster::members::{Member, MemberRole};
+use crate::cluster::status::Extension;
 use crate::handle::deadline::Deadline;
+use crate::handle::survey::{LearnerResponse, join_all};
 use crate::handle::{Node, NodeInternals, ProposeOptions, WeakNode, check_size};
 use crate::kv::couriers::error::CourierError;
 use crate::kv::couriers::{Step, StepReply};
@@ -37,8 +40,8 @@ impl Node<Store> {
     /// Changes several keys atomically, and waits until this member has applied the change.
     ///
     /// Version 0.1.0 cannot decode a multi-key change and would stop at its log entry. The first
-    /// multi-key change in a cluster therefore requires every member to report a newer version.
-    /// Afterwards, no member may run version 0.1.0.
+    /// multi-key change in a cluster therefore requires every member, except learners that are
+    /// offline, to report a newer version. Afterwards, no member may run version 0.1.0.
     ///
     /// # Errors
     /// [`Error::OldMember`], or as for [`propose`](Self::propose).
@@ -80,8 +83,8 @@ impl Node<Store> {
 
     /// Proposes a step that changes the state of a courier, and waits until this member has applied
     /// the step. A courier exchanges data with a remote cluster through files, called bundles. The
-    /// first courier step in a cluster requires every member to confirm that it can decode such
-    /// steps.
+    /// first courier step in a cluster requires every member, except learners that are offline, to
+    /// confirm that it can decode such steps.
     ///
     /// A [`Step::Request`] is assigned an id. While any member may still run version 0.1.1,
     /// requests and bundle chunks are proposed in the format of that version, and
@@ -219,6 +222,8 @@ pub(super) fn spawn_upgrade<S: StateMachine>(node: &Node<S>) {
     }
     let weak = WeakNode::downgrade(node);
     tokio::task::spawn(async move {
+        // The member that prevented the previous attempt.
+        let mut old_member = None;
         loop {
             tokio::time::sleep(UPGRADE_INTERVAL).await;
             let Some(node) = weak.upgrade() else { return };
@@ -234,7 +239,12 @@ pub(super) fn spawn_upgrade<S: StateMachine>(node: &Node<S>) {
                 // The store uses no extension yet, so it stays readable by older versions.
                 Extension::None => {}
                 // If the upgrade fails, the next iteration retries.
-                _ if is_leader => drop(node.upgrade_store().await),
+                _ if is_leader => {
+                    old_member = match node.upgrade_store(old_member).await {
+                        Err(Error::OldMember { node }) => Some(node),
+                        _ => None,
+                    };
+                }
                 _ => {}
             }
         }
@@ -251,10 +261,17 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Proposes upgrading the store to the newest extension (command format level), if all members
-    /// report support for that extension.
-    async fn upgrade_store(&self) -> Result<(), Error> {
+    /// report support for that extension. Asks `old_member` first, so that a long wait for that
+    /// member causes no traffic to the others.
+    async fn upgrade_store(&self, old_member: Option<u64>) -> Result<(), Error> {
         let deadline = Deadline::new(self.default_timeout());
-        self.query_member_extensions(Extension::NEWEST, &deadline).await?;
+        let is_member = |node: &u64| self.status.borrow().members.iter().any(|it| it.node == *node);
+        if let Some(node) = old_member.filter(is_member)
+            && self.query_extension(node, &deadline).await < Extension::NEWEST
+        {
+            return Err(Error::OldMember { node });
+        }
+        self.query_member_extensions(Extension::NEWEST, Extension::None, &deadline).await?;
         // Upgrade the store without an accompanying command.
         let body = Body::Command(upgrade::encode(&[]).into());
         self.propose_with_retries(body, Dedup::Idempotent, &deadline).await?;
@@ -279,14 +296,18 @@ impl<S: StateMachine> Node<S> {
         }
         match self.applied_extension() {
             Extension::NEWEST => Ok(Extension::NEWEST),
-            applied if applied < needed => self.query_member_extensions(needed, deadline).await,
+            // Assuming no more than `needed` of an offline learner keeps the store readable by as
+            // many versions as possible.
+            applied if applied < needed => {
+                self.query_member_extensions(needed, needed, deadline).await
+            }
             applied => {
                 // `applied` is sufficient, so a newer extension is optional. Query the members only
                 // briefly, and keep most of the timeout for the proposal.
                 let short_deadline =
                     deadline.at_most(UPGRADE_INTERVAL.min(deadline.remaining() / 4));
                 Ok(self
-                    .query_member_extensions(Extension::NEWEST, &short_deadline)
+                    .query_member_extensions(Extension::NEWEST, Extension::None, &short_deadline)
                     .await
                     .unwrap_or(applied))
             }
@@ -294,35 +315,50 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Requests the status of every other member, and returns the newest extension (command format
-    /// level of the store) that all members support. An unreachable member counts as supporting no
-    /// extension. Fails with [`Error::OldMember`] if a member does not support `needed`.
+    /// level of the store) that all members support. An offline learner counts as supporting
+    /// `assumed`, and any other unreachable member as supporting no extension. Fails with
+    /// [`Error::OldMember`] if a member does not support `needed`.
     async fn query_member_extensions(
         &self,
         needed: Extension,
+        assumed: Extension,
         deadline: &Deadline,
     ) -> Result<Extension, Error> {
-        let members = self.members_local().await?;
+        let members = &self.members_local().await?;
         if members.index == 0 {
             // This member has no configuration yet.
             return Err(deadline.unavailable());
         }
-        let mut supported = Extension::NEWEST;
-        let members = members.members.iter().map(|member| member.node);
-        for node in members.filter(|node| *node != self.id()) {
-            let response =
-                self.send_call(Call::Status, node, deadline.remaining()).await.unwrap_or_default();
-            // The byte after the encoded status is the member's newest extension. Version 0.1.0
-            // does not send that byte, and a failed call gives an empty response: both count as 0,
-            // no extension. An unknown number comes from a later version.
-            let trailer =
-                postcard::take_from_bytes::<Status>(&response).map(|(_, trailer)| trailer);
-            let number = trailer.ok().and_then(<[u8]>::first).copied().unwrap_or(0);
-            supported = supported.min(Extension::from_number(number).unwrap_or(Extension::NEWEST));
-            if supported < needed {
-                return Err(Error::OldMember { node });
-            }
+        let lowest = |reports: Vec<(u64, Extension)>| {
+            reports.into_iter().try_fold(Extension::NEWEST, |lowest, (node, supported)| {
+                let is_sufficient = supported >= needed;
+                is_sufficient.then(|| lowest.min(supported)).ok_or(Error::OldMember { node })
+            })
+        };
+        // A joining member may become a voter at any time, and therefore counts as one.
+        let (mut learners, mut voters) = (Vec::new(), Vec::new());
+        for Member { node, standing, .. } in &members.members {
+            let group = if *standing == MemberRole::Learner { &mut learners } else { &mut voters };
+            group.extend(Some(*node).filter(|node| *node != self.id()));
         }
-        Ok(supported)
+        let query = |node| async move { (node, self.query_extension(node, deadline).await) };
+        let of_voters = lowest(join_all(voters.into_iter().map(query)).await)?;
+        // A leader of an older version would not check a learner that returns.
+        let assumed = if of_voters == Extension::NEWEST { assumed } else { Extension::None };
+        let query = |node| async move {
+            match self.call_learner((node, members), &Call::Status, deadline).await {
+                LearnerResponse::Response(status) => (node, Extension::from_status(&status)),
+                LearnerResponse::Offline => (node, assumed),
+                LearnerResponse::TimedOut => (node, Extension::None),
+            }
+        };
+        Ok(of_voters.min(lowest(join_all(learners.into_iter().map(query)).await)?))
+    }
+
+    /// Returns the newest extension of the member `node`, or none if the member does not respond.
+    async fn query_extension(&self, node: u64, deadline: &Deadline) -> Extension {
+        let response = self.send_call(Call::Status, node, deadline.remaining()).await;
+        response.map_or(Extension::None, |status| Extension::from_status(&status))
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Call [`Node::invite`] on any member to get a [`JoinTicket`]. The new member needs that ticket,
 //! the cluster's secret and the address of one member, and calls [`join`] to request admission. The
-//! new member starts as a learner and is promoted to voter once it has caught up.
+//! new member starts as a learner and is promoted to voter once it has caught up. With a ticket
+//! from [`Node::invite_learner`], the new member stays a learner.
 
 pub(crate) mod server;
 
@@ -13,6 +14,7 @@ use crate::cluster::join_protocol::{
     Admission, JoinRequest, JoinResponse, OTHER_VERSION, decode, encode,
 };
 use crate::cluster::member_info::MemberInfo;
+use crate::cluster::members::Promotion;
 use crate::cluster::status::Extension;
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::config::Config;
@@ -38,6 +40,8 @@ const RESERVATION_PURPOSE: &str = "holm: invited";
 /// How long the cluster remembers an expired ticket, in log time. During that time, the ticket is
 /// reported as expired rather than unknown.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The start of the refusal of a ticket with an unexpected payload, in all versions.
+const WRONG_MEMBER: &str = "the ticket is not for member";
 /// The pause between two attempts to join.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -116,12 +120,38 @@ impl<S: StateMachine> Node<S> {
         node: Option<u64>,
         ttl: Duration,
     ) -> Result<JoinTicket, TicketError> {
+        self.issue_join_ticket(node, ttl, Promotion::OnceCaughtUp).await
+    }
+
+    /// Like [`invite`](Self::invite), but the new member stays a learner until it is
+    /// [promoted](crate::members::Change::Promote). A learner serves reads and forwards writes like
+    /// any member, but does not count towards a quorum, so it may be offline for any time. If the
+    /// new member replaces a voter, that voter is demoted first.
+    ///
+    /// The member that the new member contacts must run version 0.1.2 or later.
+    ///
+    /// # Errors
+    /// As for [`invite`](Self::invite).
+    pub async fn invite_learner(
+        &self,
+        node: Option<u64>,
+        ttl: Duration,
+    ) -> Result<JoinTicket, TicketError> {
+        self.issue_join_ticket(node, ttl, Promotion::WhenPromoted).await
+    }
+
+    async fn issue_join_ticket(
+        &self,
+        node: Option<u64>,
+        ttl: Duration,
+        votes: Promotion,
+    ) -> Result<JoinTicket, TicketError> {
         let tickets = self.tickets(JOIN_PURPOSE);
         let node = match node {
             Some(node) => node,
             None => self.reserve_member_id(ttl).await?,
         };
-        let payload = node.to_le_bytes();
+        let payload = ticket_payload(node, votes);
         let ticket = tickets.issue_with_retention(ttl, EXPIRED_RETENTION, &payload).await?;
         let cluster = self.status().borrow().cluster.clone();
         Ok(JoinTicket { cluster, node, ticket })
@@ -144,10 +174,10 @@ impl<S: StateMachine> Node<S> {
             let members = members.iter().map(|member| member.node.to_le_bytes().to_vec());
             let mut used_ids: BTreeSet<Vec<u8>> = members.collect();
             let candidate = self.system.with_state(|state, _| {
-                // An invitation with a caller-chosen id has no reservation, but its payload is that
-                // id.
-                used_ids
-                    .extend(state.tickets.payloads(JOIN_PURPOSE.as_bytes()).map(<[u8]>::to_vec));
+                // An invitation with a caller-chosen id has no reservation, but its payload begins
+                // with that id.
+                let payloads = state.tickets.payloads(JOIN_PURPOSE.as_bytes());
+                used_ids.extend(payloads.filter_map(<[u8]>::first_chunk::<8>).map(Vec::from));
                 let is_free = |id: &u64| {
                     let name = reservations.reservation_name(&id.to_le_bytes());
                     let is_reserved = reserved != Some(*id) && state.tickets.contains(&name);
@@ -171,6 +201,14 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
+/// Returns the payload of a join ticket: the member id, followed by the byte 1 for a permanent
+/// learner. Versions 0.1.0 and 0.1.1 refuse the longer payload, so they never make that member a
+/// voter.
+fn ticket_payload(node: u64, votes: Promotion) -> Vec<u8> {
+    let marker = (votes == Promotion::WhenPromoted).then_some(1);
+    node.to_le_bytes().into_iter().chain(marker).collect()
+}
+
 /// Requests admission to a cluster from the members at `addresses` (`host:port` of their member
 /// ports), trying the addresses in turn until `timeout`.
 ///
@@ -179,6 +217,9 @@ impl<S: StateMachine> Node<S> {
 /// member's island (its network) is `""`, the new member is placed on the island of the member that
 /// responds. On success, `config.topology` lists all members. Then open the member in the same
 /// `env` with [`Start::Join`](crate::Start::Join), and the leader replicates the log to the member.
+///
+/// Behind a [proxy](Environment::with_proxy), name an island other than that of the members at
+/// `addresses`, because members of one island dial each other directly.
 ///
 /// If the storage is empty, this function assigns it an incarnation, a number that distinguishes it
 /// from earlier storages with the same member id. After a crash or a timeout, repeat the call with
@@ -239,7 +280,7 @@ async fn request_admission(
     let mut last_error = "no address was given".to_owned();
     let mut logged_errors = std::collections::BTreeSet::new();
     for (attempt, address) in addresses.iter().cycle().enumerate() {
-        let mut response = Ok(None);
+        let (mut response, mut is_legacy) = (Ok(None), false);
         // A member of an older version refuses the current request format, so fall back to the old
         // one.
         for request in [&request, &legacy_request] {
@@ -250,10 +291,15 @@ async fn request_admission(
             if !matches!(&response, Ok(Some(JoinResponse::Refused(why))) if why == OTHER_VERSION) {
                 break;
             }
+            is_legacy = true;
         }
         let error = match response {
             Err(error) => error.to_string(),
             Ok(None) => format!("{address} runs another version of holm"),
+            // The ticket remains valid for this storage at the other members.
+            Ok(Some(JoinResponse::Refused(why))) if is_legacy && why.starts_with(WRONG_MEMBER) => {
+                format!("{address} is too old to admit a learner, so name an upgraded member")
+            }
             Ok(Some(JoinResponse::Refused(why))) => return Err(JoinError::Refused { why }),
             Ok(Some(JoinResponse::Later(why))) => why,
             Ok(Some(JoinResponse::Occupant(_) | JoinResponse::Credential(_))) => {

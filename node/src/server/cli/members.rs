@@ -16,6 +16,7 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   holm members list
   holm members invite --ttl 2h
+  holm members invite --learner
   holm members add 4 --incarnation 3fa2c1d05b7e9148 --address 10.0.0.4 --key holm-public-…
   holm members replace 3
   holm members update 2 --address 10.0.0.22
@@ -58,6 +59,9 @@ pub(super) enum MembersAction {
         /// Member id; an existing member with this id is replaced [default: next free id]
         #[arg(long, value_name = "ID")]
         id: Option<u64>,
+        /// Keep the new member a learner, which does not vote and may be offline
+        #[arg(long)]
+        learner: bool,
         /// Lifetime of the ticket, such as 30m, 2h or 7d
         #[arg(long, value_name = "TIME", value_parser = parse_ttl_s, default_value = "1h")]
         ttl: u64,
@@ -172,9 +176,11 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
                 fetch_members(client_args, if *local { "?consistency=local" } else { "" }).await?;
             return print_output(*output, &json!(members), || table(&members));
         }
-        MembersAction::Invite { id, ttl, output } => {
+        MembersAction::Invite { id, learner, ttl, output } => {
             let node = id.map_or(String::new(), |id| format!("&node={id}"));
-            let path = format!("/v1/members/invite?ttl_s={ttl}{node}");
+            // Older members reject the parameter, so it is sent only if needed.
+            let learner = if *learner { "&learner=true" } else { "" };
+            let path = format!("/v1/members/invite?ttl_s={ttl}{node}{learner}");
             let response: Value =
                 fetch_json(client_args, &ClientRequest::idempotent(Method::POST, path, "")).await?;
             let ticket = || format!("{}\n", response["ticket"].as_str().unwrap_or_default());

@@ -134,13 +134,13 @@ pub(super) async fn invite(
     headers: HeaderMap,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let query = Query::parse(query.as_deref(), &["node", "ttl_s", "timeout_ms"])?;
+    let query = Query::parse(query.as_deref(), &["node", "learner", "ttl_s", "timeout_ms"])?;
     let key = IdempotencyKey::from_headers(&headers)?;
     conditions::reject_conditional_headers(&headers)?;
     let node = app.node_with_timeout(query.timeout()?);
     input::require_empty_body(body)?;
     let ttl = query.ttl()?;
-    let member = query.member("node")?;
+    let (member, is_learner) = (query.member("node")?, query.flag("learner")?);
     // `request` describes this request, so that reuse of the idempotency key for a different
     // request is detected.
     let fingerprint = query.fingerprint();
@@ -152,7 +152,11 @@ pub(super) async fn invite(
     }
     // If an earlier attempt created a ticket but did not store its response, no client holds that
     // ticket, so creating another one is safe.
-    let ticket = node.invite(member, ttl).await;
+    let ticket = if is_learner {
+        node.invite_learner(member, ttl).await
+    } else {
+        node.invite(member, ttl).await
+    };
     let ticket = ticket.map_err(|error| match error {
         TicketError::Node(error) => Problem::from_write_error(&error),
         error => Problem::unavailable(error.to_string(), "wait until some tickets expire"),

@@ -8,7 +8,7 @@
 //! steps, the same node can repeat its request and gets the same result. A spent ticket is refused,
 //! so a removed member cannot use its ticket to rejoin.
 
-use super::JOIN_PURPOSE;
+use super::{JOIN_PURPOSE, WRONG_MEMBER, ticket_payload};
 use crate::StateMachine;
 use crate::cluster::digest;
 use crate::cluster::endorsement::Credential;
@@ -18,7 +18,7 @@ use crate::cluster::join_protocol::{
 };
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{
-    Change, IncarnationNumber, Members, MembershipError, NewMember, Promotion,
+    Change, IncarnationNumber, Members, MembershipError, NewMember, Promotion, Refusal,
 };
 use crate::cluster::status::Extension;
 use crate::cluster::topology::Link;
@@ -137,33 +137,61 @@ async fn admit<S: StateMachine>(
             Err(error) => JoinResponse::Later(error.to_string()),
         };
     }
-    // The ticket's payload is the member id for which the ticket was issued.
-    match tickets.consume_with_reason(ticket, &consumer).await {
-        Ok(Ok(payload)) if payload == id.to_le_bytes() => {}
-        Ok(Ok(_)) => {
-            return JoinResponse::Refused(format!(
-                "the ticket is not for member {id}, and is now used up; request a new ticket"
-            ));
-        }
+    let payload = match tickets.consume_with_reason(ticket, &consumer).await {
+        Ok(Ok(payload)) => payload,
         Ok(Err(reason)) => return JoinResponse::Refused(ticket_refusal_message(reason).into()),
         Err(error) => return JoinResponse::Later(error.to_string()),
-    }
-    let new_member =
-        NewMember { incarnation, storage: info.storage, member: info.into_topology_member(id) };
-    let change = match existing {
-        Some(_) => Change::Replace { new: new_member },
-        None => Change::Add { new: new_member, votes: Promotion::OnceCaughtUp },
     };
-    let index = match node.change_members(change, None).await {
+    let mut promotions = [Promotion::OnceCaughtUp, Promotion::WhenPromoted].into_iter();
+    let Some(votes) = promotions.find(|votes| payload == ticket_payload(id, *votes)) else {
+        let hint = "request a new ticket";
+        return JoinResponse::Refused(format!("{WRONG_MEMBER} {id}, and is now used up; {hint}"));
+    };
+    let new =
+        NewMember { incarnation, storage: info.storage, member: info.into_topology_member(id) };
+    let result = match existing {
+        Some(_) => replace_member(node, new, votes).await,
+        None => node.change_members(Change::Add { new, votes }, None).await,
+    };
+    let index = match result {
         Ok(index) => index,
-        Err(MembershipError::Refused(refusal)) => {
-            return JoinResponse::Refused(refusal.to_string());
-        }
-        Err(MembershipError::Failed(error)) => return JoinResponse::Later(error.to_string()),
+        Err(error) => return failed_change_response(&error),
     };
     match tickets.spend(ticket, &consumer).await {
         Ok(()) => admission_at(node, index, links).await,
         Err(error) => JoinResponse::Later(error.to_string()),
+    }
+}
+
+/// Replaces the member that has the id of `new`. The new incarnation inherits the role of the old
+/// one, so a ticket for a learner first demotes the old one.
+async fn replace_member<S: StateMachine>(
+    node: &Node<S>,
+    new: NewMember,
+    votes: Promotion,
+) -> Result<Index, MembershipError> {
+    if votes == Promotion::WhenPromoted {
+        match node.change_members(Change::Demote { node: new.member.id }, None).await {
+            Ok(_) | Err(MembershipError::Refused(Refusal::Nothing { .. })) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    node.change_members(Change::Replace { new }, None).await
+}
+
+/// Converts the error of a joining node's membership change into the response.
+fn failed_change_response(error: &MembershipError) -> JoinResponse {
+    match error {
+        // Another change interfered. On a slow link, that is often the node's own earlier request.
+        MembershipError::Refused(
+            Refusal::Pending
+            | Refusal::Moved { .. }
+            | Refusal::Already { .. }
+            | Refusal::Unknown { .. }
+            | Refusal::Nothing { .. },
+        )
+        | MembershipError::Failed(_) => JoinResponse::Later(error.to_string()),
+        MembershipError::Refused(refusal) => JoinResponse::Refused(refusal.to_string()),
     }
 }
 
@@ -290,6 +318,15 @@ mod tests {
     use crate::config::Config;
     use crate::kv::store::Store;
     use holm_transport::Epoch;
+
+    #[test]
+    fn concurrent_change_is_retried() {
+        let response = |refusal: Refusal| failed_change_response(&refusal.into());
+        for refusal in [Refusal::Pending, Refusal::Already { node: 4 }] {
+            assert!(matches!(response(refusal), JoinResponse::Later(_)));
+        }
+        assert!(matches!(response(Refusal::LastVoter { node: 1 }), JoinResponse::Refused(_)));
+    }
 
     #[tokio::test]
     async fn removal_check_requires_quorum() {

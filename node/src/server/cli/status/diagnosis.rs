@@ -192,6 +192,13 @@ impl<'a> Cluster<'a> {
                 format!("start it on the newest copy of its storage, or {}", replace_hint(id)),
             ));
         }
+        let mut errors = self.statuses.values().filter_map(|status| last_error(status, id));
+        // The hint names the version of the member that refuses, which may differ from this build.
+        let refusal = errors.find(|error| error.starts_with("its binary is too old"));
+        if let Some((reason, hint)) = refusal.and_then(|error| error.split_once("; ")) {
+            let problem = format!("member {id} is refused: {reason}");
+            return Some(Severity::Persistent.problem(problem, hint.to_owned()));
+        }
         if self.statuses.contains_key(&id) {
             return None;
         }

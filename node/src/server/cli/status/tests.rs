@@ -195,7 +195,7 @@ fn quorum_counts_voters_in_both_halves() {
 #[test]
 fn faulty_member_degrades_the_cluster() {
     type Fault = fn(&mut Status);
-    let faults: [(Fault, &str); 9] = [
+    let faults: [(Fault, &str); 10] = [
         (|own| own.role = "diverged".into(), "member 3 has diverged"),
         (|own| own.role = "repairing".into(), "member 3 has lost entries to corruption"),
         (|own| own.role = "stopped".into(), "member 3 has stopped"),
@@ -207,6 +207,10 @@ fn faulty_member_degrades_the_cluster() {
         (
             |own| own.members[0].last_error = Some("has lost data that it acknowledged".into()),
             "member 1 has lost data",
+        ),
+        (
+            |own| own.members[0].last_error = Some("its binary is too old; upgrade it".into()),
+            "member 1 is refused: its binary is too old",
         ),
     ];
     for (fault, problem) in faults {

@@ -117,7 +117,7 @@ async fn invalid_change_never_reaches_node() {
 #[tokio::test]
 async fn invite_returns_ticket_for_one_member() {
     let router = leader_api().await;
-    for (query, node) in [("node=7&ttl_s=60", 7), ("ttl_s=60", 2)] {
+    for (query, node) in [("node=7&ttl_s=60", 7), ("ttl_s=60", 2), ("ttl_s=60&learner=true", 3)] {
         let response = send(&router, "POST", &format!("/v1/members/invite?{query}"), "").await;
         let body = response.json();
         let ticket = body["ticket"].as_str().expect("a ticket");
@@ -125,7 +125,7 @@ async fn invite_returns_ticket_for_one_member() {
         let ticket: JoinTicket = ticket.parse().expect("whole");
         assert_eq!((ticket.cluster.as_str(), ticket.node), ("local", node));
     }
-    for query in ["node=0", "node=x", "ttl_s=0", "ttl_s=34560001", "ttl=5"] {
+    for query in ["node=0", "node=x", "ttl_s=0", "ttl_s=34560001", "ttl=5", "learner=1"] {
         let response = send(&router, "POST", &format!("/v1/members/invite?{query}"), "").await;
         assert_eq!(response.status, 400, "{query}");
     }
