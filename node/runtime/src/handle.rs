@@ -18,6 +18,7 @@ mod leadership;
 mod maintenance;
 pub(crate) mod membership;
 pub mod read;
+mod store_limits;
 mod survey;
 pub(crate) mod tickets;
 mod verify;

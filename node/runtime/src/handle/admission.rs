@@ -11,21 +11,18 @@
 
 use crate::StateMachine;
 use crate::cluster::error::{Error, Size};
-use crate::handle::maintenance::Request;
+use crate::handle::store_limits::Announcer;
 use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
 use crate::kv::store::Store;
-use crate::state::capacity::{Capacity, Charge, Limits, StoreUsage};
+use crate::state::capacity::{Capacity, Charge, StoreUsage};
 use crate::state::envelope::{Body, Dedup};
 use bytes::Bytes;
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The interval at which a member requests the other members' limits and checks the store's size.
+/// The interval at which a member checks the store's size, and whether to announce limits.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
-/// The timeout of a request for another member's limits.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The percentage of the limit below which the warning ends. It lies below the 80% at which the
 /// warning begins, so that a store near that mark does not flood the log.
 const ALL_CLEAR_PERCENT: u64 = 75;
@@ -104,24 +101,6 @@ impl<S: StateMachine> Node<S> {
         unsettled.settle();
         Ok(store.expect("only the built-in store can have a limit"))
     }
-
-    /// Requests the size limits from all other members, and forgets those of removed members.
-    async fn refresh_limits(&self) {
-        let capacity = &self.system.capacity;
-        let mut members: BTreeSet<u64> =
-            self.status.borrow().members.iter().map(|member| member.node).collect();
-        members.insert(self.id());
-        capacity.set_members(&members);
-        for node in members.iter().copied().filter(|node| *node != self.id()) {
-            let response = self.call_member::<Limits>(node, Request::StoreLimits, CALL_TIMEOUT);
-            if let Ok(limits) = response.await {
-                // A member of an older version has no limit.
-                let mut limits = limits.unwrap_or_default();
-                limits.retain(|node, _| members.contains(node));
-                capacity.learn_limits(node, limits);
-            }
-        }
-    }
 }
 
 /// Measures a command's growth on a blocking thread, because a command may change many keys.
@@ -154,18 +133,19 @@ fn log_usage(capacity: &Capacity, node: u64) {
     }
 }
 
-/// Sets this member's limit, and spawns the task that learns the other members' limits and logs
+/// Sets this member's limit, and spawns the task that exchanges limits with other members and logs
 /// when the store is nearly full.
 pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
     node.set_store_bytes_max(limit);
     let weak = WeakNode::downgrade(node);
     tokio::task::spawn(async move {
+        let mut announcer = Announcer::default();
         while let Some(node) = weak.upgrade().filter(|node| node.status.borrow().stopped.is_none())
         {
             let capacity = &node.system.capacity;
             let needs_read = !capacity.is_current.load(Relaxed) || capacity.has_unsettled();
             let has_read = needs_read && node.current_store(node.request_timeout()).await.is_ok();
-            node.refresh_limits().await;
+            announcer.announce_changes(&node).await;
             capacity.is_current.fetch_or(has_read, Relaxed);
             log_usage(capacity, node.id());
             // The handle must not keep the member running during the pause.

@@ -131,7 +131,7 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
     }
 
     fn set_store_bytes_max(&self, limit: u64) {
-        self.system.capacity.learn_limits(self.id(), [(self.id(), Some(limit))].into());
+        self.system.capacity.learn_limits([(self.id(), Some(limit))].into(), [].into());
     }
 
     fn retention_ms(&self) -> u64 {

@@ -6,6 +6,7 @@ use crate::StateMachine;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::error::Error;
 use crate::driver::{DriverRequest, IncomingCall, Service};
+use crate::handle::store_limits::Announcement;
 use crate::handle::{Node, RpcError, WeakNode};
 use crate::state::system::Command;
 use bytes::Bytes;
@@ -37,12 +38,12 @@ pub struct SnapshotReport {
 }
 
 /// A maintenance call. Variants must keep their order.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     /// The response is a `Result<SnapshotReport, String>`.
     Snapshot,
     /// The response has the store's size limit of each member that the called member knows.
-    StoreLimits,
+    StoreLimits(Announcement),
     /// The response is a `VersionSupport`.
     Version,
     /// The member will hash its state at the entry with this marker. The response is `()`.
@@ -112,7 +113,7 @@ impl<S: StateMachine> Node<S> {
         timeout: Duration,
     ) -> impl Future<Output = Vec<MemberResponse<T>>> + use<S, T> {
         let start = |to: &u64| {
-            let (node, to) = (self.clone(), *to);
+            let (node, to, request) = (self.clone(), *to, request.clone());
             AbortOnDrop(tokio::task::spawn(
                 async move { node.call_member(to, request, timeout).await },
             ))
@@ -137,7 +138,7 @@ impl<S: StateMachine> Node<S> {
                 Ok(Request::Snapshot) => {
                     encode_response(&self.snapshot().await.map_err(|error| error.to_string()))
                 }
-                Ok(Request::StoreLimits) => encode_response(&self.system.capacity.known_limits()),
+                Ok(Request::StoreLimits(limits)) => encode_response(&self.on_announcement(limits)),
                 Ok(Request::Version) => encode_response(&self.version_support()),
                 Ok(Request::PrepareHash(marker)) => {
                     self.prepare_hash(marker);

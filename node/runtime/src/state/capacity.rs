@@ -39,6 +39,29 @@ impl StoreUsage {
 /// limit.
 pub(crate) type Limits = BTreeMap<u64, Option<u64>>;
 
+/// The limits that this member has heard of, and the members among them.
+#[derive(Default)]
+struct LimitTable {
+    /// May include members that the local log does not contain yet, because a limit is announced
+    /// only once.
+    reported: Limits,
+    /// `None` until the members are known.
+    members: Option<BTreeSet<u64>>,
+}
+
+impl LimitTable {
+    fn of_members(&self) -> impl Iterator<Item = (u64, Option<u64>)> {
+        let is_member = |node: &u64| self.members.as_ref().is_none_or(|ids| ids.contains(node));
+        let limits = self.reported.iter().map(|(node, limit)| (*node, *limit));
+        limits.filter(move |(node, _)| is_member(node))
+    }
+
+    /// Returns the lowest limit, and the id of the member that has it.
+    fn lowest(&self) -> Option<(u64, u64)> {
+        self.of_members().filter_map(|(node, limit)| Some((limit?, node))).min()
+    }
+}
+
 /// The state of the admission control for writes to the store.
 ///
 /// Invariant: `in_flight` is the sum of `unsettled` and of all live [`Charge`]s.
@@ -46,7 +69,7 @@ pub(crate) type Limits = BTreeMap<u64, Option<u64>>;
 pub(crate) struct Capacity {
     keys: AtomicU64,
     bytes: AtomicU64,
-    limits: Mutex<Limits>,
+    limits: Mutex<LimitTable>,
     /// The lowest of `limits`, or 0 if this member has no limit.
     limit: AtomicU64,
     member_count: AtomicU64,
@@ -82,39 +105,39 @@ impl Capacity {
     }
 
     pub(crate) fn usage(&self) -> StoreUsage {
-        let (limit_bytes, limit_node) = lowest(&self.limits()).unzip();
+        let (limit_bytes, limit_node) = self.limits().lowest().unzip();
         let (keys, bytes) = (self.keys.load(Relaxed), self.bytes.load(Relaxed));
         StoreUsage { keys, bytes, limit_bytes, limit_node }
     }
 
     pub(crate) fn known_limits(&self) -> Limits {
-        self.limits().clone()
+        self.limits().of_members().collect()
     }
 
-    /// Records the limits that the member `from` knows. Only a member's own report replaces its
-    /// limit. The reports of others supply the limit of a member that is down.
-    pub(crate) fn learn_limits(&self, from: u64, mut reported: Limits) {
+    /// Replaces the limits in `current`. The limits in `hearsay` may be outdated, so they only
+    /// supply those that are unknown, such as the limit of a member that is down.
+    pub(crate) fn learn_limits(&self, current: Limits, hearsay: Limits) {
         let mut limits = self.limits();
-        limits.insert(from, reported.remove(&from).flatten());
-        for (node, limit) in reported {
-            limits.entry(node).or_insert(limit);
+        limits.reported.extend(current);
+        for (node, limit) in hearsay {
+            limits.reported.entry(node).or_insert(limit);
         }
         self.publish_limit(&limits);
     }
 
-    /// Forgets the limits of all nodes other than `members`, which must include this member.
-    pub(crate) fn set_members(&self, members: &BTreeSet<u64>) {
+    /// Ignores the limits of all nodes other than `members`, which must include this member.
+    pub(crate) fn set_members(&self, members: BTreeSet<u64>) {
         let mut limits = self.limits();
-        limits.retain(|node, _| members.contains(node));
         self.member_count.store(members.len() as u64, Relaxed);
+        limits.members = Some(members);
         self.publish_limit(&limits);
     }
 
-    fn publish_limit(&self, limits: &Limits) {
-        self.limit.store(lowest(limits).map_or(0, |(limit, _)| limit.max(1)), Relaxed);
+    fn publish_limit(&self, limits: &LimitTable) {
+        self.limit.store(limits.lowest().map_or(0, |(limit, _)| limit.max(1)), Relaxed);
     }
 
-    fn limits(&self) -> MutexGuard<'_, Limits> {
+    fn limits(&self) -> MutexGuard<'_, LimitTable> {
         self.limits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -146,11 +169,6 @@ impl Capacity {
     }
 }
 
-/// Returns the lowest limit, and the id of the member that has it.
-fn lowest(limits: &Limits) -> Option<(u64, u64)> {
-    limits.iter().filter_map(|(node, limit)| Some(((*limit)?, *node))).min()
-}
-
 impl Charge<'_> {
     const fn is_empty(&self) -> bool {
         self.bytes == 0
@@ -178,8 +196,8 @@ mod tests {
 
     fn capacity(limit: u64, members: &[u64]) -> Capacity {
         let capacity = Capacity::default();
-        capacity.learn_limits(1, [(1, Some(limit))].into());
-        capacity.set_members(&members.iter().copied().collect());
+        capacity.learn_limits([(1, Some(limit))].into(), Limits::new());
+        capacity.set_members(members.iter().copied().collect());
         capacity
     }
 
@@ -208,12 +226,14 @@ mod tests {
     fn lowest_limit_of_members_applies() {
         let capacity = capacity(100, &[1, 2, 3]);
         let limit = || capacity.usage().limit_node.zip(capacity.usage().limit_bytes);
-        capacity.learn_limits(2, [(1, Some(1)), (2, Some(90)), (3, Some(50))].into());
+        capacity.learn_limits([(2, Some(90))].into(), [(1, Some(1)), (3, Some(50))].into());
         assert_eq!(limit(), Some((3, 50)), "member 3 is down, and member 2 knows its limit");
-        capacity.learn_limits(3, [(3, Some(200))].into());
-        capacity.learn_limits(2, [(2, Some(90)), (3, Some(50))].into());
+        capacity.learn_limits([(3, Some(200)), (4, Some(7))].into(), Limits::new());
+        capacity.learn_limits([(2, Some(90))].into(), [(3, Some(50))].into());
         assert_eq!(limit(), Some((2, 90)), "member 3 has restarted with a higher limit");
-        capacity.set_members(&[1, 3].into());
+        capacity.set_members([1, 3].into());
         assert_eq!(limit(), Some((1, 100)), "member 2 was removed");
+        capacity.set_members([1, 3, 4].into());
+        assert_eq!(limit(), Some((4, 7)), "the limit arrived before the membership change");
     }
 }
