@@ -129,7 +129,7 @@ impl<'a> Cluster<'a> {
     fn follows_leader(&self, status: &Status) -> bool {
         matches!(status.role(), Role::Leader | Role::Follower)
             && (status.term, status.leader) == (self.latest.term, self.latest.leader)
-            && status.epoch == self.latest.epoch
+            && recovered_epoch(status) == recovered_epoch(self.latest)
     }
 
     /// Checks that the voters that satisfy `counts` are a quorum, in both halves of a joint
@@ -252,7 +252,7 @@ impl<'a> Cluster<'a> {
                 "has empty storage, and does not vote".into(),
                 format!("if it has lost its disk, run `holm members replace {id}`"),
             ),
-            _ if status.epoch != latest.epoch => (
+            _ if recovered_epoch(status) != recovered_epoch(latest) => (
                 Persistent,
                 format!("and member {} are in different epochs", latest.node),
                 "one of them missed a recovery or restore; empty its data_dir and readmit it"
@@ -422,6 +422,12 @@ fn peer(status: &Status, id: u64) -> Option<&MemberStatus> {
 
 fn is_unrouted(member: &MemberStatus) -> bool {
     member.reached == "not connected"
+}
+
+/// Returns the member's epoch, or `None` before the first recovery or restore. Until then the first
+/// four digits are 0, and versions 0.1.0 and 0.1.1 report random digits after them.
+fn recovered_epoch(status: &Status) -> Option<&str> {
+    status.epoch.as_deref().filter(|epoch| !epoch.starts_with("0000"))
 }
 
 fn has_route(status: &Status, id: u64) -> bool {

@@ -221,6 +221,12 @@ fn faulty_member_degrades_the_cluster() {
 }
 
 #[test]
+fn first_epoch_of_old_member_is_healthy() {
+    let survey = Survey::healthy().with(3, |old| old.epoch = Some("00003fa2c1d05b7e".into()));
+    survey.assert("healthy", &[]);
+}
+
+#[test]
 fn lag_counts_if_large_or_stuck() {
     let mut survey = Survey::healthy().with(3, |three| three.applied = 30);
     survey.baseline.get_mut(&3).expect("listed").applied = 20;
