@@ -63,9 +63,15 @@ impl Nemesis {
         let Some(member) = self.reserve_non_member(node) else { return };
         let configuration = configurations::latest_committed();
         let addresses = member.addresses(|other| configuration.member(other).is_some());
-        if let Some(invitation) = self.invite(node, addresses).await {
+        // The choice draws no random number, so that recorded schedules keep their other draws.
+        let is_learner = self.plan.settings.seed.wrapping_add(node) % 4 == 2;
+        let votes = if is_learner { Promotion::WhenPromoted } else { Promotion::OnceCaughtUp };
+        if let Some(invitation) = self.invite_as(node, addresses, votes).await {
             self.record_begin(action_index, action);
             self.join_by_ticket(member, invitation).await;
+            if is_learner && has_joined(member) {
+                check_learner(node);
+            }
         }
         member.host.release();
     }
@@ -73,11 +79,25 @@ impl Nemesis {
     /// Obtains a join ticket for `node` from a random member. Returns `None` if that fails or if
     /// there is no address to dial.
     pub(super) async fn invite(&self, node: u64, addresses: Vec<String>) -> Option<Invitation> {
+        self.invite_as(node, addresses, Promotion::OnceCaughtUp).await
+    }
+
+    async fn invite_as(
+        &self,
+        node: u64,
+        addresses: Vec<String>,
+        votes: Promotion,
+    ) -> Option<Invitation> {
         if addresses.is_empty() {
             return None;
         }
         let issued_at_index = configurations::latest_committed().index;
-        match self.any_node()?.invite(Some(node), TICKET_TTL).await {
+        let issuer = self.any_node()?;
+        let ticket = match votes {
+            Promotion::OnceCaughtUp => issuer.invite(Some(node), TICKET_TTL).await,
+            Promotion::WhenPromoted => issuer.invite_learner(Some(node), TICKET_TTL).await,
+        };
+        match ticket {
             Ok(ticket) => Some(Invitation { ticket, addresses, issued_at_index }),
             Err(error) => {
                 trace_note(|| format!("no ticket for member {node}: {error}"));
@@ -128,6 +148,19 @@ impl Nemesis {
             }
             Err(JoinError::Refused { .. }) => count_event("tickets tried a second time"),
             Err(other) => trace_note(|| format!("the second machine got no response: {other}")),
+        }
+    }
+}
+
+/// Reports a violation if a member that has just joined with a ticket for a learner has another
+/// role.
+fn check_learner(node: u64) {
+    let configuration = configurations::latest_committed();
+    match configuration.member(node).map(|member| member.role.as_str()) {
+        Some("Learner") | None => count_event("learners that joined by a ticket"),
+        Some(role) => {
+            let message = format!("member {node} joined as a learner, but its role is {role}");
+            report_violation("a learner's ticket grants no vote", message);
         }
     }
 }
