@@ -119,8 +119,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// If the member's disk was lost, the other members refuse to form the cluster again, and the
     /// member stops with [`Stop::Refused`](crate::Stop::Refused). Open such a member with
     /// [`Start::Join`](crate::Start::Join) and [readmit it](crate::members::Change::Readmit).
-    /// If the disks of all members are lost, the members form a new,
-    /// empty cluster.
+    /// If the disks of all members are lost, the members form a new, empty cluster.
     pub fn form_if_new(self, form_if_new: bool) -> Self {
         Self { form_if_new, ..self }
     }

@@ -2,6 +2,7 @@
 //! other members: requests for a snapshot, a hash of the state, the supported version, and the
 //! size limits of the store.
 
+use super::survey::join_all;
 use crate::StateMachine;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::error::Error;
@@ -104,28 +105,16 @@ impl<S: StateMachine> Node<S> {
         Ok(response.strip_prefix(&[RESPONSE_TAG]).and_then(|body| postcard::from_bytes(body).ok()))
     }
 
-    /// Starts a maintenance call to each of the members `to`, and returns a future for the results
-    /// in the same order.
-    pub(super) fn call_members<T: DeserializeOwned + Send + 'static>(
+    /// Calls the members `to` concurrently, and returns their responses in the same order.
+    pub(super) async fn call_members<T: DeserializeOwned>(
         &self,
         to: &[u64],
         request: Request,
         timeout: Duration,
-    ) -> impl Future<Output = Vec<MemberResponse<T>>> + use<S, T> {
-        let start = |to: &u64| {
-            let (node, to, request) = (self.clone(), *to, request.clone());
-            AbortOnDrop(tokio::task::spawn(
-                async move { node.call_member(to, request, timeout).await },
-            ))
-        };
-        let calls: Vec<_> = to.iter().map(start).collect();
-        async {
-            let mut responses = Vec::new();
-            for mut call in calls {
-                responses.push((&mut call.0).await.unwrap_or(Err(RpcError::Unknown)));
-            }
-            responses
-        }
+    ) -> Vec<MemberResponse<T>> {
+        let calls: Vec<_> =
+            to.iter().map(|to| self.call_member(*to, request.clone(), timeout)).collect();
+        join_all(calls).await
     }
 
     /// Responds to a maintenance call, unless the caller stops waiting first.
@@ -155,15 +144,6 @@ impl<S: StateMachine> Node<S> {
             () = respond => {}
             () = cancellation.wait() => {}
         }
-    }
-}
-
-/// Ends a call with its caller, so that the call's handle does not keep the member running.
-struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
-
-impl<T> Drop for AbortOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 

@@ -108,8 +108,9 @@ impl<S: StateMachine> Node<S> {
             Err(error) => return Err(error),
         }
         let responses = self.call_members::<Hashed>(&prepared, Request::Hash(marker), HASH_TIMEOUT);
-        hashes.insert(self.id(), self.collect_hash(marker).await);
-        let responses = responses.await.into_iter().map(|response| explain(response)?);
+        let (responses, own) = tokio::join!(responses, self.collect_hash(marker));
+        hashes.insert(self.id(), own);
+        let responses = responses.into_iter().map(|response| explain(response)?);
         hashes.extend(prepared.into_iter().zip(responses));
         let mut verification = compare(hashes);
         for member in verification.members.iter_mut().filter(|it| older.contains(&it.node)) {
