@@ -112,7 +112,12 @@ impl Member {
             } else {
                 StorageKind::Disk
             },
-            database: Files::with_faults(settings.seed ^ node),
+            // A crash would cost an in-memory member its log, which only the nemesis may cause.
+            database: if shared.plan.is_in_memory(node) {
+                Files::default()
+            } else {
+                Files::with_faults(settings.seed ^ node)
+            },
             invitation: Mutex::default(),
             joined_topology: Mutex::default(),
             new_key_pair: Mutex::default(),
