@@ -54,6 +54,7 @@ impl Plan {
     }
 
     /// Returns whether the plan has long links with large buffers.
+    #[cfg(madsim)]
     pub(super) fn is_wide_area(&self) -> bool {
         self.qualities.iter().any(|link| link.quality.window == BUFFER_BYTES)
     }
