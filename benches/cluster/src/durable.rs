@@ -133,7 +133,8 @@ fn fill(cluster: &mut SqliteCluster, megabytes: u64) -> Outcome<String> {
         } else {
             let copy = format!(
                 "execute INSERT INTO events (value) \
-                 SELECT value FROM events WHERE id > {copied} ORDER BY id LIMIT {COPIED_ROWS}"
+                 SELECT value FROM events WHERE id > {copied} % (SELECT max(id) FROM events) \
+                 ORDER BY id LIMIT {COPIED_ROWS}"
             );
             failed += u64::from(cluster.try_request(1, &copy)?.is_err());
             copied += COPIED_ROWS;
