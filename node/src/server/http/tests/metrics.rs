@@ -397,7 +397,7 @@ fn indexes_are_gauges_with_legacy_names() {
             "\"} 1"
         ),
         "holm_term 3",
-        "holm_election_timeout_seconds 2.400",
+        "holm_election_timeout_seconds 2.4",
         "holm_trails_entries{node=\"2\"} 5",
         "# TYPE holm_commit_index gauge",
         "# TYPE holm_applied_index gauge",
