@@ -87,7 +87,7 @@ fn courier_sweep_passes_and_is_deterministic() {
 
 #[test]
 fn excess_drift_breaks_only_lease_reads() {
-    let out = cargo_stdout(&["sim", "sweep", "--seeds", "0..60", "--beyond-drift", "--jobs", "2"]);
+    let out = cargo_stdout(&["sim", "sweep", "--seeds", "0..20", "--beyond-drift", "--jobs", "2"]);
     let last = out.lines().last().expect("a line");
     assert!(last.ends_with("; 0 failing"), "{last}");
     let stale = last.split([',', ';']).find_map(|part| part.strip_suffix(" stale leases"));

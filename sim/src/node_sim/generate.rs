@@ -189,7 +189,7 @@ fn random_faults(
 const SLOW_MEMBER: u64 = 1;
 
 /// Generates the faults of [`Mode::BeyondDrift`]: repeatedly makes the member with the slow clock
-/// the leader and isolates it, so that it overestimates its lease.
+/// the leader, isolates it and slows its clock further, so that it overestimates its lease.
 fn clock_drift_faults(plan: &Plan, random: &mut Random) -> Vec<(u64, Action)> {
     let mut actions = Vec::new();
     let mut time = random.between(500_000, 1_500_000);
@@ -197,6 +197,8 @@ fn clock_drift_faults(plan: &Plan, random: &mut Random) -> Vec<(u64, Action)> {
         let duration = random.between(300_000, 2_000_000);
         actions.push((time, Action::Transfer { member: SLOW_MEMBER }));
         actions.push((time + 1_000_000, Action::IsolateLeader { lasting: duration }));
+        let slow_down = Action::Rate { member: SLOW_MEMBER, permille: 100, lasting: duration };
+        actions.push((time + 1_000_000, slow_down));
         time += random.between(3_500_000, 5_000_000);
     }
     actions
