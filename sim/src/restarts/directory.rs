@@ -3,9 +3,10 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use tempfile::TempDir;
 
-pub(super) struct Directory(TempDir);
+/// A directory that is removed when dropped. `tempfile` would add four crates to the tests of every
+/// program that depends on this crate.
+pub(super) struct Directory(PathBuf);
 
 /// The paths below a directory, parents first, each with its bytes unless it is a directory.
 #[derive(Clone, Default)]
@@ -13,11 +14,19 @@ pub(super) struct Contents(Vec<(PathBuf, Option<Vec<u8>>)>);
 
 impl Directory {
     pub(super) fn new() -> Self {
-        Self(TempDir::with_prefix("holm-check-").expect("a temporary directory can be created"))
+        let mut number = 0_u64;
+        loop {
+            let name = format!("holm-check-{}-{number}", std::process::id());
+            let path = std::env::temp_dir().join(name);
+            match fs::create_dir(&path) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+                result => return result.map(|()| Self(path)).expect("the directory is created"),
+            }
+        }
     }
 
     pub(super) fn path(&self) -> &Path {
-        self.0.path()
+        &self.0
     }
 
     /// Copies the files as they are now, while the database may be open.
@@ -38,10 +47,22 @@ impl Directory {
             Some(bytes) => fs::write(path, bytes),
             None => fs::create_dir(path),
         };
-        fs::remove_dir_all(self.path())
-            .and_then(|()| fs::create_dir(self.path()))
+        // The directory itself stays, so that no other thread can take its name.
+        let remove = |entry: io::Result<fs::DirEntry>| {
+            let path = entry?.path();
+            if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+        };
+        fs::read_dir(self.path())
+            .and_then(|mut entries| entries.try_for_each(remove))
             .and_then(|()| contents.0.iter().try_for_each(write))
             .expect("the directory is writable");
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // A leftover in the temporary directory is no reason to fail a test.
+        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
