@@ -7,7 +7,8 @@
 //! │ u8 = 1 │ u8 0,1 │ u16        │   role u8, info length u32, info bytes }       │
 //! └────────┴────────┴────────────┴───────────────────────────────────────────────┘
 //! ```
-//! All numbers are little-endian, and members are ordered by id.
+//! All numbers are little-endian, and members are ordered by id. A configuration with a witness
+//! has version 2, in which the witness's id (u64) follows the last member.
 
 use crate::mutation::bug;
 use crate::types::{Incarnation, MemberId, NodeId};
@@ -25,6 +26,8 @@ use core::fmt;
 pub struct Configuration {
     pub(crate) members: BTreeMap<NodeId, (Member, MemberRole)>,
     pub(crate) leave: Leave,
+    /// The witness, which is one of `members`.
+    pub(crate) witness: Option<NodeId>,
 }
 
 /// One member of a configuration.
@@ -77,7 +80,7 @@ impl fmt::Display for ConfigurationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Version(version) => {
-                write!(f, "configuration of format version {version}, this build reads 1")
+                write!(f, "configuration of format version {version}, this build reads 1 and 2")
             }
             Self::Malformed => write!(f, "malformed configuration"),
         }
@@ -138,6 +141,7 @@ impl Configuration {
     /// The maximum size in bytes of a member's `info`.
     pub const INFO_BYTES_MAX: usize = 4096;
     const VERSION: u8 = 1;
+    const VERSION_WITH_WITNESS: u8 = 2;
 
     /// Creates a configuration of voters. Of two members with the same node id, the later one wins.
     pub fn new(voters: impl IntoIterator<Item = Member>) -> Self {
@@ -148,7 +152,7 @@ impl Configuration {
     /// [`Leave::Automatic`]. Of two members with the same node id, the later one wins.
     pub fn with_roles(members: impl IntoIterator<Item = (Member, MemberRole)>) -> Self {
         let by_id = |(member, role): (Member, MemberRole)| (member.id.node, (member, role));
-        Self { members: members.into_iter().map(by_id).collect(), leave: Leave::Automatic }
+        Self { members: members.into_iter().map(by_id).collect(), ..Self::default() }
     }
 
     /// All members, ordered by id.
@@ -225,8 +229,8 @@ impl Configuration {
     }
 
     /// Encodes the configuration: the format version, a flag that is 1 if a joint configuration
-    /// ends only on request (`Leave::Asked`), the member count, and each member with its role and
-    /// its opaque `info` bytes.
+    /// ends only on request (`Leave::Asked`), the member count, each member with its role and its
+    /// opaque `info` bytes, and the witness, if any.
     ///
     /// # Panics
     /// Panics with more than [`Self::MEMBERS_MAX`] members, or with an `info` longer than
@@ -236,7 +240,7 @@ impl Configuration {
     pub fn encode(&self) -> Bytes {
         assert!(self.members.len() <= Self::MEMBERS_MAX, "too many members");
         let mut bytes = Vec::new();
-        bytes.put_u8(Self::VERSION);
+        bytes.put_u8(self.witness.map_or(Self::VERSION, |_| Self::VERSION_WITH_WITNESS));
         bytes.put_u8(u8::from(self.leave == Leave::Asked));
         bytes.put_u16_le(u16::try_from(self.members.len()).expect("bounded above"));
         for (member, role) in self.members.values() {
@@ -246,6 +250,9 @@ impl Configuration {
             bytes.put_u8(role.code());
             bytes.put_u32_le(u32::try_from(member.info.len()).expect("bounded above"));
             bytes.put_slice(&member.info);
+        }
+        if let Some(witness) = self.witness {
+            bytes.put_u64_le(witness.0);
         }
         bytes.into()
     }
@@ -257,7 +264,7 @@ impl Configuration {
     pub fn decode(mut bytes: Bytes) -> Result<Self, ConfigurationError> {
         use ConfigurationError::{Malformed, Version};
         let version = bytes.try_get_u8().map_err(|_| Malformed)?;
-        if version != Self::VERSION {
+        if version != Self::VERSION && version != Self::VERSION_WITH_WITNESS {
             return Err(Version(version));
         }
         // Whether a joint configuration ends automatically or only on request.
@@ -280,7 +287,11 @@ impl Configuration {
             }
             members.insert(node, (member, role));
         }
-        let configuration = Self { members, leave };
+        let witness = match version {
+            Self::VERSION => None,
+            _ => Some(NodeId(bytes.try_get_u64_le().map_err(|_| Malformed)?)),
+        };
+        let configuration = Self { members, leave, witness };
         let is_valid = bytes.is_empty() && configuration.is_well_formed();
         if is_valid { Ok(configuration) } else { Err(Malformed) }
     }
@@ -292,12 +303,13 @@ impl Configuration {
         self.members.len() <= Self::MEMBERS_MAX && self.members.values().all(is_valid)
     }
 
-    /// Whether both the old and the new voter set are non-empty. A configuration without any
-    /// members is also well formed.
+    /// Whether both the old and the new voter set have a data voter, and the witness is a member.
+    /// A configuration without any members is also well formed.
     pub(crate) fn is_well_formed(&self) -> bool {
-        let has_both_halves =
-            self.new_voters().next().is_some() && self.old_voters().next().is_some();
-        self.is_empty() || has_both_halves
+        let has_data = |node| self.witness != Some(node);
+        let has_both_halves = self.new_voters().any(has_data) && self.old_voters().any(has_data);
+        (self.is_empty() || has_both_halves)
+            && self.witness.is_none_or(|node| self.members.contains_key(&node))
     }
 }
 
@@ -415,10 +427,10 @@ mod tests {
     #[test]
     fn decode_reports_unknown_version() {
         assert_eq!(
-            Configuration::decode(Bytes::from_static(&[2, 0, 0, 0])),
-            Err(ConfigurationError::Version(2))
+            Configuration::decode(Bytes::from_static(&[3, 0, 0, 0])),
+            Err(ConfigurationError::Version(3))
         );
-        let message = std::string::ToString::to_string(&ConfigurationError::Version(2));
-        assert_eq!(message, "configuration of format version 2, this build reads 1");
+        let message = std::string::ToString::to_string(&ConfigurationError::Version(3));
+        assert_eq!(message, "configuration of format version 3, this build reads 1 and 2");
     }
 }

@@ -217,7 +217,10 @@ impl Raft {
         let Role::Candidate(candidate) = &mut self.role else { return };
         candidate.votes.insert(from, granted);
         match quorum::tally(self.core.configuration(), &candidate.votes) {
-            Tally::Won => self.become_leader(),
+            Tally::Won => {
+                let votes = core::mem::take(&mut candidate.votes);
+                self.become_leader(&votes);
+            }
             Tally::Lost => self.become_follower(self.core.term, None),
             Tally::Open => {}
         }
@@ -264,7 +267,7 @@ fn is_up_to_date(last: EntryId, own: EntryId) -> bool {
 
 impl Core {
     /// Returns whether this member may campaign. A member may not campaign while its disk is full,
-    /// or while its log lacks entries that the member may have acknowledged.
+    /// or while its log lacks entries that the member may have acknowledged. A witness never may.
     ///
     /// A voter may campaign. So may a removed or demoted member, until the change is known to be
     /// committed: that member may be the only one that can win, although its own vote does not
@@ -278,7 +281,9 @@ impl Core {
     /// Removed members receive no entries, so their logs never cause this deadlock.
     fn candidacy(&self) -> Candidacy {
         let (me, current) = (self.config.me, self.configuration());
-        if self.writes.is_full() || self.log.last() < self.last_acknowledged() {
+        let mut is_witness = self.is_witness();
+        bug!(WitnessMayCampaign => is_witness = false);
+        if is_witness || self.writes.is_full() || self.log.last() < self.last_acknowledged() {
             return Candidacy::None;
         }
         let mut configurations = self.membership.possibly_committed(self.log.committed());
@@ -358,11 +363,11 @@ pub(crate) struct Transfer {
 }
 
 impl Raft {
-    /// Starts a leadership transfer to the voter `to`. The transfer ends the lease for the rest of
-    /// the term, because the target may be elected at any time despite leader stickiness.
+    /// Starts a leadership transfer to the data voter `to`. The transfer ends the lease for the
+    /// rest of the term, because the target may be elected at any time despite leader stickiness.
     pub(crate) fn transfer(&mut self, to: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let is_voter = self.core.configuration().new_voters().any(|node| node == to);
+        let is_voter = self.core.configuration().data_voters().any(|node| node == to);
         let Some(progress) = leader.followers.get(&to).filter(|_| is_voter) else { return };
         let to = progress.member;
         if leader.transfer.is_none_or(|transfer| transfer.to != to) {
@@ -390,7 +395,7 @@ impl Raft {
     /// and among those the voter with the highest match index.
     fn best_successor(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
-        let voters: Vec<NodeId> = self.core.configuration().new_voters().collect();
+        let voters: Vec<NodeId> = self.core.configuration().data_voters().collect();
         // `max_by_key` returns the last maximum, so `rev` breaks ties in favour of the lowest id.
         let others = leader.followers.iter().rev().filter(|(node, _)| voters.contains(node));
         let best = others.max_by_key(|(_, progress)| (progress.active, progress.matched));

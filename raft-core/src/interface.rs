@@ -100,7 +100,7 @@ pub enum Event {
     },
     /// Transfers leadership to a voter once that voter holds the whole log (thesis §3.10). The
     /// transfer is aborted after two election timeouts. Members other than the leader ignore this
-    /// event.
+    /// event, and the leader ignores a transfer to the witness.
     Transfer {
         /// The next leader.
         to: NodeId,

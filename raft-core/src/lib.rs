@@ -1,9 +1,9 @@
 //! The Raft protocol as a deterministic state machine without I/O.
 //!
 //! A [`Raft`] is one member of a cluster. It implements leader election with pre-vote and
-//! check-quorum, pipelined log replication, joint consensus, learners, leadership transfer, chunked
-//! snapshot transfer, and linearizable reads by ReadIndex or leader lease. Applications normally
-//! use the `holm` crate, which adds a log, a transport and a runtime.
+//! check-quorum, pipelined log replication, joint consensus, learners, a witness, leadership
+//! transfer, chunked snapshot transfer, and linearizable reads by ReadIndex or leader lease.
+//! Applications normally use the `holm` crate, which adds a log, a transport and a runtime.
 //!
 //! The core uses no files, sockets, clocks or threads. A *driver* supplies these: the driver passes
 //! in [`Event`]s, collects the resulting work as a [`Ready`], executes the work, and repeats.
@@ -77,6 +77,8 @@ extern crate std;
 // Four more use the driver's measurements of the links: peers (the inputs), timeouts (the effective
 // election timeout), pacing (the traffic to each follower) and priority (the preferred leader).
 //
+// witness adds a voter that holds no data.
+//
 // config, interface, message and types declare what a driver sees; ready collects the effects.
 
 /// Defines a method that returns the name of an enum variant, and a constant that lists all names.
@@ -128,6 +130,7 @@ mod snapshot;
 mod testing;
 mod timeouts;
 mod types;
+mod witness;
 mod writes;
 
 pub use config::{Config, ConfigError, Restored, Switch};
@@ -152,6 +155,7 @@ pub use types::{
     Boot, Entry, EntryId, EntryKind, HardState, Incarnation, Index, LogTime, MemberId, NodeId,
     RequestNumber, Term, WriteNumber,
 };
+pub use witness::WitnessStatus;
 
 /// The README's example, compiled and run.
 #[cfg(doctest)]

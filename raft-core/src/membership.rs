@@ -10,6 +10,7 @@ use crate::progress::Progress;
 use crate::raft::{Core, Raft, Role};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{Entry, EntryId, EntryKind, Index, LogTime, MemberId, NodeId, Term};
+use crate::witness::DATA_VOTERS_MIN;
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -96,13 +97,13 @@ impl Membership {
 }
 
 impl Raft {
-    /// Validates a membership change and appends the resulting configuration. If `expected` is set,
-    /// the current configuration must be the entry at that index.
+    /// Validates a membership change and appends the configuration that `apply` derives from the
+    /// current one. If `expected` is set, the current configuration must be the entry at that
+    /// index.
     pub(crate) fn change(
         &mut self,
         expected: Option<Index>,
-        steps: &[Step],
-        leave: Leave,
+        apply: impl FnOnce(&Configuration) -> Result<Configuration, ChangeError>,
     ) -> Result<EntryId, ChangeError> {
         self.check_can_change()?;
         let entry_index = self.core.membership.latest().0;
@@ -111,7 +112,7 @@ impl Raft {
             return Err(ChangeError::Moved(entry_index));
         }
         let current = self.core.configuration();
-        let next = current.change(steps, leave)?;
+        let next = apply(current)?;
         // A new voter must catch up first. A member with an empty log grants no votes, so losing
         // the leader at that point could leave the cluster without a leader permanently.
         let lagging_voter = next.members().find(|(member, role)| {
@@ -173,6 +174,7 @@ impl Raft {
         for member in members {
             leader.followers.entry(member.node).or_insert_with(|| Progress::new(member, next));
         }
+        self.sync_witness();
     }
 
     /// Completes a membership change once the latest configuration is committed: the leader leaves
@@ -219,7 +221,9 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return false };
         let progress =
             leader.followers.get(&member.node).filter(|follower| follower.member == member);
-        progress.is_some_and(|progress| self.core.has_caught_up(progress))
+        progress.is_some_and(|progress| {
+            self.core.has_caught_up(progress) || self.core.has_witness_caught_up(leader, progress)
+        })
     }
 }
 
@@ -295,7 +299,7 @@ pub enum ChangeError {
     Joint,
     /// The configuration is not joint, so there is nothing to leave.
     NotJoint,
-    /// The new configuration would have no voters.
+    /// The new configuration would have no voters, or only the witness.
     NoVoters,
     /// A node id is 0, but node ids start at 1.
     NodeZero,
@@ -310,6 +314,12 @@ pub enum ChangeError {
     Replaced(NodeId),
     /// This member lags too far to become a voter, and must first catch up as a learner.
     Behind(NodeId),
+    /// This member is already the witness, and a cluster has at most one.
+    SecondWitness(NodeId),
+    /// This member holds data, and so cannot become the witness.
+    DataMember(NodeId),
+    /// A voting witness would have fewer than two data voters beside it.
+    TooFewDataVoters,
 }
 
 impl fmt::Display for ChangeError {
@@ -353,6 +363,18 @@ impl fmt::Display for ChangeError {
                 f,
                 "member {node} has not caught up; make it a learner, and wait until it has"
             ),
+            Self::SecondWitness(node) => {
+                write!(f, "member {node} is the witness, and only one is allowed; remove it first")
+            }
+            Self::DataMember(node) => write!(
+                f,
+                "member {node} holds data; remove it, and add the witness with an empty disk"
+            ),
+            Self::TooFewDataVoters => write!(
+                f,
+                "a witness needs {DATA_VOTERS_MIN} data voters; add a data voter or remove the \
+                 witness first"
+            ),
         }
     }
 }
@@ -385,9 +407,8 @@ impl Configuration {
         if let Some((member, _)) = target.values().find(is_too_long) {
             return Err(ChangeError::TooLong(member.id.node));
         }
-        if !target.values().any(|(_, role)| *role == MemberRole::Voter) {
-            return Err(ChangeError::NoVoters);
-        }
+        let target = self.with_members(target, Leave::Automatic);
+        target.check_data_voters()?;
         // Count the voters that are added or removed. A voter that keeps its node id but changes
         // its incarnation (a new disk) must first rejoin as a learner.
         let voter_id = |members: &MemberMap, node| {
@@ -399,10 +420,10 @@ impl Configuration {
         let all_nodes = self
             .members
             .keys()
-            .chain(target.keys().filter(|node| !self.members.contains_key(node)));
+            .chain(target.members.keys().filter(|node| !self.members.contains_key(node)));
         let mut changed_voters = 0;
         for node in all_nodes {
-            match (voter_id(&self.members, node), voter_id(&target, node)) {
+            match (voter_id(&self.members, node), voter_id(&target.members, node)) {
                 (Some(before), Some(after)) if before != after => {
                     return Err(ChangeError::Replaced(*node));
                 }
@@ -411,9 +432,9 @@ impl Configuration {
             }
         }
         if changed_voters <= 1 {
-            return Ok(Self { members: target, leave: Leave::Automatic });
+            return Ok(target);
         }
-        self.joint_with(target, leave)
+        self.joint_with(target.members, leave)
     }
 
     /// Returns the configuration that follows this joint configuration.
@@ -434,7 +455,14 @@ impl Configuration {
             Some((*node, (member.clone(), role)))
         };
         let members = self.members.iter().filter_map(final_role).collect();
-        Ok(Self { members, leave: Leave::Automatic })
+        Ok(self.with_members(members, Leave::Automatic))
+    }
+
+    /// Returns a configuration of `members`, which keeps this configuration's witness unless the
+    /// witness is removed.
+    fn with_members(&self, members: MemberMap, leave: Leave) -> Self {
+        let witness = self.witness.filter(|node| members.contains_key(node));
+        Self { members, leave, witness }
     }
 
     /// Returns the members and roles after applying `steps`, without validation.
@@ -484,7 +512,7 @@ impl Configuration {
                 Some(_) => {}
             }
         }
-        Ok(Self { members, leave })
+        Ok(self.with_members(members, leave))
     }
 }
 

@@ -233,19 +233,21 @@ pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
 impl Core {
     /// Validates an incoming message. The message must be addressed to this member and well formed.
-    /// A response or forwarded request must also come from a current member.
+    /// A response or forwarded request must also come from a current member. A witness may only
+    /// respond.
     pub(crate) fn validate(&self, message: &Message) -> Result<(), DropReason> {
         if message.to != self.config.me || message.from.node == self.config.me.node {
             return Err(DropReason::Misdirected);
         }
-        if !is_well_formed(message) {
+        let (configuration, from) = (self.configuration(), message.from);
+        if !is_well_formed(message)
+            || (configuration.is_witness(from) && !message.body.is_allowed_from_witness())
+        {
             return Err(DropReason::Impossible);
         }
         if !message.body.requires_membership() {
             return Ok(());
         }
-        let configuration = self.configuration();
-        let from = message.from;
         let mut is_member = configuration.contains(from);
         // Mutation testing only: ignores the sender's incarnation.
         bug!(ResponsesFromAnyIncarnation => is_member |= configuration.member(from.node).is_some());

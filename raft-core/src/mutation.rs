@@ -211,4 +211,16 @@ mutations! {
     LeaseFromMeasuredTimeout,
     /// A voter refuses candidates whose priority is lower than its own.
     PriorityAffectsVote,
+    /// The witness never returns to standby.
+    WitnessAlwaysActive,
+    /// The witness stays on standby while the data voters have no quorum.
+    WitnessNeverActive,
+    /// The witness campaigns, and the other members vote for it.
+    WitnessMayCampaign,
+    /// The witness receives uncommitted entries on standby.
+    StandbyWitnessGetsUncommitted,
+    /// An active witness receives entries that no data voter holds durably.
+    WitnessAheadOfDataVoters,
+    /// The cluster counts as redundant whenever the witness is on standby.
+    RedundantTooEarly,
 }

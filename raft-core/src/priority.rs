@@ -144,14 +144,17 @@ impl Raft {
 }
 
 impl Core {
-    /// Whether this member is healthy and connected to a quorum.
+    /// Whether this member holds data, is healthy, and is connected to a quorum.
     pub(crate) fn can_lead(&self) -> bool {
         let is_connected =
             |node| u64::from(node == self.config.me.node || self.peers.links.contains_key(&node));
         let is_stalled =
             self.writes.oldest_write_age_ticks() >= u64::from(self.config.stalled_write_ticks);
         let is_faulty = self.writes.is_full() || self.repair.is_some() || self.has_diverged();
-        !is_stalled && !is_faulty && quorum::majority_value(self.configuration(), is_connected) == 1
+        !self.is_witness()
+            && !is_stalled
+            && !is_faulty
+            && quorum::majority_value(self.configuration(), is_connected) == 1
     }
 
     /// Returns the priority of this member, or the one that a peer has announced.
@@ -171,7 +174,7 @@ impl Core {
         let is_eligible = announcement.priority > self.preference.priority
             && announcement.can_lead
             && self.peers.links.contains_key(&node)
-            && self.configuration().role(progress.member).is_some_and(|role| role.is_new_voter())
+            && self.configuration().data_voters().any(|voter| voter == node)
             && self.has_caught_up(progress);
         is_eligible.then_some(announcement.priority)
     }

@@ -199,7 +199,7 @@ impl Raft {
             Event::Read { number } => self.read(number),
             Event::ReadByLease { number, now } => self.read_by_lease(number, now),
             Event::Change { number, expected, steps, leave } => {
-                let result = self.change(expected, &steps, leave);
+                let result = self.change(expected, |current| current.change(&steps, leave));
                 self.core.out.changes.push((number, result));
             }
             Event::LeaveJoint { number } => {
@@ -435,6 +435,7 @@ impl Raft {
         }
         assert!(self.core.log.last().term <= self.core.term, "no entry is from a later term");
         if let Role::Leader(leader) = &self.role {
+            assert!(!self.core.is_witness(), "a witness never leads");
             for progress in leader.followers.values() {
                 progress.check();
                 assert!(progress.matched <= self.core.log.last().index, "no follower is ahead");

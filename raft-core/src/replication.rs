@@ -12,6 +12,7 @@ use crate::quorum;
 use crate::raft::{Core, Raft, Role};
 use crate::requests::ReadQueue;
 use crate::types::{Entry, EntryId, EntryKind, Index, LogTime, MemberId, NodeId};
+use crate::witness::Witness;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -30,6 +31,7 @@ pub(crate) struct Leader {
     /// The clock reading at the start of this leadership, in milliseconds.
     pub(crate) elected_at: u64,
     pub(crate) transfer: Option<Transfer>,
+    pub(crate) witness: Option<Witness>,
     /// Whether there may be something to send. The flag saves an idle leader from scanning its
     /// followers on every tick.
     pub(crate) dirty: bool,
@@ -37,8 +39,8 @@ pub(crate) struct Leader {
 
 impl Raft {
     /// Becomes the leader of the current term and appends a no-op entry. Committing the no-op also
-    /// commits all earlier entries in the log (§8).
-    pub(crate) fn become_leader(&mut self) {
+    /// commits all earlier entries in the log (§8). `votes` holds the responses in the election.
+    pub(crate) fn become_leader(&mut self, votes: &BTreeMap<NodeId, bool>) {
         let next = self.core.log.last().index.next();
         let follower = |id: MemberId| (id.node, Progress::new(id, next));
         let mut time_base = self.core.log.last_time();
@@ -51,6 +53,7 @@ impl Raft {
             time_base,
             elected_at: self.core.now,
             transfer: None,
+            witness: None,
             dirty: true,
         };
         self.become_role(Role::Leader(leader));
@@ -59,6 +62,7 @@ impl Raft {
         self.core.dedup = Some(BTreeMap::new());
         self.core.snapshot_receiver = None;
         self.append(EntryKind::Noop, Bytes::new());
+        self.start_witness(votes);
         self.broadcast_heartbeat();
     }
 
@@ -84,7 +88,7 @@ impl Raft {
     }
 
     /// Runs a leader's periodic work: snapshot retransmission, deferred compaction, transfer
-    /// timeouts, learner promotion, check-quorum and heartbeats.
+    /// timeouts, learner promotion, the witness, check-quorum and heartbeats.
     pub(crate) fn tick_leader(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         self.core.tick_followers(leader);
@@ -95,6 +99,9 @@ impl Raft {
             return;
         }
         self.promote_caught_up();
+        if let Role::Leader(leader) = &mut self.role {
+            self.core.tick_witness(leader);
+        }
         // On a leader, `elapsed_ticks` counts the ticks since the last quorum check.
         if self.core.elapsed_ticks >= self.core.timeouts.effective_ticks {
             self.core.elapsed_ticks = 0;
@@ -262,17 +269,22 @@ impl Raft {
         if !core::mem::replace(&mut leader.dirty, false) {
             return;
         }
-        for progress in leader.followers.values_mut() {
-            while self.core.send_append(progress, leader.round) {}
+        let (last, witness_limit) = (self.core.log.last().index, self.core.witness_limit(leader));
+        for (node, progress) in &mut leader.followers {
+            let limit = match witness_limit {
+                Some((witness, limit)) if witness == *node => limit,
+                _ => last,
+            };
+            while self.core.send_append(progress, limit, leader.round) {}
         }
     }
 }
 
 /// The leader's side of replication.
 impl Core {
-    /// Sends a follower its next append or snapshot chunk, if one is due. Returns whether the
-    /// caller should try to send more.
-    fn send_append(&mut self, progress: &mut Progress, round: u64) -> bool {
+    /// Sends a follower its next append or snapshot chunk, if one is due. The append has no entry
+    /// after index `limit`. Returns whether the caller should try to send more.
+    fn send_append(&mut self, progress: &mut Progress, limit: Index, round: u64) -> bool {
         let to = progress.member;
         if let Some(sender) = progress.snapshot_sender_mut() {
             return self.send_chunk(to, sender);
@@ -285,7 +297,7 @@ impl Core {
         // follower's log ends. With neither entries nor a probe to send, only the commit index is
         // sent.
         let needs_probe = progress.needs_probe();
-        if progress.next > self.log.last().index && !needs_probe {
+        if progress.next > limit && !needs_probe {
             self.send_commit(progress);
             return false;
         }
@@ -299,7 +311,7 @@ impl Core {
             return true;
         };
         let (term, commit) = (self.term, self.log.committed());
-        let end = progress.window_end(self.log.last().index, limits, &self.weights);
+        let end = progress.window_end(limit.max(prev.index), limits, &self.weights);
         if end == prev.index && !needs_probe {
             self.send_commit(progress);
             return false;

@@ -103,6 +103,7 @@ impl Raft {
             Role::Follower(follower) => match follower.leader {
                 Some(leader)
                     if core.forwarding.is_on()
+                        && !core.is_witness()
                         && core.forwarded.proposals.len() < core.config.forwarded_requests_max =>
                 {
                     core.forwarded.proposals.insert(number);
@@ -358,7 +359,10 @@ impl Raft {
         match &mut self.role {
             Role::Leader(leader) => leader.reads.push(Reader::Local(number)),
             Role::Follower(follower) => match follower.leader {
-                Some(leader) if core.forwarded.reads.len() < core.config.forwarded_requests_max => {
+                Some(leader)
+                    if !core.is_witness()
+                        && core.forwarded.reads.len() < core.config.forwarded_requests_max =>
+                {
                     core.forwarded.reads.insert(number);
                     let boot = core.config.boot;
                     core.send_now(leader, Body::Read { boot, number });

@@ -160,7 +160,8 @@ impl Raft {
 
     /// Whether compacting up to `start` would discard entries that a follower needs after its
     /// current snapshot transfer. A follower stops blocking compaction once it is silent for too
-    /// long, or the log has grown beyond `install_log_bytes_max`.
+    /// long, or the log has grown beyond `install_log_bytes_max`. A witness never blocks
+    /// compaction, because its snapshots have no data.
     fn blocks_compaction(&self, start: LogStart) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let core = &self.core;
@@ -170,6 +171,7 @@ impl Raft {
                 sender.needs_log_after(core.timeout_with(*node), appended_bytes, bytes_max)
             });
             needed_after.is_some_and(|index| index < start.id.index)
+                && !core.configuration().is_witness(progress.member)
         })
     }
 

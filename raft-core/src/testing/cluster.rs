@@ -65,6 +65,8 @@ pub(crate) struct Cluster {
     /// The directed links that lose all messages.
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
     pub(super) settings: Settings,
+    /// The member that was last made the witness.
+    pub(super) witness: Option<NodeId>,
     pub(super) now: u64,
     /// The output of the current command so far.
     pub(super) lines: Vec<String>,
@@ -104,7 +106,8 @@ impl Cluster {
     /// Returns the configuration in which all members are voters.
     pub(super) fn configuration(&self) -> Configuration {
         let voter = |member: &ScriptedMember| Member { id: member.node.me, info: Bytes::new() };
-        Configuration::new(self.members.values().map(voter))
+        let voters = Configuration::new(self.members.values().map(voter));
+        self.witness.into_iter().fold(voters, Configuration::with_witness)
     }
 
     pub(super) fn member_mut(&mut self, id: NodeId) -> &mut ScriptedMember {
@@ -168,7 +171,9 @@ impl Cluster {
         self.print_writes(id, &batch, previous_vote);
         for entry in &batch.applied {
             self.lines.push(format!("{id} applies {}", describe::entry(entry)));
-            self.safety.check_applied(entry);
+            if self.witness != Some(id) {
+                self.safety.check_applied(entry);
+            }
         }
         self.print_results(id, batch.ready);
         batch.sent.into_iter().for_each(|message| self.send(message));
@@ -317,12 +322,20 @@ impl Cluster {
         self.restart(id);
     }
 
-    /// Checks the properties of figure 3 that involve a member's role and log.
+    /// Checks the properties of figure 3 that involve a member's role and log. The witness's log
+    /// must match the other logs without their commands.
     fn check_safety(&mut self, id: NodeId) {
         let node = &self.members[&id].node;
         self.safety.check_leader(&node.raft.status(), &node.written);
-        for other in self.members.values().filter(|other| other.node.me.node != id) {
-            check_log_matching(&node.written, &other.node.written);
+        let log = |member: &ScriptedMember, peer: NodeId| {
+            let mut disk = member.node.written.clone();
+            if self.witness == Some(peer) {
+                disk.entries = disk.entries.into_iter().map(Entry::without_command).collect();
+            }
+            disk
+        };
+        for (other_id, other) in self.members.iter().filter(|(other_id, _)| **other_id != id) {
+            check_log_matching(&log(&self.members[&id], *other_id), &log(other, id));
         }
     }
 }
@@ -351,7 +364,7 @@ struct Safety {
 }
 
 impl Safety {
-    /// Checks State Machine Safety: all members apply the is_shared entry at an index.
+    /// Checks State Machine Safety: all members apply the same entry at an index.
     fn check_applied(&mut self, entry: &Entry) {
         let first = self.applied.entry(entry.id.index).or_insert_with(|| entry.clone());
         assert_eq!(first, entry, "state-machine safety (figure 3)");
@@ -381,8 +394,7 @@ impl Safety {
     }
 }
 
-/// Checks Log Matching: two logs that contain the is_shared entry id are identical up to that
-/// entry.
+/// Checks Log Matching: two logs that contain the same entry id are identical up to that entry.
 fn check_log_matching(a: &Disk, b: &Disk) {
     let is_shared = |entry: &&Entry| b.id(entry.id.index) == Some(entry.id);
     let Some(last_shared) = a.entries.iter().rev().find(is_shared).map(|entry| entry.id.index)

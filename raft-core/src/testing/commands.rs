@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! nodes 3 [unformed] [SETTING=VALUE…]   creates the members (settings: see `Settings`)
+//! nodes 3 witness=3         creates two data voters and a witness
 //! form 1 2 …                bootstraps these members, with all members as voters
 //! add 4                     adds a member with an empty disk, outside the configuration
 //! load 2 term=6 1 1 4       restarts member 2 with a log of these terms
@@ -18,6 +19,7 @@
 //! lease 1                   requests a lease read
 //! unsent 1 7 | forget 1 7   reports forwarded request 7 as unsent, or as abandoned
 //! change 1 voter=4 learner=5 joining=6 remove=3 [expected=1] [explicit]
+//! change 1 witness=4        adds a witness
 //! leave 1                   ends an `explicit` joint configuration
 //! transfer 1 2              transfers leadership from member 1 to member 2
 //!
@@ -158,7 +160,8 @@ impl Cluster {
             ];
             let counts = counts.iter().filter(|(_, count)| *count > 0);
             let counts: Vec<String> = counts.map(|(name, n)| format!("{name}={n}")).collect();
-            Some((*node, (status.to_string(), counts.join(" "))))
+            let witness = member.node.raft.witness_status().map(describe::witness);
+            Some((*node, (format!("{status}{}", witness.unwrap_or_default()), counts.join(" "))))
         });
         running.collect()
     }
@@ -166,6 +169,7 @@ impl Cluster {
     fn nodes_command(&mut self, words: &mut Words) -> CommandResult {
         let count: u64 = words.number("a member count")?;
         self.settings = Settings::read(words)?;
+        self.witness = words.option("witness")?.map(NodeId);
         (1..=count).for_each(|node| self.add(NodeId(node)));
         if words.take("unformed") {
             return Ok(());
@@ -410,7 +414,10 @@ impl Cluster {
                 format!("{node} after {}: {}", member.node.written.start.id, entries.join(", "))
             }
             "state" => format!("{node} state: {}", member.state),
-            "status" => self.status(node.0).to_string(),
+            "status" => {
+                let witness = member.node.raft.witness_status().map(describe::witness);
+                format!("{}{}", self.status(node.0), witness.unwrap_or_default())
+            }
             _ => format!("{node} dropped {} in all", self.status(node.0).dropped.total()),
         };
         self.lines.push(line);
@@ -516,6 +523,15 @@ impl Cluster {
         let node = self.node(words)?;
         if name == "members" {
             self.show_members(node)?;
+            return Ok(());
+        }
+        if let Some(witness) = words.option("witness")?.map(NodeId) {
+            let member = Member { id: self.member_id(witness), info: Bytes::new() };
+            let number = self.next_request();
+            let raft = &mut self.member_mut(node).node.raft;
+            raft.add_witness(number, None, member);
+            self.witness = raft.configuration().witness().map(|id| id.node).or(self.witness);
+            self.handle(node, []);
             return Ok(());
         }
         let event = match name {

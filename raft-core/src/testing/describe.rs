@@ -85,6 +85,12 @@ fn data(data: &[u8]) -> String {
     }
 }
 
+/// Formats a leader's view of the witness, as the end of a status line.
+pub(crate) fn witness(status: holm_raft_core::WitnessStatus) -> String {
+    let mode = if status.is_active { "active" } else { "standby" };
+    format!(" witness={mode} redundant={}", status.is_redundant)
+}
+
 pub(crate) fn vote(vote: Option<MemberId>) -> String {
     vote.map_or_else(|| "-".into(), |vote| vote.node.to_string())
 }

@@ -150,13 +150,20 @@ impl Node {
             Outbound::Message(message) => message,
             Outbound::Entries { to, term, prev, last, commit } => {
                 let entry = |index| self.entry(Index(index)).cloned().expect("in the log");
-                let entries: Vec<Entry> = (prev.index.0 + 1..=last.index.0).map(entry).collect();
+                let mut entries: Vec<Entry> =
+                    (prev.index.0 + 1..=last.index.0).map(entry).collect();
+                if self.raft.configuration().is_witness(to) {
+                    entries = entries.into_iter().map(Entry::without_command).collect();
+                }
                 let end = entries.last().map_or(prev, |entry| entry.id);
                 assert_eq!(end, last, "the log holds the entries that the core requested");
                 Message { from, to, term, body: Body::Append { prev, entries, commit } }
             }
             Outbound::Snapshot { to, term, snapshot, offset, bytes_max } => {
-                let chunk = self.durable.chunk(snapshot, offset, bytes_max);
+                let mut chunk = self.durable.chunk(snapshot, offset, bytes_max);
+                if self.raft.configuration().is_witness(to) {
+                    chunk = Snapshot { meta: chunk.meta, data: Bytes::new() }.chunk(0, bytes_max);
+                }
                 Message { from, to, term, body: Body::Snapshot(chunk.into()) }
             }
         }

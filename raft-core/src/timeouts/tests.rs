@@ -18,12 +18,12 @@ pub(crate) struct Cluster {
     /// The members that announce nothing, like older versions.
     unannounced: BTreeSet<u64>,
     /// The rate at which the entries of an append are transmitted. Other messages overtake them.
-    bytes_per_second: u64,
+    pub(crate) bytes_per_second: u64,
     busy_until: BTreeMap<(u64, u64), u64>,
     /// Messages for which this function returns true are lost.
     pub(crate) is_lost: fn(&Message) -> bool,
     in_transit: BTreeMap<u64, Vec<Message>>,
-    sent: Vec<Message>,
+    pub(crate) sent: Vec<Message>,
     pub(crate) now: u64,
     requests: u64,
 }
@@ -33,7 +33,10 @@ impl Cluster {
     fn new(voters: usize, other_roles: &[MemberRole], round_trip: u64, seed: u64) -> Self {
         let roles = std::iter::repeat_n(&MemberRole::Voter, voters).chain(other_roles);
         let member = |(node, role): (u64, &_)| (Member { id: id(node), info: Bytes::new() }, *role);
-        let configuration = Configuration::with_roles((1..).zip(roles).map(member));
+        Self::formed(&Configuration::with_roles((1..).zip(roles).map(member)), round_trip, seed)
+    }
+
+    pub(crate) fn formed(configuration: &Configuration, round_trip: u64, seed: u64) -> Self {
         let start = |node| {
             let config = Config::new(id(node), Boot(1), seed * 100 + node);
             let mut raft = Raft::new(config, Restored::default()).unwrap();
@@ -59,7 +62,12 @@ impl Cluster {
 
     /// Returns a cluster whose leader is member 1.
     pub(crate) fn led(voters: usize, other_roles: &[MemberRole], round_trip: u64) -> Self {
-        let mut cluster = Self::new(voters, other_roles, round_trip, 0);
+        Self::new(voters, other_roles, round_trip, 0).led_by_first()
+    }
+
+    /// Elects a leader, and transfers leadership to member 1.
+    pub(crate) fn led_by_first(self) -> Self {
+        let mut cluster = self;
         cluster.run_until(|cluster| cluster.leader().is_some());
         cluster.run(3_000);
         let leader = cluster.leader().unwrap();
@@ -104,7 +112,7 @@ impl Cluster {
         self.now - start
     }
 
-    fn propose(&mut self, bytes: usize) {
+    pub(crate) fn propose(&mut self, bytes: usize) {
         self.requests += 1;
         let (number, data) = (RequestNumber(self.requests), vec![0; bytes].into());
         self.raft(1).handle(Event::Propose { number, data });
