@@ -286,7 +286,12 @@ fn random_requests(plan: &Plan, mode: Mode, random: &mut Random) -> Vec<(u64, Ac
             let at = if is_beyond_drift { client } else { random.between(1, members) };
             let key = random.below(keys);
             let value = random.between(1, 99);
-            let read_percent = if is_beyond_drift { 70 } else { 30 };
+            let read_percent = match mode {
+                // A write would block this client for as long as its member is isolated.
+                Mode::BeyondDrift if client == SLOW_MEMBER => 100,
+                Mode::BeyondDrift => 70,
+                Mode::Within | Mode::BeyondDisks => 30,
+            };
             let half = keys / 2;
             actions.push((
                 time,
