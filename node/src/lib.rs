@@ -147,7 +147,7 @@ pub use holm_runtime::{
     SnapshotReport, StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
 };
 #[doc(inline)]
-pub use holm_runtime::{PeerTimeouts, Timeouts};
+pub use holm_runtime::{PeerTimeouts, Timeouts, WitnessState, WitnessStatus};
 #[doc(inline)]
 pub use holm_runtime::{courier, join, members, store, topology};
 #[doc(hidden)]

@@ -12,3 +12,4 @@ pub(crate) mod placement;
 pub mod status;
 pub mod timeouts;
 pub mod topology;
+pub mod witness;

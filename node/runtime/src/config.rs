@@ -293,6 +293,22 @@ impl Config {
         Ok((1..).zip(listeners).map(config).collect())
     }
 
+    /// Whether the topology lists this member as the [witness](Member::witness).
+    #[must_use]
+    pub fn is_witness(&self) -> bool {
+        self.topology.member(self.node).is_some_and(Member::is_witness)
+    }
+
+    /// Checks that this member's security settings suit the members of `topology`.
+    pub(crate) fn check_security(&self, topology: &Topology) -> Result<(), String> {
+        if topology.witness().is_some() && matches!(self.security, Security::Insecure) {
+            return Err("a witness could read the traffic that it relays on insecure links; \
+                        use encrypted links"
+                .into());
+        }
+        self.security.check(topology, self.node).map_err(|error| error.to_string())
+    }
+
     /// Validates the settings.
     ///
     /// # Errors
@@ -312,7 +328,7 @@ impl Config {
                 self.node
             ));
         }
-        self.security.check(&self.topology, self.node).map_err(|error| error.to_string())?;
+        self.check_security(&self.topology)?;
         if self.tick < Duration::from_millis(1) {
             return Err("tick must be at least 1 ms".into());
         }

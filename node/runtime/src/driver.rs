@@ -38,6 +38,7 @@ mod snapshots;
 mod state_version;
 mod status;
 mod trace;
+mod witness;
 
 pub use crate::cluster::control::CallError;
 pub(crate) use link_monitor::LinkOptions;
@@ -61,7 +62,7 @@ use context::{Context, ContextParts, DiskEvent, SecretsUse};
 use export::Exporter;
 use extension_check::ExtensionCheck;
 use formation::Formation;
-use holm_raft_core::{Body, Event, MemberId, Outbound, Ready, SnapshotMeta, bug};
+use holm_raft_core::{Body, Event, MemberId, Message, Outbound, Ready, SnapshotMeta, bug};
 use holm_transport::{Inbound, KeyRing};
 use link_monitor::LinkMonitor;
 use log_writer::LogWriter;
@@ -77,6 +78,7 @@ use status::{LocalStatus, StatusPublisher};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 use trace::Tracer;
+use witness::WitnessMonitor;
 
 /// The maximum number of peer messages and client requests that one iteration of the event loop
 /// handles.
@@ -112,6 +114,7 @@ struct Driver {
     status: StatusPublisher,
     tracer: Tracer,
     state_version: StateVersion,
+    witness: WitnessMonitor,
     /// The number of undecodable control messages. A warning is logged whenever it has doubled.
     undecodable_total: u64,
 }
@@ -167,6 +170,7 @@ impl Driver {
             status,
             tracer: Tracer::default(),
             state_version: StateVersion::default(),
+            witness: WitnessMonitor::default(),
             undecodable_total: 0,
         }
     }
@@ -272,24 +276,7 @@ impl Driver {
             Input::Report(Some(report)) => self.on_report(report),
             Input::Report(None) => Err(self.applier.stop_reason()),
             Input::HandlesDropped => Err(Stop::Shutdown),
-            // A new member drops log entries until it has stored the proofs of its membership. The
-            // leader retransmits the entries.
-            Input::Inbound(Inbound::Message(message))
-                if self.access.should_defer_replication(&self.cx, &self.formation, &message) =>
-            {
-                Ok(())
-            }
-            Input::Inbound(Inbound::Message(message)) => {
-                // These messages can make this member timestamp a log entry, as the leader or on
-                // becoming the leader. The core needs the current time for that.
-                if let Body::Propose { .. } | Body::Voted(_) | Body::TimeoutNow = message.body {
-                    self.cx.read_clock();
-                }
-                // This call passes the message to the Raft core, unless the sender is known to have
-                // lost acknowledged data.
-                self.rollbacks.on_message(&mut self.cx, message);
-                Ok(())
-            }
+            Input::Inbound(Inbound::Message(message)) => self.on_message(message),
             // A note is a control message, which is not part of the Raft protocol.
             Input::Inbound(Inbound::Note { from, note }) => self.on_control_message(from, note),
             Input::Inbound(Inbound::Up { peer }) => {
@@ -309,6 +296,31 @@ impl Driver {
                 Ok(())
             }
         }
+    }
+
+    /// Passes a peer's Raft message to the core, unless this member must not act on it.
+    fn on_message(&mut self, message: Message) -> Result<(), Stop> {
+        if !witness::is_response(&message.body)
+            && self.access.is_witness(&self.cx, message.from.node)
+        {
+            self.witness.refuse(&self.cx, message.from);
+            return Ok(());
+        }
+        witness::check_for_data(&self.cx, &message.body)?;
+        // A new member drops log entries until it has stored the proofs of its membership. The
+        // leader retransmits the entries.
+        if self.access.should_defer_replication(&self.cx, &self.formation, &message) {
+            return Ok(());
+        }
+        // These messages can make this member timestamp a log entry, as the leader or on becoming
+        // the leader. The core needs the current time for that.
+        if let Body::Propose { .. } | Body::Voted(_) | Body::TimeoutNow = message.body {
+            self.cx.read_clock();
+        }
+        // This call passes the message on, unless the sender is known to have lost acknowledged
+        // data.
+        self.rollbacks.on_message(&mut self.cx, message);
+        Ok(())
     }
 
     /// Advances the Raft core's timers by one tick, and runs the periodic work of the driver's
@@ -352,6 +364,7 @@ impl Driver {
         self.access.advance(&mut self.cx, &self.formation, &self.status)?;
         self.removal_check.advance(&self.cx, &self.access)?;
         readmit_restarted_members(&mut self.cx);
+        self.witness.advance(&self.cx, &self.status)?;
         self.publish_status(None);
         Ok(())
     }
@@ -453,18 +466,7 @@ impl Driver {
             DriverRequest::Propose(proposal) if is_at_capacity => {
                 proposal.reply.fail(RequestError::Busy);
             }
-            // An entry that cannot be written to the local log cannot be applied locally either.
-            DriverRequest::Propose(proposal) if self.log.is_disk_full() => {
-                proposal.reply.fail(RequestError::DiskFull);
-            }
-            // A stopping member would exit before it could respond. A diverged member, whose
-            // committed log contradicts the leader's, would never apply the entry.
-            DriverRequest::Propose(proposal)
-                if self.cx.is_stopping() || self.cx.raft.has_diverged() =>
-            {
-                proposal.reply.fail(RequestError::Refused);
-            }
-            DriverRequest::Propose(proposal) => self.batcher.push(proposal),
+            DriverRequest::Propose(proposal) => self.on_proposal(proposal),
             DriverRequest::Read { serve, .. } if is_at_capacity => {
                 serve.serve(Err(RequestError::Busy))
             }
@@ -483,6 +485,12 @@ impl Driver {
             // A caller that has timed out can see the result in the status.
             DriverRequest::ChangeSecrets { ring, reply } => {
                 drop(reply.send(self.change_secrets(ring)))
+            }
+            // The request would show the witness application data.
+            DriverRequest::Call { to, call: Call::Service(_), reply, .. }
+                if self.access.is_witness(&self.cx, to) =>
+            {
+                drop(reply.send(Err(CallError::Unserved)))
             }
             DriverRequest::Call { to, call, deadline, reply } => {
                 self.rpc.call(&self.cx, to, call, deadline, RpcCaller::Member(reply));
@@ -521,6 +529,20 @@ impl Driver {
             DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
         }
         Ok(())
+    }
+
+    /// Adds a proposal to the next batch, unless this member could not reply to it.
+    fn on_proposal(&mut self, proposal: Proposal) {
+        if self.log.is_disk_full() {
+            // An entry that cannot be written to the local log cannot be applied locally either.
+            proposal.reply.fail(RequestError::DiskFull);
+        } else if self.cx.is_stopping() || self.cx.raft.has_diverged() {
+            // A stopping member would exit before it could respond. A diverged member, whose
+            // committed log contradicts the leader's, would never apply the entry.
+            proposal.reply.fail(RequestError::Refused);
+        } else {
+            self.batcher.push(proposal);
+        }
     }
 
     /// Replaces the cluster secrets. The status lists their ids only if they are used for links.
@@ -578,6 +600,12 @@ impl Driver {
     fn on_control_message(&mut self, from: MemberId, message: Bytes) -> Result<(), Stop> {
         let call_id = |number| CallId { member: from, number };
         match ControlMessage::decode(message) {
+            Ok(message)
+                if !message.is_allowed_from_witness()
+                    && self.access.is_witness(&self.cx, from.node) =>
+            {
+                self.witness.refuse(&self.cx, from)
+            }
             Ok(ControlMessage::Ready(storage)) => {
                 self.formation.on_member_ready(&self.cx, from, storage)
             }
@@ -672,6 +700,7 @@ impl Driver {
             log_bytes: self.log.wal().bytes(),
             disk: self.log.disk_status(),
             proposals_total: self.pending.proposals_total(),
+            witness_refusals: self.witness.refused_total(),
         };
         self.status.publish(&self.cx, &self.rollbacks, local, stop);
     }

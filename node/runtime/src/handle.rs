@@ -38,6 +38,7 @@ use crate::cluster::error::Error;
 use crate::cluster::placement::Placement;
 use crate::cluster::status::Status;
 use crate::cluster::timeouts::Timeouts;
+use crate::cluster::witness::WitnessStatus;
 use crate::config::environment::{Clock, Entropy};
 use crate::config::metrics::{Metrics, MetricsRecorder};
 use crate::config::stop::Stop;
@@ -122,6 +123,7 @@ pub struct Node<S: StateMachine> {
     status: watch::Receiver<Status>,
     placement: watch::Receiver<Placement>,
     timeouts: watch::Receiver<Timeouts>,
+    witness: watch::Receiver<Option<WitnessStatus>>,
     stopped: watch::Receiver<Option<Stop>>,
     /// Notified when the known leader changes or the member stops. The status channel is not used
     /// for this purpose, because the order in which a `watch` channel wakes its waiters depends on
@@ -163,6 +165,7 @@ impl<S: StateMachine> Clone for Node<S> {
             status: self.status.clone(),
             placement: self.placement.clone(),
             timeouts: self.timeouts.clone(),
+            witness: self.witness.clone(),
             stopped: self.stopped.clone(),
             leader_changed: Arc::clone(&self.leader_changed),
             clock: Arc::clone(&self.clock),
@@ -299,6 +302,25 @@ impl<S: StateMachine> Node<S> {
         self.settings.node
     }
 
+    /// Whether this member is the [witness](crate::topology::Member::witness). A witness ignores the
+    /// state machine with which it was opened. Its proposals, reads, watches, backups and membership
+    /// changes fail with [`Error::Witness`].
+    #[must_use]
+    pub const fn is_witness(&self) -> bool {
+        self.settings.is_witness
+    }
+
+    /// Returns the state of the cluster's witness, or `None` if the cluster has no witness.
+    #[must_use]
+    pub fn witness(&self) -> Option<WitnessStatus> {
+        *self.witness.borrow()
+    }
+
+    /// Fails on a witness.
+    pub(crate) const fn require_data(&self) -> Result<(), Error> {
+        if self.is_witness() { Err(Error::Witness) } else { Ok(()) }
+    }
+
     /// Returns the default timeout of proposals and reads through this handle, as configured.
     /// [`timeouts`](Self::timeouts) has the value in effect on long links.
     #[must_use]
@@ -418,8 +440,14 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Queues a request for the driver without waiting. Fails if the queue is full or the member
-    /// has stopped.
+    /// has stopped, or if the member is a witness and the request needs the data.
     pub(crate) fn send_request(&self, request: DriverRequest) -> Result<(), Error> {
+        use DriverRequest::{Copy, Membership, Propose, Read, ReadLocal};
+        if let Propose(_) | Read { .. } | ReadLocal { .. } | Copy { .. } | Membership { .. } =
+            request
+        {
+            self.require_data()?;
+        }
         self.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::Busy { limit: "inbox_requests_max" },
             mpsc::error::TrySendError::Closed(_) => self.stopped_error(),

@@ -29,6 +29,7 @@ pub use cluster::members;
 pub use cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};
 pub use cluster::timeouts::{PeerTimeouts, Timeouts};
 pub use cluster::topology;
+pub use cluster::witness::{WitnessState, WitnessStatus};
 pub use collections::table::{Table, TableEntry};
 pub use config::environment::{Clock, Entropy, Environment};
 pub use config::metrics::{Distribution, Metrics};

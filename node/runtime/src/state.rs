@@ -16,3 +16,4 @@ pub mod retries;
 pub(crate) mod system;
 pub mod version;
 pub(crate) mod views;
+pub(crate) mod witness;

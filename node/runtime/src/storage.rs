@@ -45,8 +45,19 @@ async fn save_epoch_start(
     meta: SnapshotMeta,
     start: EpochStart,
 ) -> Result<(), holm_wal::Error> {
-    let encode =
-        move || Ok((start.encoded_len(), move |writer: &mut dyn io::Write| start.write(writer)));
+    let length = start.encoded_len();
+    save_snapshot(disk, snapshots, meta, length, move |writer| start.write(writer)).await
+}
+
+/// Saves a snapshot whose `length` bytes `write` produces, and waits until it is durable.
+async fn save_snapshot(
+    disk: &Arc<dyn Disk>,
+    snapshots: &Snapshots,
+    meta: SnapshotMeta,
+    length: u64,
+    write: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
+) -> Result<(), holm_wal::Error> {
+    let encode = move || Ok((length, write));
     run_job(disk, snapshots.stream_job(meta, encode)).await.map_err(|source| holm_wal::Error::Io {
         doing: "saving the snapshot into",
         name: "the storage".into(),

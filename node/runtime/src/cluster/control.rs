@@ -7,6 +7,7 @@
 //!  2  formed               │ configuration
 //!  3  formed without you   │
 //!  4  overview             │ term │ last │ for each member: node │ matched
+//!                          │ only with a witness: flags u8 (1: active, 2: redundant)
 //!  5  repair request       │ first │ last
 //!  6  repair offer         │ committed u8 │ before: term │ index │ entries
 //!  7  members              │ index │ configuration
@@ -29,7 +30,7 @@ use crate::cluster::endorsement::Chain;
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
-    Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Term,
+    Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Term, bug,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -78,6 +79,14 @@ pub(crate) struct Overview {
     pub(crate) last: u64,
     /// The highest index known to be durable on each member.
     pub(crate) matched: BTreeMap<NodeId, u64>,
+    pub(crate) witness: Option<WitnessFlags>,
+}
+
+/// The leader's view of the witness.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WitnessFlags {
+    pub(crate) is_active: bool,
+    pub(crate) is_redundant: bool,
 }
 
 /// The entries that a member offers for the repair of a peer's log: as many as fit in one message,
@@ -153,6 +162,21 @@ pub(crate) enum ControlMessageError {
 }
 
 impl ControlMessage {
+    /// Whether a witness may send this message. None of these reads or changes replicated data,
+    /// or decides who is a member.
+    pub(crate) fn is_allowed_from_witness(&self) -> bool {
+        // Mutation testing only.
+        bug!(WitnessOffersRepairs => if let Self::RepairOffer(_) = self { return true });
+        matches!(
+            self,
+            Self::Ready(_)
+                | Self::Announcement(_)
+                | Self::Call(_, Call::Status)
+                | Self::Response(_, RpcResponse::Service(_))
+                | Self::CallCancelled(_)
+        )
+    }
+
     /// Encodes the message as a kind byte followed by its fields.
     pub(crate) fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
@@ -281,6 +305,9 @@ impl Overview {
             buffer.put_u64_le(node.0);
             buffer.put_u64_le(*matched);
         }
+        if let Some(WitnessFlags { is_active, is_redundant }) = self.witness {
+            buffer.put_u8(u8::from(is_active) | u8::from(is_redundant) << 1);
+        }
     }
 
     /// Decodes an overview: the term, the leader's last index, and a match index for each member.
@@ -288,11 +315,12 @@ impl Overview {
         let term = buffer.try_get_u64_le().ok()?;
         let last = buffer.try_get_u64_le().ok()?;
         let mut matched = BTreeMap::new();
-        while buffer.has_remaining() {
+        while buffer.remaining() > 1 {
             let node = NodeId(buffer.try_get_u64_le().ok()?);
             matched.insert(node, buffer.try_get_u64_le().ok()?);
         }
-        Some(Self { term, last, matched })
+        let flags = |byte| WitnessFlags { is_active: byte & 1 != 0, is_redundant: byte & 2 != 0 };
+        Some(Self { term, last, matched, witness: buffer.try_get_u8().ok().map(flags) })
     }
 }
 
@@ -460,7 +488,7 @@ mod tests {
             (ControlMessage::Formed(configuration()), bytes(2, &[], &members)),
             (ControlMessage::FormedWithoutYou, vec![3]),
             (
-                ControlMessage::Overview(Overview { term: 3, last: 9, matched }),
+                ControlMessage::Overview(Overview { term: 3, last: 9, matched, witness: None }),
                 bytes(4, &[3, 9, 1, 7, 2, 5], b""),
             ),
             (ControlMessage::RepairRequest(Index(3)..=Index(9)), bytes(5, &[3, 9], b"")),

@@ -110,6 +110,9 @@ pub enum Error {
     /// The node's links are insecure, so it has no secrets to use or replace. The request had no
     /// effect.
     Insecure,
+    /// This member is a [witness](crate::topology::Member::witness), which has no data. The request
+    /// had no effect.
+    Witness,
     /// The command could not be encoded, and had no effect.
     Encode(String),
     /// The node has stopped. A proposal that was in flight may or may not take effect.
@@ -198,6 +201,7 @@ impl Error {
                 "links between members are insecure and use no secrets",
                 "open the node with encrypted links",
             ),
+            Self::Witness => ErrorMessage::new("a witness has no data", "use another member"),
             Self::Encode(reason) => plain(format!("the command cannot be encoded: {reason}")),
             Self::Stopped { why } => plain(format!("the node has stopped: {why}")),
         }

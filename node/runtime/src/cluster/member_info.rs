@@ -3,7 +3,7 @@
 
 use crate::cluster::digest::digest;
 use crate::cluster::members::StorageKind;
-use crate::cluster::topology::Member;
+use crate::cluster::topology::{Member, WITNESS_WEIGHT};
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{Configuration, MemberId};
@@ -20,7 +20,7 @@ pub(crate) struct MemberInfo {
     pub(crate) key: Option<PublicKey>,
     pub(crate) relay: bool,
     /// The member's share of the keys in rendezvous hashing, relative to the other members'
-    /// weights.
+    /// weights, or `WITNESS_WEIGHT`.
     pub(crate) weight: u16,
     /// Whether the member stores its log on disk or in memory.
     pub(crate) storage: StorageKind,
@@ -41,6 +41,19 @@ pub(crate) fn epoch_of(configuration: &Configuration) -> Epoch {
         MemberInfo::decode(&member.info).map_or(0, |info| info.epoch)
     };
     Epoch(configuration.members().map(member_epoch).max().unwrap_or(0))
+}
+
+/// Tells the Raft core which member of a newly built configuration is the witness, according to the
+/// members' info.
+pub(crate) fn mark_witness(configuration: Configuration) -> Configuration {
+    let is_witness = |member: &&raft::Member| {
+        MemberInfo::decode(&member.info).is_ok_and(|info| info.is_witness())
+    };
+    let witness = configuration.members().map(|(member, _)| member).find(is_witness);
+    match witness.map(|member| member.id.node) {
+        Some(node) => configuration.with_witness(node),
+        None => configuration,
+    }
 }
 
 /// Derives the epoch of a new cluster, the number by which members recognize that they share a
@@ -151,6 +164,10 @@ impl MemberInfo {
             Some((&found, _)) => Err(MemberInfoError::Format { found }),
             None => Err(MemberInfoError::Corrupt),
         }
+    }
+
+    pub(crate) const fn is_witness(&self) -> bool {
+        self.weight == WITNESS_WEIGHT
     }
 
     /// Converts the info into the topology entry of the member with this id.

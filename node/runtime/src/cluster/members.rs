@@ -10,7 +10,7 @@ pub use crate::renamed::members::*;
 use crate::cluster::error::Error;
 use crate::cluster::error::ErrorMessage;
 use crate::cluster::member_info::{MemberInfo, MemberInfoError};
-use crate::cluster::topology;
+use crate::cluster::topology::{self, WITNESS_WEIGHT};
 use holm_raft_core::{self as raft, Incarnation, Index, MemberId, NodeId};
 use holm_transport::Epoch;
 use holm_transport::PublicKey;
@@ -33,6 +33,7 @@ pub struct Members {
 
 /// One member's configured properties, and its state as the reporting member sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Member {
     /// The member's id.
     pub node: u64,
@@ -48,7 +49,8 @@ pub struct Member {
     /// Whether the member relays traffic between other members.
     pub relay: bool,
     /// The member's share of the keys, relative to the other members' weights
-    /// ([`rendezvous`](crate::rendezvous)).
+    /// ([`rendezvous`](crate::rendezvous)). The value `u16::MAX` marks the
+    /// [witness](Self::is_witness), which owns no keys.
     pub weight: u16,
     /// Whether the member stores its log on disk or in memory.
     pub storage: StorageKind,
@@ -63,6 +65,35 @@ pub struct Member {
     pub reached: String,
     /// The time since `reached` last changed, in milliseconds.
     pub reached_for_ms: u64,
+}
+
+/// A [`Member`] in JSON, where the witness has the weight 0 and the field `witness`.
+#[derive(Serialize, Deserialize)]
+struct ReadableMember {
+    #[serde(flatten, with = "Member")]
+    member: Member,
+    #[serde(default)]
+    witness: bool,
+}
+
+impl Serialize for Member {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if !(self.is_witness() && serializer.is_human_readable()) {
+            return Self::serialize(self, serializer);
+        }
+        let member = Self { weight: 0, ..self.clone() };
+        ReadableMember { member, witness: true }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Member {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if !deserializer.is_human_readable() {
+            return Self::deserialize(deserializer);
+        }
+        let ReadableMember { member, witness } = ReadableMember::deserialize(deserializer)?;
+        Ok(Self { weight: if witness { WITNESS_WEIGHT } else { member.weight }, ..member })
+    }
 }
 
 /// The role of a member in the configuration.
@@ -104,7 +135,8 @@ pub struct IncarnationNumber(pub u64);
 /// A membership change that affects one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Adds a member, which starts as a learner.
+    /// Adds a member, which starts as a learner. For a [witness](topology::Member::witness), any
+    /// incarnation will do: the leader adopts the one that connects with the witness's key.
     Add {
         /// The new member.
         new: NewMember,
@@ -306,6 +338,18 @@ pub enum Refusal {
         /// The id of the target.
         to: u64,
     },
+    /// The target of a leadership transfer is the witness.
+    #[non_exhaustive]
+    Witness {
+        /// The member's id.
+        node: u64,
+    },
+    /// A replacement can't turn the witness into a member that stores the data, or the reverse.
+    #[non_exhaustive]
+    KindFixed {
+        /// The member's id.
+        node: u64,
+    },
 }
 
 impl Refusal {
@@ -355,16 +399,7 @@ impl Refusal {
                 format!("member {node} is the last voter"),
                 "promote another one first",
             ),
-            Self::NoQuorum { reached, voters, missing } => ErrorMessage::new(
-                format!(
-                    "that would leave {reached} of {voters} voters reachable, which is not a \
-                     majority"
-                ),
-                format!(
-                    "start the members that are down ({missing:?}) or remove them first, or \
-                     force the change"
-                ),
-            ),
+            Self::NoQuorum { reached, voters, missing } => no_quorum(*reached, *voters, missing),
             Self::MemoryMajority { memory, voters } => ErrorMessage::new(
                 format!("that would make {memory} of {voters} voters keep nothing over a restart"),
                 "give one of them a disk, or allow a majority in memory",
@@ -390,6 +425,14 @@ impl Refusal {
             Self::NotTakenOver { to } => ErrorMessage::new(
                 format!("member {to} did not take over"),
                 "is it up, and has it caught up? List the members and try again",
+            ),
+            Self::Witness { node } => ErrorMessage::new(
+                format!("member {node} is the witness and cannot lead"),
+                "name a voter that stores the data",
+            ),
+            Self::KindFixed { node } => ErrorMessage::new(
+                format!("a replacement cannot change whether member {node} is a witness"),
+                "remove the member, and add it again with empty storage",
             ),
         }
     }
@@ -443,6 +486,14 @@ pub(crate) enum LeaderResponse {
     OutcomeUnknown,
 }
 
+impl Members {
+    /// Removes the witness, for a survey of the members' states, versions or limits.
+    pub(crate) fn without_witness(mut self) -> Self {
+        self.members.retain(|member| !member.is_witness());
+        self
+    }
+}
+
 impl Change {
     /// The id of the member that this change affects.
     #[must_use]
@@ -473,6 +524,15 @@ impl NewMember {
     }
 }
 
+fn no_quorum(reached: usize, voters: usize, missing: &[u64]) -> ErrorMessage {
+    ErrorMessage::new(
+        format!("that would leave {reached} of {voters} voters reachable, which is not a majority"),
+        format!(
+            "start the members that are down ({missing:?}) or remove them first, or force the change"
+        ),
+    )
+}
+
 /// Builds the message of [`Refusal::Contradiction`]. The leader sends its problem and hint as one
 /// string, `why`, because that variant's wire format has no second field.
 fn contradiction_message(why: &str) -> ErrorMessage {
@@ -484,6 +544,12 @@ fn contradiction_message(why: &str) -> ErrorMessage {
 }
 
 impl Member {
+    /// Whether the member is the [witness](topology::Member::witness).
+    #[must_use]
+    pub const fn is_witness(&self) -> bool {
+        self.weight == WITNESS_WEIGHT
+    }
+
     /// Returns the member's properties as they are stored in a configuration entry, such as its
     /// address and its network (island). The cluster's epoch, which identifies a restore or a
     /// recovery, is not a property of the member, so it is left at 0.

@@ -99,9 +99,11 @@ impl Placement {
     }
 
     /// Creates the placement for the voters of a configuration, or for the new voters of a joint
-    /// configuration. Learners own no keys, because their state may be stale.
+    /// configuration. Learners own no keys, because their state may be stale, and a witness has no
+    /// state.
     pub(crate) fn from_configuration(index: Index, configuration: &Configuration) -> Self {
         let voters = configuration.members().filter(|(_, role)| role.is_new_voter());
+        let voters = voters.filter(|(member, _)| !configuration.is_witness(member.id));
         let to_weighted = |(member, _): &(holm_raft_core::Member, _)| {
             let info = MemberInfo::decode(&member.info).unwrap_or_default();
             WeightedMember { id: member.id.node.0, island: info.island, weight: info.weight }

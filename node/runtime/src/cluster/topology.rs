@@ -21,19 +21,27 @@
 //! relay = false             # and does not relay for others
 //! weight = 2                # and owns twice as many keys as member 1
 //!
+//! [[members]]
+//! id = 3
+//! island = "north"
+//! witness = true            # votes and relays, and never receives a command
+//!
 //! [[links]]                 # one direction; without an entry, islands may dial each other
 //! from = "north"
 //! to = "south"
 //! dial = false
 //! ```
 
+mod member;
 mod reach;
+
+pub use member::Member;
+pub(crate) use member::WITNESS_WEIGHT;
 
 use crate::cluster::placement::Placement;
 use holm_raft_core::Configuration;
-use holm_transport::PublicKey;
 use reach::LinkGraph;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -65,30 +73,6 @@ pub struct Island {
     pub name: String,
 }
 
-/// One member's entry in the topology.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Member {
-    /// The member's id, which must be at least 1.
-    pub id: u64,
-    /// The name of the member's island.
-    pub island: String,
-    /// The `host:port` on which the member accepts connections from peers, or `None` if it only
-    /// dials. In a file, the port defaults to [`MEMBER_PORT`].
-    #[serde(default, deserialize_with = "address", skip_serializing_if = "Option::is_none")]
-    pub address: Option<String>,
-    /// The member's public key, which is required if links are encrypted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key: Option<PublicKey>,
-    /// Whether the member relays traffic between members that have no direct link. Default: true.
-    #[serde(default = "default_relay")]
-    pub relay: bool,
-    /// The member's share of the keys ([`rendezvous`](crate::rendezvous)), relative to the other
-    /// members' weights. A member with weight 0 owns no keys. Default: 1.
-    #[serde(default = "default_weight", skip_serializing_if = "has_default_weight")]
-    pub weight: u16,
-}
-
 /// A rule that states whether one island may dial another. The rule applies to one direction only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -99,21 +83,6 @@ pub struct Link {
     pub to: String,
     /// Whether members of `from` may dial members of `to`.
     pub dial: bool,
-}
-
-impl Member {
-    /// Creates a member that has no key, relays for others, and has weight 1.
-    #[must_use]
-    pub fn new(id: u64, island: impl Into<String>, address: Option<String>) -> Self {
-        let (relay, weight) = (default_relay(), default_weight());
-        Self { id, island: island.into(), address, key: None, relay, weight }
-    }
-
-    /// Sets the member's public key. If links are encrypted, every member needs one.
-    #[must_use]
-    pub fn with_key(self, key: PublicKey) -> Self {
-        Self { key: Some(key), ..self }
-    }
 }
 
 impl Topology {
@@ -165,16 +134,23 @@ impl Topology {
         self.members.iter().find(|member| member.id == id)
     }
 
+    /// Returns the [witness](Member::witness), if the topology has one.
+    #[must_use]
+    pub fn witness(&self) -> Option<&Member> {
+        self.members.iter().find(|member| member.is_witness())
+    }
+
     /// Checks that a cluster can run on this topology.
     ///
     /// # Errors
     /// Returns the first inconsistency: a duplicate island, member or link, an unknown island, a
-    /// missing or shared key, an unreachable island, or two members with neither a link nor relays
-    /// between them.
+    /// missing or shared key, a second witness, an unreachable island, or two members with neither
+    /// a link nor relays between them.
     pub fn check(&self) -> Result<(), FileError> {
         self.check_islands()?;
         self.check_members()?;
         self.check_keys()?;
+        self.check_witness()?;
         self.check_links()?;
         LinkGraph::new(self).check()
     }
@@ -214,7 +190,7 @@ impl Topology {
                 return Err(FileError::new(key("id"), "appears twice", "renumber one of the two"));
             }
             self.check_island_exists(key("island"), &member.island)?;
-            if member.weight > Placement::WEIGHT_MAX {
+            if member.weight > Placement::WEIGHT_MAX && !member.is_witness() {
                 let problem = format!("is {}", member.weight);
                 let hint = format!("use 0 to {}", Placement::WEIGHT_MAX);
                 return Err(FileError::new(key("weight"), problem, hint));
@@ -251,6 +227,24 @@ impl Topology {
             return Err(FileError::new(key, problem, hint));
         }
         Ok(())
+    }
+
+    /// Checks that there is at most one witness, beside two other members. A joining witness lists
+    /// only itself.
+    fn check_witness(&self) -> Result<(), FileError> {
+        let mut witnesses = self.members.iter().filter(|member| member.is_witness());
+        let key = |member: &Member| format!("members {}: witness", member.id);
+        match (witnesses.next(), witnesses.next()) {
+            (Some(first), Some(second)) => {
+                let problem = format!("member {} is the witness already", first.id);
+                Err(FileError::new(key(second), problem, "keep one witness"))
+            }
+            (Some(witness), None) if self.members.len() == 2 => {
+                let problem = "a witness needs at least two members that store the data";
+                Err(FileError::new(key(witness), problem, "add a member, or remove the witness"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks the dialing rules (`links`), each of which states whether one island (a network of
@@ -331,29 +325,6 @@ pub fn with_port(text: &str, port: u16) -> Result<String, String> {
         Some(Ok(parsed_port)) => Ok(format!("{host}:{parsed_port}")),
         Some(Err(_)) => Err(format!("`{text}` has no port from 0 to 65535 after its last colon")),
     }
-}
-
-fn default_relay() -> bool {
-    true
-}
-
-fn default_weight() -> u16 {
-    1
-}
-
-fn has_default_weight(weight: &u16) -> bool {
-    *weight == default_weight()
-}
-
-/// Deserializes a member's address, adding the default port if necessary. Rejects port 0.
-fn address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    let address = with_port(&text, MEMBER_PORT).map_err(serde::de::Error::custom)?;
-    if address.ends_with(":0") {
-        let problem = "port 0 cannot be dialed; specify the port the member listens on";
-        return Err(serde::de::Error::custom(problem));
-    }
-    Ok(Some(address))
 }
 
 /// An error in a configuration or topology file. It names the file, the line and the key where
@@ -441,6 +412,7 @@ impl std::error::Error for FileError {}
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holm_transport::PublicKey;
 
     const TWO_ISLANDS: &str = r#"
         islands = [{ name = "north" }, { name = "south" }]
@@ -687,6 +659,32 @@ mod tests {
         assert_eq!(weight("weight = 1000"), Ok(1000));
         let error = weight("weight = 1001").unwrap_err().to_string();
         assert_eq!(error, "members 1: weight: is 1001; use 0 to 1000");
+    }
+
+    #[test]
+    fn witness_key_round_trips_and_is_checked() {
+        let parse = |lines: &[&str]| {
+            let member = |(id, line)| {
+                format!("[[members]]\nid = {id}\nisland = \"a\"\naddress = \"h{id}\"\n{line}\n")
+            };
+            let members: String = (1..).zip(lines).map(member).collect();
+            Topology::parse(&format!("[[islands]]\nname = \"a\"\n{members}"))
+        };
+        let topology = parse(&["witness = false", "", "witness = true"]).unwrap();
+        assert_eq!(topology.witness().map(|member| member.id), Some(3));
+        let text = toml::to_string(&topology).unwrap();
+        assert_eq!((text.matches("witness").count(), text.contains("weight")), (1, false));
+        assert_eq!(Topology::parse(&text), Ok(topology.clone()));
+        assert_eq!(parse(&["", "", "witness = true\nweight = 0"]), Ok(topology));
+        for (lines, expected) in [
+            (&["", "witness = true", "witness = true"][..], "member 2 is the witness already"),
+            (&["", "witness = true"], "needs at least two members that store the data"),
+            (&["", "", "witness = true\nweight = 2"], "a witness owns no keys"),
+            (&["", "", "weight = 65535"], "use 0 to 1000"),
+        ] {
+            let error = parse(lines).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 
     #[test]

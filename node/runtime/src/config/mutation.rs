@@ -33,6 +33,10 @@ holm_raft_core::mutations! {
     EndorsementsNotSaved,
     /// A member with a stale log ignores an updated topology file.
     TopologyFileIgnored,
+    /// The witness offers its entries for the repair of a log, and the offer is accepted.
+    WitnessOffersRepairs,
+    /// The leader sends the witness whole commands.
+    WitnessReceivesCommands,
     /// A join ticket can be reused.
     TicketAdmitsTwice,
     /// A single-use ticket can be consumed twice.

@@ -14,7 +14,7 @@ use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::state::system::SharedState;
-use holm_raft_core::{Body, Boot, Event, MemberId, Message, NodeId, Raft, RequestNumber};
+use holm_raft_core::{Body, Boot, Event, MemberId, Message, NodeId, Raft, RequestNumber, bug};
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
 use holm_wal::JobCallback;
 use std::collections::BTreeSet;
@@ -37,6 +37,8 @@ pub(super) struct Context {
     pub(super) config: Config,
     pub(super) env: Environment,
     pub(super) me: MemberId,
+    /// Whether this member runs as a witness.
+    pub(super) is_witness: bool,
     /// The random id of this process lifetime. Each proposal carries the boot id, so that the
     /// member recognizes its own commands when they are applied.
     pub(super) boot_id: Boot,
@@ -89,6 +91,7 @@ impl Context {
         let ContextParts { config, env, me, boot_id, raft, transport, system, metrics } = parts;
         let (disk_events, receiver) = mpsc::unbounded_channel();
         let context = Self {
+            is_witness: config.is_witness(),
             config,
             env,
             me,
@@ -159,8 +162,11 @@ impl Context {
     }
 
     /// Sends a control message on a best-effort basis. If a message is lost, its sender repeats it
-    /// or times out.
+    /// or times out. A witness omits the messages that the other members would refuse.
     pub(super) fn send_control(&self, to: NodeId, message: &ControlMessage) {
+        if self.is_witness && !message.is_allowed_from_witness() {
+            return;
+        }
         let _ = self.transport.send_control(to, message.encode());
     }
 
@@ -196,8 +202,15 @@ impl Context {
         self.env.disk.lasts().into()
     }
 
+    /// Whether commands and state may be sent to `member`.
+    pub(super) fn may_receive_data(&self, member: MemberId) -> bool {
+        // Mutation testing only.
+        bug!(WitnessReceivesCommands => return true);
+        !self.raft.configuration().is_witness(member)
+    }
+
     /// Returns the best target for a leadership transfer: the connected voter with the highest
-    /// match index, excluding this member.
+    /// match index, excluding this member and the witness.
     pub(super) fn best_successor(&self) -> Option<NodeId> {
         let raft_status = self.raft.status();
         // The transport's peers do not include this member.
@@ -206,7 +219,9 @@ impl Context {
         let is_reachable = |node: NodeId| {
             peers.iter().any(|peer| peer.node == node && peer.reached != Reachability::Not)
         };
-        let voters = current.new_voters().filter(|node| is_reachable(*node));
+        let witness = current.witness().map(|witness| witness.node);
+        let voters =
+            current.new_voters().filter(|node| is_reachable(*node) && Some(*node) != witness);
         voters.max_by_key(|node| raft_status.followers.get(node).map(|progress| progress.matched))
     }
 

@@ -40,7 +40,11 @@ impl ExtensionCheck {
             Outbound::Message(message) => (message.to, false),
             Outbound::Entries { to, .. } | Outbound::Snapshot { to, .. } => (*to, true),
         };
-        let required = cx.system.extension.load(Ordering::Relaxed);
+        let mut required = cx.system.extension.load(Ordering::Relaxed);
+        // Older versions can't decode a configuration with a witness.
+        if cx.raft.configuration().witness().is_some() {
+            required = required.max(Extension::NEWEST as u8);
+        }
         let role = || cx.raft.configuration().role(to);
         if required == 0 || !matches!(role(), Some(MemberRole::Learner | MemberRole::Joining)) {
             return true;

@@ -4,11 +4,12 @@
 //! is ready. Once the member with the lowest id has received all announcements, it writes the first
 //! configuration. Only one member writes that configuration, because two members might write
 //! different ones. The other members repeat their announcement until they receive the configuration
-//! in response. A node that is not part of the configuration is refused.
+//! in response. A node that is not part of the configuration is refused. A witness never writes
+//! the configuration, because it could make itself a data member.
 
 use super::context::Context;
 use crate::cluster::control::ControlMessage;
-use crate::cluster::member_info::{MemberInfo, first_epoch};
+use crate::cluster::member_info::{MemberInfo, first_epoch, mark_witness};
 use crate::cluster::members::StorageKind;
 use crate::cluster::topology;
 use crate::config::Start;
@@ -108,9 +109,15 @@ impl Formation {
                 members.len()
             )));
         }
-        // Only the member with the lowest id writes the configuration. The epoch, a number that
-        // identifies the cluster's history, is derived from the members' random incarnations.
-        if members.iter().all(|member| member.id >= cx.me.node.0) {
+        // Only the data member with the lowest id writes the configuration. The epoch, a number
+        // that identifies the cluster's history, is derived from the members' random incarnations.
+        let data_members = members.iter().filter(|member| !member.is_witness());
+        let Some(founder) = data_members.map(|member| member.id).min() else {
+            return Err(Stop::Refused(
+                "a witness can't form a cluster alone; list all members".into(),
+            ));
+        };
+        if founder == cx.me.node.0 {
             let epoch =
                 first_epoch(members.iter().map(|member| announcement(NodeId(member.id)).0)).0;
             let configuration = Configuration::new(members.iter().map(|member| {
@@ -119,7 +126,7 @@ impl Formation {
                 Member { id, info: info.encode() }
             }));
             tracing::info!(node = cx.config.node, members = members.len(), "forming the cluster");
-            cx.raft.handle(Event::Form(configuration));
+            cx.raft.handle(Event::Form(mark_witness(configuration)));
         }
         Ok(())
     }

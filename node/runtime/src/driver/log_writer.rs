@@ -276,7 +276,7 @@ impl LogWriter {
     }
 
     /// Sends the entries after `prev` up to and including `last`, split into append messages of
-    /// bounded size.
+    /// bounded size. The witness gets the entries without their commands.
     pub(super) fn send_entries(
         &mut self,
         cx: &mut Context,
@@ -287,7 +287,10 @@ impl LogWriter {
         commit: Index,
     ) -> Result<(), Stop> {
         loop {
-            let entries = self.read_entries_for_append(cx, prev.index.next()..=last.index)?;
+            let mut entries = self.read_entries_for_append(cx, prev.index.next()..=last.index)?;
+            if !cx.may_receive_data(to) {
+                entries = entries.into_iter().map(Entry::without_command).collect();
+            }
             let end = entries.last().map_or(prev, |entry: &Entry| entry.id);
             let body = Body::Append { prev, entries, commit };
             cx.send_message(Message { from: cx.me, to, term, body });

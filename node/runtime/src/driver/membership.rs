@@ -43,6 +43,7 @@ enum Requester {
 /// The work that remains to be done for a requested membership change.
 enum ChangePlan {
     Begin(Vec<Step>),
+    AddWitness(raft::Member),
     /// An earlier attempt has already committed the change at this index.
     Done(Index),
     /// An earlier attempt has appended the change, which is not committed yet.
@@ -112,10 +113,12 @@ impl PendingChanges {
             }
         };
         match plan_change(cx, &change, Index(expected_index), &allow, attempt) {
+            Ok(ChangePlan::AddWitness(member)) => {
+                let number = self.submit(cx, &change, requester);
+                cx.raft.add_witness(number, Some(Index(expected_index)), member);
+            }
             Ok(ChangePlan::Begin(steps)) => {
-                tracing::info!(node = cx.config.node, "{} member {}", verb(&change), change.node());
-                let number = cx.next_request_number();
-                self.submitted.insert(number, requester);
+                let number = self.submit(cx, &change, requester);
                 // With `Leave::Automatic`, the core leaves the joint configuration once that is
                 // committed.
                 let (expected, leave) = (Some(Index(expected_index)), Leave::Automatic);
@@ -129,6 +132,14 @@ impl PendingChanges {
             }
             Err(refusal) => respond_to_requester(cx, requester, LeaderResponse::Refused(refusal)),
         }
+    }
+
+    /// Logs a change, and returns the number under which the Raft core will report on it.
+    fn submit(&mut self, cx: &mut Context, change: &Change, requester: Requester) -> RequestNumber {
+        tracing::info!(node = cx.config.node, "{} member {}", verb(change), change.node());
+        let number = cx.next_request_number();
+        self.submitted.insert(number, requester);
+        number
     }
 
     /// Handles the Raft core's verdict on a submitted change: the entry that it appended, or an
@@ -183,6 +194,8 @@ fn respond_to_requester(cx: &Context, requester: Requester, response: LeaderResp
 /// new incarnation, the random number that identifies its storage. The leader replaces the old
 /// incarnation in the configuration. The new incarnation starts as a learner, because it has lost
 /// its log and its vote.
+///
+/// The same goes for a witness that has not voted yet, so that it can be added by its key alone.
 pub(super) fn readmit_restarted_members(cx: &mut Context) {
     let is_due =
         cx.ticks.is_multiple_of(READMIT_TICKS) && cx.raft.status_summary().role == "leader";
@@ -193,10 +206,13 @@ pub(super) fn readmit_restarted_members(cx: &mut Context) {
     }
     // `u64::MAX` selects the newest configuration, committed or not.
     let (config_index, current) = cx.raft.configuration_at(Index(u64::MAX));
-    let restarted = current.members().find(|(member, _)| {
+    let restarted = current.members().find(|(member, role)| {
         let info = MemberInfo::decode(&member.info);
         let is_in_memory = info.is_ok_and(|info| info.storage == StorageKind::Memory);
-        is_in_memory && member.id != cx.me && connected_replacement(cx, member.id).is_some()
+        let is_new_witness = *role == MemberRole::Joining && current.is_witness(member.id);
+        (is_in_memory || is_new_witness)
+            && member.id != cx.me
+            && connected_replacement(cx, member.id).is_some()
     });
     let Some((member, _)) = restarted else { return };
     let change = Change::Readmit { node: member.id.node.0 };
@@ -228,6 +244,9 @@ fn begin_transfer(cx: &mut Context, to: Option<u64>) -> Result<LeaderResponse, R
     };
     let current = cx.raft.configuration();
     let member = current.member(NodeId(to)).ok_or(Refusal::Unknown { node: to })?;
+    if current.is_witness(member.id) {
+        return Err(Refusal::Witness { node: to });
+    }
     match current.role(member.id) {
         // Only a voter that remains one after any change in progress can lead. `standing` is the
         // member's role.
@@ -277,7 +296,13 @@ fn plan_change(
         return Err(Refusal::Moved { now: config_index.0 });
     }
     let steps = change_steps(cx, change, current)?;
-    let next = match current.change(&steps, Leave::Automatic) {
+    let (next, plan) = match (change, &steps[..]) {
+        (Change::Add { new, .. }, [Step::Joining(member)]) if new.member.is_witness() => {
+            (current.add_witness(member.clone()), ChangePlan::AddWitness(member.clone()))
+        }
+        _ => (current.change(&steps, Leave::Automatic), ChangePlan::Begin(steps)),
+    };
+    let next = match next {
         Ok(next) => next,
         Err(ChangeError::NoVoters) => {
             return Err(Refusal::LastVoter { node: change.node() });
@@ -291,7 +316,7 @@ fn plan_change(
     if !allow.contains(&Risk::MemoryMajority) {
         check_memory_majority(current, &next)?;
     }
-    Ok(ChangePlan::Begin(steps))
+    Ok(plan)
 }
 
 /// Translates a membership change into the steps that the Raft core applies to the
@@ -318,6 +343,10 @@ fn change_steps(
         Change::Add { new, votes: Promotion::OnceCaughtUp } => {
             Step::Joining(new.to_raft_member(epoch_of(current)))
         }
+        Change::Add { new, .. } if new.member.is_witness() => {
+            let why = "a witness exists to vote; add it as a voter".to_owned();
+            return Err(Refusal::Contradiction { why });
+        }
         Change::Add { new, votes: Promotion::WhenPromoted } => {
             Step::Learner(new.to_raft_member(epoch_of(current)))
         }
@@ -330,6 +359,11 @@ fn change_steps(
             (member, _) => Step::Learner(member.clone()),
         },
         Change::Remove { .. } => Step::Remove(existing()?.id.node),
+        Change::Replace { new }
+            if current.is_witness(existing()?.id) != new.member.is_witness() =>
+        {
+            return Err(Refusal::KindFixed { node });
+        }
         // The incarnation (the identity of the member's storage) is the same, so only the member's
         // settings change.
         Change::Replace { new } if existing()?.id == new.id() => {
@@ -375,6 +409,11 @@ fn is_already_applied(cx: &Context, change: &Change, current: &Configuration) ->
     let configured = current.member(NodeId(change.node()));
     let role = configured.and_then(|member| current.role(member.id));
     match change {
+        // The leader may already have adopted the witness's real incarnation.
+        Change::Add { new, .. } if new.member.is_witness() => {
+            let info = new.to_raft_member(epoch_of(current)).info;
+            configured.is_some_and(|member| member.info == info)
+        }
         Change::Add { new, .. } => current.contains(new.id()),
         Change::Replace { new } => {
             let desired = new.to_raft_member(epoch_of(current));
@@ -409,8 +448,7 @@ fn check_topology(
             }
         }
         topology.check().map_err(|error| error.to_string())?;
-        let result = cx.config.security.check(&topology, cx.config.node);
-        result.map_err(|error| error.to_string())
+        cx.config.check_security(&topology)
     };
     match check(next) {
         Err(reason) if check(current).is_ok() => Err(Refusal::Contradiction { why: reason }),

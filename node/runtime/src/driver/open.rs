@@ -11,12 +11,14 @@ use super::peer_access::PeerAccess;
 use super::requests::DriverRequest;
 use super::snapshots::SnapshotManager;
 use super::status::StatusPublisher;
+use super::witness::{WitnessMonitor, check_kind};
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::placement::Placement;
 use crate::cluster::status::Status;
 use crate::cluster::timeouts::Timeouts;
 use crate::cluster::topology::Member;
+use crate::cluster::witness::WitnessStatus;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::metrics::MetricsRecorder;
@@ -24,6 +26,7 @@ use crate::config::stop::Stop;
 use crate::config::{Config, Start};
 use crate::state::applier::AnyReplica;
 use crate::state::system;
+use crate::state::witness::Stateless;
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{
     Links, addresses_from_file, configured_peers, peers_from_file, topology_members,
@@ -54,6 +57,7 @@ pub(crate) struct DriverHandle {
     pub(crate) status: watch::Receiver<Status>,
     pub(crate) placement: watch::Receiver<Placement>,
     pub(crate) timeouts: watch::Receiver<Timeouts>,
+    pub(crate) witness: watch::Receiver<Option<WitnessStatus>>,
     pub(crate) leader_changed: Arc<Notify>,
     pub(crate) system: Arc<system::SharedState>,
     pub(crate) unknown_peers: mpsc::Receiver<NonMemberRequest>,
@@ -119,8 +123,10 @@ pub(super) async fn open(
     // Tell the core for how long it must not vote, because of a leader's lease from before the
     // restart.
     let promise = PromiseRecord::open(&env.disk, &mut raft)?;
+    check_kind(&config, me, raft.configuration()).map_err(OpenError::Config)?;
     let system = initial_system_state(&config, &env, raft.configuration());
-    let replica = make_replica(Arc::clone(&system));
+    let replica =
+        if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
     let applier = start_applier(replica, &system, &env, &mut storage, &mut raft, &metrics).await?;
     let ((transport, inbound), access) = match repair_links {
         // Reuse the transport that was started for the log repair. Its peers come from the topology
@@ -140,6 +146,7 @@ pub(super) async fn open(
     let (status_sender, status) = watch::channel(Status::default());
     let (placement_sender, placement) = watch::channel(Placement::default());
     let (timeouts_sender, timeouts) = watch::channel(Timeouts::default());
+    let (witness_sender, witness) = watch::channel(None);
     let leader_changed = Arc::<Notify>::default();
     let publisher =
         StatusPublisher::new(status_sender, placement_sender, Arc::clone(&leader_changed));
@@ -151,6 +158,7 @@ pub(super) async fn open(
         status,
         placement,
         timeouts,
+        witness,
         leader_changed,
         system: Arc::clone(&system),
         unknown_peers,
@@ -159,6 +167,7 @@ pub(super) async fn open(
     let mut driver =
         Driver::new(context, log, snapshots, applier, access, publisher, (inbound, inbox));
     driver.links = LinkMonitor::start(&mut driver.cx, link_options, timeouts_sender);
+    driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
     driver.publish_status(None);
     Ok((driver, handle))
 }

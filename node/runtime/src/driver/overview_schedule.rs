@@ -79,7 +79,8 @@ mod tests {
         let mut schedule = OverviewSchedule::default();
         let is_sent = |slot: &u64| {
             let matched = (1..=members).map(|node| (NodeId(node), 0)).collect();
-            schedule.update(&Overview { term: 1, last: slot * entries_per_slot, matched }, *slot);
+            let last = slot * entries_per_slot;
+            schedule.update(&Overview { term: 1, last, matched, witness: None }, *slot);
             schedule.take_turn(NodeId(2), role, *slot)
         };
         (0..1_000).filter(is_sent).count()

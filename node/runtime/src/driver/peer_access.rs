@@ -5,7 +5,7 @@
 //! they could not bring it up to date. Members therefore send each other the newest configuration
 //! that they know to be committed, which is called vouching. If a vouched configuration is newer
 //! than the local log, its members may connect too; it has no effect on Raft itself. Only
-//! authenticated peers can vouch.
+//! authenticated peers can vouch, and a witness can't.
 //!
 //! If all members that the stale member knows have left, nobody can vouch. A newer member then
 //! proves its own membership (`introductions`) with endorsements, which are authenticated
@@ -51,6 +51,8 @@ pub(super) struct PeerAccess {
     /// The newest configuration of the current epoch that is known to be committed, from the local
     /// log or from vouching, with its index.
     confirmed: (Index, Configuration),
+    /// The ids that a witness has had since startup.
+    witness_ids: BTreeSet<NodeId>,
     endorsements: Endorsements,
     introductions: Introductions,
     /// Whether the topology file has been compared with an up-to-date configuration since startup.
@@ -150,6 +152,19 @@ impl PeerAccess {
             .any(|known| presented_key.is_none_or(|_| presented_key == known))
     }
 
+    /// Whether the peer `node` may be a witness. While the known configurations disagree, because
+    /// the id changes hands, the result is `true`. So it is after the witness's removal, when its
+    /// messages may still be queued.
+    pub(super) fn is_witness(&self, cx: &Context, node: NodeId) -> bool {
+        let known = || self.configurations().chain([cx.raft.configuration()]);
+        if known().any(|configuration| witness_node(configuration) == Some(node)) {
+            return true;
+        }
+        known().all(|configuration| configuration.member(node).is_none())
+            && (self.witness_ids.contains(&node)
+                || cx.config.topology.witness().is_some_and(|witness| witness.id == node.0))
+    }
+
     /// All configurations whose members may connect, in order of precedence: a newer one that a
     /// peer has reported as committed (`vouched`), the newest in the local log, the newest known to
     /// be committed from any source (`confirmed`), the newest committed in the local log, and its
@@ -194,6 +209,8 @@ impl PeerAccess {
             // Removed members may connect a little longer, so that they learn of their removal.
             self.keep_previous(cx.ticks + cx.exchange_ticks(REMOVED_GRACE_TICKS));
         }
+        let witnesses: Vec<NodeId> = self.configurations().filter_map(witness_node).collect();
+        self.witness_ids.extend(witnesses);
         let grace_expired = self.previous.take_if(|(deadline, _)| *deadline < cx.ticks).is_some();
         let has_changed = self.update_from_log(cx.raft.configuration(), committed);
         let is_newly_confirmed = self.update_confirmed(cx);
@@ -416,6 +433,10 @@ impl PeerAccess {
     pub(super) fn on_chain(&mut self, cx: &Context, chain: Chain) {
         self.endorsements.on_chain(cx, chain);
     }
+}
+
+fn witness_node(configuration: &Configuration) -> Option<NodeId> {
+    configuration.witness().map(|witness| witness.node)
 }
 
 fn member_key(info: &[u8]) -> Option<PublicKey> {

@@ -136,7 +136,8 @@ fn on_removal_response(
             return Ok(());
         }
     };
-    let is_trusted = access.is_known_peer(responder.node, key);
+    let is_trusted =
+        access.is_known_peer(responder.node, key) && !access.is_witness(cx, responder.node);
     // The occupant is the incarnation, if any, that holds this member's id in the peer's
     // configuration.
     let Some(occupant) = decode_occupant(&response).filter(|_| is_trusted) else {

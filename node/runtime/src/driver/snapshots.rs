@@ -12,6 +12,7 @@ use crate::config::stop::Stop;
 use crate::state::applier::StateCopy;
 use crate::state::replica::database::is_checkpoint;
 use crate::state::replica::frozen::uncompressed_bytes;
+use crate::state::witness;
 use crate::storage::run_job;
 use bytes::Bytes;
 use holm_raft_core::{
@@ -486,6 +487,7 @@ impl SnapshotManager {
     /// `requested` is the snapshot that the follower is already storing. It is `None` at the start
     /// of a transfer, when the follower has not responded yet. If the requested snapshot is
     /// unavailable or `None`, `self.chunk` returns the first chunk of the newest snapshot instead.
+    /// The witness gets only the metadata of the newest snapshot.
     pub(super) fn send_chunk(
         &mut self,
         cx: &mut Context,
@@ -495,6 +497,13 @@ impl SnapshotManager {
         offset: u64,
         bytes_max: u64,
     ) {
+        if !cx.may_receive_data(to) {
+            let newest = self.newest.as_ref().expect("the log is compacted behind a snapshot");
+            let chunk = Snapshot::new(newest.meta.clone(), witness::SNAPSHOT_DATA.into())
+                .chunk(0, bytes_max);
+            let body = Body::Snapshot(chunk.into());
+            return cx.send_message(Message { from: cx.me, to, term, body });
+        }
         let Some(chunk) = self.chunk(cx, to.node, requested, (offset, bytes_max)) else { return };
         // `chunk.length` is the length of the whole snapshot, so this is the last chunk. Start a
         // background check of the local file's checksum. If the file is corrupt, the follower

@@ -8,7 +8,7 @@ use super::context::Context;
 use super::health_log::HealthLog;
 use super::overview_schedule::{OverviewSchedule, SLOT_TICKS};
 use super::rollbacks::RollbackDetector;
-use crate::cluster::control::{ControlMessage, Overview};
+use crate::cluster::control::{ControlMessage, Overview, WitnessFlags};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
 use crate::cluster::placement::Placement;
@@ -86,6 +86,8 @@ pub(super) struct LocalStatus {
     pub(super) log_bytes: u64,
     pub(super) disk: DiskStatus,
     pub(super) proposals_total: u64,
+    /// The number of the witness's messages that were refused.
+    pub(super) witness_refusals: u64,
 }
 
 impl StatusPublisher {
@@ -168,7 +170,7 @@ impl StatusPublisher {
             last,
             members: self.member_statuses(cx, rollbacks, &view),
             links: link_statuses(cx),
-            refused: refused_connections(cx, rollbacks),
+            refused: refused_connections(cx, rollbacks, local.witness_refusals),
             secrets: secret_ids(cx),
             snapshot: local.snapshot_index,
             log_bytes: local.log_bytes,
@@ -207,7 +209,7 @@ impl StatusPublisher {
     }
 
     fn peer_view(&self, cx: &Context, raft_status: &raft::Status) -> PeerView {
-        PeerView { peers: cx.transport.peers(), overview: self.current_overview(raft_status) }
+        PeerView { peers: cx.transport.peers(), overview: self.current_overview(cx, raft_status) }
     }
 
     /// Builds the member list that `Node::members` returns, with each member's role, connection
@@ -342,7 +344,7 @@ impl StatusPublisher {
             return Ok(());
         }
         let raft_status = cx.raft.status();
-        let overview = leader_overview(&raft_status);
+        let overview = leader_overview(cx, &raft_status);
         // Record what each member has acknowledged, to detect a later loss of data (a rollback).
         rollbacks.check_overview(cx, cx.me.node, &overview)?;
         let (schedule, slot) = (&mut self.overview_schedule, cx.ticks / SLOT_TICKS);
@@ -375,9 +377,13 @@ impl StatusPublisher {
 
     /// Returns the replication progress of all members: from the Raft core on the leader, and
     /// otherwise from the last overview of the current leader.
-    pub(super) fn current_overview(&self, raft_status: &raft::Status) -> Option<Overview> {
+    pub(super) fn current_overview(
+        &self,
+        cx: &Context,
+        raft_status: &raft::Status,
+    ) -> Option<Overview> {
         if raft_status.role == "leader" {
-            return Some(leader_overview(raft_status));
+            return Some(leader_overview(cx, raft_status));
         }
         let (from, overview) = &self.overview;
         let is_current = raft_status.leader.is_some_and(|leader| leader.node == *from)
@@ -404,14 +410,22 @@ fn secret_ids(cx: &Context) -> Vec<String> {
     }
 }
 
-/// Returns the number of refused connections by reason. Two further reasons are added: `older_copy`
-/// counts peers whose disk was rolled back, and `runs_twice` counts refusals of a second process
-/// that runs as the same member.
-fn refused_connections(cx: &Context, rollbacks: &RollbackDetector) -> BTreeMap<String, u64> {
+/// Returns the number of refused connections by reason. Further reasons are added: `older_copy`
+/// counts peers whose disk was rolled back, `runs_twice` refusals of a second process that runs as
+/// the same member, and `witness` the messages that a witness may not send.
+fn refused_connections(
+    cx: &Context,
+    rollbacks: &RollbackDetector,
+    witness_refusals: u64,
+) -> BTreeMap<String, u64> {
     let refused = cx.transport.refusal_counts().into_iter();
     let refused = refused.map(|(reason, count)| (reason.name(), count));
     let duplicates = cx.transport.clone_counts().into_values().sum();
-    let others = [("older_copy", rollbacks.total()), ("runs_twice", duplicates)];
+    let others = [
+        ("older_copy", rollbacks.total()),
+        ("runs_twice", duplicates),
+        ("witness", witness_refusals),
+    ];
     let others = others.into_iter().filter(|(_, count)| *count > 0);
     refused.chain(others).map(|(reason, count)| (reason.to_owned(), count)).collect()
 }
@@ -438,13 +452,17 @@ fn log_role(cx: &Context, previous: Role, role: &str, raft_status: &holm_raft_co
 }
 
 /// Builds the overview of all members' match indexes from the leader's Raft status.
-fn leader_overview(raft_status: &raft::Status) -> Overview {
+fn leader_overview(cx: &Context, raft_status: &raft::Status) -> Overview {
     let followers =
         raft_status.followers.iter().map(|(node, progress)| (*node, progress.matched.0));
     // The leader's own match index is the end of its durable log.
     let own = (raft_status.me.node, raft_status.durable.0);
     let matched = followers.chain([own]).collect();
-    Overview { term: raft_status.term.0, last: raft_status.last.index.0, matched }
+    let witness = cx.raft.witness_status().map(|witness| WitnessFlags {
+        is_active: witness.is_active,
+        is_redundant: witness.is_redundant,
+    });
+    Overview { term: raft_status.term.0, last: raft_status.last.index.0, matched, witness }
 }
 
 /// Describes how a peer is connected, for the status.

@@ -211,6 +211,7 @@ impl<S: StateMachine> NodeBuilder<S> {
             status,
             placement,
             timeouts,
+            witness,
             stopped,
             leader_changed,
             system,
@@ -224,6 +225,7 @@ impl<S: StateMachine> NodeBuilder<S> {
             status,
             placement,
             timeouts,
+            witness,
             stopped,
             leader_changed,
             clock,
@@ -239,10 +241,12 @@ impl<S: StateMachine> NodeBuilder<S> {
         // Background tasks serve nodes that ask to join, serve maintenance calls, upgrade the
         // built-in store to newer command formats, and track its size limit.
         tokio::task::spawn(serve_non_members(non_members, WeakNode::downgrade(&node), links));
-        spawn_upgrade(&node);
-        spawn_version_raiser(&node);
-        if let Some(limit) = store_bytes_max {
-            spawn_limit_monitor(&node, limit);
+        if !node.is_witness() {
+            spawn_upgrade(&node);
+            spawn_version_raiser(&node);
+            if let Some(limit) = store_bytes_max {
+                spawn_limit_monitor(&node, limit);
+            }
         }
         spawn_maintenance(&node).await;
         Ok(node)

@@ -25,7 +25,7 @@ impl<S: StateMachine> Node<S> {
     /// Sends `request` to the application on the other member `to`, which must
     /// [serve calls](Self::serve_calls), and waits for the response. The call uses the cluster's
     /// own links, so it needs no further port and crosses relays. It is delivered at most once, is
-    /// never retried, and does not enter the log.
+    /// never retried, and does not enter the log. A witness neither makes nor serves calls.
     ///
     /// A request or a response may have about
     /// [`command_bytes_max`](crate::Config::command_bytes_max) bytes. If the future is dropped, the
@@ -72,6 +72,9 @@ impl<S: StateMachine> Node<S> {
         to: u64,
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
+        if self.is_witness() && call != Call::Status {
+            return Err(RpcError::Refused(CallError::Unserved));
+        }
         let deadline = Deadline::new(timeout);
         let (reply, response) = oneshot::channel();
         let until = self.clock_deadline_ms(&deadline);

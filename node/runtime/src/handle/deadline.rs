@@ -24,6 +24,7 @@ pub(crate) struct Deadline {
 #[derive(Clone, Copy)]
 pub(crate) struct Settings {
     pub(crate) node: u64,
+    pub(crate) is_witness: bool,
     pub(crate) request_timeout: Duration,
     /// Whether `request_timeout` is the default, which grows on long links.
     pub(crate) is_default_timeout: bool,
@@ -40,6 +41,7 @@ impl Settings {
     pub(crate) fn from_config(config: &Config) -> Self {
         Self {
             node: config.node,
+            is_witness: config.is_witness(),
             request_timeout: config.request_timeout,
             is_default_timeout: config.request_timeout == Config::DEFAULT_REQUEST_TIMEOUT,
             retention_ms: millis(config.idempotency_retention),

@@ -318,7 +318,7 @@ impl<S: StateMachine> Node<S> {
     /// level of the store) that all members support. An offline learner counts as supporting
     /// `assumed`, and any other unreachable member as supporting no extension. Fails with
     /// [`Error::OldMember`] if a member does not support `needed`.
-    async fn query_member_extensions(
+    pub(super) async fn query_member_extensions(
         &self,
         needed: Extension,
         assumed: Extension,
@@ -337,7 +337,7 @@ impl<S: StateMachine> Node<S> {
         };
         // A joining member may become a voter at any time, and therefore counts as one.
         let (mut learners, mut voters) = (Vec::new(), Vec::new());
-        for Member { node, standing, .. } in &members.members {
+        for Member { node, standing, .. } in members.members.iter().filter(|it| !it.is_witness()) {
             let group = if *standing == MemberRole::Learner { &mut learners } else { &mut voters };
             group.extend(Some(*node).filter(|node| *node != self.id()));
         }

@@ -51,6 +51,7 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     /// [`Error::Stopped`].
     pub async fn lead(&self) -> Result<Leadership<S>, Error> {
+        self.require_data()?;
         loop {
             let term = self.wait_for_status(|status| {
                 status.stopped.as_ref().map(|_| None).or_else(|| own_term(status).map(Some))

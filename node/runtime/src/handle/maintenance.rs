@@ -74,7 +74,8 @@ impl<S: StateMachine> Node<S> {
         let (mut complete, mut newest) = (true, Default::default());
         for _ in 0..holm_wal::Snapshots::KEPT {
             // The entry gives the snapshot an index of its own, and makes a follower catch up.
-            complete &= self.propose_system(&Command::AdvanceClock).await.is_ok();
+            complete &=
+                self.is_witness() || self.propose_system(&Command::AdvanceClock).await.is_ok();
             newest = self.ask_driver(DriverRequest::Snapshot).await??;
         }
         let disk_bytes_after = self.ask_driver(DriverRequest::MeasureDisk).await?;

@@ -10,6 +10,7 @@ use crate::cluster::members::{
     Attempt, Change, ChangeOptions, LeaderRequest, LeaderResponse, Members, MembershipError,
     Refusal,
 };
+use crate::cluster::status::Extension;
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{Deadline, Node};
@@ -99,6 +100,11 @@ impl<S: StateMachine> Node<S> {
         mut attempt: Attempt,
     ) -> Result<Index, MembershipError> {
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+        // Older versions can't decode a configuration with a witness.
+        if matches!(&change, Change::Add { new, .. } if new.member.is_witness()) {
+            self.require_data()?;
+            self.query_member_extensions(Extension::NEWEST, Extension::NEWEST, &deadline).await?;
+        }
         let mut expect = expect.0;
         let mut other_change_pending = false;
         loop {

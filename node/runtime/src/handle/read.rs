@@ -383,6 +383,7 @@ impl<S: StateMachine> Node<S> {
         &self,
         select: impl FnMut(&S) -> Option<R> + Send + 'static,
     ) -> Result<Watch<S, R>, Error> {
+        self.require_data()?;
         let reservation =
             self.watch_budget.reserve(1).ok_or(Error::Busy { limit: "watches_max" })?;
         let closure = Some(Closure { select: Box::new(select), last_index: None });

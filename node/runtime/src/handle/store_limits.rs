@@ -34,6 +34,7 @@ impl Announcer {
     pub(super) async fn announce_changes<S: StateMachine>(&mut self, node: &Node<S>) {
         let now = Instant::now();
         let Ok(members) = node.members_local().await else { return };
+        let members = members.without_witness();
         let (me, capacity) = (node.id(), &node.system.capacity);
         capacity.set_members(members.members.iter().map(|it| it.node).chain([me]).collect());
         let mut limits = capacity.known_limits();

@@ -23,7 +23,7 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(3_600);
 pub struct Verification {
     /// The log index at which the members hashed their states, or 0 if none did.
     pub index: u64,
-    /// The result for each member, in the order of their ids.
+    /// The result for each member except the witness, in the order of their ids.
     pub members: Vec<MemberVerdict>,
 }
 
@@ -88,7 +88,7 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     /// As for [`propose`](Self::propose). A member that is down is [`Verdict::Unavailable`].
     pub async fn verify(&self) -> Result<Verification, Error> {
-        let members = self.members().await?.members;
+        let members = self.members().await?.without_witness().members;
         let ids = members.iter().map(|member| member.node).filter(|node| *node != self.id());
         let (ids, marker): (Vec<u64>, _) = (ids.collect(), self.random());
         self.prepare_hash(marker);

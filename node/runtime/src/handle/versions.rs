@@ -83,7 +83,7 @@ impl<S: StateMachine> Node<S> {
     /// Raises the version as far as the members allow, up to `limit`. Fails if that is below
     /// `needed`.
     async fn raise(&self, needed: u32, limit: u32, cause: Cause) -> Result<(), Error> {
-        let members = self.members().await?.members;
+        let members = self.members().await?.without_witness().members;
         let version = self.system.version();
         if version >= needed {
             return Ok(());

@@ -10,31 +10,28 @@
 //! other members. A member that returns with its old storage is therefore refused. That member must
 //! restart with empty storage and be readmitted ([`Readmit`](crate::members::Change)).
 
-use crate::cluster::member_info::{MemberInfo, epoch_of, next_epoch};
+mod survey;
+
+use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
 use crate::config::environment::Environment;
-use crate::config::time::deadline_after;
 use crate::config::{Config, VerifyLog};
 use crate::state::replica::epoch_start::EpochStart;
 use crate::storage::index_jump::first_index_of_epoch;
-use crate::storage::island::publish_island_addresses;
-use crate::storage::links::{addresses_from_file, configured_peers, transport_config};
 use crate::storage::open::corruption::{Diagnosis, describe_loss, is_corruption};
 use crate::storage::open::{
     OpenError, OpenedStorage, create_raft, is_storage_empty, open_or_create,
 };
 use crate::storage::{append_and_sync, save_epoch_start};
-use holm_raft_core::quorum::{Tally, tally};
 use holm_raft_core::{
     Boot, Configuration, Entry, EntryId, HardState, Incarnation, Index, LogStart, Member, MemberId,
     MemberRole, SnapshotMeta, Term,
 };
-use holm_transport::{Epoch, Inbound, Transport};
+use holm_transport::Epoch;
 use holm_wal::{Batch, Disk, Error, Options, Salvage, Snapshot, Snapshots, Wal};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
-use tokio::time::sleep_until;
+use survey::{find_available_members, is_quorum};
 
 /// A planned disaster recovery, which makes one stopped member the only voter of a cluster that has
 /// permanently lost its quorum.
@@ -89,6 +86,13 @@ pub enum RecoverError {
     /// The storage does not belong to a cluster.
     #[error("the storage of member {node} holds no cluster; use the storage of a surviving member")]
     Empty {
+        /// The member's id.
+        node: u64,
+    },
+    /// The storage belongs to the witness.
+    #[error("member {node} is the witness, which has no data; use the storage of another member")]
+    #[non_exhaustive]
+    Witness {
         /// The member's id.
         node: u64,
     },
@@ -167,7 +171,9 @@ impl Recovery {
     /// Plans a recovery from the storage of a stopped member, without changing the storage.
     ///
     /// `members` are the ids of the members to keep, of which only this member will be a voter. The
-    /// call first tries to reach a quorum for up to `timeout`, and fails if one is reachable.
+    /// call first tries to reach a quorum for up to `timeout`, and fails if one is reachable. A
+    /// witness whose log is ahead of all reachable data members does not count, because it would not
+    /// vote for any of them.
     ///
     /// # Errors
     /// See [`RecoverError`].
@@ -183,6 +189,9 @@ impl Recovery {
         config.verify_log = VerifyLog::All;
         let survivor = Survivor::read(&config, &env)?.ok_or(RecoverError::Empty { node })?;
         let Survivor { me, configuration, term, end, state, lost, files } = survivor;
+        if configuration.is_witness(me) || config.is_witness() {
+            return Err(RecoverError::Witness { node });
+        }
         let member_ids = || configuration.members().map(|(member, _)| member.id.node.0);
         if let Some(unknown_id) =
             members.iter().find(|id| !member_ids().any(|member_id| member_id == **id))
@@ -195,25 +204,15 @@ impl Recovery {
         }
         // Check whether a quorum is still available. This member does not count towards it if it
         // has lost entries to corruption, because it may then be unable to help elect a leader.
-        let self_if_intact = lost.is_none().then_some(me);
-        let mut available = BTreeSet::from_iter(self_if_intact);
-        let has_quorum = |available: &BTreeSet<MemberId>| is_quorum(&configuration, available);
-        if !has_quorum(&available) {
-            let connected = find_reachable_members(
-                &mut config,
-                &env,
-                me,
-                &configuration,
-                timeout,
-                |connected| has_quorum(&connected.iter().copied().chain(self_if_intact).collect()),
-            );
-            available.extend(connected.await?);
-        }
+        let own_last = lost.is_none().then_some(end.id.index);
+        let available =
+            find_available_members(&mut config, &env, (me, own_last), &configuration, timeout)
+                .await?;
         let voters: Vec<u64> = configuration.voters().map(|member| member.id.node.0).collect();
         let is_voter = |id: &&MemberId| configuration.is_voter(**id);
         let available_voters: Vec<u64> =
             available.iter().filter(is_voter).map(|id| id.node.0).collect();
-        if has_quorum(&available) {
+        if is_quorum(&configuration, &available) {
             return Err(RecoverError::Quorum {
                 voters: NodeIds(voters),
                 there: NodeIds(available_voters),
@@ -339,7 +338,7 @@ fn recovered_configuration(
     mut next_random: impl FnMut() -> u64,
 ) -> Configuration {
     let kept = configuration.members().filter(|(member, _)| members.contains(&member.id.node.0));
-    Configuration::with_roles(kept.map(|(member, _)| {
+    mark_witness(Configuration::with_roles(kept.map(|(member, _)| {
         let node = member.id.node;
         let info = MemberInfo::decode(&member.info).unwrap_or_default();
         let info = MemberInfo { epoch: epoch.0, ..info }.encode();
@@ -348,51 +347,7 @@ fn recovered_configuration(
         }
         let placeholder = MemberId::new(node, Incarnation(next_random()));
         (Member { id: placeholder, info }, MemberRole::Learner)
-    }))
-}
-
-/// Whether the `available` members form a quorum of the configuration.
-fn is_quorum(configuration: &Configuration, available: &BTreeSet<MemberId>) -> bool {
-    let votes = configuration.voters().map(|voter| (voter.id.node, available.contains(&voter.id)));
-    tally(configuration, &votes.collect()) == Tally::Won
-}
-
-/// Connects to the other members without sending Raft messages, and returns those that are
-/// reachable. Returns as soon as `is_enough` accepts the set, or after `timeout`.
-async fn find_reachable_members(
-    config: &mut Config,
-    env: &Environment,
-    me: MemberId,
-    configuration: &Configuration,
-    timeout: Duration,
-    is_enough: impl Fn(&BTreeSet<MemberId>) -> bool,
-) -> Result<BTreeSet<MemberId>, OpenError> {
-    let peers = configured_peers(config, configuration)?;
-    publish_island_addresses(config, env, [configuration]);
-    let transport_settings =
-        transport_config(config, env, (me, epoch_of(configuration)), peers).await?;
-    let (transport, mut inbound) = Transport::start(transport_settings)?;
-    transport.set_fallback_addresses(addresses_from_file(config));
-    let (mut reached, deadline) = (BTreeSet::new(), deadline_after(timeout));
-    while !is_enough(&reached) {
-        let event = tokio::select! {
-            biased;
-            next = inbound.recv() => next,
-            () = sleep_until(deadline) => None,
-        };
-        match event {
-            Some(Inbound::Up { peer }) => {
-                reached.insert(peer);
-            }
-            Some(Inbound::Down { peer }) => {
-                reached.remove(&peer);
-            }
-            Some(_) => {}
-            None => break,
-        }
-    }
-    transport.shutdown().await;
-    Ok(reached)
+    })))
 }
 
 /// The contents of the surviving member's storage.
@@ -496,6 +451,7 @@ fn final_state(snapshot: Option<Snapshot>, entries: Vec<Entry>) -> (LogStart, Ep
 mod tests {
     use super::*;
     use holm_raft_core::NodeId;
+    use std::collections::BTreeSet;
 
     fn id(node: u64) -> MemberId {
         MemberId::new(NodeId(node), Incarnation(node * 10))

@@ -6,14 +6,15 @@
 //! token is ever repeated.
 
 use crate::cluster::digest::digest;
-use crate::cluster::member_info::{MemberInfo, epoch_of, next_epoch};
+use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
 use crate::cluster::topology::Member;
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::state::replica::epoch_start::EpochStart;
+use crate::state::witness::SNAPSHOT_DATA;
 use crate::storage::backup::{Backup, BackupFile, BackupHeader};
 use crate::storage::index_jump::first_index_of_epoch;
-use crate::storage::{FIRST_SEGMENT_BYTES, append_and_sync, save_epoch_start};
+use crate::storage::{FIRST_SEGMENT_BYTES, append_and_sync, save_epoch_start, save_snapshot};
 use holm_raft_core::{
     Configuration, EntryId, HardState, Incarnation, MemberId, NodeId, SnapshotMeta,
 };
@@ -141,7 +142,7 @@ async fn restore_members(
         let info = MemberInfo { epoch: epoch.0, ..MemberInfo::from(member) };
         holm_raft_core::Member { id, info: info.encode() }
     };
-    let configuration = Configuration::new(members.iter().map(new_member));
+    let configuration = mark_witness(Configuration::new(members.iter().map(new_member)));
     let meta = SnapshotMeta {
         last,
         time: backup.meta().time,
@@ -154,7 +155,7 @@ async fn restore_members(
             .member(NodeId(config.node))
             .expect("the configuration was built from these members")
             .id;
-        let state = state().map_err(|source| {
+        let state = (!config.is_witness()).then(state).transpose().map_err(|source| {
             storage_error(holm_wal::Error::Io {
                 doing: "reading",
                 name: "the backup".into(),
@@ -196,6 +197,11 @@ fn check_members(members: &[(Config, Environment)]) -> Result<&Config, RestoreEr
             ));
         }
     }
+    if members.len() < 3 && members.iter().any(|(config, _)| config.is_witness()) {
+        return invalid(
+            "a witness needs two members that store the data; name more members".into(),
+        );
+    }
     Ok(first)
 }
 
@@ -206,16 +212,23 @@ fn is_empty(env: &Environment) -> Result<bool, holm_wal::Error> {
 }
 
 /// Writes the backup's state and an empty log to one member's storage. The snapshot is written
-/// first, because the log begins after it and cannot be opened without it.
+/// first, because the log begins after it and cannot be opened without it. A witness has no state.
 async fn restore_member(
-    start: EpochStart,
+    start: Option<EpochStart>,
     meta: &SnapshotMeta,
     member: MemberId,
     (config, env): (&Config, &Environment),
 ) -> Result<(), holm_wal::Error> {
     let disk = Arc::clone(&env.disk);
     let (snapshots, _, _) = Snapshots::open(Arc::clone(&disk))?;
-    save_epoch_start(&disk, &snapshots, meta.clone(), start).await?;
+    match start {
+        Some(start) => save_epoch_start(&disk, &snapshots, meta.clone(), start).await?,
+        None => {
+            let write = |writer: &mut dyn io::Write| writer.write_all(SNAPSHOT_DATA);
+            save_snapshot(&disk, &snapshots, meta.clone(), SNAPSHOT_DATA.len() as u64, write)
+                .await?;
+        }
+    }
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
     let options = Options { segment_bytes: config.segment_bytes };
     let mut wal = Wal::create_small(Arc::clone(&disk), options, identity, FIRST_SEGMENT_BYTES)?;

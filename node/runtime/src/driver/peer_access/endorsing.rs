@@ -1,7 +1,10 @@
 //! Requests, issues and stores endorsements. An endorsement chain lets this member prove its
 //! membership to a peer whose log does not contain it yet. For each other member, this member
 //! either learns that the other member's log contains it, or requests a chain from its peers.
+//!
+//! A witness neither issues nor receives chains, because a chain does not state its subject's kind.
 
+use super::witness_node;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::endorsement::{Chain, Party};
 use crate::cluster::member_info::epoch_of;
@@ -141,7 +144,7 @@ impl Endorsements {
     ) -> bool {
         let is_new = formation.is_waiting() && cx.raft.configuration().is_empty();
         let is_replication = matches!(message.body, Body::Append { .. } | Body::Snapshot { .. });
-        if !is_new || !is_replication || cx.key_pair().is_none() {
+        if !is_new || !is_replication || cx.key_pair().is_none() || cx.is_witness {
             return false;
         }
         // This member needs one chain per other member (`recipients`), except for the member that
@@ -180,7 +183,7 @@ impl Endorsements {
         confirmed: &(Index, Configuration),
         status: &StatusPublisher,
     ) {
-        let Some(overview) = status.current_overview(&cx.raft.status()) else { return };
+        let Some(overview) = status.current_overview(cx, &cx.raft.status()) else { return };
         let (index, _) = confirmed;
         for recipient in self.recipients.clone() {
             if overview
@@ -211,6 +214,7 @@ impl Endorsements {
             cx.transport.peers().into_iter().filter(|peer| peer.reached != Reachability::Not);
         let mut peers: Vec<NodeId> = peers.map(|peer| peer.node).collect();
         peers.retain(|node| self.recipients.iter().any(|party| party.node == node.0));
+        peers.retain(|node| witness_node(cx.raft.configuration()) != Some(*node));
         let next =
             peers.iter().find(|node| Some(**node) > self.last_requested_node).or(peers.first());
         let Some(&next) = next else { return };

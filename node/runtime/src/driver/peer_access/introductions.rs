@@ -279,7 +279,8 @@ impl PeerAccess {
         let is_proven = match cx.key_pair() {
             Some(pair) => {
                 let id = MemberId::new(node, Incarnation(credential.incarnation));
-                let is_known = |key| peers.iter().any(|peer| peer.key == Some(key));
+                let endorsers = || peers.iter().filter(|peer| !self.is_witness(cx, peer.node));
+                let is_known = |key| endorsers().any(|peer| peer.key == Some(key));
                 let after = (Epoch(credential.epoch), committed_index);
                 let chain = credential.chain.as_ref()?;
                 chain.proves((cx.me, pair), Party::new(id, key?), after, is_known)

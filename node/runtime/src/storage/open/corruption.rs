@@ -56,8 +56,8 @@ pub(crate) async fn open_or_repair(
         }
         if !diagnosis.is_lossless() && PeerRepair::is_possible(config, env) {
             progress.send_replace(diagnosis.status(config, Role::Repairing));
-            if peer_repair.repair(config, env, diagnosis.last_lost_entry()).await? == Repaired::Yes
-            {
+            let (last, configuration) = (diagnosis.last_lost_entry(), &diagnosis.configuration);
+            if peer_repair.repair(config, env, last, configuration).await? == Repaired::Yes {
                 continue;
             }
         }

@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{Links, peers_from_file, transport_config};
-use holm_raft_core::{Entry, EntryId, Index, MemberId, NodeId};
+use holm_raft_core::{Configuration, Entry, EntryId, Index, MemberId, NodeId, bug};
 use holm_transport::{Epoch, Inbound, Transport};
 use holm_wal::{Disk, Error, Proof, Repair, Wal};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,14 +40,17 @@ pub(super) struct PeerRepair {
 impl PeerRepair {
     /// Whether peers could repair the log in place: the first corrupt range of the log contains
     /// only entries, the log belongs to this member, and the topology file lists other members.
+    /// No member offers entries to a witness.
     pub(super) fn is_possible(config: &Config, env: &Environment) -> bool {
         let corruption = Wal::plan_repair(&*env.disk).ok().flatten();
         corruption.is_some_and(|corruption| is_own_log(config, corruption.identity()))
             && !peers_from_file(config).is_empty()
+            && !config.is_witness()
     }
 
     /// Replaces the first range of corrupt log entries with copies from a peer, and waits for as
     /// long as that takes. `last` is the log's last entry before the corruption, if known.
+    /// `configuration` is the newest intact one.
     ///
     /// Returns `Repaired::No` if a peer cannot supply the range but has a log that is at least as
     /// up to date as `last`. Normal replication can then replace the rest of the log.
@@ -56,13 +59,22 @@ impl PeerRepair {
         config: &mut Config,
         env: &Environment,
         last: Option<EntryId>,
+        configuration: &Configuration,
     ) -> Result<Repaired, OpenError> {
         // `plan_repair` finds the first corrupt range, or returns `None` if the log is intact.
         let Some(corruption) = Wal::plan_repair(&*env.disk)? else { return Ok(Repaired::Yes) };
         let (member, missing) = (corruption.identity().member, corruption.missing());
         drop(corruption);
         let peers = peers_from_file(config);
-        let nodes: Vec<NodeId> = peers.iter().map(|peer| peer.node).collect();
+        let mut nodes: Vec<NodeId> = peers.iter().map(|peer| peer.node).collect();
+        // The witness's entries have the right ids, but no commands.
+        let mut witnesses = [
+            config.topology.witness().map(|witness| NodeId(witness.id)),
+            configuration.witness().map(|witness| witness.node),
+        ];
+        // Mutation testing only.
+        bug!(WitnessOffersRepairs => witnesses = [None; 2]);
+        nodes.retain(|node| !witnesses.contains(&Some(*node)));
         let links = match &mut self.links {
             Some(links) => links,
             None => {
@@ -133,6 +145,9 @@ async fn fetch_missing_entries(
         };
         // A note is a control message.
         let Some(Inbound::Note { from, note: message }) = event else { continue };
+        if !nodes.contains(&from.node) {
+            continue;
+        }
         // Other control messages are meant for running members.
         let Ok(ControlMessage::RepairOffer(offer)) = ControlMessage::decode(message) else {
             continue;

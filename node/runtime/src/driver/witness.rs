@@ -1,0 +1,160 @@
+//! Enforces what a witness may do, and publishes its state.
+//!
+//! A witness is not trusted with the data, so each data member checks its messages: only responses
+//! and status queries pass. A witness in turn stops rather than store data, and so does any member
+//! whose kind in the replicated configuration differs from that in its own settings.
+
+#[cfg(test)]
+mod tests;
+
+use super::context::Context;
+use super::status::StatusPublisher;
+use crate::cluster::witness::{WitnessState, WitnessStatus};
+use crate::config::Config;
+use crate::config::stop::Stop;
+use crate::state::witness::SNAPSHOT_DATA;
+use holm_raft_core::{Body, Configuration, EntryKind, MemberId};
+use tokio::sync::watch;
+
+/// The number of ticks without redundancy after which the leader warns. A new leader needs a moment
+/// to confirm the redundancy.
+const WARNING_TICKS: u64 = 100;
+
+/// Counts the refused messages of the witness, and tracks its state.
+#[derive(Default)]
+pub(super) struct WitnessMonitor {
+    status: watch::Sender<Option<WitnessStatus>>,
+    refused_total: u64,
+    /// The number of consecutive ticks in which this member has led without redundancy.
+    exposed_ticks: u64,
+}
+
+impl WitnessMonitor {
+    pub(super) fn start(
+        cx: &Context,
+        publisher: &StatusPublisher,
+        status: watch::Sender<Option<WitnessStatus>>,
+    ) -> Self {
+        status.send_replace(current_status(cx, publisher));
+        Self { status, ..Self::default() }
+    }
+
+    /// Counts a message that a witness may not send. Logs the first, and again whenever the count
+    /// has doubled.
+    pub(super) fn refuse(&mut self, cx: &Context, from: MemberId) {
+        self.refused_total += 1;
+        if self.refused_total.is_power_of_two() {
+            tracing::warn!(
+                node = cx.config.node,
+                total = self.refused_total,
+                "refused a message that a witness may not send; check whether member {} is \
+                 configured as a witness, or is compromised",
+                from.node
+            );
+        }
+    }
+
+    /// The number of messages refused since startup.
+    pub(super) const fn refused_total(&self) -> u64 {
+        self.refused_total
+    }
+
+    /// Publishes the witness's state, and logs the loss and return of redundancy. Fails if this
+    /// member is not of the kind that the cluster expects. Called on each tick.
+    pub(super) fn advance(
+        &mut self,
+        cx: &Context,
+        publisher: &StatusPublisher,
+    ) -> Result<(), Stop> {
+        check_kind(&cx.config, cx.me, cx.raft.configuration()).map_err(Stop::Refused)?;
+        let status = current_status(cx, publisher);
+        self.status.send_replace(status);
+        let node = cx.config.node;
+        match status.and_then(|status| status.redundant) {
+            Some(false) if cx.raft.leader() == Some(cx.me) => {
+                self.exposed_ticks += 1;
+                if self.exposed_ticks == WARNING_TICKS {
+                    tracing::warn!(
+                        node,
+                        "the witness stands in for missing voters, so new writes may exist at one \
+                         site only; bring the voters back before this site stops"
+                    );
+                }
+            }
+            Some(true) if self.exposed_ticks >= WARNING_TICKS => {
+                self.exposed_ticks = 0;
+                tracing::info!(node, "a quorum of data voters holds all writes again");
+            }
+            _ if self.exposed_ticks < WARNING_TICKS => self.exposed_ticks = 0,
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Returns the state of the witness, or `None` if the cluster has no witness.
+fn current_status(cx: &Context, publisher: &StatusPublisher) -> Option<WitnessStatus> {
+    let configuration = cx.raft.configuration();
+    let node = match configuration.witness() {
+        None if configuration.is_empty() => cx.config.topology.witness()?.id,
+        witness => witness?.node.0,
+    };
+    let flags = publisher.current_overview(cx, &cx.raft.status()).and_then(|it| it.witness);
+    let state = match flags {
+        Some(flags) if flags.is_active => WitnessState::Active,
+        Some(_) => WitnessState::Standby,
+        None => WitnessState::Unknown,
+    };
+    Some(WitnessStatus { node, state, redundant: flags.map(|flags| flags.is_redundant) })
+}
+
+/// Whether a witness may send this Raft message. The core checks that too, but knows only the
+/// witness of its own log, which may be outdated.
+pub(super) const fn is_response(body: &Body) -> bool {
+    matches!(
+        body,
+        Body::PreVoted(_)
+            | Body::Voted(_)
+            | Body::Appended { .. }
+            | Body::Rejected { .. }
+            | Body::HeartbeatAck { .. }
+            | Body::Received { .. }
+    )
+}
+
+/// On a witness, fails if a message carries data, before the data can reach the disk.
+pub(super) fn check_for_data(cx: &Context, body: &Body) -> Result<(), Stop> {
+    let has_data = match body {
+        _ if !cx.is_witness => false,
+        Body::Append { entries, .. } => entries.iter().any(|it| it.kind == EntryKind::Command),
+        Body::Snapshot(chunk) => chunk.length != SNAPSHOT_DATA.len() as u64,
+        _ => false,
+    };
+    if has_data { Err(Stop::Refused(kind_mismatch(&cx.config))) } else { Ok(()) }
+}
+
+/// Fails if the member's settings and the replicated configuration disagree about whether the
+/// member is the witness.
+pub(super) fn check_kind(
+    config: &Config,
+    me: MemberId,
+    configuration: &Configuration,
+) -> Result<(), String> {
+    let differs = configuration.contains(me) && configuration.is_witness(me) != config.is_witness();
+    if differs { Err(kind_mismatch(config)) } else { Ok(()) }
+}
+
+fn kind_mismatch(config: &Config) -> String {
+    let node = config.node;
+    if config.is_witness() {
+        format!(
+            "member {node} is configured as a witness, but is a data member of the cluster; remove \
+             the member, and add it again as a witness with empty storage"
+        )
+    } else {
+        format!(
+            "member {node} is the cluster's witness, and has no data; set `witness = true` in its \
+             own entry of the topology"
+        )
+    }
+}

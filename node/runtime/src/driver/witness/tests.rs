@@ -1,0 +1,357 @@
+//! Tests of two sites that meet only at a witness. `misbehaving` replaces the witness by a script.
+
+mod misbehaving;
+
+use crate::cluster::members::{
+    Change, IncarnationNumber, Member as ListedMember, MemberRole, Members, MembershipError,
+    NewMember, Promotion, Refusal, StorageKind,
+};
+use crate::cluster::topology::{Island, Member, Topology};
+use crate::config::security::Security;
+use crate::config::{Config, Listen, Start, Storage};
+use crate::driver::CallError;
+use crate::handle::RpcError;
+use crate::kv::store::{Command, Store};
+use crate::{Environment, Error, Node, ProposeOptions, ReadOptions, RecoverError, Recovery};
+use crate::{Stop, WitnessState, restore};
+use holm_transport::{KeyPair, KeyRing, Secret};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::net::TcpListener;
+
+const WITNESS: u64 = 3;
+/// The timeout for events that must happen.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The text that all keys, values, ticket payloads and idempotency keys contain.
+const MARKER: &str = "CONFIDENTIAL";
+
+fn pair(node: u64) -> KeyPair {
+    KeyPair::generate(&mut |bytes| bytes.fill(u8::try_from(node).unwrap()))
+}
+
+/// Members 1 and 2, which only dial, and the witness. All store their logs on disk.
+struct Sites {
+    directory: tempfile::TempDir,
+    topology: Topology,
+    /// The listeners that no member has used yet.
+    listeners: BTreeMap<u64, TcpListener>,
+}
+
+impl Sites {
+    async fn new() -> Self {
+        let islands = ["north", "south", "cloud"].map(|name| Island { name: name.into() }).into();
+        let member = |id, island| Member::new(id, island, None).with_key(pair(id).public());
+        let members = vec![member(1, "north"), member(2, "south")];
+        let topology = Topology { islands, members, links: Vec::new() };
+        let directory = tempfile::tempdir().unwrap();
+        let mut sites = Self { directory, topology, listeners: BTreeMap::new() };
+        let witness = sites.cloud_member(WITNESS).await.witness();
+        sites.topology.members.push(witness);
+        sites
+    }
+
+    async fn cloud_member(&mut self, id: u64) -> Member {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        self.listeners.insert(id, listener);
+        Member::new(id, "cloud", Some(address)).with_key(pair(id).public())
+    }
+
+    fn path(&self, node: u64) -> PathBuf {
+        self.directory.path().join(node.to_string())
+    }
+
+    fn config(&mut self, node: u64) -> Config {
+        let ring = KeyRing::from_secret(Secret::generate(&mut |bytes| bytes.fill(7)));
+        let security = Security::Sealed { pair: pair(node), ring };
+        let bound = self.listeners.remove(&node).map(|it| Listen::Bound(Box::new(it)));
+        let address = self.topology.member(node).unwrap().address.clone();
+        Config {
+            listen: bound.or(address.map(Listen::Address)),
+            storage: Storage::Disk(self.path(node)),
+            request_timeout: TEST_TIMEOUT,
+            segment_bytes: 8 << 20,
+            start: Start::Join,
+            ..Config::new("sites", node, self.topology.clone(), security)
+        }
+    }
+
+    async fn open(&mut self, node: u64) -> Node<Store> {
+        Node::open_or_form(self.config(node), Store::default()).await.unwrap()
+    }
+
+    async fn open_all(&mut self) -> [Node<Store>; 3] {
+        [self.open(1).await, self.open(2).await, self.open(WITNESS).await]
+    }
+
+    async fn plan_recovery(
+        &mut self,
+        node: u64,
+        timeout: Duration,
+    ) -> Result<Recovery, RecoverError> {
+        let env = Environment::in_directory(&self.path(node)).unwrap();
+        Recovery::plan(self.config(node), env, &[1, 2, WITNESS], timeout).await
+    }
+}
+
+/// Waits until `condition` holds.
+async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    let poll = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, poll).await.expect("the condition holds in time");
+}
+
+async fn until_state(node: &Node<Store>, state: WitnessState, redundant: bool) {
+    let expected = Some((WITNESS, state, Some(redundant)));
+    until(async || node.witness().map(|it| (it.node, it.state, it.redundant)) == expected).await;
+}
+
+fn key(number: u64) -> String {
+    format!("{MARKER} key {number}")
+}
+
+/// Writes a key and issues a ticket, with the marker in every part. Returns the write's index.
+async fn write(node: &Node<Store>, number: u64) -> u64 {
+    node.tickets(MARKER).issue(TEST_TIMEOUT, MARKER.as_bytes()).await.unwrap();
+    let put = Command::Put { key: key(number), value: MARKER.into(), expect: None };
+    let options = ProposeOptions { key: Some(key(number).into()), timeout: None };
+    node.propose_with(put, options).await.unwrap().index.0
+}
+
+async fn has_key(node: &Node<Store>, number: u64) -> bool {
+    node.read(move |store| store.get(&key(number)).is_some()).await.unwrap()
+}
+
+fn find(bytes: &[u8], text: &str) -> Option<usize> {
+    // Most of a log segment is empty.
+    let is_used = |page: &[u8]| page != [0; 4096];
+    let used = bytes.chunks(4096).rposition(is_used).map_or(0, |page| (page + 1) * 4096);
+    bytes[..used.min(bytes.len())].windows(text.len()).position(|it| it == text.as_bytes())
+}
+
+fn files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let paths = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    paths.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
+}
+
+/// Whether a file has the marker, or is a snapshot with a state. A state is compressed.
+fn holds_data(directory: &Path) -> bool {
+    let env = Environment::in_directory(directory).unwrap();
+    let (_, snapshot, _) = holm_wal::Snapshots::open(env.disk).unwrap();
+    snapshot.is_some_and(|snapshot| snapshot.data.len() > 1)
+        || files(directory).iter().any(|(_, bytes)| find(bytes, MARKER).is_some())
+}
+
+fn refusal<T: std::fmt::Debug>(result: Result<T, MembershipError>) -> Refusal {
+    match result {
+        Err(MembershipError::Refused(refusal)) => refusal,
+        other => panic!("not a refusal: {other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn either_site_can_fail_and_witness_stores_no_data() {
+    let mut sites = Sites::new().await;
+    let [north, south, witness] = sites.open_all().await;
+    write(&north, 1).await;
+    until_state(&witness, WitnessState::Standby, true).await;
+
+    south.shutdown().await;
+    write(&north, 2).await;
+    until_state(&north, WitnessState::Active, false).await;
+    let south = sites.open(2).await;
+    until_state(&south, WitnessState::Standby, true).await;
+
+    north.shutdown().await;
+    write(&south, 3).await;
+    until_state(&witness, WitnessState::Active, false).await;
+    assert!(has_key(&south, 1).await && has_key(&south, 2).await);
+    assert!(!south.status_now().refused.contains_key("witness"), "the witness follows the rules");
+    south.shutdown().await;
+    witness.shutdown().await;
+    assert_eq!([2, WITNESS].map(|node| holds_data(&sites.path(node))), [true, false]);
+}
+
+#[tokio::test]
+async fn wiped_witness_gets_snapshot_without_data() {
+    let mut sites = Sites::new().await;
+    let [north, south, witness] = sites.open_all().await;
+    write(&north, 1).await;
+    for node in [&north, &south] {
+        assert!(node.snapshot().await.unwrap().complete);
+    }
+    witness.shutdown().await;
+    std::fs::remove_dir_all(sites.path(WITNESS)).unwrap();
+    let config = Config { snapshot_entries: 8, ..sites.config(WITNESS) };
+    let witness = Node::open(config, Store::default()).await.unwrap();
+    let readmit = Change::Readmit { node: WITNESS };
+    until(async || north.change_members(readmit.clone(), None).await.is_ok()).await;
+    let installed = witness.status().wait_for(|it| it.snapshot > 0).await.unwrap().snapshot;
+
+    // The witness also compacts its own log, and restarts from its own snapshot.
+    for number in 2..8 {
+        write(&south, number).await;
+    }
+    witness.status().wait_for(|status| status.snapshot > installed).await.unwrap();
+    witness.shutdown().await;
+    assert!(!holds_data(&sites.path(WITNESS)));
+    let witness = sites.open(WITNESS).await;
+    let index = write(&north, 8).await;
+    witness.status().wait_for(|status| status.applied >= index).await.unwrap();
+}
+
+#[tokio::test]
+async fn witness_has_no_part_in_data_operations() {
+    let mut sites = Sites::new().await;
+    let [north, _south, witness] = sites.open_all().await;
+    write(&north, 1).await;
+    let delete = Command::Delete { key: key(1), expect: None };
+    let errors = [
+        witness.propose(delete).await.err(),
+        witness.read(|_| ()).await.err(),
+        witness.read_local(|_| ()).await.err(),
+        witness.watch(|_| Some(())).err(),
+        witness.backup(ReadOptions::default()).await.err(),
+        witness.lead().await.err(),
+    ];
+    assert_eq!(errors, [const { Some(Error::Witness) }; 6]);
+    let removal = witness.change_members(Change::Remove { node: 2 }, None).await;
+    assert_eq!(removal, Err(Error::Witness.into()));
+
+    let _calls = (witness.serve_calls().await, north.serve_calls().await);
+    for (from, to) in [(&north, WITNESS), (&witness, 1)] {
+        let response = from.call(to, MARKER.into(), Duration::from_secs(5)).await;
+        assert_eq!(response, Err(RpcError::Refused(CallError::Unserved)));
+    }
+    assert_eq!(refusal(north.transfer(Some(WITNESS)).await), Refusal::Witness { node: WITNESS });
+    let verification = north.verify().await.unwrap();
+    assert!(verification.all_match() && verification.members.len() == 2, "{verification:?}");
+    until(async || north.placement().index().0 > 0).await;
+    assert_eq!(north.placement().members().iter().map(|it| it.id).collect::<Vec<_>>(), [1, 2]);
+}
+
+#[tokio::test]
+async fn cloud_member_is_replaced_by_witness() {
+    let mut sites = Sites::new().await;
+    sites.topology.members[2].weight = 1;
+    let [north, south, _cloud] = sites.open_all().await;
+    write(&north, 1).await;
+    let new = |member: &Member| NewMember {
+        incarnation: IncarnationNumber(0),
+        member: member.clone(),
+        storage: StorageKind::Disk,
+    };
+    let conversion = Change::Replace { new: new(&sites.topology.members[2].clone().witness()) };
+    let result = north.change_members(conversion, None).await;
+    assert_eq!(refusal(result), Refusal::KindFixed { node: 3 });
+
+    // The witness dials nobody, and its incarnation is not known in advance.
+    let member = sites.cloud_member(4).await.witness();
+    sites.topology.members.push(member.clone());
+    let witness = Node::open(sites.config(4), Store::default()).await.unwrap();
+    let add = Change::Add { new: new(&member), votes: Promotion::OnceCaughtUp };
+    north.change_members(add, None).await.unwrap();
+    let is_voting = |it: &ListedMember| it.is_witness() && it.standing == MemberRole::Voter;
+    until(async || north.members().await.unwrap().members.iter().any(is_voting)).await;
+    let conversion = Change::Replace { new: new(&Member { weight: 1, ..member }) };
+    assert_eq!(
+        refusal(north.change_members(conversion, None).await),
+        Refusal::KindFixed { node: 4 }
+    );
+    north.change_members(Change::Remove { node: 3 }, None).await.unwrap();
+
+    let is_done = |members: Members| {
+        members
+            .members
+            .iter()
+            .map(|it| (it.node, it.standing))
+            .eq([1, 2, 4].map(|id| (id, MemberRole::Voter)))
+    };
+    until(async || south.members().await.is_ok_and(is_done)).await;
+    until(async || south.witness().is_some_and(|it| it.redundant == Some(true))).await;
+    north.shutdown().await;
+    write(&south, 2).await;
+    witness.shutdown().await;
+    assert!(!holds_data(&sites.path(4)));
+}
+
+#[tokio::test]
+async fn recovery_is_possible_only_behind_witness() {
+    let mut sites = Sites::new().await;
+    let [north, south, witness] = sites.open_all().await;
+    write(&north, 1).await;
+    assert!(has_key(&south, 1).await);
+    south.shutdown().await;
+    write(&north, 2).await;
+    north.shutdown().await;
+
+    let needless = sites.plan_recovery(1, TEST_TIMEOUT).await.err();
+    assert!(matches!(needless, Some(RecoverError::Quorum { .. })), "{needless:?}");
+    let recovery = sites.plan_recovery(2, Duration::from_millis(500)).await.unwrap();
+    recovery.execute().await.unwrap();
+    witness.shutdown().await;
+    let useless = sites.plan_recovery(WITNESS, Duration::ZERO).await.err();
+    assert!(matches!(useless, Some(RecoverError::Witness { node: WITNESS })), "{useless:?}");
+
+    let south = sites.open(2).await;
+    assert_eq!((has_key(&south, 1).await, has_key(&south, 2).await), (true, false));
+    assert_eq!(south.witness().map(|status| status.node), Some(WITNESS));
+}
+
+#[tokio::test]
+async fn restore_gives_witness_no_data() {
+    let mut old = Sites::new().await;
+    let [north, _south, _witness] = old.open_all().await;
+    write(&north, 1).await;
+    let backup = north.backup(ReadOptions::default()).await.unwrap();
+
+    let mut sites = Sites::new().await;
+    let members = [1, 2, WITNESS]
+        .map(|node| (sites.config(node), Environment::in_directory(&sites.path(node)).unwrap()));
+    let error = restore(&backup, "sites", &members[1..]).await.unwrap_err();
+    assert!(error.to_string().contains("a witness needs two members"), "{error}");
+    restore(&backup, "sites", &members).await.unwrap();
+    let [first, _, third] =
+        members.map(|(config, env)| Node::open_with(config, env, Store::default()));
+    let (north, witness) = (first.await.unwrap(), third.await.unwrap());
+    assert!(has_key(&north, 1).await);
+    witness.shutdown().await;
+    assert!(!holds_data(&sites.path(WITNESS)));
+}
+
+#[tokio::test]
+async fn member_of_another_kind_stops() {
+    let mut sites = Sites::new().await;
+    let [north, _south, witness] = sites.open_all().await;
+    let index = write(&north, 1).await;
+    witness.status().wait_for(|status| status.applied >= index).await.unwrap();
+    witness.shutdown().await;
+    sites.topology.members[2].weight = 1;
+    let error = Node::open(sites.config(WITNESS), Store::default()).await.err().unwrap();
+    assert!(error.to_string().contains("is the cluster's witness"), "{error}");
+
+    // The operator adds a witness as a data member.
+    let mut sites = Sites::new().await;
+    sites.topology.members[2].weight = 1;
+    let [north, _south, _cloud] = sites.open_all().await;
+    write(&north, 1).await;
+    let member = sites.cloud_member(4).await;
+    sites.topology.members.push(member.clone().witness());
+    let witness = Node::open(sites.config(4), Store::default()).await.unwrap();
+    let incarnation = witness.status_now().incarnation;
+    let new = NewMember { incarnation, member, storage: StorageKind::Disk };
+    north.change_members(Change::Add { new, votes: Promotion::OnceCaughtUp }, None).await.unwrap();
+    let stop = witness.stopped().await;
+    assert!(matches!(&stop, Stop::Refused(why) if why.contains("is a data member")), "{stop}");
+    assert!(!holds_data(&sites.path(4)));
+}
+
+#[tokio::test]
+async fn witness_needs_encrypted_links() {
+    let config = Config { security: Security::Insecure, ..Sites::new().await.config(1) };
+    assert!(config.check().unwrap_err().contains("use encrypted links"));
+}

@@ -1,0 +1,299 @@
+//! Tests with a scripted witness, which records all that it receives and sends what it likes.
+
+use super::{MARKER, Sites, TEST_TIMEOUT, WITNESS, files, find, has_key, key, pair, until, write};
+use crate::cluster::control::{Call, CallNumber, ControlMessage, RepairOffer};
+use crate::cluster::endorsement::{Chain, Credential, Party};
+use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
+use crate::cluster::member_info::{MemberInfo, epoch_of};
+use crate::cluster::members::{Attempt, Change, LeaderRequest};
+use crate::cluster::topology::Member;
+use crate::driver::non_member_identity;
+use crate::kv::store::{Command, Store};
+use crate::storage::links::{peers_from_file, transport_config};
+use crate::{Environment, Node};
+use bytes::Bytes;
+use holm_raft_core::{
+    self as raft, Ballot, Body, Boot, Configuration, Entry, EntryId, Incarnation,
+};
+use holm_raft_core::{Index, MemberId, Message, NodeId, RequestNumber, Term};
+use holm_transport::{Epoch, Inbound, Tcp, Timing, Transport, request_as_non_member};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+const ME: MemberId = MemberId::new(NodeId(WITNESS), Incarnation(33));
+
+/// What the scripted witness has received, after decryption.
+#[derive(Default)]
+struct Record {
+    /// The data of all entries, snapshot chunks, proposals and control messages.
+    payloads: Vec<Bytes>,
+    entries: BTreeMap<Index, Entry>,
+    /// The lengths of the snapshots.
+    snapshots: Vec<u64>,
+    messages: Vec<Message>,
+    notes: Vec<ControlMessage>,
+    configuration: Configuration,
+    /// Whether the witness pretends to have an empty log until it gets a snapshot.
+    wants_snapshot: bool,
+    is_silent: bool,
+    /// The control message for each member that connects.
+    greeting: Option<ControlMessage>,
+    greeted: u32,
+}
+
+struct Script {
+    transport: Transport,
+    record: Mutex<Record>,
+}
+
+impl Script {
+    async fn start(sites: &mut Sites) -> Arc<Self> {
+        let (mut config, env) = (sites.config(WITNESS), Environment::in_memory());
+        let peers = peers_from_file(&config);
+        let settings = transport_config(&mut config, &env, (ME, Epoch::UNASSIGNED), peers).await;
+        let (transport, mut inbound) = Transport::start(settings.unwrap()).unwrap();
+        let script = Arc::new(Self { transport, record: Mutex::default() });
+        let running = Arc::clone(&script);
+        tokio::spawn(async move {
+            while let Some(event) = inbound.recv().await {
+                running.handle(event);
+            }
+        });
+        script
+    }
+
+    fn send(&self, to: MemberId, term: Term, body: Body) {
+        // A member may have stopped.
+        let _ = self.transport.send(Message { from: ME, to, term, body });
+    }
+
+    fn send_control(&self, to: NodeId, message: &ControlMessage) {
+        let _ = self.transport.send_control(to, message.encode());
+    }
+
+    /// Acts as a follower that agrees with everything.
+    fn handle(&self, event: Inbound) {
+        let record = &mut *self.record.lock().unwrap();
+        match event {
+            Inbound::Up { peer } => {
+                if let Some(greeting) = &record.greeting {
+                    self.send_control(peer.node, greeting);
+                    record.greeted += 1;
+                }
+            }
+            Inbound::Down { .. } => {}
+            Inbound::Note { from, note } => {
+                record.payloads.push(note.clone());
+                match ControlMessage::decode(note).unwrap() {
+                    ready @ ControlMessage::Ready(_) => self.send_control(from.node, &ready),
+                    ControlMessage::Members(_, members) => record.configuration = members,
+                    other => record.notes.push(other),
+                }
+            }
+            Inbound::Message(message) => {
+                if let Some(response) = record.respond(&message.body) {
+                    self.send(message.from, message.term, response);
+                }
+                record.messages.push(message);
+            }
+        }
+    }
+
+    fn assert_no_data(&self) {
+        let record = self.record.lock().unwrap();
+        assert!(record.entries.values().any(|entry| entry.data.is_empty()), "entries have arrived");
+        assert!(record.payloads.iter().all(|payload| find(payload, MARKER).is_none()));
+        assert!(record.snapshots.iter().all(|length| *length == 1), "{:?}", record.snapshots);
+    }
+}
+
+impl Record {
+    fn respond(&mut self, body: &Body) -> Option<Body> {
+        Some(match body {
+            _ if self.is_silent => return None,
+            Body::PreVote { .. } => Body::PreVoted(Ballot::Granted),
+            Body::Vote { .. } => Body::Voted(Ballot::Granted),
+            Body::Heartbeat { round, .. } => Body::HeartbeatAck { round: *round },
+            Body::Append { prev, entries, .. } => {
+                self.payloads.extend(entries.iter().map(|entry| entry.data.clone()));
+                self.entries.extend(entries.iter().map(|entry| (entry.id.index, entry.clone())));
+                if self.wants_snapshot {
+                    return Some(Body::Rejected { prev: prev.index, hint: EntryId::ZERO });
+                }
+                Body::Appended { matched: entries.last().map_or(*prev, |last| last.id).index }
+            }
+            Body::Snapshot(chunk) => {
+                self.payloads.push(chunk.data.clone());
+                self.snapshots.push(chunk.length);
+                self.wants_snapshot = false;
+                Body::Appended { matched: chunk.meta.last.index }
+            }
+            Body::Propose { data, .. } => {
+                self.payloads.push(data.clone());
+                return None;
+            }
+            _ => return None,
+        })
+    }
+}
+
+async fn start(sites: &mut Sites) -> (Arc<Script>, Node<Store>, Node<Store>) {
+    (Script::start(sites).await, sites.open(1).await, sites.open(2).await)
+}
+
+fn member_id(node: &Node<Store>) -> MemberId {
+    MemberId::new(NodeId(node.id()), Incarnation(node.status_now().incarnation.0))
+}
+
+#[tokio::test]
+async fn decrypted_traffic_has_no_data() {
+    let mut sites = Sites::new().await;
+    let (script, north, south) = start(&mut sites).await;
+    write(&north, 1).await;
+    write(&south, 2).await;
+    north.snapshot().await.unwrap();
+    // A new leader probes the witness, which then seems to need a snapshot. It is also active.
+    north.shutdown().await;
+    south.shutdown().await;
+    script.record.lock().unwrap().wants_snapshot = true;
+    let north = sites.open(1).await;
+    write(&north, 3).await;
+    assert!(!script.record.lock().unwrap().snapshots.is_empty());
+    script.assert_no_data();
+}
+
+/// Returns control messages that ask for data or change the membership. `forged` is a
+/// configuration with another member.
+fn forbidden_control_messages(forged: Configuration) -> Vec<ControlMessage> {
+    let call = |number, call| ControlMessage::Call(CallNumber { boot: Boot(1), number }, call);
+    let change = Change::Remove { node: 2 };
+    let removal =
+        LeaderRequest::Change { change, expect: 1, allow: Vec::new(), attempt: Attempt::First };
+    vec![
+        ControlMessage::RepairRequest(Index(1)..=Index(1_000)),
+        // Forwarded HTTP requests, including those for backups, are calls to the application.
+        call(1, Call::Service("GET /v1/backup".into())),
+        // The request for a snapshot.
+        call(2, Call::Maintenance(vec![0].into())),
+        call(3, Call::Leader(removal)),
+        ControlMessage::ChainRequest([1, 2].into()),
+        ControlMessage::Members(Index(1_000), forged.clone()),
+        ControlMessage::Formed(forged),
+        ControlMessage::Version(u32::MAX),
+    ]
+}
+
+#[tokio::test]
+async fn forbidden_requests_are_refused() {
+    let mut sites = Sites::new().await;
+    let (script, north, south) = start(&mut sites).await;
+    write(&north, 1).await;
+    until(async || !script.record.lock().unwrap().configuration.is_empty()).await;
+    let configuration = script.record.lock().unwrap().configuration.clone();
+    let info = MemberInfo::from(&Member::new(9, "cloud", None).with_key(pair(9).public()));
+    let accomplice =
+        raft::Member { id: MemberId::new(NodeId(9), Incarnation(9)), info: info.encode() };
+    let members = configuration.members().map(|(member, _)| member.clone());
+    let notes = forbidden_control_messages(Configuration::new(members.chain([accomplice])));
+
+    for node in [&north, &south] {
+        let mut calls = node.serve_calls().await;
+        let (to, term) = (member_id(node), Term(node.status_now().term));
+        let (boot, number) = (Boot(1), RequestNumber(1));
+        // As the leader of a later term, the witness would be sent the followers' proposals.
+        let later = Term(term.0 + 1_000);
+        let messages = [
+            (term, Body::Propose { boot, number, data: "undecodable".into() }),
+            (term, Body::Read { boot, number }),
+            (later, Body::Heartbeat { round: 1, commit: Index(0) }),
+            (later, Body::TimeoutNow),
+        ];
+        let total = (notes.len() + messages.len()) as u64;
+        notes.iter().for_each(|note| script.send_control(to.node, note));
+        messages.into_iter().for_each(|(term, body)| script.send(to, term, body));
+        until(async || node.status_now().refused.get("witness") == Some(&total)).await;
+
+        write(node, 1 + node.id()).await;
+        assert!(calls.try_recv().is_err());
+        assert_eq!(node.members().await.unwrap().index, 1);
+        assert!(node.status_now().term < later.0);
+    }
+    script.assert_no_data();
+    let record = script.record.lock().unwrap();
+    let is_response = |note: &&ControlMessage| {
+        use ControlMessage::{Chain, RepairOffer, Response};
+        matches!(note, RepairOffer(_) | Chain(_) | Response(..))
+    };
+    assert_eq!(record.notes.iter().find(is_response), None);
+    let is_response =
+        |it: &&Message| matches!(it.body, Body::Proposed { .. } | Body::ReadAt { .. });
+    assert_eq!(record.messages.iter().find(is_response), None);
+}
+
+#[tokio::test]
+async fn endorsement_by_witness_admits_nobody() {
+    let mut sites = Sites::new().await;
+    let listening = sites.cloud_member(1).await;
+    let address = listening.address.clone().unwrap();
+    sites.topology.members[0] = listening;
+    let (script, north, south) = start(&mut sites).await;
+    write(&north, 1).await;
+    until(async || !script.record.lock().unwrap().configuration.is_empty()).await;
+    let epoch = epoch_of(&script.record.lock().unwrap().configuration);
+    // Only a member without a leader admits unknown members.
+    south.shutdown().await;
+    script.record.lock().unwrap().is_silent = true;
+    north.status().wait_for(|status| status.leader.is_none()).await.unwrap();
+
+    let (accomplice, recipient) = (MemberId::new(NodeId(9), Incarnation(9)), member_id(&north));
+    sites.topology.members.push(Member::new(9, "north", None).with_key(pair(9).public()));
+    let (config, env) = (sites.config(9), Environment::in_memory());
+    let mut admitted = Vec::new();
+    for endorser in [WITNESS, 2] {
+        let chain = Chain::direct(Party::new(recipient, pair(1).public()));
+        let subject = Party::new(accomplice, pair(9).public());
+        let request = encode(&JoinRequest::Credential(Credential {
+            incarnation: 9,
+            info: MemberInfo::from(config.topology.member(9).unwrap()).encode().into(),
+            epoch: epoch.0,
+            index: 1_000,
+            recipient: Some(recipient.incarnation.0),
+            chain: chain.extended(&pair(endorser), subject, (epoch, Index(1_000))),
+        }));
+        let caller = non_member_identity(&config, &env, accomplice);
+        let timing = Timing::default().after_failures(4);
+        let response = request_as_non_member(&Tcp, &address, caller, &request, timing).await;
+        admitted
+            .push(matches!(decode(&response.unwrap().answer), Some(JoinResponse::Credential(_))));
+    }
+    assert_eq!(admitted, [false, true]);
+}
+
+#[tokio::test]
+async fn repair_offer_of_witness_is_ignored() {
+    let mut sites = Sites::new().await;
+    let (script, north, south) = start(&mut sites).await;
+    let put = Command::Put { key: key(1), value: "the only such value".into(), expect: None };
+    north.read(|_| ()).await.unwrap();
+    let index = north.client().propose(put).await.unwrap().index;
+    let last = Index(write(&north, 2).await);
+    until(async || script.record.lock().unwrap().entries.contains_key(&last)).await;
+    north.shutdown().await;
+    south.shutdown().await;
+    let found = |(path, bytes): (_, Vec<u8>)| Some((path, find(&bytes, "the only such")?, bytes));
+    let (path, offset, mut bytes) = files(&sites.path(1)).into_iter().find_map(found).unwrap();
+    bytes[offset] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+
+    {
+        let record = &mut *script.record.lock().unwrap();
+        let (before, entry) = (record.entries[&index.prev()].id, record.entries[&index].clone());
+        let offer = RepairOffer { committed: true, before, entries: vec![entry] };
+        record.greeting = Some(ControlMessage::RepairOffer(offer));
+    }
+    let repairing = tokio::spawn(Node::open(sites.config(1), Store::default()));
+    until(async || script.record.lock().unwrap().greeted > 0).await;
+    let _south = sites.open(2).await;
+    let north = tokio::time::timeout(TEST_TIMEOUT, repairing).await.unwrap().unwrap().unwrap();
+    assert!(has_key(&north, 1).await);
+}

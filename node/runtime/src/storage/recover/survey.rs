@@ -1,0 +1,98 @@
+//! Checks before a disaster recovery whether the cluster could still elect a leader.
+
+use crate::cluster::control::{Call, CallNumber, ControlMessage, RpcResponse};
+use crate::cluster::member_info::epoch_of;
+use crate::cluster::status::Status;
+use crate::config::Config;
+use crate::config::environment::Environment;
+use crate::config::time::deadline_after;
+use crate::storage::island::publish_island_addresses;
+use crate::storage::links::{addresses_from_file, configured_peers, transport_config};
+use crate::storage::open::OpenError;
+use bytes::Bytes;
+use holm_raft_core::quorum::{Tally, tally};
+use holm_raft_core::{Configuration, Index, MemberId};
+use holm_transport::{Inbound, Transport};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::sleep_until;
+
+/// The reachable members, each with the last index of its log once that is known.
+type Reached = BTreeMap<MemberId, Option<Index>>;
+
+/// Whether the `available` members form a quorum of the configuration.
+pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<MemberId>) -> bool {
+    let votes = configuration.voters().map(|voter| (voter.id.node, available.contains(&voter.id)));
+    tally(configuration, &votes.collect()) == Tally::Won
+}
+
+/// Connects to the other members without sending Raft messages, and returns the members that could
+/// help to elect a leader. `own_last` is the last index of this member, or `None` if this member has
+/// lost entries. Returns as soon as the members form a quorum, or after `timeout`.
+pub(super) async fn find_available_members(
+    config: &mut Config,
+    env: &Environment,
+    (me, own_last): (MemberId, Option<Index>),
+    configuration: &Configuration,
+    timeout: Duration,
+) -> Result<BTreeSet<MemberId>, OpenError> {
+    let mut reached: Reached = own_last.map(|last| (me, Some(last))).into_iter().collect();
+    let has_quorum =
+        |reached: &Reached| is_quorum(configuration, &available(configuration, reached));
+    if has_quorum(&reached) {
+        return Ok(available(configuration, &reached));
+    }
+    let peers = configured_peers(config, configuration)?;
+    publish_island_addresses(config, env, [configuration]);
+    let transport_settings =
+        transport_config(config, env, (me, epoch_of(configuration)), peers).await?;
+    let (transport, mut inbound) = Transport::start(transport_settings)?;
+    transport.set_fallback_addresses(addresses_from_file(config));
+    let deadline = deadline_after(timeout);
+    while !has_quorum(&reached) {
+        let event = tokio::select! {
+            biased;
+            next = inbound.recv() => next,
+            () = sleep_until(deadline) => None,
+        };
+        match event {
+            Some(Inbound::Up { peer }) => {
+                reached.insert(peer, None);
+                if configuration.witness().is_some() {
+                    let request = ControlMessage::Call(CallNumber::default(), Call::Status);
+                    // Without a response, the witness does not count.
+                    let _ = transport.send_control(peer.node, request.encode());
+                }
+            }
+            Some(Inbound::Down { peer }) => drop(reached.remove(&peer)),
+            Some(Inbound::Note { from, note }) => {
+                reached.entry(from).and_modify(|last| *last = last_index(note).or(*last));
+            }
+            Some(Inbound::Message(_)) => {}
+            None => break,
+        }
+    }
+    transport.shutdown().await;
+    Ok(available(configuration, &reached))
+}
+
+/// Returns the `reached` members, with the witness only if a data voter's log is as long as its own.
+fn available(configuration: &Configuration, reached: &Reached) -> BTreeSet<MemberId> {
+    let is_data_voter = |id: MemberId| configuration.is_voter(id) && !configuration.is_witness(id);
+    let data_voters = reached.iter().filter(|(id, _)| is_data_voter(**id));
+    let longest = data_voters.filter_map(|(_, last)| *last).max();
+    let would_vote = |(id, last): &(&MemberId, &Option<Index>)| {
+        !configuration.is_witness(**id) || (last.is_some() && **last <= longest)
+    };
+    reached.iter().filter(would_vote).map(|(id, _)| *id).collect()
+}
+
+/// Returns the sender's last index if `message` is the response to a status call.
+fn last_index(message: Bytes) -> Option<Index> {
+    let Ok(ControlMessage::Response(_, RpcResponse::Service(Ok(status)))) =
+        ControlMessage::decode(message)
+    else {
+        return None;
+    };
+    postcard::take_from_bytes::<Status>(&status).ok().map(|(status, _)| Index(status.last))
+}
