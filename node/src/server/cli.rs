@@ -104,6 +104,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Token { action } => token::run(&action),
         Command::Completions(args) => completions::run(&args),
         Command::Demo(DemoArgs { air_gap: true, .. }) => block_on(demo::air_gap::run()),
+        Command::Demo(DemoArgs { witness: true, .. }) => block_on(demo::witness::run()),
         Command::Demo(DemoArgs { page: false, .. }) => block_on(demo::run()),
         Command::Demo(DemoArgs { open, .. }) => block_on(demo::page::run(open)),
         Command::Bench(args) => block_on(bench::run(&args)),
@@ -156,12 +157,17 @@ struct Cli {
     command: Command,
 }
 
-const DEMO_USAGE: &str = "holm demo\n       holm demo --page [--open]\n       holm demo --air-gap";
+const DEMO_USAGE: &str = "\
+holm demo
+       holm demo --page [--open]
+       holm demo --air-gap
+       holm demo --witness";
 const DEMO_EXAMPLES: &str = "\
 Examples:
   holm demo
   holm demo --page --open
-  holm demo --air-gap";
+  holm demo --air-gap
+  holm demo --witness";
 
 #[derive(clap::Args)]
 struct DemoArgs {
@@ -174,12 +180,15 @@ struct DemoArgs {
     /// Show two air-gapped clusters exchanging data on a USB stick
     #[arg(long, conflicts_with = "page")]
     air_gap: bool,
+    /// Show two sites and a witness surviving the loss of each site (under 30 seconds)
+    #[arg(long, conflicts_with_all = ["page", "air_gap"])]
+    witness: bool,
 }
 
 #[derive(Subcommand)]
 enum Command {
     /// Generate the configuration files, shared secret and keys for a new cluster
-    #[command(after_help = init::EXAMPLES)]
+    #[command(override_usage = init::USAGE, after_help = init::EXAMPLES)]
     Init(init::InitArgs),
     /// Generate a key pair for a member or courier, or a shared secret
     #[command(after_help = keygen::EXAMPLES)]
@@ -446,6 +455,15 @@ mod tests {
             "holm init --dir d --address a --topology t",
             "holm init --dir d --address ::1",
             "holm init --dir d --address a:0",
+            "holm init --dir d --site a --site b",
+            "holm init --dir d --witness w --site a,b",
+            "holm init --dir d --witness w --site 10.0.0.1",
+            "holm init --dir d --witness w --site a=",
+            "holm init --dir d --witness w --site a --members 2",
+            "holm init --dir d --witness w --topology t",
+            "holm members add 4",
+            "holm members add 4 --witness --learner",
+            "holm members invite --witness --learner",
         ] {
             let error = parse(line).err().unwrap_or_else(|| panic!("{line} parses"));
             assert_eq!(error.exit_code(), i32::from(EXIT_USAGE), "{line}");

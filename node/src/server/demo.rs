@@ -6,6 +6,7 @@
 
 pub(super) mod air_gap;
 pub(super) mod page;
+pub(super) mod witness;
 
 use super::cli::Failure;
 use super::client::{Client, ClientRequest, Endpoint};
@@ -38,12 +39,20 @@ const RUN_AFTER_RESTART: Duration = Duration::from_millis(1500);
 /// Runs the demo. All processes and temporary files are cleaned up on return, even after a failure
 /// or signal.
 pub(super) async fn run() -> Result<(), Failure> {
+    run_with_timeout(DEMO_TIMEOUT, run_steps).await
+}
+
+/// Runs the steps of a demo until they end, time out or are interrupted.
+async fn run_with_timeout(
+    timeout: Duration,
+    steps: impl AsyncFnOnce(&Display) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let display = Display::new();
     // Dropping the future drops the cluster, which kills the member processes and deletes their
     // directory.
     let demo = async {
-        let result = tokio::time::timeout(DEMO_TIMEOUT, run_steps(&display)).await;
-        result.unwrap_or_else(|_| Err(format!("the demo timed out after {DEMO_TIMEOUT:?}").into()))
+        let result = tokio::time::timeout(timeout, steps(&display)).await;
+        result.unwrap_or_else(|_| Err(format!("the demo timed out after {timeout:?}").into()))
     };
     let result = until_interrupted(demo).await;
     display.finish();
@@ -73,7 +82,8 @@ async fn run_steps(display: &Display) -> Result<(), Failure> {
     display.finish();
     let retried = totals.retried;
     display.print_line(&format!("the clients have stopped; {retried} requests were retried"));
-    verify_counter(&mut cluster, totals.acknowledged, display).await?;
+    let ids: Vec<_> = cluster.ids().collect();
+    verify_counter(&mut cluster, (COUNTER, &ids), totals.acknowledged, display).await?;
     display.print_line(&format!("done after {}", format_seconds(start.elapsed())));
     Ok(())
 }
@@ -115,23 +125,24 @@ async fn kill_and_restart(
     Ok(())
 }
 
-/// Prints each member's counter value, and fails unless all values equal the number of acknowledged
-/// increments.
+/// Prints the counter's value on the members `ids`, and fails unless all values equal the number of
+/// acknowledged increments.
 async fn verify_counter(
     cluster: &mut Cluster,
+    (counter, ids): (&str, &[u64]),
     acknowledged: u64,
     display: &Display,
 ) -> Result<(), Failure> {
     // Start with a linearizable read, to get a commit index that all members must then reach.
     let leader = cluster.leader(STEP_TIMEOUT).await?;
-    read_counter(cluster, leader, "").await?;
+    read_counter(cluster, leader, counter).await?;
     let status = cluster.status(leader).await.ok_or("the leader does not respond")?;
     display.print_line("");
     display.print_line(&format!("{:<26}{acknowledged:>8}", "acknowledged increments"));
     let mut all_agree = true;
-    for id in cluster.ids().collect::<Vec<_>>() {
+    for &id in ids {
         cluster.caught_up(id, status.commit, STEP_TIMEOUT).await?;
-        let value = read_counter(cluster, id, "?consistency=local").await?;
+        let value = read_counter(cluster, id, &format!("{counter}?consistency=local")).await?;
         all_agree &= u64::try_from(value) == Ok(acknowledged);
         display.print_line(&format!("{:<26}{value:>8}", format!("value on member {id}")));
     }
@@ -144,9 +155,9 @@ async fn verify_counter(
     Ok(())
 }
 
-/// Reads the demo counter from member `id`. `query` selects the read consistency.
-async fn read_counter(cluster: &Cluster, id: u64, query: &str) -> Result<i64, Failure> {
-    let request = ClientRequest::get(format!("/v1/counters/{COUNTER}{query}"));
+/// Reads a counter from member `id`. The name may be followed by a query string.
+async fn read_counter(cluster: &Cluster, id: u64, name: &str) -> Result<i64, Failure> {
+    let request = ClientRequest::get(format!("/v1/counters/{name}"));
     let endpoints = [cluster.endpoint(id).clone()];
     let response = cluster.client().send_with_retries(&endpoints, &request, STEP_TIMEOUT).await?;
     let value = response.counter();

@@ -1,5 +1,5 @@
 //! A member's HTTP API: the routes of [`router`], behind a [`Gate`] that enforces authentication
-//! and limits. Any member can serve any request. The API is documented in docs/reference/http.md.
+//! and limits. Any data member can serve any request. docs/reference/http.md documents the API.
 
 mod body;
 mod changes;
@@ -25,6 +25,7 @@ mod selection;
 mod session_keys;
 mod snapshots;
 mod transactions;
+mod witness;
 
 use crate::rendezvous::http::ClaimCache;
 #[doc(hidden)]
@@ -45,6 +46,7 @@ use holm_runtime::handle::Node;
 use holm_runtime::handle::read::{ReadOptions, ReadResult};
 use holm_runtime::store::Store;
 pub(in crate::server) use long_polls::may_long_poll;
+pub(in crate::server) use members::MemberList;
 use metrics::HttpMetrics;
 pub(in crate::server) use monitoring::RepairRoutes;
 use openapi::document;

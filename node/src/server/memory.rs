@@ -47,8 +47,11 @@ enum Kind {
 
 /// Returns the member's limit on the size of the store, and logs it. `configured` is the setting
 /// `store_bytes_max`. Returns `u64::MAX` if there is no setting and the memory is unknown, so that
-/// the member still enforces the limits of the other members.
+/// the member still enforces the limits of the other members. A witness has no store to limit.
 pub(super) fn store_limit(configured: Option<u64>, config: &Config) -> u64 {
+    if config.is_witness() {
+        return u64::MAX;
+    }
     let limit = |bound: MemoryBound| (bound.store_bytes_max(config, cores()), bound);
     let default = memory_bounds().into_iter().map(limit).min_by_key(|(limit, _)| *limit);
     let Some((default, MemoryBound { kind, bytes })) = default else {

@@ -36,6 +36,9 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
+const NO_AUTHENTICATION: &str = "HTTP authentication is disabled: anyone who can reach this \
+                                 address has full access; configure tokens (`holm token new`)";
+
 /// The reason why a member failed to start or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ServeError {
@@ -81,7 +84,8 @@ pub(super) async fn serve(
     let gate = Gate::new(serving.tokens, serving.guarded, serving.limits)
         .with_bodies_bytes_max(memory::bodies_bytes_max());
     let store_limit = memory::store_limit(http_options.store_bytes_max, &config);
-    let default_limit = http_options.store_bytes_max.is_none().then_some(store_limit);
+    let is_default = http_options.store_bytes_max.is_none() && !config.is_witness();
+    let default_limit = is_default.then_some(store_limit);
     let (layout, storage) = (http_options.thread_layout, config.storage.clone());
     let builder = http_options.node_builder(config).store_bytes_max(store_limit);
     let gate = Arc::new(http_options.apply(gate, bound_address));
@@ -89,12 +93,9 @@ pub(super) async fn serve(
     let interface = (&http, &gate, tls.as_ref().map(watch::Sender::subscribe));
     let node_or_stopped = open(&thread, builder, &storage, interface, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
-    log_addresses(member_id, peer_address.as_deref(), &format!("{scheme}://{http_address}"));
+    log_addresses(&node, peer_address.as_deref(), &format!("{scheme}://{http_address}"));
     if is_unauthenticated && !is_loopback {
-        tracing::warn!(
-            "HTTP authentication is disabled: anyone who can reach this address has full access; \
-             configure tokens (`holm token new`)"
-        );
+        tracing::warn!("{NO_AUTHENTICATION}");
     }
     if let Some(page) = page_url {
         node.system().set_page_url(page);
@@ -102,7 +103,7 @@ pub(super) async fn serve(
     // `with_history` starts recording samples for the charts on the web page.
     let http_routes = Dispatcher::new(Arc::clone(&gate), node.clone()).with_history();
     // `points` holds the options for routing requests between members, if routing is enabled.
-    let http_routes = match serving.points {
+    let http_routes = match serving.points.filter(|_| !node.is_witness()) {
         Some(options) => http_routes.with_forwarding(node.clone(), options).await,
         None => http_routes,
     };
@@ -134,7 +135,11 @@ pub(super) async fn serve(
     result
 }
 
-fn log_addresses(member_id: u64, peer_address: Option<&str>, http_url: &str) {
+fn log_addresses(node: &Node<Store>, peer_address: Option<&str>, http_url: &str) {
+    let member_id = node.id();
+    if node.is_witness() {
+        tracing::info!("member {member_id} is the witness: it relays and votes, and holds no data");
+    }
     match peer_address {
         Some(address) => tracing::info!("member {member_id} is listening for members on {address}"),
         None => tracing::info!("member {member_id} only dials: it does not listen for members"),

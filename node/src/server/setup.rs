@@ -2,8 +2,9 @@
 //! cluster's files is in the library (`Setup`).
 
 pub(super) use holm_runtime::config::setup::{
-    ENCRYPTED_LINKS_TOML, ListenAddresses, Setup, config_text, create_private_directory, key_text,
-    parent_directory, secret_text, sync_directory, toml_string, topology_text, write_private_file,
+    ENCRYPTED_LINKS_TOML, ListenAddresses, Setup, WITNESS_NOTICE, config_text,
+    create_private_directory, key_text, parent_directory, secret_text, sync_directory, toml_string,
+    topology_text, write_private_file,
 };
 
 use std::io::{self, Write as _};

@@ -18,6 +18,8 @@ pub const RETRY_AFTER_S: u64 = 1;
 pub const INDEX_HEADER: &str = "holm-index";
 /// The header that carries a key's revision.
 pub const REVISION_HEADER: &str = "holm-revision";
+/// The error code of a request that a witness never serves.
+pub(crate) const WITNESS_ERROR: &str = "witness";
 /// The header with a key's remaining TTL, in milliseconds.
 const TTL_HEADER: &str = "holm-ttl-ms";
 
@@ -79,6 +81,14 @@ impl Problem {
 
     pub(crate) fn unavailable(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail, hint)
+    }
+
+    /// Returns the error for a request that a witness never serves. The status is 503, so that
+    /// clients and load balancers try another member.
+    pub(crate) fn witness() -> Self {
+        let detail = "this member is the witness, and holds no data";
+        let hint = "send the request to a data member (--endpoint); `holm status` lists them";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, WITNESS_ERROR, detail, hint)
     }
 
     pub(crate) const fn status(&self) -> StatusCode {
@@ -261,6 +271,7 @@ impl Problem {
             )
             .with_limit("store_bytes_max"),
             Error::Stopped { .. } => Self::unavailable(detail, "use another member"),
+            Error::Witness => Self::witness(),
             Error::Unavailable { .. } | Error::Unknown { .. } => Self::unavailable(
                 detail,
                 "nothing was changed: try again, or use another member; GET /v1/status shows \

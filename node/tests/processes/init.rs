@@ -142,6 +142,30 @@ fn init_accepts_member_addresses() {
     assert!(!root.path().join("other").exists());
 }
 
+#[test]
+fn init_creates_sites_and_witness() {
+    let root = temp_dir();
+    let out = run_ok(root.path(), "init --dir new --site north=a,b --site south=c,d --witness w");
+    assert!(out.contains("Member 5 is the witness") && !out.contains("warning"), "{out}");
+    let witness = load(&root.path().join("new"), 5);
+    assert_eq!(witness.topology.witness().map(|member| member.id), Some(5));
+    assert_eq!((witness.listen.as_deref(), &*witness.http), (Some("w:7600"), "127.0.0.1:7680"));
+    let may_dial = [(1, 2), (1, 5), (1, 3), (5, 1)].map(|(a, b)| witness.topology.may_dial(a, b));
+    assert_eq!(may_dial, [true, true, false, false]);
+    let own_files = files(&root.path().join("new/node5")).into_iter().map(|(path, _)| path);
+    assert!(own_files.eq(["holm.toml", "member.key", "secrets"].map(PathBuf::from)));
+
+    run_ok(root.path(), "init --dir local --witness");
+    let second = load(&root.path().join("local"), 2);
+    assert_eq!((second.listen, &*second.http), (None, "127.0.0.1:7682"));
+    let out = run_ok(root.path(), "init --dir uneven --members 3 --witness");
+    assert!(out.contains("warning: `site-a` has 2 of the 4 voters"), "{out}");
+    for line in ["--members 1 --witness", "--site a=10.0.0.1 --site b --witness"] {
+        let (code, error) = run_failing(root.path(), &format!("init --dir other {line}"));
+        assert!(code == 2 && error.contains("witness"), "{error}");
+    }
+}
+
 const ISLANDS: &str = r#"
     islands = [{ name = "north" }, { name = "south \"2\"" }]
     members = [

@@ -32,3 +32,4 @@ mod security;
 mod sessions;
 mod status;
 mod watching;
+mod witness;

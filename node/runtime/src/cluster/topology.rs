@@ -34,6 +34,7 @@
 
 mod member;
 mod reach;
+mod sites;
 
 pub use member::Member;
 pub(crate) use member::WITNESS_WEIGHT;

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use std::fmt::Write as _;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -25,6 +26,11 @@ const SECRETS: &str = "secrets";
 const KEY: &str = "member.key";
 /// The configuration file lines that enable encrypted links.
 pub const ENCRYPTED_LINKS_TOML: &str = "secrets = \"secrets\"\nkey = \"member.key\"";
+/// The comment at the top of a witness's configuration file.
+pub const WITNESS_NOTICE: &str = "\
+# This member is the witness, and must not have access to the data. Give it tokens and TLS
+# certificates of its own, never those of another member.
+";
 
 /// The name, topology, secret and keys of a new cluster.
 pub struct Setup {
@@ -111,7 +117,9 @@ impl Setup {
             let member_path = Self::member_directory(directory, member.id);
             private_directory_builder().create(&member_path)?;
             let config = config_text(&self.cluster, member.id, &files, &addresses(member));
-            write_private_file(&member_path.join(CONFIG), &format!("{config}{settings}\n"))?;
+            let notice = if member.is_witness() { WITNESS_NOTICE } else { "" };
+            let config = format!("{notice}{config}{settings}\n");
+            write_private_file(&member_path.join(CONFIG), &config)?;
             write_private_file(&member_path.join(SECRETS), &secret_text(&comment, &self.secret))?;
             let comment =
                 format!("# The private key of member {}: for this member only.\n", member.id);
@@ -210,7 +218,8 @@ pub fn topology_text(topology: &Topology) -> String {
     for Island { name } in &topology.islands {
         push_line(&mut text, format_args!("\n[[islands]]\nname = {}", toml_string(name)));
     }
-    for Member { id, island, address, key, relay, weight } in &topology.members {
+    for member in &topology.members {
+        let Member { id, island, address, key, relay, weight } = member;
         push_line(
             &mut text,
             format_args!("\n[[members]]\nid = {id}\nisland = {}", toml_string(island)),
@@ -225,7 +234,9 @@ pub fn topology_text(topology: &Topology) -> String {
             push_line(&mut text, format_args!("relay = false"));
         }
         // The default weight, 1, is omitted, as is the default `relay = true` above.
-        if *weight != 1 {
+        if member.is_witness() {
+            push_line(&mut text, format_args!("witness = true"));
+        } else if *weight != 1 {
             push_line(&mut text, format_args!("weight = {weight}"));
         }
     }
@@ -262,11 +273,21 @@ fn default_http_address(topology: &Topology, member: &Member) -> String {
     };
     let own_host = host(member);
     let shares_host = topology.members.iter().filter(|other| host(other) == own_host).count() > 1;
+    // All members dial the witness, so a witness on loopback means that they share its host.
+    let witness_address = topology.witness().and_then(|witness| witness.address.as_deref());
+    let is_local = witness_address.is_some_and(is_loopback);
     let port = match u16::try_from(u64::from(HTTP_PORT).saturating_add(member.id)) {
-        Ok(port) if shares_host && own_host.is_some() => port,
+        Ok(port) if is_local || shares_host && own_host.is_some() => port,
         _ => HTTP_PORT,
     };
     format!("127.0.0.1:{port}")
+}
+
+/// Returns whether the host of a `host:port` address is `localhost` or a loopback IP address.
+pub fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
 /// Validates a cluster name.
@@ -317,6 +338,9 @@ impl Config {
     /// configuration, its private key and the cluster secret. Only the owner can read the files. To
     /// run a member on another machine, copy its subdirectory and `topology.toml` there, side by
     /// side.
+    ///
+    /// For two sites and a witness, pass [`Topology::from_sites`] with
+    /// [`with_witness`](Topology::with_witness). `holm serve` can run the witness's directory.
     ///
     /// # Errors
     /// Fails if the cluster name or the topology is invalid, `directory` is not empty, or an I/O
@@ -422,7 +446,8 @@ mod tests {
         let island = |name: &str| Island { name: name.into() };
         let link = Link { from: name.into(), to: "b".into(), dial: false };
         let islands = vec![island(name), island("b")];
-        let topology = Topology { islands, members, links: vec![link] };
+        let mut topology = Topology { islands, members, links: vec![link] }.with_witness("c");
+        topology.members[2].key = Some(holm_transport::PublicKey([3; 32]));
         assert_eq!(Topology::parse(&topology_text(&topology)), Ok(topology));
     }
 }

@@ -3,7 +3,8 @@
 //! Call [`Node::invite`] on any member to get a [`JoinTicket`]. The new member needs that ticket,
 //! the cluster's secret and the address of one member, and calls [`join`] to request admission. The
 //! new member starts as a learner and is promoted to voter once it has caught up. With a ticket
-//! from [`Node::invite_learner`], the new member stays a learner.
+//! from [`Node::invite_learner`], the new member stays a learner. With a ticket from
+//! [`Node::invite_witness`], the new member is the witness.
 
 pub(crate) mod server;
 
@@ -14,7 +15,6 @@ use crate::cluster::join_protocol::{
     Admission, JoinRequest, JoinResponse, OTHER_VERSION, decode, encode,
 };
 use crate::cluster::member_info::MemberInfo;
-use crate::cluster::members::Promotion;
 use crate::cluster::status::Extension;
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::config::Config;
@@ -120,7 +120,7 @@ impl<S: StateMachine> Node<S> {
         node: Option<u64>,
         ttl: Duration,
     ) -> Result<JoinTicket, TicketError> {
-        self.issue_join_ticket(node, ttl, Promotion::OnceCaughtUp).await
+        self.issue_join_ticket(node, ttl, TicketKind::Voter).await
     }
 
     /// Like [`invite`](Self::invite), but the new member stays a learner until it is
@@ -137,21 +137,39 @@ impl<S: StateMachine> Node<S> {
         node: Option<u64>,
         ttl: Duration,
     ) -> Result<JoinTicket, TicketError> {
-        self.issue_join_ticket(node, ttl, Promotion::WhenPromoted).await
+        self.issue_join_ticket(node, ttl, TicketKind::Learner).await
+    }
+
+    /// Like [`invite`](Self::invite), but the new member is the cluster's witness, which relays and
+    /// votes, and never receives a command. The ticket can't admit a member that holds data. To
+    /// replace the witness, pass its id. The join is refused if `node` is a data member, if another
+    /// member is the witness, or if it would change the key of the only relay between the sites.
+    ///
+    /// [`join`] must reach a data member. If the witness's machine can't, call `join` at one of the
+    /// sites, and then move the storage and the key to that machine.
+    ///
+    /// # Errors
+    /// As for [`invite`](Self::invite).
+    pub async fn invite_witness(
+        &self,
+        node: Option<u64>,
+        ttl: Duration,
+    ) -> Result<JoinTicket, TicketError> {
+        self.issue_join_ticket(node, ttl, TicketKind::Witness).await
     }
 
     async fn issue_join_ticket(
         &self,
         node: Option<u64>,
         ttl: Duration,
-        votes: Promotion,
+        kind: TicketKind,
     ) -> Result<JoinTicket, TicketError> {
         let tickets = self.tickets(JOIN_PURPOSE);
         let node = match node {
             Some(node) => node,
             None => self.reserve_member_id(ttl).await?,
         };
-        let payload = ticket_payload(node, votes);
+        let payload = kind.payload(node);
         let ticket = tickets.issue_with_retention(ttl, EXPIRED_RETENTION, &payload).await?;
         let cluster = self.status().borrow().cluster.clone();
         Ok(JoinTicket { cluster, node, ticket })
@@ -201,22 +219,47 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
-/// Returns the payload of a join ticket: the member id, followed by the byte 1 for a permanent
-/// learner. Versions 0.1.0 and 0.1.1 refuse the longer payload, so they never make that member a
-/// voter.
-fn ticket_payload(node: u64, votes: Promotion) -> Vec<u8> {
-    let marker = (votes == Promotion::WhenPromoted).then_some(1);
-    node.to_le_bytes().into_iter().chain(marker).collect()
+/// The kind of member that a join ticket admits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TicketKind {
+    Voter,
+    Learner,
+    Witness,
+}
+
+impl TicketKind {
+    /// Returns the payload of a join ticket: the member id, followed by the byte 1 for a permanent
+    /// learner or 2 for a witness. Versions 0.1.0 and 0.1.1 refuse the longer payloads, so they
+    /// never admit such a member as an ordinary voter.
+    fn payload(self, node: u64) -> Vec<u8> {
+        let marker = match self {
+            Self::Voter => None,
+            Self::Learner => Some(1),
+            Self::Witness => Some(2),
+        };
+        node.to_le_bytes().into_iter().chain(marker).collect()
+    }
+
+    /// Returns the kind of a ticket, or `None` if the ticket is not for the member `node`.
+    fn from_payload(payload: &[u8], node: u64) -> Option<Self> {
+        let kinds = [Self::Voter, Self::Learner, Self::Witness];
+        kinds.into_iter().find(|kind| kind.payload(node) == payload)
+    }
 }
 
 /// Requests admission to a cluster from the members at `addresses` (`host:port` of their member
-/// ports), trying the addresses in turn until `timeout`.
+/// ports), trying the addresses in turn until `timeout`. Never list the witness, which would learn
+/// the ticket.
 ///
 /// `config` describes the new member. [`Config::cluster`] and [`Config::node`] must match the
 /// ticket, and [`Config::topology`] needs to list only the new member. If the name of the new
 /// member's island (its network) is `""`, the new member is placed on the island of the member that
 /// responds. On success, `config.topology` lists all members. Then open the member in the same
 /// `env` with [`Start::Join`](crate::Start::Join), and the leader replicates the log to the member.
+///
+/// The ticket determines whether the new member is the witness, whose default island is that of the
+/// witness it replaces, or [`Topology::WITNESS_ISLAND`]. If the new member's entry is
+/// [marked as a witness](Member::witness), a ticket for a data member is refused.
 ///
 /// Behind a [proxy](Environment::with_proxy), name an island other than that of the members at
 /// `addresses`, because members of one island dial each other directly.
@@ -298,7 +341,7 @@ async fn request_admission(
             Ok(None) => format!("{address} runs another version of holm"),
             // The ticket remains valid for this storage at the other members.
             Ok(Some(JoinResponse::Refused(why))) if is_legacy && why.starts_with(WRONG_MEMBER) => {
-                format!("{address} is too old to admit a learner, so name an upgraded member")
+                format!("{address} is too old for this ticket, so name an upgraded member")
             }
             Ok(Some(JoinResponse::Refused(why))) => return Err(JoinError::Refused { why }),
             Ok(Some(JoinResponse::Later(why))) => why,

@@ -6,8 +6,8 @@ use super::{Failure, parse_member_address, print};
 use crate::server::HTTP_PORT;
 use crate::server::file::{ProxyOverrides, secrets};
 use crate::server::setup::{
-    ENCRYPTED_LINKS_TOML, ListenAddresses, config_text, create_private_directory, key_text,
-    sync_directory, toml_string, topology_text, write_private_file,
+    ENCRYPTED_LINKS_TOML, ListenAddresses, WITNESS_NOTICE, config_text, create_private_directory,
+    key_text, sync_directory, toml_string, topology_text, write_private_file,
 };
 use crate::server::units::parse_timeout;
 use clap::Args;
@@ -35,7 +35,7 @@ pub(super) struct JoinArgs {
     /// Join ticket, as printed by `holm members invite`
     #[arg(long, env = "HOLM_JOIN_TICKET", hide_env_values = true, value_name = "TICKET")]
     ticket: JoinTicket,
-    /// Peer address of an existing member; several are tried in order [default port: 7600]
+    /// Peer address of an existing data member; several are tried in order [default port: 7600]
     #[arg(long, required = true, value_name = "HOST:PORT", value_delimiter = ',',
           value_parser = parse_member_address)]
     member: Vec<String>,
@@ -64,10 +64,13 @@ pub(super) struct JoinArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_http_address,
           default_value = "127.0.0.1:7680")]
     http: String,
-    /// Island of this member [default: the contacted member's island, or a new one behind a
-    /// proxy]
+    /// Island of this member [default: the contacted member's island, or a new one for a witness
+    /// or behind a proxy]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     island: String,
+    /// Fail unless the ticket is for a witness, so that this machine can't receive data by mistake
+    #[arg(long)]
+    witness: bool,
     /// Do not relay traffic for other members
     #[arg(long)]
     no_relay: bool,
@@ -102,6 +105,9 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let island = choose_island(args, proxy.as_ref());
     let mut member = Member::new(args.ticket.node, &island, args.address.clone());
     member.relay = !args.no_relay;
+    if args.witness {
+        member = member.witness();
+    }
     // With encrypted (`Sealed`) links, the other members need this member's public key.
     if let Security::Sealed { pair, .. } = &security {
         member.key = Some(pair.public());
@@ -121,7 +127,9 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let env = proxy.into_iter().fold(env, Environment::with_proxy);
     // On success, `join` replaces `config.topology` with the topology of the whole cluster.
     join(&mut config, &env, &args.ticket, &args.member, args.timeout).await?;
-    let mut text = render_config(args);
+    let is_witness = config.is_witness();
+    let (notice, kind) = if is_witness { (WITNESS_NOTICE, " as the witness") } else { ("", "") };
+    let mut text = format!("{notice}{}", render_config(args));
     if let Some(credentials) = proxy_login {
         text += &save_proxy(args, credentials.as_ref().map(|text| text.as_str()))?;
     }
@@ -132,7 +140,8 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         .and_then(|()| sync_directory(&args.dir))
         .map_err(|error| write_error(&args.dir, &error))?;
     let cluster = &args.ticket.cluster;
-    print(format!("member {node} was admitted to cluster {cluster}; {start_hint}\n").as_bytes())
+    let message = format!("member {node} was admitted to cluster {cluster}{kind}; {start_hint}\n");
+    print(message.as_bytes())
 }
 
 /// Returns the new member's island, where an empty name selects that of the contacted member. That

@@ -1,13 +1,16 @@
 //! `holm members` and `holm transfer`: list and change the membership, and transfer leadership.
 
 use super::client::fetch_json;
+use super::status::{NOT_REDUNDANT, describe_witness};
 use super::{ClientArgs, Failure, Output, parse_member_address, print_output};
 use crate::server::client::ClientRequest;
+use crate::server::http::MemberList;
 use crate::server::terminal::align_columns;
 use crate::server::units::{TTL_MAX, parse_duration};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use holm_runtime::cluster::members::{IncarnationNumber, Member, Members};
+use holm_runtime::cluster::topology::Topology;
 use holm_transport::PublicKey;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -17,10 +20,19 @@ Examples:
   holm members list
   holm members invite --ttl 2h
   holm members invite --learner
+  holm members invite --witness
   holm members add 4 --incarnation 3fa2c1d05b7e9148 --address 10.0.0.4 --key holm-public-…
+  holm members add 5 --witness --address cloud.example.com --key holm-public-…
   holm members replace 3
   holm members update 2 --address 10.0.0.22
   holm members remove 2 --expect 1041";
+
+const ADD_USAGE: &str = "\
+holm members add [OPTIONS] --incarnation <DIGITS> <ID>
+       holm members add [OPTIONS] --witness --address <HOST:PORT> <ID>";
+
+/// The incarnation of a witness that has not connected yet. The leader then adopts the real one.
+const UNKNOWN_INCARNATION: IncarnationNumber = IncarnationNumber(0);
 
 pub(super) const TRANSFER_EXAMPLES: &str = "\
 Examples:
@@ -40,16 +52,17 @@ pub(super) enum MembersAction {
     },
     /// Add a member that is waiting with an empty data_dir; it becomes a voter once it has caught
     /// up
+    #[command(override_usage = ADD_USAGE)]
     Add {
         /// Member id
         id: u64,
-        /// The member's incarnation, which it logs while waiting
-        #[arg(long, value_name = "DIGITS")]
-        incarnation: IncarnationNumber,
+        /// The member's incarnation, which it logs while waiting; optional for a witness
+        #[arg(long, value_name = "DIGITS", required_unless_present = "witness")]
+        incarnation: Option<IncarnationNumber>,
         #[command(flatten)]
         settings: MemberSettings,
         /// Keep the member as a learner until it is promoted
-        #[arg(long)]
+        #[arg(long, conflicts_with = "witness")]
         learner: bool,
         #[command(flatten)]
         args: ChangeArgs,
@@ -62,6 +75,9 @@ pub(super) enum MembersAction {
         /// Keep the new member a learner, which does not vote and may be offline
         #[arg(long)]
         learner: bool,
+        /// Admit the witness, which relays and votes but never receives data
+        #[arg(long, conflicts_with = "learner")]
+        witness: bool,
         /// Lifetime of the ticket, such as 30m, 2h or 7d
         #[arg(long, value_name = "TIME", value_parser = parse_ttl_s, default_value = "1h")]
         ttl: u64,
@@ -103,7 +119,8 @@ pub(super) enum MembersAction {
     Replace {
         /// Member id
         id: u64,
-        /// The new incarnation [default: the one currently connected]
+        /// The new incarnation [default: the one currently connected, or with --witness and --key
+        /// the one that connects with that key]
         #[arg(long, value_name = "DIGITS")]
         incarnation: Option<IncarnationNumber>,
         #[command(flatten)]
@@ -119,7 +136,7 @@ pub(super) struct MemberSettings {
     /// Address that other members dial [default port: 7600]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_member_address)]
     address: Option<String>,
-    /// The member's island [default: the leader's island]
+    /// The member's island [default: the leader's island, or `witness` for a witness]
     #[arg(long, value_name = "NAME")]
     island: Option<String>,
     /// The member's public key
@@ -134,6 +151,9 @@ pub(super) struct MemberSettings {
     /// The member's share of keys, relative to other members [default: 1]
     #[arg(long, value_name = "N")]
     weight: Option<u16>,
+    /// The member is the witness, which relays and votes but never receives data
+    #[arg(long, conflicts_with = "weight")]
+    witness: bool,
 }
 
 /// The flags shared by all membership changes.
@@ -172,23 +192,24 @@ fn parse_ttl_s(text: &str) -> Result<u64, String> {
 pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Result<(), Failure> {
     let (change, message, args) = match action {
         MembersAction::List { output, local } => {
-            let members =
-                fetch_members(client_args, if *local { "?consistency=local" } else { "" }).await?;
-            return print_output(*output, &json!(members), || table(&members));
+            let path = if *local { "/v1/members?consistency=local" } else { "/v1/members" };
+            let list: MemberList = fetch_json(client_args, &ClientRequest::get(path)).await?;
+            return print_output(*output, &json!(list), || table(&list));
         }
-        MembersAction::Invite { id, learner, ttl, output } => {
+        MembersAction::Invite { id, learner, witness, ttl, output } => {
             let node = id.map_or(String::new(), |id| format!("&node={id}"));
-            // Older members reject the parameter, so it is sent only if needed.
+            // Older members reject these parameters, so they are sent only if needed.
             let learner = if *learner { "&learner=true" } else { "" };
-            let path = format!("/v1/members/invite?ttl_s={ttl}{node}{learner}");
+            let witness = if *witness { "&witness=true" } else { "" };
+            let path = format!("/v1/members/invite?ttl_s={ttl}{node}{learner}{witness}");
             let response: Value =
                 fetch_json(client_args, &ClientRequest::idempotent(Method::POST, path, "")).await?;
             let ticket = || format!("{}\n", response["ticket"].as_str().unwrap_or_default());
             return print_output(*output, &response, ticket);
         }
         MembersAction::Add { id, incarnation, settings, learner, args } => {
-            // The empty query string selects the default, a linearizable read.
-            let member = settings.to_json(*id, &fetch_members(client_args, "").await?);
+            let member = settings.to_json(*id, &fetch_members(client_args).await?);
+            let incarnation = incarnation.unwrap_or(UNKNOWN_INCARNATION);
             // `votes` selects when the new member becomes a voter.
             let votes = if *learner { "when_promoted" } else { "once_caught_up" };
             let change = json!({ "change": "add", "incarnation": incarnation, "member": member,
@@ -209,22 +230,9 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
             format!("member {id} was updated"),
             args,
         ),
-        // An incarnation identifies a member's data directory. Without `--incarnation`, the cluster
-        // readmits the incarnation that is currently connected.
-        MembersAction::Replace { id, incarnation: None, settings, args } => {
-            if settings.has_any() {
-                let hint = "specify the new --incarnation as well; to change the existing member, \
-                            use `holm members update`";
-                return Err(hint.into());
-            }
-            let change = json!({ "change": "readmit", "node": id });
-            (change, format!("member {id} was readmitted, initially as a learner"), args)
-        }
-        MembersAction::Replace { id, incarnation: Some(incarnation), settings, args } => {
-            let member = settings.to_json(*id, &fetch_members(client_args, "").await?);
-            let change = json!({ "change": "replace", "incarnation": incarnation,
-                "member": member, "storage": settings.storage() });
-            (change, format!("member {id} was replaced, initially by a learner"), args)
+        MembersAction::Replace { id, incarnation, settings, args } => {
+            let (change, outcome) = build_replace(client_args, *id, *incarnation, settings).await?;
+            (change, format!("member {id} was {outcome}"), args)
         }
     };
     let response: Value = fetch_json(
@@ -236,6 +244,32 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
     print_output(args.output, &response, text)
 }
 
+/// Builds the JSON membership change that replaces a member, and describes its outcome. Without an
+/// incarnation, the cluster readmits the one that is connected, or awaits a witness with a new key.
+async fn build_replace(
+    client_args: &ClientArgs,
+    id: u64,
+    incarnation: Option<IncarnationNumber>,
+    settings: &MemberSettings,
+) -> Result<(Value, &'static str), Failure> {
+    let is_new_witness = settings.witness && settings.key.is_some();
+    if let Some(incarnation) = incarnation.or(is_new_witness.then_some(UNKNOWN_INCARNATION)) {
+        let member = settings.to_json(id, &fetch_members(client_args).await?);
+        let change = json!({ "change": "replace", "incarnation": incarnation, "member": member,
+            "storage": settings.storage() });
+        return Ok((change, "replaced, initially by a learner"));
+    }
+    if settings.has_any() {
+        let hint = "specify the new --incarnation as well; to change the existing member, use \
+                    `holm members update`";
+        return Err(hint.into());
+    }
+    if settings.witness {
+        check_is_witness(id, &fetch_members(client_args).await?)?;
+    }
+    Ok((json!({ "change": "readmit", "node": id }), "readmitted, initially as a learner"))
+}
+
 /// Builds the JSON membership change that updates a member's settings. The change is a `replace`
 /// with the member's current incarnation (the id of its data directory), so only the settings
 /// change.
@@ -244,17 +278,25 @@ async fn build_update(
     id: u64,
     settings: &MemberSettings,
 ) -> Result<Value, Failure> {
-    if !settings.has_any() {
+    if !settings.has_any() && !settings.witness {
         return Err("nothing to change; specify a new value, such as --address".into());
     }
-    // The empty query string selects the default, a linearizable read.
-    let members = fetch_members(client_args, "").await?;
+    let members = fetch_members(client_args).await?;
     let existing = members.members.iter().find(|member| member.node == id);
     let unknown_member = || format!("there is no member {id}; `holm members list` shows the ids");
     let existing = existing.ok_or_else(unknown_member)?;
     let storage = if settings.memory { json!("memory") } else { json!(existing.storage) };
     Ok(json!({ "change": "replace", "incarnation": existing.incarnation,
         "member": settings.to_json(id, &members), "storage": storage }))
+}
+
+/// Fails unless member `id` is the witness. A readmission keeps the member's kind, and must not
+/// send data to a machine that the operator takes for a witness.
+fn check_is_witness(id: u64, members: &Members) -> Result<(), String> {
+    if members.members.iter().any(|member| member.node == id && member.is_witness()) {
+        return Ok(());
+    }
+    Err(format!("member {id} is not the witness; add a witness under a new id"))
 }
 
 /// Runs `holm transfer`.
@@ -265,8 +307,8 @@ pub(super) async fn transfer(client_args: &ClientArgs, args: &TransferArgs) -> R
     print_output(args.output, &response, || format!("member {} leads\n", response["leader"]))
 }
 
-async fn fetch_members(client_args: &ClientArgs, query: &str) -> Result<Members, Failure> {
-    fetch_json(client_args, &ClientRequest::get(format!("/v1/members{query}"))).await
+async fn fetch_members(client_args: &ClientArgs) -> Result<Members, Failure> {
+    fetch_json(client_args, &ClientRequest::get("/v1/members")).await
 }
 
 impl ChangeArgs {
@@ -287,7 +329,7 @@ impl ChangeArgs {
 }
 
 impl MemberSettings {
-    /// Returns whether at least one setting was specified.
+    /// Returns whether at least one setting was specified, apart from the member's kind.
     const fn has_any(&self) -> bool {
         self.address.is_some()
             || self.island.is_some()
@@ -302,20 +344,28 @@ impl MemberSettings {
     }
 
     /// Builds the JSON description of member `id`. Omitted settings are copied from the existing
-    /// member. A new member's island (its network) defaults to the leader's.
+    /// member. A new data member's island (its network) defaults to the leader's.
     fn to_json(&self, id: u64, members: &Members) -> Value {
         let find = |id: u64| members.members.iter().find(|member| member.node == id);
         let existing = find(id);
         let leader = members.leader.and_then(find);
-        let island = self.island.clone();
-        let island = island.or_else(|| Some(existing.or(leader)?.island.clone()));
+        let is_witness = self.witness || existing.is_some_and(Member::is_witness);
+        let island = self.island.clone().or_else(|| Some(existing?.island.clone()));
+        let island = island.or_else(|| is_witness.then(|| Topology::WITNESS_ISLAND.into()));
+        let island = island.or_else(|| Some(leader?.island.clone()));
         let address = self.address.clone().or_else(|| existing?.address.clone());
         let mut member = json!({
             "id": id,
             "island": island.unwrap_or_default(),
             "relay": !self.no_relay && existing.is_none_or(|existing| existing.relay),
-            "weight": self.weight.or_else(|| Some(existing?.weight)).unwrap_or(1),
         });
+        if is_witness {
+            member["witness"] = true.into();
+        }
+        let existing_weight = || Some(existing.filter(|_| !is_witness)?.weight);
+        if let Some(weight) = self.weight.or_else(existing_weight) {
+            member["weight"] = weight.into();
+        }
         if let Some(address) = address {
             member["address"] = address.into();
         }
@@ -329,16 +379,20 @@ impl MemberSettings {
 const COLUMNS: [&str; 7] = ["MEMBER", "ROLE", "INCARNATION", "ISLAND", "LAG", "REACHED", "ADDRESS"];
 
 /// Formats the table that `holm members list` prints.
-fn table(members: &Members) -> String {
+fn table(MemberList { members, witness }: &MemberList) -> String {
     let row = |member: &Member| {
         // `trails` is the replication lag in log entries, `standing` the role (such as voter or
         // learner), and `reached` the route to the member.
         let lag = member.trails.map_or_else(|| "-".to_owned(), |lag| lag.to_string());
         let address = member.address.clone().unwrap_or_else(|| "only dials".to_owned());
-        let leader_suffix = if members.leader == Some(member.node) { " (leader)" } else { "" };
+        let suffix = match members.leader {
+            _ if member.is_witness() => " (witness)",
+            Some(leader) if leader == member.node => " (leader)",
+            _ => "",
+        };
         vec![
             member.node.to_string(),
-            format!("{}{leader_suffix}", member.standing.name()),
+            format!("{}{suffix}", member.standing.name()),
             member.incarnation.to_string(),
             member.island.clone(),
             lag,
@@ -349,5 +403,12 @@ fn table(members: &Members) -> String {
     let header = COLUMNS.map(str::to_owned).to_vec();
     let rows: Vec<_> = [header].into_iter().chain(members.members.iter().map(row)).collect();
     let lines = align_columns(&rows).join("\n");
-    format!("the membership was set at index {}\n{lines}\n", members.index)
+    let mut text = format!("the membership was set at index {}\n{lines}\n", members.index);
+    if let Some(witness) = witness {
+        text += &format!("{}\n", describe_witness(witness));
+        if witness.redundant == Some(false) {
+            text += &format!("warning: {NOT_REDUNDANT}\n");
+        }
+    }
+    text
 }

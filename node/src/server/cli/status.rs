@@ -11,9 +11,11 @@ mod text;
 
 use super::{ClientArgs, Failure, Output};
 use clap::Args;
+pub(super) use diagnosis::NOT_REDUNDANT;
 use serde_json::{Value, json};
 use survey::{Reporter, StatusView, Survey};
 use text::Detail;
+pub(super) use text::describe_witness;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -45,7 +47,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
     } else {
         Survey::of_endpoints(client_args).await?
     };
-    let json = to_json(survey.views());
+    let json = to_json(&survey);
     if matches!(args.output, Output::Table) {
         survey.complete(client_args, diagnosis::is_unsettled).await;
     }
@@ -58,7 +60,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
 }
 
 /// Converts the status reports into a JSON array, with a `status` or an `error` for each source.
-fn to_json<'a>(views: impl Iterator<Item = &'a StatusView>) -> Value {
+fn to_json(survey: &Survey) -> Value {
     let view = |(reporter, status): &StatusView| {
         let mut view = match reporter {
             Reporter::Endpoint(endpoint) => json!({ "endpoint": endpoint.to_string() }),
@@ -68,7 +70,10 @@ fn to_json<'a>(views: impl Iterator<Item = &'a StatusView>) -> Value {
             Ok(status) => view["status"] = json!(status),
             Err(error) => view["error"] = json!(error),
         }
+        if let Some(witness) = status.as_ref().ok().and_then(|it| survey.witness_seen_by(it.node)) {
+            view["status"]["witness"] = json!(witness);
+        }
         view
     };
-    views.map(view).collect()
+    survey.views().map(view).collect()
 }

@@ -14,6 +14,8 @@ pub(in crate::server) enum Reaction {
     Proxy(u16),
     /// A member's 429 response with this `Retry-After`.
     RetryAfter(&'static str),
+    /// A witness's response to a request for data.
+    Witness,
     /// Closes the connection without a response.
     Disconnect,
     /// Closes the connection in the middle of a 200 response's body.
@@ -77,6 +79,7 @@ async fn react(stream: TcpStream, heads: Arc<Mutex<Vec<String>>>, script: Vec<Re
         Reaction::Member(status) => response(status, "", BODY),
         Reaction::Proxy(status) => response(status, "", "<html>"),
         Reaction::RetryAfter(delay) => response(429, &format!("retry-after: {delay}\r\n"), BODY),
+        Reaction::Witness => response(503, "", &BODY.replace(r#""e""#, r#""witness""#)),
         Reaction::Disconnect => String::new(),
         Reaction::Truncate => response(200, "", BODY).trim_end_matches('}').to_owned(),
         Reaction::Freeze => std::future::pending().await,

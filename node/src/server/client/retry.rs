@@ -12,6 +12,7 @@ use super::{
     BodyError, Client, ClientError, ClientRequest, ClientResponse, Endpoint, Head, Sent,
     append_limited, server_timeout,
 };
+use crate::web::response::WITNESS_ERROR;
 use axum::http::StatusCode;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -92,6 +93,8 @@ struct FailedAttempt {
 /// The kinds of failure, from the least to the most informative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
+    /// The endpoint is the witness, which says nothing about the data members.
+    Witness,
     NoResponse,
     ProxyResponse,
     MemberResponse,
@@ -306,11 +309,11 @@ impl<'a> Retry<'a> {
         let result = result.map(|head| head.response);
         let ready_at = now + retry_after.unwrap_or_default().max(target.backoff);
         let is_unreachable = result.as_ref().is_err_and(|error| error.sent == Sent::No);
-        let is_excluded = self.mode == Mode::Probe && is_unreachable;
+        let rank = rank(self.request, &result);
+        let is_excluded = self.mode == Mode::Probe && is_unreachable || rank == Rank::Witness;
         target.ready_at = target.ready_at.map(|at| at.max(ready_at)).filter(|_| !is_excluded);
         target.backoff = (target.backoff * 2).min(BACKOFF_MAX);
         self.deadline = self.deadline.min(now + self.timeout);
-        let rank = rank(self.request, &result);
         if rank >= Rank::UnknownOutcome {
             self.is_outcome_unknown = true;
             self.deadline = self.deadline.min(now + WRITE_RETRY_WINDOW);
@@ -343,7 +346,11 @@ fn rank(request: &ClientRequest, result: &Result<ClientResponse, ClientError>) -
         }
         Err(_) => return Rank::NoResponse,
     };
-    let is_from_member = response.problem().is_some();
+    let problem = response.problem();
+    if problem.as_ref().is_some_and(|problem| problem.error == WITNESS_ERROR) {
+        return Rank::Witness;
+    }
+    let is_from_member = problem.is_some();
     // Only a member's 503 proves that nothing was changed. A proxy may send 503 after it has
     // forwarded the request.
     let is_rejection = response.status.is_client_error()

@@ -1,6 +1,6 @@
 //! Tests of the client's retries, against scripted servers.
 
-use super::mock::Reaction::{Disconnect, Freeze, Member, Proxy, RetryAfter, Truncate};
+use super::mock::Reaction::{Disconnect, Freeze, Member, Proxy, RetryAfter, Truncate, Witness};
 use super::mock::{BODY, MockServer, closed_endpoint};
 use super::*;
 
@@ -49,6 +49,16 @@ async fn client_fails_over_to_next_member() {
     assert_eq!(send(&[&without_ca], HOUR).await.expect_err("no CA").sent, Sent::No);
     let probed = Client::new().probe(&closed, &write(), HOUR).await;
     assert_eq!(probed.expect_err("the port is closed").sent, Sent::No);
+}
+
+#[tokio::test]
+async fn witness_is_tried_only_once() {
+    let witness = MockServer::start(&[Witness, Member(409)]).await;
+    let member = MockServer::start(&[Member(503), Member(503), Member(200)]).await;
+    let response = send(&[&witness.endpoint, &member.endpoint], HOUR).await;
+    assert_eq!(response.expect("a response").status, 200);
+    let alone = MockServer::start(&[Witness, Member(200)]).await;
+    assert_eq!(send(&[&alone.endpoint], HOUR).await.expect("a response").status, 503);
 }
 
 #[tokio::test]

@@ -12,13 +12,14 @@ use crate::server::member_thread::ThreadLayout;
 use crate::server::tls;
 use crate::web::access::{Grant, InvalidGrant, TokenEntry, TokenHash, TokenRole, Tokens};
 use holm_runtime::cluster::topology::FileError;
+use holm_runtime::config::setup::is_loopback;
 use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::store::Store;
 use holm_runtime::{Config, Node, NodeBuilder};
 use holm_transport::Proxy;
 use rustls::ServerConfig;
 use serde::Deserialize;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -183,13 +184,6 @@ fn missing_tls_file(key: &str) -> FileError {
     let problem = "is missing: TLS requires both a certificate and its private key";
     let flag = key.replace('_', "-");
     FileError::new(key, problem, format!("add {key} = \"FILE\" (or --{flag})"))
-}
-
-/// Returns whether the host of a `host:port` address is `localhost` or a loopback IP address.
-fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
 impl Settings {

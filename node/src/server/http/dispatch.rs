@@ -252,7 +252,7 @@ async fn handle_fast_route(
 ) -> Response {
     let (method, started) = (request.method().clone(), Instant::now());
     let mut response = 'answer: {
-        if let Err(problem) = app.gate.admit(request, Some(fast_route.route())) {
+        if let Err(problem) = app.admit(request, Some(fast_route.route())) {
             break 'answer problem.into_response();
         }
         // Reject a write if the cluster's idempotency table has no space for this client's key.

@@ -9,7 +9,7 @@ use super::openapi::document;
 use super::origin::{KnownHosts, check_host_header};
 use super::permissions::authorize;
 use super::quotas::check_key_quota;
-use super::{App, IDEMPOTENCY_HEADER};
+use super::{App, Context, IDEMPOTENCY_HEADER, witness};
 use crate::server::limits::{IDLE_TIMEOUT, KEY_NAMES, Limits, NAMES, RateLimiter};
 use crate::web::access::{
     Denied, ForwardedClient, Grant, RequiredAccess, Role, Tokens, private_idempotency_key,
@@ -218,6 +218,19 @@ fn forwarded_grant(request: &Request) -> Option<&Grant> {
     request.extensions().get::<ForwardedClient>().map(|client| &client.grant)
 }
 
+impl Context {
+    /// Like [`Gate::admit`], and rejects the routes that a witness does not serve.
+    pub(super) fn admit(
+        &self,
+        request: &mut Request,
+        route: Option<&str>,
+    ) -> Result<Grant, Problem> {
+        let grant = self.gate.admit(request, route)?;
+        route.map_or(Ok(()), |route| witness::check_route(self, request.method(), route))?;
+        Ok(grant)
+    }
+}
+
 /// Middleware that runs the access checks and body limits before passing a request to its handler.
 pub(super) async fn gate_middleware(
     State(app): State<App>,
@@ -225,7 +238,7 @@ pub(super) async fn gate_middleware(
     next: Next,
 ) -> Response {
     let matched = request.extensions().get::<MatchedPath>().cloned();
-    match app.gate.admit(&mut request, matched.as_ref().map(super::route_label)) {
+    match app.admit(&mut request, matched.as_ref().map(super::route_label)) {
         Ok(grant) => drop(request.extensions_mut().insert(grant)),
         Err(problem) => return problem.into_response(),
     }

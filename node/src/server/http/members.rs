@@ -11,15 +11,25 @@ use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use holm_raft_core::Index;
+use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::members::{
-    Change, ChangeOptions, IncarnationNumber, MembershipError, NewMember, Promotion, Refusal,
-    StorageKind,
+    Change, ChangeOptions, IncarnationNumber, Members, MembershipError, NewMember, Promotion,
+    Refusal, StorageKind,
 };
 use holm_runtime::cluster::topology::Member;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
+
+/// The response to `GET /v1/members`.
+#[derive(Serialize, Deserialize)]
+pub(in crate::server) struct MemberList {
+    #[serde(flatten)]
+    pub(in crate::server) members: Members,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::server) witness: Option<WitnessStatus>,
+}
 
 /// The JSON body of a membership change.
 #[derive(Deserialize)]
@@ -79,7 +89,7 @@ pub(super) async fn list(
     let options = query.read_options()?;
     let members =
         app.node.members_with(options).await.map_err(|error| Problem::from_read_error(&error))?;
-    Ok(json_response(StatusCode::OK, &members))
+    Ok(json_response(StatusCode::OK, &MemberList { members, witness: app.node.witness() }))
 }
 
 /// Handles `POST /v1/members`: applies one membership change. With an idempotency key, a retry
@@ -134,13 +144,19 @@ pub(super) async fn invite(
     headers: HeaderMap,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let query = Query::parse(query.as_deref(), &["node", "learner", "ttl_s", "timeout_ms"])?;
+    let params = ["node", "learner", "witness", "ttl_s", "timeout_ms"];
+    let query = Query::parse(query.as_deref(), &params)?;
     let key = IdempotencyKey::from_headers(&headers)?;
     conditions::reject_conditional_headers(&headers)?;
     let node = app.node_with_timeout(query.timeout()?);
     input::require_empty_body(body)?;
     let ttl = query.ttl()?;
     let (member, is_learner) = (query.member("node")?, query.flag("learner")?);
+    let is_witness = query.flag("witness")?;
+    if is_learner && is_witness {
+        let hint = "specify either learner or witness";
+        return Err(Problem::bad_request("a witness votes, so it can't stay a learner", hint));
+    }
     // `request` describes this request, so that reuse of the idempotency key for a different
     // request is detected.
     let fingerprint = query.fingerprint();
@@ -150,10 +166,28 @@ pub(super) async fn invite(
     if let Attempt::Completed(response_body) = &operation.attempt {
         return Ok(json_response(StatusCode::OK, response_body));
     }
+    // The join would be refused too, but only after the operator has set up the new machine.
+    let members = node.members_local().await.unwrap_or_default();
+    let exists = |id| members.members.iter().any(|member| member.node == id);
+    let witness = members.members.iter().find(|member| member.is_witness());
+    let refuse = |detail, hint| Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint));
+    match (witness.map(|witness| witness.node), member) {
+        (Some(id), _) if is_witness != (member == Some(id)) => {
+            let hint = format!("to replace it, invite a witness with its id (--witness --id {id})");
+            return refuse(format!("member {id} is already the witness"), hint);
+        }
+        (None, Some(id)) if is_witness && exists(id) => {
+            let hint = "invite the witness under a new id, and then remove this member".into();
+            return refuse(format!("member {id} holds data, and can't become a witness"), hint);
+        }
+        _ => {}
+    }
     // If an earlier attempt created a ticket but did not store its response, no client holds that
     // ticket, so creating another one is safe.
     let ticket = if is_learner {
         node.invite_learner(member, ttl).await
+    } else if is_witness {
+        node.invite_witness(member, ttl).await
     } else {
         node.invite(member, ttl).await
     };

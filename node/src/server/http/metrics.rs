@@ -9,6 +9,7 @@ use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::config::metrics::{Distribution, Metrics};
 use holm_runtime::courier::Summary;
 use holm_runtime::store::StoreUsage;
+use holm_runtime::{WitnessState, WitnessStatus};
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::{Mutex, PoisonError};
@@ -67,7 +68,7 @@ impl HttpMetrics {
     /// Renders all metrics of a member in the Prometheus text format.
     pub(super) fn render(
         &self,
-        (status, timeouts): (&Status, &Timeouts),
+        (status, timeouts, witness): (&Status, &Timeouts, Option<&WitnessStatus>),
         node_metrics: &Metrics,
         proposal_latency: &Distribution,
         rejections: &BTreeMap<&'static str, u64>,
@@ -77,6 +78,7 @@ impl HttpMetrics {
         let mut text = PrometheusWriter::default();
         write_gauges(&mut text, status);
         write_timeouts(&mut text, timeouts);
+        write_witness(&mut text, status, witness);
         write_counters(&mut text, status, node_metrics);
         write_corruptions(&mut text, corruptions);
         write_histograms(&mut text, node_metrics, proposal_latency);
@@ -209,6 +211,25 @@ fn write_timeouts(text: &mut PrometheusWriter, timeouts: &Timeouts) {
     let help = "The default request timeout in effect.";
     gauge("holm_request_timeout_seconds", help, timeouts.request_timeout_ms);
     text.single("holm_priority", "gauge", "The member's priority as leader.", timeouts.priority);
+}
+
+/// Appends the state of the witness. The samples are absent if the cluster has no witness, or if no
+/// leader reports the state.
+fn write_witness(text: &mut PrometheusWriter, status: &Status, witness: Option<&WitnessStatus>) {
+    let id = witness.map(|witness| witness.node);
+    let is_witness = u8::from(id == Some(status.node));
+    text.single("holm_is_witness", "gauge", "1 if the member is the witness.", is_witness);
+    text.single("holm_witness", "gauge", "The witness's id; 0 if there is none.", id.unwrap_or(0));
+    text.family("holm_witness_active", "gauge", "1 if the witness is active; 0 on standby.");
+    let state = witness.map(|witness| witness.state);
+    if let Some(state) = state.filter(|state| *state != WitnessState::Unknown) {
+        text.sample(&[], u8::from(state == WitnessState::Active));
+    }
+    let help = "1 if a quorum of data voters has all writes; 0 if some exist at one site only.";
+    text.family("holm_witness_redundant", "gauge", help);
+    if let Some(is_redundant) = witness.and_then(|witness| witness.redundant) {
+        text.sample(&[], u8::from(is_redundant));
+    }
 }
 
 /// Appends the store's number of keys, size and size limit.

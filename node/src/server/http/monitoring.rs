@@ -13,6 +13,7 @@ use axum::extract::{RawQuery, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::status::{self, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
@@ -49,19 +50,24 @@ pub(super) fn diverged_error(node: u64) -> Problem {
 struct StatusJson {
     #[serde(flatten)]
     status: Status,
-    store: StoreUsage,
+    /// A witness has no store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store: Option<StoreUsage>,
     timeouts: Timeouts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    witness: Option<WitnessStatus>,
 }
 
-/// Handles `GET /v1/status`: returns this member's status, the size of its store, and the timeouts
-/// in effect.
+/// Handles `GET /v1/status`: returns this member's status, the size of its store, the timeouts
+/// in effect, and the state of the witness.
 pub(super) async fn status(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
-    let (store, timeouts) = (app.node.store_usage(), app.node.timeouts());
-    let body = StatusJson { status: app.node.status_now(), store, timeouts };
+    let store = (!app.node.is_witness()).then(|| app.node.store_usage());
+    let (timeouts, witness) = (app.node.timeouts(), app.node.witness());
+    let body = StatusJson { status: app.node.status_now(), store, timeouts, witness };
     Ok(json_response(StatusCode::OK, &body))
 }
 
@@ -80,7 +86,12 @@ pub(super) async fn cluster(
     // member is down.
     let wait = timeout.map_or(wait, |timeout| (timeout / 2).min(wait));
     let mut body = cluster_body(app.node.id(), &grant, &collect_member_views(&app, wait).await);
-    body["store"] = json!(app.node.store_usage());
+    if !app.node.is_witness() {
+        body["store"] = json!(app.node.store_usage());
+    }
+    if let Some(witness) = app.node.witness() {
+        body["witness"] = json!(witness);
+    }
     body["timeouts"] = json!(timeouts);
     Ok(json_response(StatusCode::OK, &body))
 }
@@ -106,8 +117,13 @@ pub(super) async fn collect_member_views(app: &App, wait: Duration) -> Vec<Value
     let page = app.node.system().page_url();
     let own_view = json!({ "node": own_status.node, "status": own_status, "page": page });
     let mut views = BTreeMap::from([(own_status.node, own_view)]);
+    let witness = app.node.witness().map(|witness| witness.node);
     for (id, task) in tasks {
         let view = match task.await.unwrap_or_else(|_| Err("the status request failed".into())) {
+            // A browser that failed over to the witness's page would be asked for its token there.
+            Ok((status, _)) if Some(id) == witness => {
+                json!({ "node": id, "status": status, "page": null })
+            }
             Ok((status, page)) => {
                 // Remember the URL for the content security policy of this member's own web page.
                 app.pages.record(id, &page);
@@ -193,7 +209,7 @@ pub(super) async fn metrics(
     let couriers = couriers::read_summaries(&app, options).await.unwrap_or_default();
     let (rejections, corruptions) = (app.gate.rejections(), app.node.corruptions());
     let text = app.metrics.render(
-        (&status, &app.node.timeouts()),
+        (&status, &app.node.timeouts(), app.node.witness().as_ref()),
         &node_metrics,
         &proposal_latency,
         &rejections,

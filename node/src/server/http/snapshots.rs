@@ -18,7 +18,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::task::JoinSet;
 
-/// Handles `POST /v1/snapshot`: takes a snapshot on all members concurrently, or on the member
+/// Handles `POST /v1/snapshot`: takes a snapshot on all data members concurrently, or on the member
 /// `node`. Returns each member's report or error, and 409 if no member has succeeded.
 pub(super) async fn take(
     State(app): State<App>,
@@ -32,7 +32,14 @@ pub(super) async fn take(
     input::require_empty_body(body)?;
     let members = app.node.status_now().members.into_iter().map(|member| member.node);
     let mut ids: BTreeSet<u64> = members.chain([app.node.id()]).collect();
+    let witness = app.node.witness().map(|witness| witness.node);
+    ids.retain(|id| Some(*id) != witness);
     if let Some(id) = query.member("node")? {
+        if Some(id) == witness {
+            let detail = format!("member {id} is the witness, and holds no data");
+            let hint = "name a data member; the witness compacts its log by itself";
+            return Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint));
+        }
         if !ids.contains(&id) {
             let (detail, hint) = (format!("there is no member {id}"), "GET /v1/members lists them");
             return Err(Problem::new(StatusCode::NOT_FOUND, "no such member", detail, hint));

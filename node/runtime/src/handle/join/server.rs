@@ -8,7 +8,7 @@
 //! steps, the same node can repeat its request and gets the same result. A spent ticket is refused,
 //! so a removed member cannot use its ticket to rejoin.
 
-use super::{JOIN_PURPOSE, WRONG_MEMBER, ticket_payload};
+use super::{JOIN_PURPOSE, TicketKind, WRONG_MEMBER, topology_from_admission};
 use crate::StateMachine;
 use crate::cluster::digest;
 use crate::cluster::endorsement::Credential;
@@ -21,7 +21,7 @@ use crate::cluster::members::{
     Change, IncarnationNumber, Members, MembershipError, NewMember, Promotion, Refusal,
 };
 use crate::cluster::status::Extension;
-use crate::cluster::topology::Link;
+use crate::cluster::topology::{Link, Member, Topology};
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{Node, WeakNode};
@@ -32,6 +32,11 @@ use holm_transport::NonMemberRequest;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+
+/// The witness's response to a join request. The witness knows the cluster's secret, so it could
+/// use the ticket itself.
+const JOIN_AT_WITNESS: &str = "the contacted member is the witness, which must not be sent tickets; \
+                               join through a data member now, which uses up this ticket";
 
 /// Handles requests from non-members, each in its own task, until the member stops. A request asks
 /// to join, asks whether the sender was removed, or presents a proof of membership.
@@ -101,6 +106,9 @@ async fn admit<S: StateMachine>(
     (info, extension, version): (&[u8], u8, Option<u32>),
     links: &[Link],
 ) -> JoinResponse {
+    if node.is_witness() {
+        return JoinResponse::Refused(JOIN_AT_WITNESS.into());
+    }
     let from = peer.from;
     let (id, incarnation) = (from.node.0, IncarnationNumber(from.incarnation.0));
     let Ok(mut info) = MemberInfo::decode(info) else {
@@ -115,12 +123,6 @@ async fn admit<S: StateMachine>(
     };
     if let Err(response) = check_build(node, extension, version).await {
         return response;
-    }
-    // By default, the new member joins the island (network) of this member.
-    if info.island.is_empty() {
-        // In the list, `reached == "self"` marks the local member.
-        let this_member = members.members.iter().find(|member| member.reached == "self");
-        info.island = this_member.map(|member| member.island.clone()).unwrap_or_default();
     }
     let existing = members.members.iter().find(|member| member.node == id);
     let tickets = node.tickets(JOIN_PURPOSE);
@@ -142,13 +144,18 @@ async fn admit<S: StateMachine>(
         Ok(Err(reason)) => return JoinResponse::Refused(ticket_refusal_message(reason).into()),
         Err(error) => return JoinResponse::Later(error.to_string()),
     };
-    let mut promotions = [Promotion::OnceCaughtUp, Promotion::WhenPromoted].into_iter();
-    let Some(votes) = promotions.find(|votes| payload == ticket_payload(id, *votes)) else {
+    let Some(kind) = TicketKind::from_payload(&payload, id) else {
         let hint = "request a new ticket";
         return JoinResponse::Refused(format!("{WRONG_MEMBER} {id}, and is now used up; {hint}"));
     };
-    let new =
-        NewMember { incarnation, storage: info.storage, member: info.into_topology_member(id) };
+    let storage = info.storage;
+    let entry = apply_ticket(kind, info.into_topology_member(id), &members);
+    let new = match entry.and_then(|entry| check_relay_remains(entry, &members, links)) {
+        Ok(member) => NewMember { incarnation, storage, member },
+        Err(reason) => return JoinResponse::Refused(reason),
+    };
+    let votes =
+        if kind == TicketKind::Learner { Promotion::WhenPromoted } else { Promotion::OnceCaughtUp };
     let result = match existing {
         Some(_) => replace_member(node, new, votes).await,
         None => node.change_members(Change::Add { new, votes }, None).await,
@@ -161,6 +168,52 @@ async fn admit<S: StateMachine>(
         Ok(()) => admission_at(node, index, links).await,
         Err(error) => JoinResponse::Later(error.to_string()),
     }
+}
+
+/// Completes the entry that a joining node has sent with the ticket's kind and the default island.
+/// Fails if the kind contradicts the entry, or the existing member with the same id.
+fn apply_ticket(kind: TicketKind, mut entry: Member, members: &Members) -> Result<Member, String> {
+    let (id, is_witness) = (entry.id, kind == TicketKind::Witness);
+    if entry.is_witness() && !is_witness {
+        let hint = "request a ticket for a witness (`holm members invite --witness`)";
+        return Err(format!("the ticket is for a member that holds data; {hint}"));
+    }
+    let find = |id| members.members.iter().find(|member| member.node == id);
+    if find(id).is_some_and(|existing| existing.is_witness() != is_witness) {
+        let hint = "remove that member first, or request a ticket for another id";
+        return Err(format!(
+            "member {id} can't change between a witness and a data member; {hint}"
+        ));
+    }
+    if entry.island.is_empty() {
+        // On the island of a site, the witness would be closed to the other sites.
+        entry.island = if is_witness {
+            find(id).map_or(Topology::WITNESS_ISLAND, |old| old.island.as_str()).into()
+        } else {
+            // In the list, `reached == "self"` marks the local member.
+            let this_member = members.members.iter().find(|member| member.reached == "self");
+            this_member.map(|member| member.island.clone()).unwrap_or_default()
+        };
+    }
+    Ok(if is_witness { entry.witness() } else { entry })
+}
+
+/// Refuses a new key for a witness that is the only connection between the sites. The members would
+/// disconnect from the old witness, so the join could not be committed, and the new witness could
+/// never start.
+fn check_relay_remains(entry: Member, members: &Members, links: &[Link]) -> Result<Member, String> {
+    let id = entry.id;
+    let is_new_key = members.members.iter().any(|old| old.node == id && old.key != entry.key);
+    let mut others = build_admission(members, links);
+    others.members.retain(|(node, _)| *node != id);
+    let is_connected = topology_from_admission(others, "").is_ok_and(|rest| rest.check().is_ok());
+    if entry.is_witness() && is_new_key && !is_connected {
+        return Err(format!(
+            "the sites reach each other only through member {id}, so a join can't change its key; \
+             start the new witness first, and run `holm members replace {id} --witness --key KEY`"
+        ));
+    }
+    Ok(entry)
 }
 
 /// Replaces the member that has the id of `new`. The new incarnation inherits the role of the old
@@ -326,6 +379,31 @@ mod tests {
             assert!(matches!(response(refusal), JoinResponse::Later(_)));
         }
         assert!(matches!(response(Refusal::LastVoter { node: 1 }), JoinResponse::Refused(_)));
+    }
+
+    #[tokio::test]
+    async fn ticket_alone_determines_member_kind() {
+        use TicketKind::{Learner, Voter, Witness};
+        let config = Config::local_cluster(1).await.unwrap().remove(0);
+        let node = Node::open(config, Store::default()).await.unwrap();
+        let mut members = node.members().await.unwrap();
+        let mut witness = members.members[0].clone();
+        (witness.node, witness.island, witness.reached) = (3, "cloud".into(), "direct".into());
+        witness.weight = Member::new(3, "", None).witness().weight;
+        members.members.push(witness);
+        let admit = |kind: TicketKind, entry: Member| {
+            let kind = TicketKind::from_payload(&kind.payload(entry.id), entry.id).unwrap();
+            let member = apply_ticket(kind, entry, &members).ok()?;
+            Some((member.is_witness(), member.island))
+        };
+        let entry = |id| Member::new(id, "", None);
+        assert_eq!(admit(Voter, entry(4)), Some((false, "local".into())));
+        assert_eq!(admit(Witness, entry(4)), Some((true, "witness".into())));
+        assert_eq!(admit(Witness, entry(3)), Some((true, "cloud".into())));
+        assert_eq!(admit(Witness, entry(1)), None);
+        for kind in [Voter, Learner] {
+            assert_eq!((admit(kind, entry(3)), admit(kind, entry(4).witness())), (None, None));
+        }
     }
 
     #[tokio::test]

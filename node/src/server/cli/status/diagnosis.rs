@@ -9,10 +9,13 @@ use bytesize::ByteSize;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Role, Status};
 use holm_runtime::store::StoreUsage;
+use holm_runtime::{WitnessState, WitnessStatus};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of entries by which a member that makes progress may be behind the leader.
 const LAG_ENTRIES_MAX: u64 = 10_000;
+/// The warning while the cluster is not redundant.
+pub(in crate::server::cli) const NOT_REDUNDANT: &str = "recent writes exist at one site only";
 /// The reason under which a member counts the connections of a peer's second process.
 const RUNS_TWICE: &str = "runs_twice";
 
@@ -86,6 +89,7 @@ impl<'a> Cluster<'a> {
         let outage = self.find_outage();
         let is_unavailable = outage.is_some();
         let mut problems = Vec::from_iter(outage);
+        problems.extend(self.find_witness_problems());
         let members = self.latest.members.iter();
         problems.extend(members.filter_map(|member| self.find_absence(member)));
         for status in self.statuses.values() {
@@ -111,6 +115,11 @@ impl<'a> Cluster<'a> {
 
     pub(super) fn member(&self, id: u64) -> Option<&'a MemberStatus> {
         peer(self.latest, id)
+    }
+
+    /// Returns the newest report on the witness, if the cluster has one.
+    pub(super) fn witness(&self) -> Option<&'a WitnessStatus> {
+        self.survey.witness_seen_by(self.survey.collector.unwrap_or(self.latest.node))
     }
 
     /// Returns a member's role in the configuration. An unknown role counts as that of a voter.
@@ -164,11 +173,13 @@ impl<'a> Cluster<'a> {
             ));
         }
         if !self.latest.leader.is_some_and(|leader| self.is_up(leader)) {
-            return Some(Severity::Transient.problem(
-                "a quorum of the voters is running, but has no leader",
-                "fix any other problems, and wait for an election; if the term keeps rising, \
+            return self.find_missing_writes().or_else(|| {
+                Some(Severity::Transient.problem(
+                    "a quorum of the voters is running, but has no leader",
+                    "fix any other problems, and wait for an election; if the term keeps rising, \
                  raise election_timeout_ms",
-            ));
+                ))
+            });
         }
         let can_acknowledge = |id| match self.statuses.get(&id) {
             Some(status) => self.follows_leader(status) && status.disk.state != DiskState::Full,
@@ -179,6 +190,39 @@ impl<'a> Cluster<'a> {
             format!("only {count} of {voters} voters accept new entries, which is no quorum"),
             "fix the members' problems below",
         ))
+    }
+
+    /// Reports a witness that refuses its vote, because its log is ahead of all data members that
+    /// have responded.
+    fn find_missing_writes(&self) -> Option<Problem> {
+        let witness = self.statuses.get(&self.witness()?.node)?;
+        let others = self.statuses.values().filter(|status| status.node != witness.node);
+        (others.map(|status| status.last).max()? < witness.last).then(|| {
+            Severity::Transient.problem(
+                "the running members lack writes that the witness has acknowledged, so none of \
+                 them can lead",
+                "start the site that failed last; if it is permanently lost, see \
+                 `holm recover --help`, which discards those writes",
+            )
+        })
+    }
+
+    /// Reports an active witness, and writes that a quorum of the data voters does not have yet.
+    fn find_witness_problems(&self) -> Vec<Problem> {
+        let Some(witness) = self.witness() else { return Vec::new() };
+        let is_exposed = witness.redundant == Some(false);
+        if witness.state != WitnessState::Active && !is_exposed {
+            return Vec::new();
+        }
+        let all_up = self.latest.members.iter().all(|member| self.is_up(member.node));
+        let severity = if all_up { Severity::Transient } else { Severity::Persistent };
+        let mut problems = vec![severity.problem(
+            "too few data voters are up to date, so the cluster depends on the witness",
+            "start the data voters that are down, and wait until they have caught up",
+        )];
+        let hint = "keep that site running: if it fails too, the cluster stops until it returns";
+        problems.extend(is_exposed.then(|| Severity::Warning.problem(NOT_REDUNDANT, hint)));
+        problems
     }
 
     /// Reports a member that its peers ignore, or that did not respond.

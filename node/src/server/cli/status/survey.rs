@@ -7,6 +7,7 @@ use crate::server::cli::client::{check_status, fetch_json};
 use crate::server::cli::{ClientArgs, Failure};
 use crate::server::client::{ClientRequest, Endpoint};
 use futures_util::future::join_all;
+use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
@@ -37,6 +38,8 @@ pub(super) struct Survey {
     pub(super) store: Option<StoreUsage>,
     /// The collector's timeouts in effect. Members of older versions do not report them.
     pub(super) timeouts: Option<Timeouts>,
+    /// The state of the witness according to each endpoint and the collector, by member id.
+    pub(super) witness_reports: BTreeMap<u64, WitnessStatus>,
     /// The statuses at the start of the survey, against which progress is measured.
     pub(super) baseline: BTreeMap<u64, Status>,
 }
@@ -67,6 +70,15 @@ struct ClusterStatus {
     members: Vec<MemberView>,
     timeouts: Option<Timeouts>,
     store: Option<StoreUsage>,
+    witness: Option<WitnessStatus>,
+}
+
+/// The response to `GET /v1/status`.
+#[derive(Deserialize)]
+struct EndpointStatus {
+    #[serde(flatten)]
+    status: Status,
+    witness: Option<WitnessStatus>,
 }
 
 #[derive(Deserialize)]
@@ -81,11 +93,17 @@ impl Survey {
     pub(super) async fn of_endpoints(client_args: &ClientArgs) -> Result<Self, Failure> {
         // An unusable token or certificate is an error of the command, not of an endpoint.
         client_args.client()?;
-        let view = async |endpoint: &Endpoint| {
-            (Reporter::Endpoint(endpoint.clone()), get(client_args, endpoint, "/v1/status").await)
-        };
-        let endpoints = join_all(client_args.endpoint.iter().map(view)).await;
-        Ok(Self { endpoints, ..Self::default() })
+        let endpoints = &client_args.endpoint;
+        let requests = endpoints.iter().map(|endpoint| get(client_args, endpoint, "/v1/status"));
+        let mut survey = Self::default();
+        for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
+            let status = response.map(|EndpointStatus { status, witness }| {
+                survey.witness_reports.extend(witness.map(|witness| (status.node, witness)));
+                status
+            });
+            survey.endpoints.push((Reporter::Endpoint(endpoint.clone()), status));
+        }
+        Ok(survey)
     }
 
     /// Requests the status of all members from the first endpoint that responds.
@@ -135,6 +153,12 @@ impl Survey {
         self.members = cluster.members.into_iter().map(view).collect();
         (self.collector, self.store) = (Some(cluster.asked), cluster.store);
         self.timeouts = cluster.timeouts;
+        self.witness_reports.extend(cluster.witness.map(|witness| (cluster.asked, witness)));
+    }
+
+    /// Returns the state of the witness according to the member `id`, or else to the collector.
+    pub(super) fn witness_seen_by(&self, id: u64) -> Option<&WitnessStatus> {
+        self.witness_reports.get(&id).or_else(|| self.witness_reports.get(&self.collector?))
     }
 
     /// Iterates over the responses of the endpoints, and then over those of the members.

@@ -72,6 +72,13 @@ impl Survey {
         (1..=3).fold(self.frozen(id), |survey, other| survey.route(other, id, NO_ROUTE))
     }
 
+    /// Makes member 3 the witness.
+    fn witness(self, state: &str, redundant: Option<bool>) -> Self {
+        let report = json!({ "node": 3, "state": state, "redundant": redundant });
+        let report = serde_json::from_value(report).expect("a status");
+        Self { witness_reports: [(1, report)].into(), ..self }
+    }
+
     fn summary(&self) -> String {
         format_report(self, Detail::Summary)
     }
@@ -377,5 +384,32 @@ fn json_names_each_endpoint_or_member() {
         { "endpoint": "b:7680", "error": "gone" },
         { "member": 2, "error": "it is not connected" },
     ]);
-    assert_eq!(to_json(views.iter()), expected);
+    let survey = Survey { endpoints: views.into(), ..Survey::default() };
+    assert_eq!(to_json(&survey), expected);
+    let witness = json!({ "node": 3, "state": "standby", "redundant": true });
+    let survey = Survey::healthy().witness("standby", Some(true));
+    assert_eq!(to_json(&survey)[1]["status"]["witness"], witness);
+}
+
+#[test]
+fn active_witness_degrades_and_warns() {
+    let standby = Survey::healthy().witness("standby", Some(true));
+    standby.assert("healthy", &[]);
+    let text = standby.summary();
+    assert!(text.contains("\nmember 3 is the witness, and is on standby\n"), "{text}");
+    assert!(text.contains("north   witness ") && !text.contains("warning"), "{text}");
+    let catching_up = Survey::healthy().witness("active", Some(false));
+    catching_up.assert("degraded", &["too few data voters"]);
+    assert!(is_unsettled(&catching_up));
+    assert!(catching_up.summary().contains("warning: recent writes exist at one site only"));
+}
+
+#[test]
+fn witness_ahead_explains_missing_leader() {
+    let survey = |last| {
+        let survey = Survey::healthy().witness("unknown", None).killed(2).with(1, lose_leader);
+        survey.with(3, |witness| (witness.leader, witness.last) = (None, last))
+    };
+    survey(9).assert("unavailable", &["the running members lack writes", "member 2 is unreach"]);
+    survey(0).assert("unavailable", &["a quorum of the voters is", "member 2 is unreachable"]);
 }

@@ -6,6 +6,7 @@ use super::survey::Survey;
 use crate::server::terminal::{align_columns, escape};
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::status::Role;
+use holm_runtime::{WitnessState, WitnessStatus};
 use std::collections::BTreeSet;
 
 /// The columns of the member table. LAG is the number of log entries by which a member is behind
@@ -31,6 +32,9 @@ pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
     };
     let (verdict, problems) = cluster.diagnose();
     append_wrapped(&mut text, &format_verdict(&cluster, verdict));
+    if let Some(witness) = cluster.witness() {
+        append_wrapped(&mut text, &describe_witness(witness));
+    }
     let members = cluster.latest.members.iter().map(|member| member.node);
     let ids: BTreeSet<u64> = members.chain(cluster.statuses.keys().copied()).collect();
     let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
@@ -66,12 +70,24 @@ fn format_verdict(cluster: &Cluster<'_>, verdict: Verdict) -> String {
     format!("cluster {} is {state}: {leader}, {up} of {total} members up", latest.cluster)
 }
 
+/// Names the witness and its state.
+pub(in crate::server::cli) fn describe_witness(witness: &WitnessStatus) -> String {
+    let state = match witness.state {
+        WitnessState::Standby => "is on standby",
+        WitnessState::Active => "is active",
+        _ => "its state is unknown",
+    };
+    format!("member {} is the witness, and {state}", witness.node)
+}
+
 fn row(cluster: &Cluster<'_>, id: u64) -> Vec<String> {
     let number = |number: Option<u64>| number.map_or(UNKNOWN.into(), |number| number.to_string());
     let (member, status) = (cluster.member(id), cluster.statuses.get(&id));
+    let is_witness = cluster.witness().is_some_and(|witness| witness.node == id);
     let role = match (status, cluster.role(id)) {
         (Some(status), MemberRole::Learner) if status.role() == Role::Follower => "learner",
         (Some(status), MemberRole::Joining) if status.role() == Role::Follower => "joining",
+        (Some(status), _) if is_witness && status.role() == Role::Follower => "witness",
         (Some(status), _) => status.role.as_str(),
         (None, _) if cluster.is_up(id) => UNKNOWN,
         (None, _) => "unreachable",

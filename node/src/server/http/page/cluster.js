@@ -39,8 +39,9 @@ import { drawIslands } from "./picture.js";
  */
 /**
  * `caption` replaces the state in the diagram. `isUnknown` means that there is no current report.
+ * `witnessRole` replaces the role of the witness.
  * @typedef {ReturnType<typeof collectMembers>[number]
- *   & { caption?: string, isUnknown?: boolean }} Member
+ *   & { caption?: string, isUnknown?: boolean, witnessRole?: string }} Member
  */
 
 /** The roles in which a member takes part in the protocol. */
@@ -157,7 +158,7 @@ export function findProblems(ownId, members, links) {
 export function drawCluster(svg, members, links) {
   const drawn = members.map((member) => {
     const { node, island, isDown, isUnknown, isLeader, status } = member;
-    const role = isUnknown ? "unknown" : (status?.role ?? "unreachable");
+    const role = isUnknown ? "unknown" : (member.witnessRole ?? status?.role ?? "unreachable");
     const trouble = isUnknown ? "" : describeTrouble(member);
     const normal = isLeader ? `leader, term ${status?.term}` : role === "follower" ? "" : role;
     return {

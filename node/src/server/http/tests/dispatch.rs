@@ -74,7 +74,7 @@ async fn direct_dispatch_matches_router() {
     let http_metrics = |app: &App| -> Vec<String> {
         let status = app.node.status().borrow().clone();
         let text = app.metrics.render(
-            (&status, &app.node.timeouts()),
+            (&status, &app.node.timeouts(), None),
             &app.node.metrics(),
             &app.node.proposal_latencies(),
             &app.gate.rejections(),

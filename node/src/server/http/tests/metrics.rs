@@ -221,8 +221,10 @@ fn render_sample() -> String {
     let state = (&serde_json::from_value(store).expect("a usage"), &couriers[..]);
     let mut timeouts = holm_runtime::Timeouts::default();
     (timeouts.base_election_timeout_ms, timeouts.election_timeout_ms) = (150, 2_400);
+    let witness = json!({ "node": 3, "state": "active", "redundant": false });
+    let witness = serde_json::from_value(witness).expect("a status");
     metrics.render(
-        (&status(), &timeouts),
+        (&status(), &timeouts, Some(&witness)),
         &node_metrics,
         &node_metrics.turns,
         &refused,
@@ -397,6 +399,10 @@ fn indexes_are_gauges_with_legacy_names() {
             "\"} 1"
         ),
         "holm_term 3",
+        "holm_is_witness 0",
+        "holm_witness 3",
+        "holm_witness_active 1",
+        "holm_witness_redundant 0",
         "holm_election_timeout_seconds 2.4",
         "holm_trails_entries{node=\"2\"} 5",
         "# TYPE holm_commit_index gauge",

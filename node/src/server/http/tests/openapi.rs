@@ -218,6 +218,10 @@ async fn every_documented_status_is_produced() {
 async fn stateful_statuses(nodes: &Nodes, path: &str, method: &str) -> BTreeSet<u16> {
     let router = nodes.with_gate(Gate::default());
     let mut statuses = BTreeSet::new();
+    if path == "/v1/members/invite" {
+        let of_data_member = "/v1/members/invite?witness=true&node=1";
+        statuses.insert(send(&router, method, of_data_member, "").await.status);
+    }
     if (method, path) == ("POST", "/v1/counters/{name}") {
         let max_add = format!("/v1/counters/n?add={}", i64::MAX);
         statuses.insert(send(&router, method, &max_add, "").await.status);

@@ -5,7 +5,7 @@ import { byId, element, find, revealed, sleep, updateChildren } from "./dom.js";
 import { editCounter, editKey } from "./editor.js";
 import { count, escape, formatDuration } from "./format.js";
 import { readKey } from "./keys.js";
-import { POLL_INTERVAL_MS, state } from "./state.js";
+import { isOnWitness, POLL_INTERVAL_MS, state } from "./state.js";
 import { fromBase64, preview } from "./values.js";
 
 /** @import { Integer } from "./api.js" */
@@ -71,7 +71,7 @@ async function watchKeys(query, signal) {
   let since = "";
   let isComplete = false;
   countDown(mirror, signal);
-  while (!signal.aborted) {
+  while (!signal.aborted && !isOnWitness()) {
     try {
       // After a failure, don't wait for a change before the list is shown as live again.
       const path = `v1/kv?${query}${since}&timeout_ms=${status.hasFailed ? 3000 : 25000}`;

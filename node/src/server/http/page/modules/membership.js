@@ -89,7 +89,8 @@ export function invite() {
 /** @param {{ ticket: string, node: Id }} invitation */
 function showTicket({ ticket, node }) {
   const members = collectMembers(state.memberId, state.views, null).filter((one) => !one.isDown);
-  const peer = members.find((one) => one.address);
+  // The witness must not learn the ticket.
+  const peer = members.find((one) => one.address && one.node !== state.witness?.node);
   const insecure = members[0]?.status?.secrets.length === 0;
   const join = localCommand("join", [], {
     ticket,

@@ -5,7 +5,7 @@ import { ApiError, NoResponse } from "./api.js";
 import { byId, element, find, updateChildren } from "./dom.js";
 import { count, escape, formatBytes, formatDuration, formatMicros } from "./format.js";
 import { remove, replace, transfer } from "./membership.js";
-import { applyRole, state } from "./state.js";
+import { applyRole, isOnWitness, state } from "./state.js";
 
 /** @import { Member } from "../cluster.js" */
 /** @import { Id, Link } from "../picture.js" */
@@ -42,13 +42,36 @@ export function showCluster() {
 
   showTimeouts();
 
-  const problems = [...findProblems(state.memberId, members, links), ...showStore()];
+  const problems = [
+    ...showWitness(members),
+    ...findProblems(state.memberId, members, links),
+    ...showStore(),
+  ];
   problemsSince = problems.length ? (problemsSince ?? new Date()) : null;
   const up = members.filter((member) => !member.isDown).length;
   const verdict = problemsSince
     ? `Degraded since ${problemsSince.toLocaleTimeString()}`
     : `Healthy: member ${own.leader} is the leader, and ${up} of ${members.length} members respond`;
   show(verdict, problems.map(escape), members, links);
+}
+
+/**
+ * Shows the state of the witness, and sets its role in `members`. Returns its problems.
+ * @param {Member[]} members
+ */
+function showWitness(members) {
+  const witness = state.witness;
+  byId("witness").hidden = !witness;
+  document.body.classList.toggle("on-witness", isOnWitness());
+  if (!witness) return [];
+  const member = members.find(({ node }) => node === witness.node);
+  if (member?.status?.role === "follower") member.witnessRole = `witness (${witness.state})`;
+  byId("witness").textContent =
+    `Member ${witness.node} is the witness: it relays and votes, and holds no data.` +
+    (isOnWitness() ? " To see the data or change the cluster, open another member's page." : "");
+  if (witness.redundant === false)
+    return ["Recent writes exist at one site only. If that site fails too, the cluster stops."];
+  return witness.state === "active" ? ["The witness is active: too few data voters respond."] : [];
 }
 
 /** Shows the timeouts in effect on the member that serves the page. */
@@ -153,6 +176,7 @@ function memberRow({
   standing,
   lag,
   roundTripUs,
+  witnessRole,
 }) {
   /** @param {string | number} text */
   const cell = (text, className = "") => element("td", { className }, String(text));
@@ -169,12 +193,13 @@ function memberRow({
       text,
     );
   const actions = state.isStale ? [] : [action("Replace", replace), action("Remove", remove)];
-  if (!isDown && !isLeader) actions.unshift(action("Make leader", transfer));
+  if (!isDown && !isLeader && node !== state.witness?.node)
+    actions.unshift(action("Make leader", transfer));
   const role = isUnknown
     ? "unknown"
     : isLeader && status
       ? "leader"
-      : (status?.role ?? "unreachable");
+      : (witnessRole ?? status?.role ?? "unreachable");
   const learner = standing && standing !== "voter" ? ` (${standing})` : "";
   const disk = status?.disk.state ?? "?";
   const roundTrip = roundTripUs && !isDown ? formatMicros(roundTripUs) : "";

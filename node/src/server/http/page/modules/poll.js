@@ -7,7 +7,7 @@ import { isLoginOpen } from "./dialog.js";
 import { byId, sleep } from "./dom.js";
 import { formatDuration } from "./format.js";
 import { otherPages, showCluster, showCouriers, showOutage } from "./overview.js";
-import { POLL_INTERVAL_MS, state } from "./state.js";
+import { isOnWitness, POLL_INTERVAL_MS, state } from "./state.js";
 
 /** The time without a response after which the page marks its data as stale. */
 const STALE_AFTER_MS = 3000;
@@ -52,6 +52,7 @@ async function updateCluster() {
       views: cluster.members,
       store: cluster.store ?? null,
       timeouts: cluster.timeouts ?? null,
+      witness: cluster.witness ?? null,
       isStale: false,
     });
     showCluster();
@@ -117,8 +118,10 @@ export async function pollDetails() {
     const [history, members, listed] = await Promise.all([
       get("v1/history", "samples"),
       get("v1/members?consistency=local", "members"),
-      // A token that is limited to prefixes may not list the couriers.
-      state.prefixes ? { couriers: [] } : get("v1/couriers?consistency=local", "couriers"),
+      // A token that is limited to prefixes may not list the couriers, and a witness has none.
+      state.prefixes || isOnWitness()
+        ? { couriers: [] }
+        : get("v1/couriers?consistency=local", "couriers"),
     ]);
     if (history) showCharts(history.samples);
     if (members) state.members = members;

@@ -19,6 +19,7 @@
  * @property {number} priority
  * @property {{ round_trip_ms: number }[]} peers
  */
+/** @typedef {{ node: Id, state: string, redundant: boolean | null }} Witness */
 
 export const POLL_INTERVAL_MS = 1000;
 const ROLES = ["read", "write", "admin"];
@@ -33,9 +34,13 @@ export const state = {
   members: /** @type {Membership | null} */ (null),
   store: /** @type {StoreUsage | null} */ (null),
   timeouts: /** @type {Timeouts | null} */ (null),
+  witness: /** @type {Witness | null} */ (null),
   /** Whether the member has stopped reporting the state of the cluster. */
   isStale: false,
 };
+
+/** Returns whether the witness serves the page. */
+export const isOnWitness = () => state.witness?.node === state.memberId;
 
 /** @param {string} role */
 export const hasRole = (role) => ROLES.indexOf(state.role) >= ROLES.indexOf(role);
