@@ -1,6 +1,7 @@
 //! Runs three processes through a crash under load, a wiped member, a backup with its restore, and
-//! an edited database.
+//! an edited database. Also runs two sites with the `holm` binary as their witness.
 
+use holm::{Config, topology::Topology};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::path::Path;
@@ -17,12 +18,17 @@ fn sqlite(directory: &Path) -> Command {
     command
 }
 
-/// Creates the members' directories in `directory/name`. The ports are below the ephemeral range,
-/// so that no outgoing connection can take the port of a member that is down.
-fn init(directory: &Path, name: &str) {
-    let first = 10_000 + std::process::id() % 20_000;
+/// Returns free addresses. The ports are below the ephemeral range, so that no outgoing connection
+/// can take the port of a member that is down. Concurrent tests need different offsets.
+fn free_addresses(offset: u32) -> impl Iterator<Item = String> {
+    let first = 10_000 + std::process::id() % 20_000 + offset;
     let addresses = (first..).map(|port| format!("127.0.0.1:{port}"));
-    let addresses = addresses.filter(|address| TcpListener::bind(address).is_ok()).take(3);
+    addresses.filter(|address| TcpListener::bind(address).is_ok())
+}
+
+/// Creates the members' directories in `directory/name`.
+fn init(directory: &Path, name: &str) {
+    let addresses = free_addresses(0).take(3);
     assert!(sqlite(directory).args(["init", name]).args(addresses).status().unwrap().success());
 }
 
@@ -31,9 +37,11 @@ struct Member(Child, BufReader<ChildStdout>);
 
 impl Member {
     fn start(directory: &Path, verb: &str, member: &str) -> Self {
-        let mut command = sqlite(directory);
-        command.args([verb, member]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().unwrap();
+        Self::spawn(sqlite(directory).args([verb, member]))
+    }
+
+    fn spawn(command: &mut Command) -> Self {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         Self(child, output)
     }
@@ -170,4 +178,64 @@ fn cluster_survives_kill_wipe_and_restore() {
     let edited = rusqlite::Connection::open(directory.join("new/node2/db.sqlite")).unwrap();
     assert_eq!(edited.execute("UPDATE events SET number = -1 WHERE id = 7", []), Ok(1));
     assert_eq!(members[0].verdicts(), ["Matches", "Differs", "Matches"]);
+}
+
+/// Returns whether a file directly in `directory` contains `text`.
+fn contains(directory: &Path, text: &str) -> bool {
+    let files = fs::read_dir(directory).unwrap().map(|entry| fs::read(entry.unwrap().path()));
+    files.into_iter().any(|bytes| String::from_utf8_lossy(&bytes.unwrap()).contains(text))
+}
+
+#[test]
+#[ignore = "needs the path of holm in TEST_HOLM_BINARY; run `cargo test -- --ignored`"]
+fn stock_binary_is_the_witness() {
+    let holm = std::env::var_os("TEST_HOLM_BINARY").expect("NOT RUN: TEST_HOLM_BINARY is not set");
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = temporary.path();
+    let sites = Topology::from_sites(&[("north", &[]), ("south", &[])]);
+    let mut addresses = free_addresses(500);
+    let (address, http) = (addresses.next().unwrap(), addresses.next().unwrap());
+    Config::init(directory.join("db"), "sqlite", sites.with_witness(&address)).unwrap();
+    let wait_for_standby = || {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        loop {
+            let output = Command::new(&holm).args(["status", "--endpoint", &http]).output();
+            let text = String::from_utf8(output.unwrap().stdout).unwrap();
+            if text.contains("is healthy") && text.contains(" witness  ") {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{text}");
+        }
+    };
+    let start_witness = |flags: &[&str]| {
+        let mut command = Command::new(&holm);
+        command.args(["serve", "--config", "db/node3/holm.toml", "--http", &http]);
+        Member::spawn(
+            command.args(["--segment-bytes", "8388608"]).args(flags).current_dir(directory),
+        )
+    };
+    let start = |id| Member::start(directory, "run", &format!("db/node{id}"));
+    let witness = start_witness(&["--bootstrap"]);
+    let mut members = Vec::from([1, 2].map(start));
+    members[0].retry("@schema CREATE TABLE events (id INTEGER PRIMARY KEY, number INTEGER)");
+
+    // After the compaction, the wiped witness can catch up only from a snapshot.
+    for member in &mut members {
+        member.retry_until(".compact", |report| report.contains("complete: true"));
+    }
+    drop(witness);
+    fs::remove_dir_all(directory.join("db/node3/data")).unwrap();
+    let witness = start_witness(&[]);
+    members[0].retry(".readmit 3");
+    for id in 1..=2 {
+        wait_for_standby();
+        drop(members.remove(0));
+        members[0].retry(&insert(id));
+        members.push(start(id));
+        assert_eq!(members[1].retry(COUNT), counted(id));
+    }
+    members[0].retry_until(".verify", |it| it.matches("verdict: Matches").count() == 2);
+    drop((members, witness));
+    assert!(contains(&directory.join("db/node1/data"), "INSERT INTO events"));
+    assert!(!contains(&directory.join("db/node3/data"), "events"));
 }
