@@ -132,6 +132,9 @@ impl Raft {
         let body = Body::PreVoted(ballot);
         let message = Message { from: self.core.config.me, to: from, term, body };
         self.core.out.send.push(Outbound::Message(message));
+        if granted {
+            self.yield_to_rival(from.node, last);
+        }
     }
 
     /// Handles `RequestVote` in the current term (§5.2). A granted vote is sent only after the vote

@@ -20,6 +20,8 @@ const WINDOW_BYTES_MAX: u64 = 64 << 20;
 const PROBE_BYTES_MAX: u64 = 1 << 10;
 /// While data is in transit, an append counts as lost only after this many heartbeat rounds.
 const OVERTAKING_ROUNDS: u64 = 32;
+/// Below this rate, 1 Mbit/s, a link that is carrying data gets half as many heartbeats.
+const THIN_BYTES_PER_SECOND: u64 = 125_000;
 /// The rate that is assumed for a link until its rate is known: 128 kbit/s.
 const ASSUMED_BYTES_PER_SECOND: u64 = 16_000;
 
@@ -102,7 +104,16 @@ impl Core {
         } else {
             u32::MAX
         };
-        requested.unwrap_or(u32::MAX).clamp(1, needed)
+        let interval = requested.unwrap_or(u32::MAX).clamp(1, needed);
+        // On a thin link, heartbeats take a noticeable share from the data, which itself shows the
+        // follower that the leader is alive.
+        let is_thin = |link: &PeerLink| {
+            link.bytes_per_second.is_some_and(|rate| rate < THIN_BYTES_PER_SECOND)
+        };
+        let is_busy = self.adaptive_link(node).is_some_and(|link| link.is_sending && is_thin(link));
+        let timeout =
+            config.ticks(announcement.effective_timeout_millis).min(self.timeouts.effective_ticks);
+        if is_busy { interval.saturating_mul(2).min(timeout / 2).max(interval) } else { interval }
     }
 
     /// Whether a follower can't wait for the heartbeat round after this one.

@@ -473,7 +473,7 @@ impl Core {
 
     pub(crate) fn reset_timer(&mut self) {
         self.elapsed_ticks = 0;
-        self.timeout_ticks = self.rng.sample_up_to_twice(self.timeouts.effective_ticks);
+        self.timeout_ticks = self.draw_election_timeout();
     }
 
     pub(crate) const fn message_to(&self, to: MemberId, body: Body) -> Message {

@@ -14,7 +14,7 @@ use crate::mutation::bug;
 use crate::peers::PeerLink;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
-use crate::types::NodeId;
+use crate::types::{EntryId, NodeId};
 use alloc::vec::Vec;
 
 /// The effective timeout, as a multiple of the round-trip time.
@@ -177,6 +177,19 @@ impl Raft {
         }
     }
 
+    /// Abandons this member's pre-vote round after it has granted a pre-vote to a `rival` with a
+    /// newer log or a lower id. Otherwise both would win their pre-votes and split the vote, which
+    /// on a long link is likely and costs seconds. No vote is refused, so the rival can't block an
+    /// election.
+    pub(crate) fn yield_to_rival(&mut self, rival: NodeId, last: EntryId) {
+        let Core { config, timeouts, log, term, .. } = &self.core;
+        let is_long_link = timeouts.measured_ticks > config.election_ticks;
+        let is_outranked = last > log.last() || rival < config.me.node;
+        if is_long_link && is_outranked && matches!(self.role, Role::PreCandidate(_)) {
+            self.become_follower(*term, None);
+        }
+    }
+
     /// Counts the election timer from the leader's last byte while a long message from the leader
     /// is arriving, because the heartbeats may be queued behind that message.
     fn postpone_election_during_transmission(&mut self) {
@@ -215,6 +228,14 @@ impl Core {
             (link.is_sending || link.is_receiving)
                 && self.config.ticks(link.silence_millis) < self.timeouts.effective_ticks
         })
+    }
+
+    /// Draws the duration of the election timer in ticks: the effective timeout, plus up to half of
+    /// that timeout or up to the base timeout, whichever is longer.
+    pub(crate) fn draw_election_timeout(&mut self) -> u32 {
+        let ticks = self.timeouts.effective_ticks;
+        let spread = (ticks / 2).max(self.config.election_ticks);
+        self.rng.sample_up_to_twice(spread).saturating_add(ticks - spread)
     }
 
     /// Changes the effective timeout, and scales the running election timer by the same factor.

@@ -241,7 +241,7 @@ fn adaptation_off_keeps_base_timeout() {
 }
 
 #[test]
-fn median_failover_within_ten_round_trips() {
+fn every_failover_within_ten_round_trips() {
     let failover = |seed| {
         let mut cluster = Cluster::new(3, &[], 600, seed);
         cluster.run_until(|cluster| cluster.leader().is_some());
@@ -251,7 +251,7 @@ fn median_failover_within_ten_round_trips() {
     };
     let mut failovers: Vec<u64> = (0..41).map(failover).collect();
     failovers.sort_unstable();
-    assert!(failovers[20] <= 6_000, "{failovers:?}");
+    assert!(failovers[40] <= 6_000, "{failovers:?}");
 }
 
 #[test]
@@ -365,6 +365,19 @@ fn transmission_counts_for_check_quorum() {
         tick_alone(&mut leader, link, 1_000);
         assert_eq!(leader.status().role == "leader", is_leader, "{link:?}");
     }
+}
+
+#[test]
+fn busy_thin_link_gets_fewer_heartbeats() {
+    let mut cluster = Cluster::led(3, &[], 0);
+    let heartbeats =
+        [(32_000, true), (32_000, false), (125_000, true)].map(|(rate, is_sending)| {
+            let link = PeerLink { bytes_per_second: Some(rate), is_sending, ..PeerLink::default() };
+            let mut leader = cluster.raft(1).clone();
+            tick_alone(&mut leader, link, 120);
+            leader.ready().send.len()
+        });
+    assert_eq!(heartbeats, [4, 8, 8]);
 }
 
 #[test]
