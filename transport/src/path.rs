@@ -18,7 +18,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PathEstimate {
-    /// The second highest of the last eight round-trip times, so that a single outlier is ignored.
+    /// The third highest of the last eight round-trip times, so that two outliers are ignored.
     /// Before the first pong, the round-trip time of the handshake.
     pub round_trip: Duration,
     /// The recent delivery rate towards the peer, or `None` if too little data has been sent. The
@@ -27,6 +27,8 @@ pub struct PathEstimate {
     /// The number of bytes that a sender should keep queued or in flight to saturate the path:
     /// 1 MiB to 64 MiB, and at most `relay_queue_bytes_max` on a route through relays.
     pub window_bytes: usize,
+    /// Whether the path is a route through relays.
+    pub is_relayed: bool,
     /// The time since the last bytes arrived from the peer.
     pub silence: Duration,
     /// Whether log entries, snapshot chunks or control messages for the peer are queued, or known

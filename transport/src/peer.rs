@@ -229,6 +229,7 @@ impl PeerHandle {
             bytes_per_second: path.window.rate(),
             // Twice the send window, so that the send window can grow.
             window_bytes: (2 * path.window.bytes()).max(ESTIMATED_WINDOW_BYTES_MIN).min(bytes_max),
+            is_relayed: kind == PathKind::Relayed,
             silence: path.keepalive.silence(now),
             is_sending: is_queued || path.window.is_awaiting_pong(now),
             is_receiving: path.is_receiving,

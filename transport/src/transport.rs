@@ -216,7 +216,7 @@ impl Transport {
     }
 
     /// Like [`send_control`](Self::send_control), but the message overtakes queued data, as a
-    /// heartbeat does. A message of more than 768 bytes is not treated as urgent.
+    /// heartbeat does. A message that exceeds 4 KiB or one frame is not treated as urgent.
     ///
     /// # Errors
     /// As for [`Transport::send`].
@@ -235,6 +235,14 @@ impl Transport {
     #[must_use]
     pub fn path_estimate(&self, peer: NodeId) -> Option<PathEstimate> {
         self.shared.peer(peer)?.path_estimate(&self.shared.limits)
+    }
+
+    /// Returns the [`path_estimate`](Self::path_estimate) of each peer that has one, ordered by
+    /// node id.
+    #[must_use]
+    pub fn path_estimates(&self) -> Vec<(NodeId, PathEstimate)> {
+        let (peers, limits) = (self.shared.peers(), &self.shared.limits);
+        peers.iter().filter_map(|peer| Some((peer.node, peer.path_estimate(limits)?))).collect()
     }
 
     /// Returns the [`round_trip`](PathEstimate::round_trip) of the current path to `peer`.

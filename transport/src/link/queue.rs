@@ -4,6 +4,7 @@
 //! apart by destination, so that a slow destination behind a relay does not hold up the others.
 
 use crate::config::Limits;
+use crate::link::scheduler::FRAMING_BYTES_MAX;
 use crate::peer::{PeerHandle, lock};
 use crate::status::DropReason;
 use crate::wire::frame::{FrameKind, Header, OVERHEAD_BYTES_MAX};
@@ -15,8 +16,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// The maximum size of an urgent control message. It fits into the smallest allowed frame.
-const URGENT_CONTROL_BYTES_MAX: usize = 768;
+/// The maximum size of an urgent control message, which must also fit into one frame.
+const URGENT_CONTROL_BYTES_MAX: usize = 4 << 10;
 
 /// The frames that wait to be written to one link. The queue is empty while the link is down.
 #[derive(Debug)]
@@ -89,6 +90,8 @@ impl Payload {
     /// Returns the payload's lane (priority class), and the bytes that the payload counts against
     /// that lane's limit. Fails if the payload exceeds its size limit.
     fn classify(&self, limits: &Limits) -> Result<(Lane, usize), DropReason> {
+        let urgent_bytes_max =
+            URGENT_CONTROL_BYTES_MAX.min(limits.frame_bytes_max - FRAMING_BYTES_MAX);
         let (lane, bytes, bytes_max) = match self {
             Self::Message(message) => {
                 let lane = match message::priority(&message.body) {
@@ -98,7 +101,7 @@ impl Payload {
                 };
                 (lane, message::encoded_len(message), limits.message_bytes_max)
             }
-            Self::UrgentControl(control) if control.len() <= URGENT_CONTROL_BYTES_MAX => {
+            Self::UrgentControl(control) if control.len() <= urgent_bytes_max => {
                 (Lane::Urgent, control.len(), limits.note_bytes_max)
             }
             Self::Control(control) | Self::UrgentControl(control) => {
@@ -347,6 +350,16 @@ mod tests {
         assert_eq!(queue.close().len(), 1);
         assert_eq!(queue.send(vote(PEER)), Err(DropReason::NoLink));
         assert_eq!(queue.send(Payload::Control(Bytes::new())), Err(DropReason::NoLink));
+    }
+
+    #[test]
+    fn urgent_control_must_fit_one_frame() {
+        let lanes =
+            [(128 << 10, 4_096), (128 << 10, 4_097), (1_024, 1_000)].map(|(frame, bytes)| {
+                let limits = Limits { frame_bytes_max: frame, ..Limits::default() };
+                Payload::UrgentControl(vec![0; bytes].into()).classify(&limits).expect("allowed").0
+            });
+        assert_eq!(lanes, [Lane::Urgent, Lane::Bulk, Lane::Bulk]);
     }
 
     #[test]

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of bytes that framing and the relay envelope add to a message.
-const FRAMING_BYTES_MAX: usize = OVERHEAD_BYTES_MAX + ENVELOPE_BYTES_MAX;
+pub(super) const FRAMING_BYTES_MAX: usize = OVERHEAD_BYTES_MAX + ENVELOPE_BYTES_MAX;
 
 /// Selects and encodes the frames that one connection writes. Times are measured from the start of
 /// the transport.

@@ -11,6 +11,9 @@ use std::time::Duration;
 
 /// The number of round-trip times from which the estimate is taken.
 const SAMPLES_MAX: usize = 8;
+/// The number of the highest samples that the estimate ignores. At 1 % packet loss, TCP delays
+/// about one ping in seven.
+const OUTLIERS_MAX: usize = 2;
 /// A pong is sampled only if its ping was sent this long after the ping of the previous sample, so
 /// that the frequent probes of a transfer do not displace all earlier samples.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(200);
@@ -92,13 +95,16 @@ impl Keepalive {
         }
     }
 
-    /// Returns the second highest of the recent round-trip times, or the only known one.
+    /// Returns the highest of the recent round-trip times after `OUTLIERS_MAX` are discarded, or
+    /// the lowest one if there are too few.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        let (mut highest, mut second) = (None, None);
-        for sample in self.samples.iter().copied().map(Some) {
-            (highest, second) = (highest.max(sample), second.max(highest.min(sample)));
+        let mut highest = [None; OUTLIERS_MAX + 1];
+        for mut sample in self.samples.iter().copied().map(Some) {
+            for slot in &mut highest {
+                (*slot, sample) = (sample.max(*slot), sample.min(*slot));
+            }
         }
-        second.or(highest).or(self.handshake_round_trip)
+        highest.into_iter().flatten().last().or(self.handshake_round_trip)
     }
 
     /// Returns the time since the last bytes arrived.
@@ -196,14 +202,14 @@ mod tests {
     }
 
     #[test]
-    fn round_trip_ignores_single_outlier() {
+    fn round_trip_ignores_two_outliers() {
         let estimate = |millis: &[u32]| measured(millis).round_trip().expect("known").as_millis();
         assert_eq!(estimate(&[]), 7, "the handshake");
         assert_eq!(estimate(&[20]), 20);
-        assert_eq!(estimate(&[20, 20, 200, 20]), 20);
-        assert_eq!(estimate(&[20, 20, 600, 610]), 600);
+        assert_eq!(estimate(&[20, 20, 200, 210, 20]), 20);
+        assert_eq!(estimate(&[20, 20, 600, 610, 620]), 600);
         assert_eq!(estimate(&[20, 20, 1520, 1020, 520, 20]), 20, "one stall");
-        assert_eq!(estimate(&[90, 90, 20, 20, 20, 20, 20, 20, 20]), 20);
+        assert_eq!(estimate(&[90, 90, 90, 20, 20, 20, 20, 20, 20]), 20);
     }
 
     #[test]

@@ -8,6 +8,8 @@
 //! - While the delay is below half of its target, the window doubles in each round trip, or grows
 //!   by a quarter if the path was recently saturated.
 //! - Otherwise the window is the data that the path delivers in a round trip plus the target.
+//! - While the delivery rate keeps reaching new highs, the window of a long path doubles despite a
+//!   delay, which then stems from TCP's own slow start.
 //! - The data is paced over the round trip, and is split into fragments that each take about
 //!   50 ms to transmit.
 //! - If the delay persists, the sender drains the path and measures the unloaded path again,
@@ -22,9 +24,11 @@ use std::time::Duration;
 const TARGET_DELAY: Duration = Duration::from_millis(50);
 /// The factor by which the target is higher on a route through relays. Relays forward urgent frames
 /// first, and each link of the route has a window of its own.
-const RELAYED_TARGET_FACTOR: u32 = 4;
+const RELAYED_TARGET_FACTOR: u32 = 6;
 /// The transmission time of one fragment.
 const FRAGMENT_TIME: Duration = Duration::from_millis(50);
+/// The same on a route through relays, where each fragment has more overhead.
+const RELAYED_FRAGMENT_TIME: Duration = Duration::from_millis(65);
 const FRAGMENT_BYTES_MIN: usize = 768;
 /// The minimum window. A path with at most this much data in flight counts as unloaded.
 const WINDOW_BYTES_MIN: usize = 1 << 10;
@@ -39,6 +43,8 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const PROBE_SPACING_BYTES: usize = 4 << 10;
 /// The number of round trips after a delayed probe in which the window grows slowly.
 const SLOW_GROWTH_ROUND_TRIPS: u32 = 4;
+/// The delivery rate counts as rising for this many round trips after it has grown by a quarter.
+const RISING_ROUND_TRIPS: u32 = 2;
 /// The maximum number of pings that are remembered until their pongs arrive.
 const PINGS_MAX: usize = 256;
 /// The minimum time for which a measured delivery rate is remembered.
@@ -72,6 +78,9 @@ pub(crate) struct SendWindow {
     /// The time since which all probes were delayed.
     delayed_since: Option<Duration>,
     slow_growth_until: Duration,
+    /// The latest delivery rate that exceeded its predecessor by a quarter, in bytes per second.
+    record_rate: u64,
+    rising_until: Duration,
 }
 
 /// A ping or probe that awaits its pong.
@@ -114,6 +123,8 @@ impl SendWindow {
             rate_period_start: now,
             delayed_since: None,
             slow_growth_until: now,
+            record_rate: INITIAL_BYTES_PER_SECOND,
+            rising_until: now,
         };
         round_trip.into_iter().for_each(|round_trip| window.sample_unloaded(round_trip));
         window
@@ -209,6 +220,9 @@ impl SendWindow {
         let window_bytes = if round_trip < self.base() + self.target() / 2 {
             self.delayed_since = None;
             self.window_bytes.max(next_window)
+        } else if now < self.rising_until && self.base() > self.target() * 2 {
+            let bytes = u128::from(rate) * 2 * self.base().as_micros() / 1_000_000;
+            self.window_bytes.max(to_usize(bytes))
         } else {
             self.delayed_since.get_or_insert(now);
             self.slow_growth_until = now + self.cycle() * SLOW_GROWTH_ROUND_TRIPS;
@@ -245,6 +259,9 @@ impl SendWindow {
             (self.rates, self.rate_period_start) = ([self.rates[1], 0], now);
         }
         self.rates[1] = self.rates[1].max(rate);
+        if rate > self.record_rate.saturating_add(self.record_rate / 4) {
+            (self.record_rate, self.rising_until) = (rate, now + self.cycle() * RISING_ROUND_TRIPS);
+        }
         rate
     }
 
@@ -283,7 +300,11 @@ impl SendWindow {
     }
 
     fn fragment_bytes(&self) -> usize {
-        let bytes = self.window_bytes as u128 * FRAGMENT_TIME.as_micros();
+        let time = match self.kind {
+            PathKind::Direct => FRAGMENT_TIME,
+            PathKind::Relayed => RELAYED_FRAGMENT_TIME,
+        };
+        let bytes = self.window_bytes as u128 * time.as_micros();
         to_usize(bytes / self.cycle().as_micros()).max(FRAGMENT_BYTES_MIN)
     }
 }

@@ -286,6 +286,23 @@ async fn window_fills_long_fast_link() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn window_keeps_up_with_slow_start() {
+    let mut star = Star::start(&[Shape { bytes_per_second: 20_000, ..SATELLITE }], config);
+    star.expect_all_up().await;
+    let shape = Arc::clone(&star.uplinks[&2].shape);
+    tokio::task::spawn(async move {
+        // The rate grows by about 60 % in each round trip, to 5 MB/s after 7 s.
+        for _ in 0..72 {
+            sleep(MILLI * 100).await;
+            let rate = &mut shape.lock().expect("whole").bytes_per_second;
+            *rate += *rate / 25 * 2;
+        }
+    });
+    let (duration, _) = star.transfer(1, 2, 10_000_000).await;
+    assert!(duration < SECOND * 11, "{duration:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn window_recovers_after_route_lengthens() {
     let mut star = Star::connected(&[THIN]).await;
     let shape = Arc::clone(&star.uplinks[&2].shape);
