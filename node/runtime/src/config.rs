@@ -108,7 +108,8 @@ pub struct Config {
     /// The heartbeat interval, in ticks. Default: 3.
     pub heartbeat_ticks: u32,
     /// The timeout of proposals and reads that do not specify their own. Default: 5 s, which
-    /// [grows](crate::NodeBuilder::adaptive_timeouts) to twelve round trips on long links.
+    /// [grows](crate::NodeBuilder::adaptive_timeouts) to twelve round trips on long links, and
+    /// while a large command crosses a thin link.
     pub request_timeout: Duration,
     /// The time for which the reply to a command with an idempotency key is retained. Only time
     /// during which the cluster has a leader counts (log time). Default: 10 min.

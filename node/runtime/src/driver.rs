@@ -71,7 +71,7 @@ use peer_access::PeerAccess;
 use removal_check::RemovalCheck;
 use requests::PendingRequests;
 use rollbacks::RollbackDetector;
-use rpc::{Rpc, RpcCaller, respond_to_call};
+use rpc::{Rpc, RpcCaller, respond_urgently};
 use snapshots::SnapshotManager;
 use state_version::StateVersion;
 use status::{LocalStatus, StatusPublisher};
@@ -671,7 +671,7 @@ impl Driver {
             }
             Call::Status => {
                 let status = self.status.encode_for_peer(&self.cx);
-                respond_to_call(&self.cx, id, RpcResponse::Service(Ok(status)));
+                respond_urgently(&self.cx, id, RpcResponse::Service(Ok(status)));
             }
         }
     }

@@ -210,7 +210,7 @@ impl<S: StateMachine> Node<S> {
         let command = encoded;
         let key = options.key.map(|bytes| self.idempotency_key(bytes, &command)).transpose()?;
         let dedup = key.map_or(Dedup::None, Dedup::Keyed);
-        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+        let deadline = self.proposal_deadline(options.timeout);
         self.require_version(version, &deadline).await?;
         Ok(self
             .propose_with_retries(Body::Command(command), dedup, &deadline)
@@ -241,6 +241,7 @@ impl<S: StateMachine> Node<S> {
             Some(charge) => charge,
             None => Box::pin(self.admit_exactly(body.bytes(), &dedup, deadline)).await?,
         };
+        let extended_until = deadline.extended_for(body.bytes().len());
         let command = Arc::new((body, reservation));
         // True once an earlier attempt may have taken effect.
         let mut maybe_applied = false;
@@ -250,21 +251,23 @@ impl<S: StateMachine> Node<S> {
             let proposal = Proposal {
                 command: Arc::clone(&command),
                 deduplication: dedup.clone(),
-                deadline: deadline.expires_at,
+                deadline: extended_until,
                 leader_term: self.settings.leader_term,
                 reply: Box::new(reply),
             };
             self.send_request(DriverRequest::Propose(proposal))?;
-            let failure = match deadline.run(response).await {
-                Some(Ok(Ok(outcome))) => {
-                    charge.settle();
-                    return Ok(pending.succeed(outcome));
-                }
-                Some(Ok(Err(failure))) => failure,
-                // The driver has stopped and dropped the reply channel.
-                Some(Err(_)) => return Err(self.stopped_error()),
-                None => return Err(deadline.unknown()),
-            };
+            let is_transmitting = || self.timeouts.borrow().is_transmitting;
+            let failure =
+                match deadline.run_extended(response, extended_until, is_transmitting).await {
+                    Some(Ok(Ok(outcome))) => {
+                        charge.settle();
+                        return Ok(pending.succeed(outcome));
+                    }
+                    Some(Ok(Err(failure))) => failure,
+                    // The driver has stopped and dropped the reply channel.
+                    Some(Err(_)) => return Err(self.stopped_error()),
+                    None => return Err(deadline.unknown()),
+                };
             match failure {
                 // This attempt had no effect, for example because there was no leader.
                 RequestError::Refused => {}

@@ -15,14 +15,15 @@
 //!  9  leader's response    │ boot │ number │ LeaderResponse (postcard)
 //! 16  call                 │ boot │ number │ request
 //! 17  response             │ boot │ number │ 0 u8 │ response, or 1: not served, 2: busy
+//! 17  announcement         │ 0 │ u64::MAX │ 0 u8 │ base timeout │ effective timeout │ heartbeat
+//!                          │ (all in milliseconds) │ chosen leader, or 0 │ priority u8
+//!                          │ can lead u8 │ ignored bytes
 //! 18  call for the status  │ boot │ number
 //! 18  maintenance call     │ boot │ number │ request (postcard)
 //! 19  call ended           │ boot │ number
 //! 32  chain request        │ the recipients' ids (postcard)
 //! 33  chain                │ Chain (postcard)
 //! 34  version              │ the version of the application's state u32
-//! 40  announcement         │ base timeout │ effective timeout │ heartbeat (all in milliseconds)
-//!                          │ chosen leader, or 0 │ priority u8 │ can lead u8 │ ignored bytes
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
@@ -37,6 +38,10 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+/// The boot id, the call number and the status byte that mark a response as an announcement.
+const ANNOUNCEMENT_PREFIX: [u8; 17] =
+    [0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 255, 0];
+
 /// A message between members that is not part of the Raft protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ControlMessage {
@@ -48,7 +53,8 @@ pub(crate) enum ControlMessage {
     FormedWithoutYou,
     /// The leader reports each member's progress.
     Overview(Overview),
-    /// The sender's timeouts and priority. Versions 0.1.0 and 0.1.1 ignore this message.
+    /// The sender's timeouts and priority. It is encoded as the response to a call that no member
+    /// makes, so that versions 0.1.0 and 0.1.1 ignore it without a warning.
     Announcement(Announcement),
     /// The sender's log is corrupt, and the sender requests the entries in this range.
     RepairRequest(RangeInclusive<Index>),
@@ -269,6 +275,10 @@ impl ControlMessage {
             16 => {
                 CallNumber::decode(&mut buffer).map(|call| Self::Call(call, Call::Service(buffer)))
             }
+            17 if buffer.starts_with(&ANNOUNCEMENT_PREFIX) => {
+                decode_announcement(buffer.slice(ANNOUNCEMENT_PREFIX.len()..))
+                    .map(Self::Announcement)
+            }
             17 => CallNumber::decode(&mut buffer).and_then(|call| {
                 // The status byte is 0 for success, or else the kind of error.
                 let response = match buffer.try_get_u8().ok()? {
@@ -289,7 +299,6 @@ impl ControlMessage {
             32 => postcard::from_bytes(&buffer).ok().map(Self::ChainRequest),
             33 => postcard::from_bytes(&buffer).ok().map(Self::Chain),
             34 => buffer.try_get_u32_le().ok().map(Self::Version),
-            40 => decode_announcement(buffer).map(Self::Announcement),
             _ => return Err(ControlMessageError::Unknown),
         };
         decoded.ok_or(ControlMessageError::Malformed)
@@ -380,7 +389,8 @@ impl CallNumber {
 }
 
 fn encode_announcement(announcement: &Announcement, buffer: &mut BytesMut) {
-    buffer.put_u8(40);
+    buffer.put_u8(17);
+    buffer.put_slice(&ANNOUNCEMENT_PREFIX);
     buffer.put_u64_le(announcement.base_timeout_millis);
     buffer.put_u64_le(announcement.effective_timeout_millis);
     buffer.put_u64_le(announcement.heartbeat_millis);
@@ -523,7 +533,8 @@ mod tests {
         (announcement.heartbeat_millis, announcement.chosen_leader) = (480, Some(NodeId(3)));
         (announcement.priority, announcement.can_lead) = (70, true);
         let message = ControlMessage::Announcement(announcement);
-        let encoded = |rest| Bytes::from(bytes(40, &[150, 2_400, 480, 3], rest));
+        let encoded =
+            |rest| Bytes::from(bytes(17, &[0, u64::MAX], &bytes(0, &[150, 2_400, 480, 3], rest)));
         assert_eq!(message.encode(), encoded(&[70, 1]));
         assert_eq!(ControlMessage::decode(encoded(&[70, 1, 9])), Ok(message));
         assert_eq!(ControlMessage::decode(encoded(&[70])), Err(ControlMessageError::Malformed));

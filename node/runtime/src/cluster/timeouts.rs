@@ -25,6 +25,9 @@ pub struct Timeouts {
     pub priority: u8,
     /// The connected peers, by ascending id.
     pub peers: Vec<PeerTimeouts>,
+    /// Whether data has recently been in transit to or from a responsive peer.
+    #[serde(skip)]
+    pub(crate) is_transmitting: bool,
 }
 
 /// The measurements of the link to a peer, and the settings that the peer has announced. Only

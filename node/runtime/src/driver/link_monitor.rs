@@ -8,7 +8,7 @@ use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
 use crate::config::time::millis;
 use holm_raft_core::{Announcement, NodeId, PeerLink, Raft, Switch};
-use holm_transport::{Adaptation, PeerStatus, Reachability};
+use holm_transport::{Adaptation, PathEstimate};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 
@@ -17,9 +17,6 @@ const PUBLISH_TICKS: u64 = 10;
 /// The bounds of the pause before an announcement is repeated, in case it was lost, in ticks.
 const REPEAT_TICKS_MIN: u64 = 100;
 const REPEAT_TICKS_MAX: u64 = 6_400;
-/// The longest such pause for a peer that has announced nothing itself. The peer may run an older
-/// version, which logs a warning for each announcement, so the repetitions end there.
-const UNANSWERED_TICKS_MAX: u64 = 400;
 /// The shortest timeout of one attempt of a read or a membership request, in milliseconds.
 const ATTEMPT_MS_MIN: u64 = 500;
 /// The number of attempts for which the default request timeout leaves time.
@@ -52,6 +49,8 @@ pub(super) struct LinkMonitor {
     options: LinkOptions,
     links: BTreeMap<NodeId, PeerLink>,
     sent: BTreeMap<NodeId, SentAnnouncement>,
+    /// The latest tick at which data was in transit to or from a responsive peer.
+    transmitted_at: Option<u64>,
     /// The target of the transfer by priority that was last logged.
     logged_transfer: Option<NodeId>,
     timeouts: watch::Sender<Timeouts>,
@@ -85,19 +84,25 @@ impl LinkMonitor {
 
     /// Passes the current measurements to the Raft core. Called before each tick of the core.
     pub(super) fn measure(&mut self, cx: &mut Context) {
-        let link = |peer: PeerStatus| {
-            let estimate = cx.transport.path_estimate(peer.node)?;
+        let link = |(node, estimate): (NodeId, PathEstimate)| {
             let mut link = PeerLink::default();
             link.round_trip_millis = millis(estimate.round_trip);
             link.silence_millis = millis(estimate.silence);
             link.bytes_per_second = estimate.bytes_per_second;
             link.window_bytes = estimate.window_bytes as u64;
-            link.is_relayed = matches!(peer.reached, Reachability::Via(_));
+            link.is_relayed = estimate.is_relayed;
             (link.is_sending, link.is_receiving) = (estimate.is_sending, estimate.is_receiving);
-            Some((peer.node, link))
+            (node, link)
         };
-        self.links = cx.transport.peers().into_iter().filter_map(link).collect();
+        self.links = cx.transport.path_estimates().into_iter().map(link).collect();
         cx.raft.set_links(self.links.iter().map(|(node, link)| (*node, *link)));
+        let timeout_ms = millis(cx.config.tick) * u64::from(cx.raft.effective_election_ticks());
+        let is_transmitting = |link: &PeerLink| {
+            (link.is_sending || link.is_receiving) && link.silence_millis < timeout_ms
+        };
+        if self.options.adaptive_timeouts && self.links.values().any(is_transmitting) {
+            self.transmitted_at = Some(cx.ticks);
+        }
     }
 
     /// Announces and publishes the timeouts. Called after each tick of the core.
@@ -135,9 +140,7 @@ impl LinkMonitor {
         for node in recipients.filter(|node| self.links.contains_key(node)) {
             let pause_ticks = match self.sent.get(&node) {
                 Some(sent) if is_similar(sent.announcement, announcement) => {
-                    let has_ended = sent.pause_ticks > UNANSWERED_TICKS_MAX
-                        && cx.raft.announcement_of(node).is_none();
-                    if has_ended || cx.ticks < sent.sent_at + sent.pause_ticks {
+                    if cx.ticks < sent.sent_at + sent.pause_ticks {
                         continue;
                     }
                     (sent.pause_ticks * 2).min(REPEAT_TICKS_MAX)
@@ -170,7 +173,10 @@ impl LinkMonitor {
         if adaptive && cx.config.request_timeout == Config::DEFAULT_REQUEST_TIMEOUT {
             request_timeout_ms = request_timeout_ms.max(exchange_ms * ATTEMPTS_PER_REQUEST);
         }
+        // After its transmission, a command still needs the time of any other request.
+        let is_recent = |tick| (cx.ticks - tick) * millis(cx.config.tick) < request_timeout_ms;
         self.timeouts.send_replace(Timeouts {
+            is_transmitting: self.transmitted_at.is_some_and(is_recent),
             adaptive,
             round_trip_ms: cx.raft.quorum_round_trip_millis(),
             base_election_timeout_ms: own.base_timeout_millis,

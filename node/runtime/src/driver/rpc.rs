@@ -2,13 +2,14 @@
 //!
 //! [`Rpc`] tracks the calls in flight in both directions. A call goes to one member, takes effect
 //! at most once, and is never retried by this module. If the request or the response is lost, the
-//! call times out.
+//! call times out. Membership requests and status requests overtake queued entries.
 
 use super::context::Context;
 use crate::cluster::control::{Call, CallError, CallNumber, ControlMessage, RpcResponse};
 use crate::cluster::members::LeaderResponse;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, NodeId};
+use holm_transport::Transport;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use tokio::sync::{mpsc, oneshot};
@@ -146,6 +147,7 @@ impl Rpc {
     fn send_call(&mut self, cx: &Context, to: NodeId, call: Call) -> Result<u64, CallError> {
         // Membership requests are exempt from the limit, so that other calls cannot starve them.
         let is_bounded = !matches!(call, Call::Leader(_));
+        let is_urgent = matches!(call, Call::Leader(_) | Call::Status);
         self.last_number += 1;
         let number = self.last_number;
         let message = ControlMessage::Call(CallNumber { boot: cx.boot_id, number }, call).encode();
@@ -160,7 +162,8 @@ impl Rpc {
                 return Err(CallError::Busy);
             }
         }
-        cx.transport.send_control(to, message).map_err(|_| CallError::Unreachable)?;
+        let send = if is_urgent { Transport::send_urgent_control } else { Transport::send_control };
+        send(&cx.transport, to, message).map_err(|_| CallError::Unreachable)?;
         Ok(number)
     }
 
@@ -251,6 +254,18 @@ impl Rpc {
 
 /// Sends the response to an incoming call.
 pub(super) fn respond_to_call(cx: &Context, id: CallId, response: RpcResponse) {
-    // If the response is lost, the call times out on the caller's side.
-    cx.send_control(id.member.node, &ControlMessage::Response(id.number, response));
+    match response {
+        // The confirmation of a change must not overtake the entry with that change.
+        RpcResponse::Service(_) | RpcResponse::Leader(LeaderResponse::Changed { .. }) => {
+            // If the response is lost, the call times out on the caller's side.
+            cx.send_control(id.member.node, &ControlMessage::Response(id.number, response));
+        }
+        RpcResponse::Leader(_) => respond_urgently(cx, id, response),
+    }
+}
+
+/// Sends the response to an incoming call ahead of the queued entries.
+pub(super) fn respond_urgently(cx: &Context, id: CallId, response: RpcResponse) {
+    let message = ControlMessage::Response(id.number, response).encode();
+    let _ = cx.transport.send_urgent_control(id.member.node, message);
 }

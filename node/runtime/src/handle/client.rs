@@ -110,7 +110,7 @@ impl<S: StateMachine> Client<S> {
     /// After [`Error::ReplyLost`], the command has taken effect. After any other error, the command
     /// never takes effect.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
-        self.propose_within(self.node.default_timeout(), command).await
+        self.propose_until(self.node.proposal_deadline(None), command).await
     }
 
     /// Like [`propose`](Self::propose), with a custom timeout.
@@ -122,8 +122,15 @@ impl<S: StateMachine> Client<S> {
         timeout: Duration,
         command: S::Command,
     ) -> Result<Applied<S::Reply>, Error> {
+        self.propose_until(Deadline::new(timeout), command).await
+    }
+
+    async fn propose_until(
+        &self,
+        deadline: Deadline,
+        command: S::Command,
+    ) -> Result<Applied<S::Reply>, Error> {
         let (version, command) = (S::required_version(&command), self.node.encode(&command)?);
-        let deadline = Deadline::new(timeout);
         self.node.require_version(version, &deadline).await?;
         loop {
             let session = self.ensure_session(&deadline).await?;

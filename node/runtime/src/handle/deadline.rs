@@ -12,12 +12,20 @@ use holm_raft_core::Term;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
+/// The rate at which a large command must travel to get more time: two hops, to the leader and from
+/// there to a quorum, at 128 kbit/s each.
+const COMMAND_BYTES_PER_SECOND_MIN: usize = 8_000;
+/// The step in which a deadline is extended.
+const EXTENSION_STEP: Duration = Duration::from_millis(500);
+
 /// The time limit of one request from a caller.
 pub(crate) struct Deadline {
     pub(crate) started_at: Instant,
     pub(crate) expires_at: Instant,
     /// The full timeout, which error messages report.
     timeout: Duration,
+    /// Whether a large command gets more time while the links are transmitting.
+    is_extensible: bool,
 }
 
 /// The settings from the [`Config`] that a handle needs.
@@ -68,6 +76,15 @@ impl<S: StateMachine> Node<S> {
         Duration::from_millis(self.timeouts.borrow().request_timeout_ms)
     }
 
+    /// Returns the deadline of a proposal. Only the default timeout can be extended.
+    pub(crate) fn proposal_deadline(&self, timeout: Option<Duration>) -> Deadline {
+        let is_extensible = timeout.is_none() && self.settings.is_default_timeout;
+        Deadline {
+            is_extensible,
+            ..Deadline::new(timeout.unwrap_or_else(|| self.default_timeout()))
+        }
+    }
+
     /// Returns the deadline for a single attempt of a request, after which it is sent again.
     pub(crate) fn attempt_within(&self, deadline: &Deadline) -> Deadline {
         deadline.at_most(Duration::from_millis(self.timeouts.borrow().attempt_timeout_ms))
@@ -83,7 +100,32 @@ impl<S: StateMachine> Node<S> {
 impl Deadline {
     pub(crate) fn new(timeout: Duration) -> Self {
         let started_at = Instant::now();
-        Self { started_at, expires_at: saturating_add(started_at, timeout), timeout }
+        let expires_at = saturating_add(started_at, timeout);
+        Self { started_at, expires_at, timeout, is_extensible: false }
+    }
+
+    /// Returns the time to which the deadline may be extended for a command of `bytes` bytes.
+    pub(crate) fn extended_for(&self, bytes: usize) -> Instant {
+        let seconds = if self.is_extensible { bytes / COMMAND_BYTES_PER_SECOND_MIN } else { 0 };
+        saturating_add(self.expires_at, Duration::from_secs(seconds as u64))
+    }
+
+    /// Like [`run`](Self::run), but continues after the deadline while `is_transmitting` holds, at
+    /// most until `limit`.
+    pub(crate) async fn run_extended<T>(
+        &self,
+        mut future: impl Future<Output = T> + Unpin,
+        limit: Instant,
+        is_transmitting: impl Fn() -> bool,
+    ) -> Option<T> {
+        let mut step = Self { ..*self };
+        loop {
+            let output = step.run(&mut future).await;
+            if output.is_some() || step.expires_at >= limit || !is_transmitting() {
+                return output;
+            }
+            step.expires_at = limit.min(Instant::now() + EXTENSION_STEP);
+        }
     }
 
     /// Returns a deadline that expires at the earlier of this deadline and `timeout` from now.
@@ -111,8 +153,10 @@ impl Deadline {
     }
 
     /// Returns the timeout error for a request whose outcome is unknown.
-    pub(crate) const fn unknown(&self) -> Error {
-        Error::Unknown { waited: self.timeout }
+    pub(crate) fn unknown(&self) -> Error {
+        let overdue = Instant::now().saturating_duration_since(self.expires_at);
+        let extension = Duration::from_secs(if self.is_extensible { overdue.as_secs() } else { 0 });
+        Error::Unknown { waited: self.timeout + extension }
     }
 
     /// Converts the error of a preparatory step, such as opening a client session, to the error of
@@ -136,6 +180,30 @@ impl Deadline {
             RequestError::SessionsFull { limit } => Error::SessionsFull { limit },
             RequestError::Busy => Error::Busy { limit: "waiting_requests_max" },
             RequestError::DiskFull => Error::DiskFull,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn transmission_extends_default_timeout() {
+        // The last two columns are the seconds of transmission, and the seconds waited.
+        for (is_extensible, bytes, transmission, expected) in [
+            (true, 1_000_000, 0, 5),
+            (true, 1_000_000, 40, 40),
+            (true, 1_000_000, 999, 130),
+            (true, 7_999, 999, 5),
+            (false, 1_000_000, 999, 5),
+        ] {
+            let deadline = Deadline { is_extensible, ..Deadline::new(Duration::from_secs(5)) };
+            let waited = || deadline.started_at.elapsed().as_secs();
+            let (response, limit) = (std::future::pending::<()>(), deadline.extended_for(bytes));
+            deadline.run_extended(response, limit, || waited() < transmission).await;
+            let Error::Unknown { waited: reported } = deadline.unknown() else { unreachable!() };
+            assert_eq!([waited(), reported.as_secs()], [expected; 2]);
         }
     }
 }

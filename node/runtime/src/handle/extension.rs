@@ -68,7 +68,7 @@ impl Node<Store> {
             // No claim can exist for an invalid key.
             return Err(Error::ClaimOver);
         }
-        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+        let deadline = self.proposal_deadline(options.timeout);
         // Only the cluster's first multi-key change has to ask the members whether they can decode
         // it. Later changes never wait for a member. A background task upgrades the store to newer
         // command formats.
@@ -98,7 +98,7 @@ impl Node<Store> {
         step: &remote::Step,
         options: ProposeOptions,
     ) -> Result<Applied<Result<StepReply, CourierError>>, Error> {
-        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+        let deadline = self.proposal_deadline(options.timeout);
         // An extension is a level of store commands. `supported` is the newest level that all
         // members can decode, and version 0.1.1 supports only levels below `Checkpoints`.
         let needed = match step {

@@ -11,7 +11,6 @@ use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::environment::Clock;
 use crate::config::metrics::CredentialKind;
-use crate::handle::deadline::Deadline;
 use crate::handle::{Node, NodeInternals, ProposeOptions};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::Applied;
@@ -219,7 +218,7 @@ impl<S: StateMachine> Node<S> {
         let (version, command) = (S::required_version(&command), self.encode(&command)?);
         let key = options.key.map(|bytes| self.idempotency_key(bytes, &command)).transpose()?;
         let dedup = key.map_or(Dedup::None, Dedup::Keyed);
-        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+        let deadline = self.proposal_deadline(options.timeout);
         self.require_version(version, &deadline).await?;
         let body = Body::Fenced(fence, command);
         match self.propose_with_retries(body, dedup, &deadline).await {
