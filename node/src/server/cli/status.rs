@@ -67,7 +67,12 @@ fn to_json(survey: &Survey) -> Value {
             Reporter::Member(id) => json!({ "member": id }),
         };
         match status {
-            Ok(status) => view["status"] = json!(status),
+            Ok(status) => {
+                view["status"] = json!(status);
+                if let Some(timeouts) = survey.timeouts_of(status.node) {
+                    view["status"]["timeouts"] = json!(timeouts);
+                }
+            }
             Err(error) => view["error"] = json!(error),
         }
         if let Some(witness) = status.as_ref().ok().and_then(|it| survey.witness_seen_by(it.node)) {

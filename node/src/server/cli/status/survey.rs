@@ -40,6 +40,8 @@ pub(super) struct Survey {
     pub(super) timeouts: Option<Timeouts>,
     /// The state of the witness according to each endpoint and the collector, by member id.
     pub(super) witness_reports: BTreeMap<u64, WitnessStatus>,
+    /// The timeouts in effect on each endpoint that reports them, by member id.
+    pub(super) endpoint_timeouts: BTreeMap<u64, Timeouts>,
     /// The statuses at the start of the survey, against which progress is measured.
     pub(super) baseline: BTreeMap<u64, Status>,
 }
@@ -79,6 +81,7 @@ struct EndpointStatus {
     #[serde(flatten)]
     status: Status,
     witness: Option<WitnessStatus>,
+    timeouts: Option<Timeouts>,
 }
 
 #[derive(Deserialize)]
@@ -97,8 +100,9 @@ impl Survey {
         let requests = endpoints.iter().map(|endpoint| get(client_args, endpoint, "/v1/status"));
         let mut survey = Self::default();
         for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
-            let status = response.map(|EndpointStatus { status, witness }| {
+            let status = response.map(|EndpointStatus { status, witness, timeouts }| {
                 survey.witness_reports.extend(witness.map(|witness| (status.node, witness)));
+                survey.endpoint_timeouts.extend(timeouts.map(|timeouts| (status.node, timeouts)));
                 status
             });
             survey.endpoints.push((Reporter::Endpoint(endpoint.clone()), status));
@@ -172,6 +176,12 @@ impl Survey {
         let statuses = self.views().filter_map(|(_, status)| status.as_ref().ok());
         let statuses = statuses.filter(|status| self.is_same_cluster(status));
         statuses.map(|status| (status.node, status)).collect()
+    }
+
+    /// Returns the timeouts in effect on the member `id`, if that member has reported them.
+    pub(super) fn timeouts_of(&self, id: u64) -> Option<&Timeouts> {
+        let collected = self.timeouts.as_ref().filter(|_| self.collector == Some(id));
+        self.endpoint_timeouts.get(&id).or(collected)
     }
 
     fn is_same_cluster(&self, status: &Status) -> bool {

@@ -379,12 +379,15 @@ fn json_names_each_endpoint_or_member() {
         (endpoint("b"), Err("gone".into())),
         (Reporter::Member(2), Err("it is not connected".into())),
     ];
+    let (timeouts, mut with_timeouts) = (holm_runtime::Timeouts::default(), json!(status(2, 3)));
+    with_timeouts["timeouts"] = json!(timeouts);
     let expected = json!([
-        { "endpoint": "a:7680", "status": status(2, 3) },
+        { "endpoint": "a:7680", "status": with_timeouts },
         { "endpoint": "b:7680", "error": "gone" },
         { "member": 2, "error": "it is not connected" },
     ]);
-    let survey = Survey { endpoints: views.into(), ..Survey::default() };
+    let endpoint_timeouts = [(2, timeouts)].into();
+    let survey = Survey { endpoints: views.into(), endpoint_timeouts, ..Survey::default() };
     assert_eq!(to_json(&survey), expected);
     let witness = json!({ "node": 3, "state": "standby", "redundant": true });
     let survey = Survey::healthy().witness("standby", Some(true));
