@@ -245,6 +245,9 @@ pub(super) struct ClientArgs {
     /// Private key of the client certificate (PEM); must be readable only by its owner
     #[arg(long, global = true, env = "HOLM_CERT_KEY", value_name = "FILE")]
     cert_key: Option<PathBuf>,
+    /// The time by which the default timeout grows because the members are far apart.
+    #[arg(skip)]
+    distance_allowance: OnceLock<Duration>,
     /// The client, whose connections all requests of the command share.
     #[arg(skip)]
     client: OnceLock<Box<Client>>,
@@ -325,9 +328,29 @@ impl ClientArgs {
     /// a thin link.
     pub(super) fn timeout_for(&self, request: &ClientRequest) -> Duration {
         match self.timeout_source {
-            TimeoutSource::Default => self.timeout + request.transmission_time(),
+            TimeoutSource::Default => {
+                let allowance = self.distance_allowance.get().copied().unwrap_or_default();
+                self.timeout + allowance + request.transmission_time()
+            }
             TimeoutSource::Flag => self.timeout,
         }
+    }
+
+    /// Lengthens the default timeout in proportion to the round trip between the members, as the
+    /// first endpoint reports it. For a request that takes the cluster several steps.
+    pub(super) async fn allow_for_distance(&self) -> Result<(), Failure> {
+        // The longest such request, an invitation through a follower, takes twelve round trips.
+        const ROUND_TRIPS: u64 = 16;
+        let is_default = self.timeout_source == TimeoutSource::Default;
+        let Some(endpoint) = self.endpoint.first().filter(|_| is_default) else { return Ok(()) };
+        let request = ClientRequest::get("/v1/status");
+        let response = self.client()?.probe(endpoint, &request, self.timeout / 5).await;
+        let status = response.ok().and_then(|response| response.json::<serde_json::Value>());
+        let round_trip_ms = status.and_then(|status| status["timeouts"]["round_trip_ms"].as_u64());
+        // Whole seconds only, so that the timeout stays the same on a LAN.
+        let seconds = round_trip_ms.unwrap_or(0).saturating_mul(ROUND_TRIPS) / 1_000;
+        self.distance_allowance.get_or_init(|| Duration::from_secs(seconds));
+        Ok(())
     }
 
     /// Returns a final response and remembers its endpoint, or else explains the failure.

@@ -10,6 +10,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 pub(in crate::server) enum Reaction {
     /// A member's response with this status.
     Member(u16),
+    /// A member's 200 response with this body.
+    Json(&'static str),
     /// A proxy's HTML response with this status.
     Proxy(u16),
     /// A member's 429 response with this `Retry-After`.
@@ -77,6 +79,7 @@ async fn react(stream: TcpStream, heads: Arc<Mutex<Vec<String>>>, script: Vec<Re
     };
     let text = match reaction {
         Reaction::Member(status) => response(status, "", BODY),
+        Reaction::Json(body) => response(200, "", body),
         Reaction::Proxy(status) => response(status, "", "<html>"),
         Reaction::RetryAfter(delay) => response(429, &format!("retry-after: {delay}\r\n"), BODY),
         Reaction::Witness => response(503, "", &BODY.replace(r#""e""#, r#""witness""#)),

@@ -46,6 +46,20 @@ async fn failed_write_says_if_outcome_unknown() {
 }
 
 #[tokio::test]
+async fn default_timeout_grows_with_distance() {
+    let far = Reaction::Json(r#"{"timeouts":{"round_trip_ms":2000}}"#);
+    let near = Reaction::Json(r#"{"timeouts":{"round_trip_ms":5}}"#);
+    for (status, flags, seconds) in
+        [(far, "", 42), (far, "--timeout 10s", 10), (near, "", 10), (Member(403), "", 10)]
+    {
+        let mock = MockServer::start(&[status]).await;
+        let client_args = client_args(&[&mock], flags);
+        assert!(client_args.allow_for_distance().await.is_ok());
+        assert_eq!(client_args.timeout_for(&write()), Duration::from_secs(seconds), "{status:?}");
+    }
+}
+
+#[tokio::test]
 async fn command_keeps_endpoint_and_numbers_keys() {
     let failing = MockServer::start(&[Proxy(502)]).await;
     let healthy = MockServer::start(&[Member(200)]).await;
