@@ -380,6 +380,7 @@ impl MemberState {
             }
             let is_automatic = Random::new(shared.plan.settings.seed, 42).one_in(3);
             let builder = Node::builder(config).upgrade_automatically(is_automatic);
+            let builder = builder.priority(shared.plan.priority(*node));
             builder.environment(env.clone()).open(self.database.open())
         };
         if !self.is_founder.load(Ordering::Relaxed) {

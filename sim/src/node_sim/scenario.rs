@@ -192,8 +192,10 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     }
     with_findings(|findings| findings.operations = observations.history.borrow().counts());
     if !has_violation() {
-        // Wide-area runs have no service workloads.
-        if !nemesis.plan.is_wide_area() {
+        if nemesis.plan.is_wide_area() {
+            // The other final checks use TTLs that are shorter than a round trip.
+            workloads::backups::check_at_end(&observations);
+        } else {
             workloads::check_at_end(&members, &observations).await;
         }
         check_final_state(&members, &observations).await;
@@ -210,6 +212,7 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         plan.settings.beyond == 0 && plan.settings.seed % period == phase && !has_violation()
     };
     if plan.is_wide_area() {
+        claims::clear();
         if !has_violation() {
             stability::check(plan, members).await;
         }

@@ -1,9 +1,12 @@
 //! The stability scenario, which ends wide-area runs: a large command is committed over the slow
 //! links, after which the cluster stays idle.
 //!
-//! Invariant: without faults, neither the transfer nor the links' latency causes an election, and
-//! the command is committed in about the time that the thinnest link needs to carry it.
+//! Invariants:
+//! - Once the faults have ended, a voter with the highest priority becomes the leader.
+//! - After that, neither the transfer nor the links' latency causes an election, and the command is
+//!   committed in about the time that the thinnest link needs to carry it.
 
+use super::configurations;
 use super::findings::{count_event, has_violation, report_violation};
 use super::member::Member;
 use super::plan::Plan;
@@ -19,12 +22,16 @@ const CLIENT: u64 = 51;
 pub(super) const LARGE_COMMAND_BYTES: usize = 60_000;
 /// The time for which the cluster is observed before and after the command.
 const IDLE_TIME: Duration = Duration::from_secs(10);
+/// The time within which a preferred voter must lead: a manual transfer suspends priorities for ten
+/// minutes, and the hold time follows.
+const PREFERENCE_TIMEOUT: Duration = Duration::from_secs(720);
 /// The number of round trips that the commit may take in addition to the transfer, for the growth
 /// of the send windows and for retransmissions.
 const ROUND_TRIPS_MAX: u32 = 12;
 
 /// Commits a large command, and checks the time that this takes and the term afterwards.
 pub(super) async fn check(plan: &Plan, members: &[Member]) {
+    wait_for_preferred_leader(plan, members).await;
     sleep(IDLE_TIME).await;
     let mut running = members.iter().filter_map(Member::running);
     let Some(leader) = running.find(|node| node.status_now().role == "leader") else {
@@ -46,6 +53,29 @@ pub(super) async fn check(plan: &Plan, members: &[Member]) {
         report_violation(NAME, format!("the term rose from {term} to {last_term} without a fault"));
     }
     count_event("large commands on slow links");
+}
+
+/// Waits until a voter with the highest priority leads.
+async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
+    let voters = || members.iter().filter(|member| is_voter(member.node));
+    let highest = voters().map(|voter| plan.priority(voter.node)).max();
+    let is_preferred_leader = |voter: &Member| {
+        Some(plan.priority(voter.node)) == highest
+            && voter.status().is_some_and(|status| status.role == "leader")
+    };
+    let deadline = Instant::now() + PREFERENCE_TIMEOUT;
+    while !has_violation() && !voters().any(is_preferred_leader) {
+        if Instant::now() > deadline {
+            let message =
+                format!("no voter with the highest priority leads after {PREFERENCE_TIMEOUT:?}");
+            report_violation("the preferred voter leads", message);
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+fn is_voter(node: u64) -> bool {
+    configurations::latest_committed().member(node).is_some_and(|member| member.role == "Voter")
 }
 
 /// Returns the time in which the large command must commit, if its copies for all followers share

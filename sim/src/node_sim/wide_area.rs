@@ -2,7 +2,7 @@
 //! name lookups, and stretches its schedule to match. The members keep the default election
 //! timeout, so they must adapt to the links by themselves.
 
-use super::action::{Action, Class};
+use super::action::Class;
 use super::plan::{Plan, Quality};
 use crate::core_sim::random::Random;
 
@@ -10,7 +10,7 @@ use crate::core_sim::random::Random;
 const SHARE: u64 = 10;
 /// The maximum round-trip time of a route through relays, in microseconds.
 const ROUTE_MICROS_MAX: u64 = 4_000_000;
-/// The factor by which the times of actions are stretched, and client requests are thinned out.
+/// The factor by which the times of actions are stretched, and register requests are thinned out.
 const STRETCH: u64 = 3;
 /// The socket buffer of a wide-area link. Urgent frames cannot overtake the bytes in the buffer.
 const BUFFER_BYTES: u64 = 256 << 10;
@@ -59,8 +59,17 @@ impl Plan {
         self.qualities.iter().any(|link| link.quality.window == BUFFER_BYTES)
     }
 
-    /// Stretches the schedule and the checkers' timeouts, and removes the actions whose checks
-    /// assume a fast network. Longer ticks keep the run about as cheap as any other.
+    /// Returns a member's priority as leader. Priorities differ in half of the wide-area plans,
+    /// which run long enough for a transfer.
+    #[cfg(madsim)]
+    pub(super) fn priority(&self, member: u64) -> u8 {
+        let seed = self.settings.seed;
+        let has_priorities = self.is_wide_area() && Random::new(seed, 43).one_in(2);
+        if has_priorities { Random::new(seed, 4_300 + member).pick(&[0, 50, 50, 100]) } else { 50 }
+    }
+
+    /// Stretches the schedule and the checkers' timeouts, and thins out the register workload.
+    /// Longer ticks keep the run about as cheap as any other.
     fn stretch_schedule(&mut self) {
         let settings = &mut self.settings;
         (settings.tick, settings.election_ticks, settings.heartbeat_ticks) = (30_000, 5, 1);
@@ -68,13 +77,11 @@ impl Plan {
         (settings.segment_bytes, settings.snapshot_chunk_bytes) = (256 << 10, 4 << 10);
         settings.faults_end *= STRETCH;
         let mut requests = 0;
-        self.happenings.retain(|(_, action)| match action.class() {
-            Class::Client => {
-                requests += 1;
-                action.field("client") <= Some(REGISTER_CLIENTS) && requests % STRETCH == 0
-            }
-            Class::Disk => false,
-            _ => !matches!(action, Action::Join { .. }),
+        self.happenings.retain(|(_, action)| {
+            let is_register_request =
+                action.class() == Class::Client && action.field("client") <= Some(REGISTER_CLIENTS);
+            requests += u64::from(is_register_request);
+            !is_register_request || requests % STRETCH == 0
         });
         for (time, action) in &mut self.happenings {
             *time *= STRETCH;

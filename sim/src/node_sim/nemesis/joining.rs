@@ -20,6 +20,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 const TICKET_TTL: Duration = Duration::from_secs(600);
 /// The time for which an operator waits for a machine to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
+/// The factor by which the operator waits longer on wide-area links.
+const WIDE_AREA_FACTOR: u32 = 10;
 /// The time for which the second machine tries to reuse a ticket.
 const REUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The polling interval.
@@ -121,7 +123,8 @@ impl Nemesis {
             sleep(Duration::from_micros(self.between(1_000, 400_000))).await;
             member.host.restart();
         }
-        let deadline = Instant::now() + JOIN_TIMEOUT;
+        let factor = if self.plan.is_wide_area() { WIDE_AREA_FACTOR } else { 1 };
+        let deadline = Instant::now() + JOIN_TIMEOUT * factor;
         while !has_joined(member) && Instant::now() < deadline && !has_violation() {
             sleep(POLL_INTERVAL).await;
         }
