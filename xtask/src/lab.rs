@@ -10,6 +10,8 @@ mod map;
 mod members;
 mod network;
 mod partitions;
+#[cfg(target_os = "linux")]
+mod wide_area;
 
 use crate::wal::not_run;
 use crate::{cargo, output, root, run};
@@ -24,6 +26,8 @@ use std::process::{Command, ExitCode};
 
 /// The default topology.
 const DEFAULT_TOPOLOGY: &str = "xtask/src/lab/lab.toml";
+/// The flags that don't apply to experiments, which have their own topologies and links.
+const TOPOLOGY_FLAGS: [&str; 5] = ["topology", "hold", "partitions", "delay_ms", "loss_percent"];
 
 #[derive(Args)]
 pub(crate) struct LabArgs {
@@ -36,6 +40,24 @@ pub(crate) struct LabArgs {
     /// Run the four partial partitions instead, with members that relay and members that don't
     #[arg(long, conflicts_with_all = ["topology", "hold"])]
     partitions: bool,
+    /// Measure long, thin and lossy links against their targets instead (about 15 minutes)
+    #[arg(long, group = "experiments", conflicts_with_all = TOPOLOGY_FLAGS)]
+    wide_area: bool,
+    /// Cut two sites and their witness in every way instead, under load (about 10 minutes)
+    #[arg(long, group = "experiments", conflicts_with_all = TOPOLOGY_FLAGS)]
+    witness: bool,
+    /// Run only these experiments, such as `lossy,thin`
+    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "experiments")]
+    only: Vec<String>,
+    /// Another `holm` binary with the same build profile, to compare with on links without delay
+    #[arg(long, value_name = "FILE", requires = "experiments")]
+    baseline: Option<PathBuf>,
+    /// Marks the child process of an experiment, and gives the prefix of its namespaces
+    #[arg(long, hide = true, requires = "experiments")]
+    child_prefix: Option<String>,
+    /// Run this `holm` binary instead of building one
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
     /// The latency of everything that leaves an island, in milliseconds (needs netem)
     #[arg(long, value_name = "MS", default_value_t = 0)]
     delay_ms: u32,
@@ -54,11 +76,19 @@ pub(crate) fn lab(args: &LabArgs) -> Result<ExitCode, String> {
     if let Err(reason) = output("ip", &["-V"]).and_then(|_| output("tc", &["-V"])) {
         return Ok(not_run("lab", &format!("iproute2 is not installed ({reason})")));
     }
-    let program = build_binary()?;
+    let program = args.binary.clone().map_or_else(build_binary, Ok)?;
+    #[cfg(target_os = "linux")]
+    if let Some(prefix) = &args.child_prefix {
+        return wide_area::run_child(args, &program, prefix);
+    }
     let quality = Quality { delay_ms: args.delay_ms, loss_percent: args.loss_percent };
     let namespace_prefix = format!("holm-lab-{}-", std::process::id());
     if let Some(reason) = missing_kernel_feature(&namespace_prefix, quality)? {
         return Ok(not_run("lab", &reason));
+    }
+    #[cfg(target_os = "linux")]
+    if args.wide_area || args.witness {
+        return wide_area::run(args, &program, &namespace_prefix);
     }
     if args.partitions {
         partitions::run(|name, topology| {
@@ -177,10 +207,7 @@ fn init(program: &Path, topology: &Path, directory: &Path) -> Result<Map, String
     let mut command = Command::new(program);
     command.args(["init", "--cluster", "lab", "--topology"]).arg(topology);
     command.arg("--dir").arg(directory);
-    let result = command.output().map_err(|error| format!("{command:?}: {error}"))?;
-    if !result.status.success() {
-        return Err(String::from_utf8_lossy(&result.stderr).trim().to_owned());
-    }
+    members::stdout_of(command)?;
     Map::read(&directory.join("topology.toml"))
 }
 

@@ -97,8 +97,12 @@ impl<'a> Checks<'a> {
         Ok(())
     }
 
-    /// Increments the counter at each of these members, and then reads it at each.
+    /// Increments the counter at each of these members, and then reads it at each. A witness has no
+    /// data, and is skipped.
     fn check_counter(&mut self, members: &[u64]) -> Result<(), String> {
+        let data_members = self.map.members.iter().filter(|member| !member.witness);
+        let members: &Vec<u64> =
+            &data_members.map(|member| member.id).filter(|id| members.contains(id)).collect();
         let start = Instant::now();
         for _ in 0..INCREMENTS {
             for id in members {

@@ -31,6 +31,8 @@ pub(super) struct Member {
     address: Option<String>,
     #[serde(default = "relays")]
     relay: bool,
+    #[serde(default)]
+    pub(super) witness: bool,
 }
 
 #[derive(Deserialize)]
@@ -78,7 +80,7 @@ impl Map {
 
     /// Parses a topology, and checks that each member has a unique IPv4 address that is not
     /// loopback.
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let map: Self = toml::from_str(text).map_err(|error| error.to_string())?;
         let mut addresses = BTreeSet::new();
         for member in &map.members {

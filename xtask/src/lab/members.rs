@@ -93,40 +93,19 @@ impl Members {
     /// Runs a `holm` client command against member `id`, and returns its output.
     pub(super) fn run_client(&self, id: u64, arguments: &[&str]) -> Result<String, String> {
         let (namespace, _) = &self.processes[&id];
-        let mut command = self.holm(namespace, arguments);
-        let Output { status, stdout, stderr } =
-            command.output().map_err(|error| format!("{command:?}: {error}"))?;
-        if !status.success() {
-            let reason = String::from_utf8_lossy(&stderr);
-            return Err(format!("member {id}: holm {}: {}", arguments.join(" "), reason.trim()));
-        }
-        Ok(String::from_utf8_lossy(&stdout).into_owned())
+        stdout_of(self.holm(namespace, arguments))
+            .map_err(|reason| format!("member {id}: holm {}: {reason}", arguments.join(" ")))
     }
 
     /// The last lines of each member's log.
     pub(super) fn logs(&self) -> String {
-        let mut text = String::new();
-        for id in self.processes.keys() {
-            let log = std::fs::read_to_string(self.log(*id)).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            text += &format!("--- member {id}\n");
-            for line in &lines[lines.len().saturating_sub(LOG_LINES)..] {
-                text += &format!("{line}\n");
-            }
-        }
-        text
+        self.processes.keys().map(|id| log_tail(*id, &self.log(*id))).collect()
     }
 
     /// Builds a command that runs `holm` in a network namespace.
     fn holm(&self, namespace: &str, arguments: &[&str]) -> Command {
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", namespace]).arg(&self.program).args(arguments);
-        // Drop the caller's `HOLM_…` settings, except for the log level.
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("HOLM_") && name != "HOLM_LOG" {
-                command.env_remove(name);
-            }
-        }
+        let mut command = in_namespace(namespace, &self.program);
+        command.args(arguments);
         // Each namespace has a loopback of its own.
         if arguments[0] == "serve" {
             command.env("HOLM_HTTP", "127.0.0.1:7680");
@@ -141,4 +120,34 @@ impl Members {
     fn file(&self, id: u64, name: &str) -> PathBuf {
         self.directory.join(format!("node{id}")).join(name)
     }
+}
+
+/// Builds a command that runs `program` in a network namespace, without the caller's `HOLM_…`
+/// settings other than the log level.
+pub(super) fn in_namespace(namespace: &str, program: &Path) -> Command {
+    let mut command = Command::new("ip");
+    command.args(["netns", "exec", namespace]).arg(program);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("HOLM_") && name != "HOLM_LOG" {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// Runs `command`, and returns its standard output, or its standard error if it fails.
+pub(super) fn stdout_of(mut command: Command) -> Result<String, String> {
+    let Output { status, stdout, stderr } =
+        command.output().map_err(|error| format!("{command:?}: {error}"))?;
+    if !status.success() {
+        return Err(String::from_utf8_lossy(&stderr).trim().to_owned());
+    }
+    Ok(String::from_utf8_lossy(&stdout).into_owned())
+}
+
+/// Returns the last lines of the log of member `id`, under a heading.
+pub(super) fn log_tail(id: u64, file: &Path) -> String {
+    let log = std::fs::read_to_string(file).unwrap_or_default();
+    let lines: Vec<&str> = log.lines().collect();
+    format!("--- member {id}\n{}\n", lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"))
 }

@@ -24,6 +24,8 @@ use std::process::{Command, Stdio};
 /// set can be deleted after the new one is added.
 const CUT_RULES: u32 = 100;
 const CLOSED_RULES: u32 = 200;
+/// The priority of the rules that divert packets to a forwarder, and the number of their table.
+const DIVERT_RULES: u32 = 300;
 /// The name of the nftables table.
 const TABLE: &str = "inet holm_lab";
 
@@ -74,6 +76,27 @@ impl Network {
     /// Creates the backbone's namespace.
     pub(super) fn create_backbone(&self) -> Result<(), String> {
         self.create_namespace(&self.backbone(), BACKBONE)
+    }
+
+    /// Makes this process's network namespace the backbone, in which a forwarder can then run.
+    pub(super) fn adopt_backbone(&mut self) -> Result<(), String> {
+        // The rules for nftables name two islands' interfaces, which no diverted packet has.
+        self.firewall = Firewall::Routing;
+        call("ip", &format!("netns attach {} {}", self.backbone(), std::process::id()))?;
+        configure_router(&self.backbone(), BACKBONE)
+    }
+
+    /// Routes all packets between members on different islands through `device` in the backbone.
+    pub(super) fn divert(&self, map: &Map, device: &str) -> Result<(), String> {
+        let backbone = self.backbone();
+        // Packets return from the device with the source address of an island.
+        let unfiltered = format!("echo 0 | tee /proc/sys/net/ipv4/conf/{{all,{device}}}/rp_filter");
+        output("ip", &["netns", "exec", &backbone, "bash", "-c", &unfiltered])?;
+        ip(&backbone, &format!("link set {device} txqueuelen 10000 up"))?;
+        ip(&backbone, &format!("route add default dev {device} table {DIVERT_RULES}"))?;
+        (0..map.islands.len()).map(island_interface).try_for_each(|from| {
+            ip(&backbone, &format!("rule add pref {DIVERT_RULES} iif {from} table {DIVERT_RULES}"))
+        })
     }
 
     /// Whether the kernel supports netem.
@@ -209,12 +232,17 @@ impl Network {
     /// Creates a namespace with this address that forwards packets.
     fn create_namespace(&self, namespace: &str, address: Ipv4Addr) -> Result<(), String> {
         call("ip", &format!("netns add {namespace}"))?;
-        ip(namespace, "link set lo up")?;
-        ip(namespace, &format!("address add {address} dev lo"))?;
-        let forward =
-            ["netns", "exec", namespace, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"];
-        output("ip", &forward).map(|_| ())
+        configure_router(namespace, address)
     }
+}
+
+/// Gives a namespace its address, and lets it forward packets.
+fn configure_router(namespace: &str, address: Ipv4Addr) -> Result<(), String> {
+    ip(namespace, "link set lo up")?;
+    ip(namespace, &format!("address add {address} dev lo"))?;
+    let forward =
+        ["netns", "exec", namespace, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"];
+    output("ip", &forward).map(|_| ())
 }
 
 /// The backbone's address, from the range that RFC 2544 reserves for benchmarks. The islands'
