@@ -11,6 +11,7 @@ pub(crate) mod promise;
 pub mod recover;
 pub mod restore;
 pub(crate) mod tracked;
+pub(crate) mod witness;
 
 use crate::state::replica::epoch_start::EpochStart;
 use holm_raft_core::SnapshotMeta;

@@ -219,9 +219,7 @@ impl Context {
         let is_reachable = |node: NodeId| {
             peers.iter().any(|peer| peer.node == node && peer.reached != Reachability::Not)
         };
-        let witness = current.witness().map(|witness| witness.node);
-        let voters =
-            current.new_voters().filter(|node| is_reachable(*node) && Some(*node) != witness);
+        let voters = current.data_voters().filter(|node| is_reachable(*node));
         voters.max_by_key(|node| raft_status.followers.get(node).map(|progress| progress.matched))
     }
 

@@ -39,6 +39,7 @@ use crate::storage::open::{
 };
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
+use crate::storage::witness::check_marker;
 use holm_raft_core::{Boot, Configuration, Index, MemberId, Raft};
 use holm_transport::{NonMemberRequest, Transport};
 use std::future::poll_fn;
@@ -124,6 +125,7 @@ pub(super) async fn open(
     // restart.
     let promise = PromiseRecord::open(&env.disk, &mut raft)?;
     check_kind(&config, me, raft.configuration()).map_err(OpenError::Config)?;
+    check_marker(&config, &*env.disk)?;
     let system = initial_system_state(&config, &env, raft.configuration());
     let replica =
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };

@@ -21,6 +21,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 const WITNESS: u64 = 3;
+const SEGMENT_BYTES: u64 = 8 << 20;
 /// The timeout for events that must happen.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The text that all keys, values, ticket payloads and idempotency keys contain.
@@ -71,7 +72,7 @@ impl Sites {
             listen: bound.or(address.map(Listen::Address)),
             storage: Storage::Disk(self.path(node)),
             request_timeout: TEST_TIMEOUT,
-            segment_bytes: 8 << 20,
+            segment_bytes: SEGMENT_BYTES,
             start: Start::Join,
             ..Config::new("sites", node, self.topology.clone(), security)
         }
@@ -348,6 +349,11 @@ async fn member_of_another_kind_stops() {
     let stop = witness.stopped().await;
     assert!(matches!(&stop, Stop::Refused(why) if why.contains("is a data member")), "{stop}");
     assert!(!holds_data(&sites.path(4)));
+
+    // No configuration in this log says that the log is a witness's.
+    sites.topology.members[3].weight = 1;
+    let error = Node::open(sites.config(4), Store::default()).await.err().unwrap();
+    assert!(error.to_string().contains("this storage belongs to a witness"), "{error}");
 }
 
 #[tokio::test]

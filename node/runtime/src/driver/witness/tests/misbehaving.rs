@@ -1,6 +1,9 @@
 //! Tests with a scripted witness, which records all that it receives and sends what it likes.
 
-use super::{MARKER, Sites, TEST_TIMEOUT, WITNESS, files, find, has_key, key, pair, until, write};
+use super::{
+    MARKER, SEGMENT_BYTES, Sites, TEST_TIMEOUT, WITNESS, files, find, has_key, key, pair, until,
+    write,
+};
 use crate::cluster::control::{Call, CallNumber, ControlMessage, RepairOffer};
 use crate::cluster::endorsement::{Chain, Credential, Party};
 use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
@@ -10,13 +13,14 @@ use crate::cluster::topology::Member;
 use crate::driver::non_member_identity;
 use crate::kv::store::{Command, Store};
 use crate::storage::links::{peers_from_file, transport_config};
-use crate::{Environment, Node};
+use crate::{Environment, Node, Role};
 use bytes::Bytes;
 use holm_raft_core::{
     self as raft, Ballot, Body, Boot, Configuration, Entry, EntryId, Incarnation,
 };
 use holm_raft_core::{Index, MemberId, Message, NodeId, RequestNumber, Term};
 use holm_transport::{Epoch, Inbound, Tcp, Timing, Transport, request_as_non_member};
+use holm_wal::{Options, Wal};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -71,7 +75,7 @@ impl Script {
         let _ = self.transport.send_control(to, message.encode());
     }
 
-    /// Acts as a follower that agrees with everything.
+    /// Acts as a follower that acknowledges everything.
     fn handle(&self, event: Inbound) {
         let record = &mut *self.record.lock().unwrap();
         match event {
@@ -109,10 +113,11 @@ impl Script {
 
 impl Record {
     fn respond(&mut self, body: &Body) -> Option<Body> {
+        let own_last = self.entries.values().map(|entry| entry.id).max().unwrap_or(EntryId::ZERO);
         Some(match body {
             _ if self.is_silent => return None,
-            Body::PreVote { .. } => Body::PreVoted(Ballot::Granted),
-            Body::Vote { .. } => Body::Voted(Ballot::Granted),
+            Body::PreVote { last } if *last >= own_last => Body::PreVoted(Ballot::Granted),
+            Body::Vote { last, .. } if *last >= own_last => Body::Voted(Ballot::Granted),
             Body::Heartbeat { round, .. } => Body::HeartbeatAck { round: *round },
             Body::Append { prev, entries, .. } => {
                 self.payloads.extend(entries.iter().map(|entry| entry.data.clone()));
@@ -243,7 +248,7 @@ async fn endorsement_by_witness_admits_nobody() {
     // Only a member without a leader admits unknown members.
     south.shutdown().await;
     script.record.lock().unwrap().is_silent = true;
-    north.status().wait_for(|status| status.leader.is_none()).await.unwrap();
+    north.status().wait_for(|status| status.role() == Role::PreCandidate).await.unwrap();
 
     let (accomplice, recipient) = (MemberId::new(NodeId(9), Incarnation(9)), member_id(&north));
     sites.topology.members.push(Member::new(9, "north", None).with_key(pair(9).public()));
@@ -269,6 +274,22 @@ async fn endorsement_by_witness_admits_nobody() {
     assert_eq!(admitted, [false, true]);
 }
 
+/// Returns an offer of member 1's entry at `index` with another key. The size stays the same, so the
+/// entry fits into the log.
+fn forged_offer(sites: &Sites, index: Index) -> RepairOffer {
+    let disk = Environment::in_directory(&sites.path(1)).unwrap().disk;
+    let (wal, _) = Wal::open(disk, Options { segment_bytes: SEGMENT_BYTES }).unwrap();
+    let mut entry = wal.entry(index).unwrap();
+    let mut data = entry.data.to_vec();
+    data[find(&entry.data, MARKER).unwrap()] ^= 1;
+    entry.data = data.into();
+    RepairOffer {
+        committed: true,
+        before: wal.entry(index.prev()).unwrap().id,
+        entries: vec![entry],
+    }
+}
+
 #[tokio::test]
 async fn repair_offer_of_witness_is_ignored() {
     let mut sites = Sites::new().await;
@@ -276,21 +297,17 @@ async fn repair_offer_of_witness_is_ignored() {
     let put = Command::Put { key: key(1), value: "the only such value".into(), expect: None };
     north.read(|_| ()).await.unwrap();
     let index = north.client().propose(put).await.unwrap().index;
-    let last = Index(write(&north, 2).await);
-    until(async || script.record.lock().unwrap().entries.contains_key(&last)).await;
+    write(&north, 2).await;
+    assert!(has_key(&south, 2).await);
     north.shutdown().await;
     south.shutdown().await;
+    let offer = forged_offer(&sites, index);
     let found = |(path, bytes): (_, Vec<u8>)| Some((path, find(&bytes, "the only such")?, bytes));
     let (path, offset, mut bytes) = files(&sites.path(1)).into_iter().find_map(found).unwrap();
     bytes[offset] ^= 1;
     std::fs::write(path, bytes).unwrap();
 
-    {
-        let record = &mut *script.record.lock().unwrap();
-        let (before, entry) = (record.entries[&index.prev()].id, record.entries[&index].clone());
-        let offer = RepairOffer { committed: true, before, entries: vec![entry] };
-        record.greeting = Some(ControlMessage::RepairOffer(offer));
-    }
+    script.record.lock().unwrap().greeting = Some(ControlMessage::RepairOffer(offer));
     let repairing = tokio::spawn(Node::open(sites.config(1), Store::default()));
     until(async || script.record.lock().unwrap().greeted > 0).await;
     let _south = sites.open(2).await;

@@ -1,0 +1,31 @@
+//! The marker file of a witness's storage.
+//!
+//! A witness's log has the ids of the real entries, but no commands. As a data member's log, it
+//! would pass all of Raft's checks and yield a wrong state. The configurations in the log don't
+//! reveal that, because the log may end before the witness was added.
+
+use crate::config::Config;
+use crate::storage::open::OpenError;
+use holm_wal::Disk;
+
+const MARKER: &str = "witness";
+
+/// Durably marks the storage of a witness, and refuses marked storage for any other member.
+pub(crate) fn check_marker(config: &Config, disk: &dyn Disk) -> Result<(), OpenError> {
+    let failure = |error| OpenError::Storage(format!("marking the witness's storage: {error}"));
+    let is_marked = disk.list().map_err(failure)?.iter().any(|name| name == MARKER);
+    match (config.is_witness(), is_marked) {
+        (false, false) => return Ok(()),
+        (false, true) => {
+            return Err(OpenError::Storage(format!(
+                "this storage belongs to a witness, and has no data; set `witness = true` for \
+                 member {} in the topology, or empty the storage",
+                config.node
+            )));
+        }
+        (true, false) => drop(disk.create(MARKER, 1).map_err(failure)?),
+        // The file's creator may have crashed before the sync.
+        (true, true) => {}
+    }
+    disk.sync_directory().map_err(failure)
+}
