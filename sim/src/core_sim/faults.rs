@@ -295,44 +295,20 @@ impl Simulation {
     /// Applies or reverts a network fault on all link directions that it affects.
     fn change_links(&mut self, action_idx: usize, action: &Action, phase: Phase) {
         let is_beginning = phase == Phase::Begin;
-        let count = self.members.len();
-        let pairs: Vec<(usize, usize)> = match *action {
-            Action::Cut { from, to, .. }
-            | Action::Slow { from, to, .. }
-            | Action::Lossy { from, to, .. }
-            | Action::Repeat { from, to, .. }
-            | Action::Reorder { from, to, .. }
-            | Action::Narrow { from, to, .. } => {
-                vec![(index_of_member(from), index_of_member(to))]
-            }
-            Action::Part { a, b, .. }
-            | Action::HalfOpen { a, b, .. }
-            | Action::Flap { a, b, .. } => vec![
-                (index_of_member(a), index_of_member(b)),
-                (index_of_member(b), index_of_member(a)),
-            ],
-            Action::Isolate { .. } | Action::IsolateLeader { .. } => {
-                // Remember the isolated leader, because another member may lead when the fault
-                // ends.
-                let member = match action {
-                    Action::Isolate { member, .. } => Some(index_of_member(*member)),
-                    _ if is_beginning => self.leader(),
-                    _ => self.isolated.remove(&action_idx),
-                };
-                let Some(member) = member else { return };
+        // Remember the isolated leader, because another member may lead when the fault ends.
+        let isolation = match *action {
+            Action::IsolateLeader { lasting } => {
+                let leader =
+                    if is_beginning { self.leader() } else { self.isolated.remove(&action_idx) };
+                let Some(leader) = leader else { return };
                 if is_beginning {
-                    self.isolated.insert(action_idx, member);
+                    self.isolated.insert(action_idx, leader);
                 }
-                (0..count).flat_map(|other| [(member, other), (other, member)]).collect()
+                Some(Action::Isolate { member: leader as u64 + 1, lasting })
             }
-            // Cuts all links between an island (a group of members on one network) and the rest.
-            Action::IslandOff { island, .. } => {
-                let is_on_island = |member_idx: usize| self.plan.islands[member_idx] == island;
-                let all = (0..count).flat_map(|a| (0..count).map(move |b| (a, b)));
-                all.filter(|(a, b)| is_on_island(*a) != is_on_island(*b)).collect()
-            }
-            _ => return,
+            _ => None,
         };
+        let pairs = affected_links(isolation.as_ref().unwrap_or(action), &self.plan.islands);
         // A flapping link alternates between cut and restored. Do nothing if the link is already in
         // the requested state.
         if let Action::Flap { period, .. } = action {
@@ -351,7 +327,7 @@ impl Simulation {
                 self.links_flapped_down.remove(&action_idx);
             }
         }
-        for (from, to) in pairs.into_iter().filter(|(from, to)| from != to) {
+        for (from, to) in pairs {
             apply_link_fault(self.network.direction(from, to), action, phase);
         }
         self.network.invalidate_routes();
@@ -517,13 +493,37 @@ const SYNCS_AFTER_ROT: u64 = 3;
 
 /// Whether a fault begins or ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+pub(super) enum Phase {
     Begin,
     End,
 }
 
+/// Returns the link directions that a fault affects. `islands` holds each member's island.
+pub(super) fn affected_links(action: &Action, islands: &[u64]) -> Vec<(usize, usize)> {
+    let is_affected = |a: u64, b: u64| match *action {
+        Action::Cut { from, to, .. }
+        | Action::Slow { from, to, .. }
+        | Action::Lossy { from, to, .. }
+        | Action::Repeat { from, to, .. }
+        | Action::Reorder { from, to, .. }
+        | Action::Narrow { from, to, .. } => (a, b) == (from, to),
+        Action::Part { a: one, b: other, .. }
+        | Action::HalfOpen { a: one, b: other, .. }
+        | Action::Flap { a: one, b: other, .. } => [(one, other), (other, one)].contains(&(a, b)),
+        Action::Isolate { member, .. } => a == member || b == member,
+        Action::IslandOff { island, .. } => {
+            (islands[index_of_member(a)] == island) != (islands[index_of_member(b)] == island)
+        }
+        _ => false,
+    };
+    let members = || 1..=islands.len() as u64;
+    let pairs = members().flat_map(|a| members().map(move |b| (a, b)));
+    let affected = pairs.filter(|&(a, b)| a != b && is_affected(a, b));
+    affected.map(|(a, b)| (index_of_member(a), index_of_member(b))).collect()
+}
+
 /// Applies or reverts a network fault on one direction of a link.
-fn apply_link_fault(link: &mut LinkDirection, action: &Action, phase: Phase) {
+pub(super) fn apply_link_fault(link: &mut LinkDirection, action: &Action, phase: Phase) {
     let is_beginning = phase == Phase::Begin;
     // Cuts are counted, because faults may overlap. Other faults set a value, and reset it at their
     // end.
