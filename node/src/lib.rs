@@ -154,6 +154,8 @@ pub use holm_runtime::{courier, join, members, store, topology};
 pub use renamed::root::*;
 
 // Hooks for Holm's own fuzzer and simulator.
+#[doc(hidden)]
+pub use holm_runtime::config::text::read as read_text_file;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use holm_runtime::session::fuzz::fuzz_sessions;

@@ -2,6 +2,7 @@
 
 #[cfg(madsim)]
 mod couriers;
+mod experiment;
 #[cfg(feature = "mutations")]
 mod mutants;
 mod schedule;
@@ -78,6 +79,14 @@ enum Command {
         /// The seeds, as FIRST..END (END is exclusive). A single seed prints its trace.
         #[arg(long, value_parser = parse_range)]
         seeds: Range<u64>,
+    },
+    /// Measure Holm's core in the scenarios of a TOML file, and write CSV files and an HTML report.
+    Experiment {
+        /// The experiment file.
+        file: PathBuf,
+        /// Output directory [default: the file's name without `.toml`, in the current directory].
+        #[arg(long)]
+        out: Option<PathBuf>,
     },
     /// Merge the JSON lines of several sweeps, and print the totals.
     Merge {
@@ -307,6 +316,7 @@ impl Cli {
             Command::Search { seed, runs, jobs, out } => search::search(seed, runs, jobs, &out),
             #[cfg(madsim)]
             Command::Couriers { seeds } => couriers::sweep(seeds),
+            Command::Experiment { file, out } => experiment::run(&file, out),
             Command::Merge { seeds, files } => sweep::merge(seeds, &files),
             Command::Replay { source, options } => single::replay(&source, &options),
             Command::Schedule { source, options } => single::schedule(&source, &options),

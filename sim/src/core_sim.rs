@@ -11,6 +11,7 @@
 //! all client requests must complete.
 
 pub mod action;
+pub(crate) mod black_box;
 mod clients;
 mod faults;
 mod generate;

@@ -12,6 +12,11 @@
 //! special build. `check_node` runs a whole service, including its own tasks, and requires `--cfg
 //! madsim`.
 //!
+//! # Research
+//!
+//! [`protocol`] runs any consensus core under the same networks and crashes, and `experiment`
+//! measures cores in scenarios that a file describes.
+//!
 //! # The two simulators
 //!
 //! Both simulators run Holm's production code and return an [`Outcome`]:
@@ -33,8 +38,11 @@ pub mod checkers;
 pub mod core_sim;
 mod corruption;
 mod coverage;
+#[cfg(feature = "cli")]
+pub mod experiment;
 pub mod node_sim;
 mod outcome;
+pub mod protocol;
 mod renamed;
 mod restarts;
 mod schedule;

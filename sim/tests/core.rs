@@ -2,6 +2,8 @@
 //! fault, equal seeds produce equal traces, saved regressions stay fixed, and schedule errors are
 //! reported precisely.
 
+mod research;
+
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, Coverage, Mode, Tracing};
 use std::path::Path;

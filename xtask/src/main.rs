@@ -54,8 +54,8 @@ enum Task {
     Outside,
     /// Compare the core's speed with other consensus crates.
     Peers,
-    /// Measure how many ticks the core needs to recover from partial partitions, with and without
-    /// relaying, compared with another core.
+    /// Simulate how long three consensus cores need to recover from partial partitions, with and
+    /// without relaying, and write a report to the target folder.
     Partitions,
     /// Count flushes, writes and bytes of durable appends at the block device (exit code 3 where
     /// it can't be counted).
@@ -151,7 +151,8 @@ fn main() -> ExitCode {
         }
         Task::Peers => run(cargo(&["run", "--release", "--manifest-path", PEERS])),
         Task::Partitions => {
-            run(cargo(&["run", "--release", "--manifest-path", PEERS, "--bin", "partitions"]))
+            let binary = ["run", "--release", "--manifest-path", PEERS, "--bin", "protocols"];
+            run(cargo(&[&binary[..], &["target/partial-partitions"]].concat()))
         }
         Task::WalDevice { directory } => return exit_code(wal::device(directory.as_deref())),
         Task::Miri => return exit_code(wal::miri()),

@@ -19,7 +19,7 @@ const HOPS_MAX: usize = 16;
 /// The latency that a relay adds, in microseconds.
 const RELAY_MICROS: u64 = 100;
 /// The size of a message without entries or other data, in bytes.
-const HEADER_BYTES: u64 = 64;
+pub(super) const HEADER_BYTES: u64 = 64;
 /// On wide-area links, the longest wait of a message without data behind data, in microseconds.
 const OVERTAKING_MICROS: u64 = 50_000;
 /// The window that a measurement reports, in bytes.

@@ -113,7 +113,7 @@ impl Settings {
     /// The lowest value of `frozen_apart` with which each start of a member samples its settings.
     pub(super) const PER_MEMBER: u64 = 2;
     /// The lowest value of `frozen_apart` with which members adapt to their links.
-    pub(super) const ADAPTIVE: u64 = 3;
+    pub(crate) const ADAPTIVE: u64 = 3;
     /// The value of `frozen_apart` for a run on wide-area links.
     pub(super) const WIDE_AREA: u64 = 4;
 

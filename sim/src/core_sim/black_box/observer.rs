@@ -1,0 +1,150 @@
+//! Checks and measures what the members of any protocol show to the outside: commits and leaders.
+
+use crate::Violation;
+use std::collections::BTreeMap;
+
+/// A proposed command. Times are in microseconds.
+pub(crate) struct Proposal {
+    pub(crate) proposed_at: u64,
+    /// The time at which the process that received the command committed it.
+    pub(crate) committed_at: Option<u64>,
+    member: usize,
+    bytes: usize,
+}
+
+/// The history of one run. Members are identified by their index.
+pub(crate) struct Observer {
+    /// All commands by their number, which their first eight bytes hold.
+    pub(crate) proposals: Vec<Proposal>,
+    /// The numbers of the committed commands, each with the member that committed it first.
+    log: Vec<(u64, usize)>,
+    /// The number of commands that each member's current process has committed.
+    positions: Vec<usize>,
+    /// The number of commands that were proposed before each member's current process started.
+    proposals_at_start: Vec<usize>,
+    /// The term in which each member considers itself the leader.
+    claims: Vec<Option<u64>>,
+    /// The leader of each term, and the time of its election.
+    pub(crate) elections: BTreeMap<u64, (usize, u64)>,
+    /// The beginning and the end of each period without a leader in the newest term.
+    pub(crate) leaderless: Vec<(u64, u64)>,
+    /// The bytes that were sent to each member.
+    pub(crate) bytes_to: Vec<u64>,
+}
+
+impl Observer {
+    pub(super) fn new(members: usize) -> Self {
+        Self {
+            proposals: Vec::new(),
+            log: Vec::new(),
+            positions: vec![0; members],
+            proposals_at_start: vec![0; members],
+            claims: vec![None; members],
+            elections: BTreeMap::new(),
+            leaderless: vec![(0, u64::MAX)],
+            bytes_to: vec![0; members],
+        }
+    }
+
+    pub(crate) const fn commits(&self) -> u64 {
+        self.log.len() as u64
+    }
+
+    /// Returns the id of a member that has committed at most `commits` commands.
+    pub(super) fn member_without_more_than(&self, commits: u64) -> Option<usize> {
+        self.positions.iter().position(|count| *count as u64 <= commits).map(|member| member + 1)
+    }
+
+    pub(super) fn is_leader(&self, member: usize) -> bool {
+        self.claims[member].is_some()
+    }
+
+    /// Returns the id of the member that leads in the newest term that has had a leader.
+    pub(crate) fn leader(&self) -> Option<u64> {
+        let (term, (member, _)) = self.elections.last_key_value()?;
+        (self.claims[*member] == Some(*term)).then_some(*member as u64 + 1)
+    }
+
+    /// Returns a new command for `member`, of at least `bytes` bytes.
+    pub(super) fn new_command(&mut self, now: u64, member: usize, bytes: u64) -> Vec<u8> {
+        let mut command = (self.proposals.len() as u64).to_le_bytes().to_vec();
+        let bytes = usize::try_from(bytes).expect("the size is limited").max(command.len());
+        command.resize(bytes, 0);
+        self.proposals.push(Proposal { proposed_at: now, committed_at: None, member, bytes });
+        command
+    }
+
+    /// Checks and records a member's next committed command.
+    pub(super) fn on_commit(
+        &mut self,
+        now: u64,
+        member: usize,
+        command: &[u8],
+    ) -> Result<(), Violation> {
+        let (id, position) = (member + 1, self.positions[member]);
+        let number = command.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
+        let proposal = usize::try_from(number).ok().and_then(|it| self.proposals.get_mut(it));
+        let Some(proposal) = proposal.filter(|proposal| proposal.bytes == command.len()) else {
+            let says =
+                format!("member {id} commits {} bytes that nobody has proposed", command.len());
+            return Err(Violation { checker: "validity", says });
+        };
+        if proposal.member == member && number >= self.proposals_at_start[member] as u64 {
+            proposal.committed_at.get_or_insert(now);
+        }
+        self.positions[member] += 1;
+        match self.log.get(position) {
+            None => self.log.push((number, member)),
+            Some((expected, _)) if *expected == number => {}
+            Some((expected, first)) => {
+                let says = format!(
+                    "member {id} commits command {number} at position {}, where member {} has \
+                     committed command {expected}",
+                    position + 1,
+                    first + 1
+                );
+                return Err(Violation { checker: "agreement", says });
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks and records the term in which a member considers itself the leader.
+    pub(super) fn on_leadership(
+        &mut self,
+        now: u64,
+        member: usize,
+        term: Option<u64>,
+    ) -> Result<(), Violation> {
+        if std::mem::replace(&mut self.claims[member], term) == term {
+            return Ok(());
+        }
+        if let Some(term) = term {
+            let (first, _) = *self.elections.entry(term).or_insert((member, now));
+            if first != member {
+                let says =
+                    format!("members {} and {} both lead in term {term}", first + 1, member + 1);
+                return Err(Violation { checker: "election safety", says });
+            }
+        }
+        self.track_leaderless(now);
+        Ok(())
+    }
+
+    /// Records that a member's process has ended.
+    pub(super) fn on_stop(&mut self, now: u64, member: usize) {
+        (self.positions[member], self.claims[member]) = (0, None);
+        self.proposals_at_start[member] = self.proposals.len();
+        self.track_leaderless(now);
+    }
+
+    fn track_leaderless(&mut self, now: u64) {
+        let has_leader = self.leader().is_some();
+        match self.leaderless.last_mut() {
+            Some((_, end @ u64::MAX)) if has_leader => *end = now,
+            Some((_, u64::MAX)) => {}
+            _ if has_leader => {}
+            _ => self.leaderless.push((now, u64::MAX)),
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Experiments: measurements of consensus cores in the scenarios that a TOML file describes.
+//!
+//! The file has sites and their links, a workload, faults, settings to vary and a number of seeds.
+//! The manual's page on experiments lists the keys. The same file always gives the same report.
+//!
+//! ```
+//! use holm_sim::experiment::{Experiment, Subject};
+//! use holm_sim::protocol::Holm;
+//!
+//! let experiment = Experiment::parse(
+//!     r#"
+//!     seeds = 3
+//!     duration = "2s"
+//!     sites.here = { members = 3, delay = "1ms" }
+//!     faults = [{ kind = "crash", target = "leader", at = "0.5s" }]
+//!     vary.settings.election_timeout = ["100ms", "200ms"]
+//!     "#,
+//! )?;
+//! let report = experiment.run(&[Subject::of::<Holm>()])?;
+//! assert_eq!(report.summary("failover").map(|row| row.count).collect::<Vec<_>>(), [3, 3]);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod file;
+mod html;
+mod plot;
+mod report;
+mod run;
+mod scenario;
+mod units;
+
+pub use report::{Report, Summary};
+
+use crate::Violation;
+use crate::protocol::Protocol;
+use holm::topology::FileError;
+use indicatif::{ProgressBar, ProgressStyle};
+use report::Series;
+use run::Measurements;
+use scenario::Scenario;
+use std::fmt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The number of seeds whose raw measurements are in memory at a time.
+const BATCH_SEEDS: u16 = 64;
+
+/// A parsed and validated experiment file.
+pub struct Experiment {
+    title: String,
+    description: String,
+    /// The file's text, which the report includes.
+    text: String,
+    /// One scenario for each combination of the varied settings, with its name.
+    scenarios: Vec<(String, Scenario)>,
+}
+
+/// A protocol to measure.
+#[derive(Clone, Copy)]
+pub struct Subject {
+    name: &'static str,
+    measure: fn(&Scenario, u64) -> Result<Measurements, Violation>,
+}
+
+impl Subject {
+    /// Returns the subject that runs `P`.
+    #[must_use]
+    pub fn of<P: Protocol>() -> Self {
+        Self { name: P::NAME, measure: run::measure::<P> }
+    }
+}
+
+/// A run of an experiment that has violated an invariant.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct FailedRun {
+    /// The name of the scenario and the protocol.
+    pub series: String,
+    /// The seed.
+    pub seed: u64,
+    /// The violated invariant.
+    pub violation: Violation,
+}
+
+impl fmt::Display for FailedRun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, seed {}: {}", self.series, self.seed, self.violation)
+    }
+}
+
+impl std::error::Error for FailedRun {}
+
+impl Experiment {
+    /// Reads an experiment file.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable, not in UTF-8, or [invalid](Self::parse).
+    pub fn read(path: &Path) -> Result<Self, FileError> {
+        Self::parse(&holm::read_text_file(path)?).map_err(|error| error.in_file(path))
+    }
+
+    /// Parses the text of an experiment file.
+    ///
+    /// # Errors
+    /// Returns the first unknown key, invalid value or exceeded limit of any scenario.
+    pub fn parse(text: &str) -> Result<Self, FileError> {
+        file::parse(text)
+    }
+
+    /// Limits the number of seeds of each scenario, for a quick run.
+    #[must_use]
+    pub fn with_seeds_max(mut self, seeds: u64) -> Self {
+        for (_, scenario) in &mut self.scenarios {
+            scenario.seeds = scenario.seeds.min(seeds.max(1));
+        }
+        self
+    }
+
+    /// Runs each scenario with each subject and seed, on all processor cores. Shows the progress if
+    /// the standard error is a terminal.
+    ///
+    /// # Errors
+    /// Returns the first run that violates agreement, validity or election safety, or panics.
+    pub fn run(&self, subjects: &[Subject]) -> Result<Report, FailedRun> {
+        let seeds: u64 = self.scenarios.iter().map(|(_, scenario)| scenario.seeds).sum();
+        let style = ProgressStyle::with_template("{bar:40} {pos}/{len} runs, {eta} {wide_msg}");
+        let bar = ProgressBar::new(seeds * subjects.len() as u64)
+            .with_style(style.expect("the template is valid"))
+            .with_finish(indicatif::ProgressFinish::AndClear);
+        let mut all = Vec::new();
+        for (name, scenario) in &self.scenarios {
+            for subject in subjects {
+                let mut series = Series::new(name, subject.name, subjects.len(), scenario);
+                bar.set_message(series.label.clone());
+                for first in (0..scenario.seeds).step_by(BATCH_SEEDS.into()) {
+                    let seeds = first..scenario.seeds.min(first + u64::from(BATCH_SEEDS));
+                    for (seed, result) in measure_in_parallel(subject, scenario, seeds, &bar) {
+                        let failed =
+                            |violation| FailedRun { series: series.label.clone(), seed, violation };
+                        let measurements = result.map_err(failed)?;
+                        series.add(seed, measurements);
+                    }
+                }
+                all.push(series);
+            }
+        }
+        Ok(Report::new(self, all))
+    }
+}
+
+/// Returns the result of each seed, in order.
+fn measure_in_parallel(
+    subject: &Subject,
+    scenario: &Scenario,
+    seeds: std::ops::Range<u64>,
+    bar: &ProgressBar,
+) -> Vec<(u64, Result<Measurements, Violation>)> {
+    let next = AtomicU64::new(seeds.start);
+    let work = || {
+        let claimed = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        let results = claimed.take_while(|seed| seeds.contains(seed)).map(|seed| {
+            let result = (subject.measure)(scenario, seed);
+            bar.inc(1);
+            (seed, result)
+        });
+        results.collect::<Vec<_>>()
+    };
+    let mut results: Vec<_> = std::thread::scope(|scope| {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("runs catch panics")).collect()
+    });
+    results.sort_by_key(|(seed, _)| *seed);
+    results
+}

@@ -1,0 +1,134 @@
+//! Expands an experiment file into one scenario for each combination of `[[variants]]` and `[vary]`.
+//! Both override the keys of the rest of the file.
+
+use super::Experiment;
+use super::scenario::Scenario;
+use holm::topology::FileError;
+use serde::Deserialize;
+use toml::{Table, Value};
+
+const SCENARIOS_MAX: usize = 256;
+
+/// The keys that belong to the whole experiment. All others describe the base scenario.
+#[derive(Deserialize)]
+struct Head {
+    title: Option<String>,
+    #[serde(default)]
+    description: String,
+    #[serde(default)]
+    variants: Vec<Table>,
+    #[serde(default)]
+    vary: Table,
+    #[serde(flatten)]
+    base: Table,
+}
+
+/// The parts of a scenario's name, and its keys.
+type Combination = (Vec<String>, Table);
+/// The path of a key, and its values.
+type VariedKey = (Vec<String>, Vec<Value>);
+
+pub(super) fn parse(text: &str) -> Result<Experiment, FileError> {
+    let head: Head = toml::from_str(text).map_err(|error| FileError::toml(text, &error))?;
+    let mut combinations = vec![(Vec::new(), head.base)];
+    if !head.variants.is_empty() {
+        let variants = (1..).zip(head.variants).map(|(number, mut variant)| {
+            let name = variant.remove("name").map(|name| describe(&name));
+            (name.unwrap_or_else(|| format!("variant {number}")), variant)
+        });
+        combinations = multiply(combinations, &variants.collect::<Vec<_>>(), "variants")?;
+    }
+    for (path, values) in varied_keys(head.vary, &[])? {
+        let (key, last) = (format!("vary.{}", path.join(".")), &path[path.len() - 1]);
+        let choice = |value: Value| {
+            let name = format!("{last} = {}", describe(&value));
+            let nest = |value, key: &String| Value::Table(Table::from_iter([(key.clone(), value)]));
+            (name, path.iter().rev().fold(value, nest).try_into().expect("the path is not empty"))
+        };
+        let choices: Vec<_> = values.into_iter().map(choice).collect();
+        combinations = multiply(combinations, &choices, &key)?;
+    }
+    let scenario = |(parts, table): Combination| {
+        let name = without_controls(&parts.join(", "));
+        let scenario = Scenario::from_table(table).map_err(|mut error| {
+            if !name.is_empty() {
+                error.problem = format!("{} (in the scenario `{name}`)", error.problem);
+            }
+            (error.key, error.problem) =
+                (without_controls(&error.key), without_controls(&error.problem));
+            error
+        });
+        Ok((name, scenario?))
+    };
+    Ok(Experiment {
+        title: without_controls(head.title.as_deref().unwrap_or("Experiment")),
+        description: head.description,
+        text: text.replace("\r\n", "\n"),
+        scenarios: combinations.into_iter().map(scenario).collect::<Result<_, FileError>>()?,
+    })
+}
+
+/// Replaces control characters, which would act on a terminal.
+pub(super) fn without_controls(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+/// Returns the lists below `[vary]`.
+fn varied_keys(table: Table, prefix: &[String]) -> Result<Vec<VariedKey>, FileError> {
+    let mut keys = Vec::new();
+    for (key, value) in table {
+        // A quoted key may contain the whole path.
+        let path: Vec<_> = prefix.iter().cloned().chain(key.split('.').map(Into::into)).collect();
+        match value {
+            Value::Table(table) => keys.extend(varied_keys(table, &path)?),
+            Value::Array(values) if !values.is_empty() => keys.push((path, values)),
+            _ => {
+                let key = without_controls(&format!("vary.{}", path.join(".")));
+                return Err(FileError::new(key, "has no values", "write a list, such as [1, 2]"));
+            }
+        }
+    }
+    Ok(keys)
+}
+
+/// Combines each combination with each named choice.
+fn multiply(
+    combinations: Vec<Combination>,
+    choices: &[(String, Table)],
+    key: &str,
+) -> Result<Vec<Combination>, FileError> {
+    if combinations.len() * choices.len() > SCENARIOS_MAX {
+        let problem = format!("gives more than {SCENARIOS_MAX} scenarios");
+        return Err(FileError::new(without_controls(key), problem, "split the experiment"));
+    }
+    let combine = |(names, table): &Combination, (name, overrides): &(String, Table)| {
+        let (mut names, mut table) = (names.clone(), table.clone());
+        names.push(name.clone());
+        merge(&mut table, overrides);
+        (names, table)
+    };
+    Ok(combinations.iter().flat_map(|base| choices.iter().map(|it| combine(base, it))).collect())
+}
+
+/// Overrides the keys of `table`. Tables are merged, and all other values are replaced.
+fn merge(table: &mut Table, overrides: &Table) {
+    for (key, value) in overrides {
+        match (table.get_mut(key), value) {
+            (Some(Value::Table(inner)), Value::Table(value)) => merge(inner, value),
+            _ => drop(table.insert(key.clone(), value.clone())),
+        }
+    }
+}
+
+fn describe(value: &Value) -> String {
+    let list = |parts: Vec<String>| parts.join(" ");
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Integer(number) => number.to_string(),
+        Value::Float(number) => number.to_string(),
+        Value::Boolean(is_on) => is_on.to_string(),
+        Value::Datetime(time) => time.to_string(),
+        Value::Array(values) => list(values.iter().map(describe).collect()),
+        Value::Table(table) => list(table.values().map(describe).collect()),
+    }
+}

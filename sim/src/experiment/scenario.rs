@@ -1,0 +1,341 @@
+//! One scenario of an experiment: its keys, their validation, and its conversion into a plan.
+
+use super::units::{Bandwidth, Micros, Millionths, Span};
+use crate::core_sim::action::Action;
+use crate::core_sim::plan::{self, Plan};
+use holm::topology::FileError;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+const SEEDS_MAX: u64 = 100_000;
+const MEMBERS_MAX: u64 = 64;
+const ELECTION_TICKS_MAX: u64 = 100_000;
+/// The limit on the memory for the logs of one run, which are never compacted.
+const LOG_BYTES_MAX: u64 = 4 << 30;
+/// An upper estimate of the memory that a member needs for a command besides its data.
+const COMMAND_OVERHEAD_BYTES: u64 = 512;
+
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Scenario {
+    pub(super) seeds: u64,
+    /// The time before the measurements, in which the cluster elects its first leader.
+    pub(super) warmup: Micros,
+    pub(super) duration: Micros,
+    /// A remark that the report shows, such as a published figure.
+    pub(super) note: String,
+    settings: Settings,
+    pub(super) sites: BTreeMap<String, Site>,
+    links: BTreeMap<String, Link>,
+    pub(super) workload: Workload,
+    pub(super) faults: Vec<Fault>,
+}
+
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Settings {
+    tick: Micros,
+    election_timeout: Micros,
+    heartbeat: Option<Micros>,
+    pre_vote: bool,
+    adaptive: bool,
+    relay: bool,
+    disk: Span,
+}
+
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Site {
+    members: u64,
+    witness: bool,
+    delay: Span,
+    bandwidth: Option<Bandwidth>,
+    loss: Option<Millionths>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Link {
+    between: [String; 2],
+    delay: Span,
+    bandwidth: Option<Bandwidth>,
+    loss: Option<Millionths>,
+}
+
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Workload {
+    /// Commands per second.
+    pub(super) rate: u64,
+    pub(super) bytes: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Fault {
+    pub(super) kind: FaultKind,
+    #[serde(default)]
+    pub(super) target: Names,
+    /// The other side of a cut. By default, all members that are not targets.
+    #[serde(default)]
+    pub(super) from: Names,
+    pub(super) at: Option<Span>,
+    /// The time since the previous fault, whose leader and followers the names then refer to.
+    pub(super) after: Option<Span>,
+    pub(super) lasting: Option<Span>,
+    /// Whether the report includes the time from this fault to the next commit. Default: true.
+    pub(super) measure: Option<bool>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum FaultKind {
+    Crash,
+    Kill,
+    Pause,
+    Stall,
+    Cut,
+    NoRelay,
+}
+
+/// One name or a list of names of members: ids, sites and roles.
+#[derive(Default, Deserialize)]
+#[serde(try_from = "toml::Value")]
+pub(super) struct Names(pub(super) Vec<String>);
+
+impl TryFrom<toml::Value> for Names {
+    type Error = &'static str;
+
+    fn try_from(value: toml::Value) -> Result<Self, Self::Error> {
+        let name = |value: &toml::Value| match value {
+            toml::Value::String(name) => Ok(name.clone()),
+            toml::Value::Integer(id) => Ok(id.to_string()),
+            _ => Err("expected a member's id, a site, a role, or a list of these"),
+        };
+        let values = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
+        values.iter().map(name).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+impl Default for Scenario {
+    fn default() -> Self {
+        let (note, settings, sites, links, workload, faults) = Default::default();
+        let (warmup, duration) = (Micros(2_000_000), Micros(10_000_000));
+        Self { seeds: 100, warmup, duration, note, settings, sites, links, workload, faults }
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        let (tick, election_timeout) = (Micros(10_000), Micros(150_000));
+        let disk = Span { low: 500, high: 1_500 };
+        Self {
+            tick,
+            election_timeout,
+            heartbeat: None,
+            pre_vote: true,
+            adaptive: true,
+            relay: true,
+            disk,
+        }
+    }
+}
+
+impl Default for Site {
+    fn default() -> Self {
+        let delay = Span { low: 100, high: 300 };
+        Self { members: 1, witness: false, delay, bandwidth: None, loss: None }
+    }
+}
+
+impl Default for Workload {
+    fn default() -> Self {
+        Self { rate: 100, bytes: 128 }
+    }
+}
+
+fn require(holds: impl Into<bool>, key: &str, problem: &str) -> Result<(), FileError> {
+    if holds.into() { Ok(()) } else { Err(FileError::new(key, problem, "")) }
+}
+
+impl Scenario {
+    /// Converts and validates the keys of a scenario.
+    pub(super) fn from_table(table: toml::Table) -> Result<Self, FileError> {
+        let scenario: Self = table.try_into().map_err(|error: toml::de::Error| {
+            // The path of the key follows the message.
+            let text = error.to_string();
+            let key = text.trim_end().rsplit_once("\nin `").map_or("", |(_, key)| key);
+            FileError::new(key.trim_end_matches('`'), error.message(), "")
+        })?;
+        scenario.check_sites()?;
+        scenario.check_settings()?;
+        scenario.check_faults()?;
+        Ok(scenario)
+    }
+
+    fn check_sites(&self) -> Result<(), FileError> {
+        let members = self.sites.values().fold(0_u64, |sum, site| sum.saturating_add(site.members));
+        let problem = format!("there are {members} members; list sites with 1 to {MEMBERS_MAX}");
+        require((1..=MEMBERS_MAX).contains(&members), "sites", &problem)?;
+        let witnesses: u64 = self.sites.values().filter(|it| it.witness).map(|it| it.members).sum();
+        let problem = "a cluster has at most one witness, beside at least two other members";
+        require(witnesses == 0 || (witnesses == 1 && members >= 3), "sites", problem)?;
+        for (name, link) in &self.links {
+            let key = format!("links.{name}.between");
+            for site in &link.between {
+                require(
+                    self.sites.contains_key(site),
+                    &key,
+                    &format!("there is no site {site:?}"),
+                )?;
+            }
+            let problem = "a link joins two sites; set the delay within a site in the site's table";
+            require(link.between[0] != link.between[1], &key, problem)?;
+        }
+        for (name, site) in &self.sites {
+            let has_link = self.links.values().any(|link| link.between.contains(name));
+            let problem = "has no link to another site; add one under [links]";
+            require(has_link || site.members % members == 0, &format!("sites.{name}"), problem)?;
+        }
+        Ok(())
+    }
+
+    fn check_settings(&self) -> Result<(), FileError> {
+        let problem = format!("expected 1 to {SEEDS_MAX}");
+        require((1..=SEEDS_MAX).contains(&self.seeds), "seeds", &problem)?;
+        require(self.duration.0 > 0, "duration", "expected more than 0s")?;
+        let Settings { tick: Micros(tick), election_timeout, heartbeat, .. } = self.settings;
+        require(tick > 0 && tick % 1_000 == 0, "settings.tick", "expected whole milliseconds")?;
+        for (key, Micros(value)) in [
+            ("election_timeout", election_timeout),
+            ("heartbeat", heartbeat.unwrap_or(Micros(tick))),
+        ] {
+            let is_valid = value % tick == 0 && (1..=ELECTION_TICKS_MAX).contains(&(value / tick));
+            let problem = format!(
+                "expected 1 to {ELECTION_TICKS_MAX} times settings.tick, which is {} ms",
+                tick / 1_000
+            );
+            require(is_valid, &format!("settings.{key}"), &problem)?;
+        }
+        let (election_ticks, heartbeat_ticks) = self.ticks();
+        let problem = "must be longer than the heartbeat interval, which is at least one tick";
+        require(heartbeat_ticks < election_ticks, "settings.election_timeout", problem)?;
+        let Workload { rate, bytes } = self.workload;
+        require(rate <= 1_000_000, "workload.rate", "expected at most 1000000 commands a second")?;
+        require(bytes >= 8, "workload.bytes", "a command has at least 8 bytes")?;
+        let commands = rate * (self.warmup.0 + self.duration.0).div_ceil(1_000_000);
+        let copies = commands * self.member_sites().len() as u64;
+        let log_bytes = copies.max(1).saturating_mul(bytes.saturating_add(COMMAND_OVERHEAD_BYTES));
+        let problem = "the logs of one run would exceed 4 GiB; lower the rate, size or duration";
+        require(log_bytes <= LOG_BYTES_MAX, "workload", problem)
+    }
+
+    fn check_faults(&self) -> Result<(), FileError> {
+        let mut latest = 0;
+        for (number, fault) in (1..).zip(&self.faults) {
+            let key = format!("faults {number}");
+            let has_time = fault.at.is_some() != (fault.after.is_some() && number > 1);
+            let is_exclusive = fault.at.is_none() || fault.after.is_none();
+            require(has_time && is_exclusive, &key, "needs `at`, or `after` an earlier fault")?;
+            latest = fault.at.map_or(latest + fault.after.unwrap_or_default().high, |at| at.high);
+            require(latest < self.duration.0, &key, "may begin after the end; raise `duration`")?;
+            let needs_target = fault.kind != FaultKind::NoRelay;
+            let problem = "every kind except no-relay needs a `target`";
+            require(fault.target.0.is_empty() != needs_target, &key, problem)?;
+            let problem = "only a cut has `from`";
+            require(fault.from.0.is_empty() || fault.kind == FaultKind::Cut, &key, problem)?;
+            for name in fault.target.0.iter().chain(&fault.from.0) {
+                let leader = (1..).find(|id| Some(*id) != self.witness()).unwrap_or(1);
+                let problem = format!(
+                    "{name:?} is no member; write an id, a site, \"leader\", \"leader-site\" or \
+                     \"follower-1\""
+                );
+                require(!self.members_named(name, leader).is_empty(), &key, &problem)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the election timeout and the heartbeat interval in ticks.
+    fn ticks(&self) -> (u64, u64) {
+        let Settings { tick, election_timeout, heartbeat, .. } = self.settings;
+        let heartbeat = heartbeat.map_or(election_timeout.0 / 5, |heartbeat| heartbeat.0);
+        (election_timeout.0 / tick.0, (heartbeat / tick.0).max(1))
+    }
+
+    /// Returns the site of each member. Ids follow the alphabetical order of the sites.
+    pub(super) fn member_sites(&self) -> Vec<&str> {
+        let sites = self.sites.iter();
+        sites.flat_map(|(name, site)| (0..site.members).map(move |_| name.as_str())).collect()
+    }
+
+    pub(super) fn witness(&self) -> Option<u64> {
+        let mut members = (1..).zip(self.member_sites());
+        members.find(|(_, site)| self.sites[*site].witness).map(|(id, _)| id)
+    }
+
+    /// Returns the ids of the members that `name` stands for while `leader` leads.
+    pub(super) fn members_named(&self, name: &str, leader: u64) -> Vec<u64> {
+        let sites: BTreeMap<u64, &str> = (1..).zip(self.member_sites()).collect();
+        let at_site = |site| sites.iter().filter(|(_, it)| **it == site).map(|it| *it.0).collect();
+        let mut followers =
+            sites.keys().filter(|id| ![Some(leader), self.witness()].contains(&Some(**id)));
+        match name.to_lowercase().as_str() {
+            _ if self.sites.contains_key(name) => at_site(name),
+            "leader" => vec![leader],
+            "leader-site" => at_site(sites[&leader]),
+            other => match other.strip_prefix("follower-").map(str::parse::<usize>) {
+                Some(Ok(number @ 1..)) => followers.nth(number - 1).copied().into_iter().collect(),
+                _ => other.parse().into_iter().filter(|id| sites.contains_key(id)).collect(),
+            },
+        }
+    }
+
+    /// Returns the plan of a seed, without the faults and the workload.
+    pub(super) fn plan(&self, seed: u64) -> Plan {
+        let (sites, settings) = (self.member_sites(), &self.settings);
+        let (mut links, mut happenings) = (Vec::new(), Vec::new());
+        for ((a, one), (b, other)) in (1..)
+            .zip(&sites)
+            .flat_map(|first| (1..first.0).zip(&sites).map(move |second| (first, second)))
+        {
+            let joins =
+                |link: &&Link| link.between == [*one, *other] || link.between == [*other, *one];
+            let (delay, bandwidth, loss) =
+                match (&self.sites[*one], self.links.values().find(joins)) {
+                    (site, _) if one == other => (site.delay, site.bandwidth, site.loss),
+                    (_, Some(link)) => (link.delay, link.bandwidth, link.loss),
+                    (_, None) => continue,
+                };
+            links.push(plan::Link { from: a, to: b, low: delay.low, high: delay.high });
+            for (from, to) in [(a, b), (b, a)] {
+                let lasting = u64::MAX;
+                let narrow =
+                    bandwidth.map(|Bandwidth(bytes)| Action::Narrow { from, to, bytes, lasting });
+                let lossy = loss.map(|Millionths(millionths)| Action::Lossy {
+                    from,
+                    to,
+                    millionths,
+                    lasting,
+                });
+                happenings.extend(narrow.into_iter().chain(lossy).map(|action| (0, action)));
+            }
+        }
+        let ((election_ticks, heartbeat_ticks), members) = (self.ticks(), sites.len() as u64);
+        let settings = plan::Settings {
+            seed,
+            members,
+            voters: members,
+            relaying: settings.relay.into(),
+            tick: settings.tick.0,
+            election_ticks,
+            heartbeat_ticks,
+            pre_vote: settings.pre_vote.into(),
+            frozen_apart: if settings.adaptive { plan::Settings::ADAPTIVE } else { 0 },
+            disk_low: settings.disk.low,
+            disk_high: settings.disk.high,
+            ..plan::Settings::default()
+        };
+        Plan { settings, islands: vec![1; sites.len()], links, happenings }
+    }
+}

@@ -1,0 +1,194 @@
+//! Runs any sans-IO consensus core under the core simulator's networks, crashes and shrinking.
+//!
+//! Implement [`Protocol`] for one member, and call [`check`]. The checkers treat the members as
+//! black boxes:
+//!
+//! - *agreement*: all members commit the same sequence of commands, also across restarts.
+//! - *validity*: each committed command was proposed.
+//! - *election safety*: each term has at most one leader.
+//! - *liveness*: once the faults have ended, all members commit a new command.
+//! - *own assertions*: no member panics.
+//!
+//! ```
+//! use holm_sim::protocol::{Holm, check};
+//!
+//! if let Err(failure) = check::<Holm>(0..3) {
+//!     panic!("{failure}");
+//! }
+//! ```
+//!
+//! [`Holm`] is the adapter for Holm's own core, and serves as an example.
+
+mod holm;
+
+pub use self::holm::Holm;
+
+use crate::core_sim::black_box::{self, Cluster};
+use crate::core_sim::plan::Plan;
+use crate::{Shrunk, Violation};
+use std::fmt;
+use std::ops::Range;
+
+/// The number of smaller schedules that [`check`] tries.
+const SHRINK_TRIES: u64 = 500;
+
+/// One member of a replicated log. It does no I/O, and draws random numbers only from
+/// [`Setup::seed`]. A message may be lost, delayed, duplicated or reordered.
+pub trait Protocol: Sized {
+    /// The protocol's name in reports.
+    const NAME: &'static str;
+    /// A message between members.
+    type Message: Clone;
+    /// One atomic write to the member's disk.
+    type Write;
+
+    /// Starts or restarts a member. `disk` holds the durable writes of its earlier processes, in
+    /// order. The member then commits its log again from the first command.
+    fn start(setup: &Setup, disk: &[Self::Write], out: &mut Output<Self>) -> Self;
+
+    /// Advances the member's timers by one tick. `now_millis` is the reading of its clock.
+    fn tick(&mut self, now_millis: u64, out: &mut Output<Self>);
+
+    /// Handles a message of the member `from`.
+    fn receive(&mut self, from: u64, message: Self::Message, out: &mut Output<Self>);
+
+    /// Proposes a command of at least 8 bytes. Called only on a leader, which may drop the command.
+    fn propose(&mut self, command: Vec<u8>, out: &mut Output<Self>);
+
+    /// Reports that the oldest outstanding write is durable.
+    fn persisted(&mut self, out: &mut Output<Self>) {
+        let _ = out;
+    }
+
+    /// Reports the members that are reachable, each with its round-trip time in milliseconds.
+    /// Called before some ticks.
+    fn connected(&mut self, peers: &[(u64, u64)]) {
+        let _ = peers;
+    }
+
+    /// Returns the term, ballot or view in which this member is the leader, if it is. A later
+    /// leader has a higher number.
+    fn leadership(&self) -> Option<u64>;
+}
+
+/// The identity and settings of a starting member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Setup {
+    /// The member's id, from 1 to `members`.
+    pub id: u64,
+    /// The number of members, which all vote.
+    pub members: u64,
+    /// The member that should vote without receiving commands. A protocol may ignore this field.
+    pub witness: Option<u64>,
+    /// A random number that differs for each start.
+    pub seed: u64,
+    /// The length of a tick, in milliseconds.
+    pub tick_millis: u64,
+    /// The minimum election timeout, in ticks.
+    pub election_ticks: u32,
+    /// The heartbeat interval, in ticks.
+    pub heartbeat_ticks: u32,
+    /// Whether to protect a working leader from elections: pre-vote and check-quorum in Raft.
+    pub pre_vote: bool,
+    /// Whether timeouts should follow the [round-trip times](Protocol::connected).
+    pub adaptive: bool,
+}
+
+/// The effects of one call of a [`Protocol`], in order.
+pub struct Output<P: Protocol>(pub(crate) Vec<Effect<P>>);
+
+pub(crate) enum Effect<P: Protocol> {
+    Send { to: u64, message: P::Message, payload_bytes: u64 },
+    Commit(Vec<u8>),
+    Persist(P::Write),
+    WaitForDisk,
+}
+
+impl<P: Protocol> Output<P> {
+    /// Sends a message. `payload_bytes` is the size of its commands or other bulk data, to which the
+    /// network adds a header of 64 bytes.
+    pub fn send(&mut self, to: u64, message: P::Message, payload_bytes: usize) {
+        self.0.push(Effect::Send { to, message, payload_bytes: payload_bytes as u64 });
+    }
+
+    /// Reports the next command of the log as committed.
+    pub fn commit(&mut self, command: Vec<u8>) {
+        self.0.push(Effect::Commit(command));
+    }
+
+    /// Starts a write. Writes become durable in order, and a power cut loses the newest ones.
+    pub fn persist(&mut self, write: P::Write) {
+        self.0.push(Effect::Persist(write));
+    }
+
+    /// Holds back the remaining messages and commits of this call until all earlier writes are
+    /// durable.
+    pub fn wait_for_disk(&mut self) {
+        self.0.push(Effect::WaitForDisk);
+    }
+}
+
+/// A seed that has violated an invariant. `Display` shows the violation and the shrunk schedule.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Failure {
+    /// The seed.
+    pub seed: u64,
+    /// The violation in the shrunk schedule.
+    pub violation: Violation,
+    /// The shrunk schedule, for [`replay`].
+    pub plan: Plan,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "seed {}: {}\n{}", self.seed, self.violation, self.plan.text())
+    }
+}
+
+impl std::error::Error for Failure {}
+
+/// Runs the [`plan`] of each seed, and returns the total number of committed commands.
+///
+/// # Errors
+/// Returns the first seed that violates an invariant, with its shrunk schedule.
+pub fn check<P: Protocol>(seeds: Range<u64>) -> Result<u64, Box<Failure>> {
+    let mut commits = 0;
+    for seed in seeds {
+        let plan = plan(seed);
+        commits += replay::<P>(&plan).map_err(|violation| {
+            Box::new(match shrink::<P>(&plan, SHRINK_TRIES) {
+                Some(Shrunk { plan, checker, says, .. }) => {
+                    Failure { seed, violation: Violation { checker, says }, plan }
+                }
+                // The protocol is not deterministic.
+                None => Failure { seed, violation, plan },
+            })
+        })?;
+    }
+    Ok(commits)
+}
+
+/// Generates the core simulator's schedule for a seed, reduced to the actions that apply to any
+/// protocol: link faults, kills, power cuts, pauses, disk stalls and writes.
+#[must_use]
+pub fn plan(seed: u64) -> Plan {
+    black_box::generate(seed)
+}
+
+/// Runs a schedule, and returns the number of committed commands. Other actions than those of
+/// [`plan`] are skipped.
+///
+/// # Errors
+/// Returns the first violated invariant.
+pub fn replay<P: Protocol>(plan: &Plan) -> Result<u64, Violation> {
+    let outcome = Cluster::<P>::replay(plan.clone());
+    outcome.violation.map_or(Ok(outcome.commits), Err)
+}
+
+/// Shrinks a failing schedule, using at most `tries_max` runs. Returns `None` if it does not fail.
+#[must_use]
+pub fn shrink<P: Protocol>(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
+    crate::schedule::shrink::shrink(&Cluster::<P>::replay, plan, tries_max)
+}

@@ -1,0 +1,103 @@
+//! Holm's core passes the black-box checkers, and each checker catches a broken protocol.
+
+use holm_sim::core_sim::plan::Plan;
+use holm_sim::protocol::{Holm, Output, Protocol, Setup, check, replay};
+
+#[test]
+fn holm_passes_and_repeats() {
+    let commits = check::<Holm>(0..40).unwrap_or_else(|failure| panic!("{failure}"));
+    assert!(commits > 1_000, "{commits}");
+    assert_eq!(check::<Holm>(0..40).ok(), Some(commits));
+}
+
+const CORRECT: u8 = 0;
+const SENDS_BEFORE_WRITING: u8 = 1;
+const NEVER_RETRANSMITS: u8 = 2;
+const ALTERS_COMMANDS: u8 = 3;
+const EVERYBODY_LEADS: u8 = 4;
+const PANICS_ON_RESTART: u8 = 5;
+
+/// A minimal protocol with a fixed leader, member 1, which commits what its disk holds.
+struct Primary<const BUG: u8> {
+    setup: Setup,
+    log: Vec<Vec<u8>>,
+}
+
+#[derive(Clone)]
+enum Message {
+    /// The commands from a position on.
+    Append(usize, Vec<Vec<u8>>),
+    /// The sender needs the commands from this position on.
+    Fetch(usize),
+}
+
+impl<const BUG: u8> Protocol for Primary<BUG> {
+    const NAME: &'static str = "primary";
+    type Message = Message;
+    type Write = Vec<u8>;
+
+    fn start(setup: &Setup, disk: &[Vec<u8>], out: &mut Output<Self>) -> Self {
+        assert!(BUG != PANICS_ON_RESTART || disk.is_empty(), "a restart");
+        disk.iter().for_each(|command| out.commit(command.clone()));
+        Self { setup: setup.clone(), log: disk.to_vec() }
+    }
+
+    fn tick(&mut self, _: u64, out: &mut Output<Self>) {
+        if self.setup.id != 1 && BUG != NEVER_RETRANSMITS {
+            out.send(1, Message::Fetch(self.log.len()), 0);
+        }
+    }
+
+    fn receive(&mut self, from: u64, message: Message, out: &mut Output<Self>) {
+        match message {
+            Message::Append(position, commands) if position == self.log.len() => {
+                commands.iter().for_each(|command| out.commit(command.clone()));
+                self.log.extend(commands);
+            }
+            Message::Fetch(position) if position < self.log.len() => {
+                out.wait_for_disk();
+                out.send(from, Message::Append(position, self.log[position..].to_vec()), 0);
+            }
+            _ => {}
+        }
+    }
+
+    fn propose(&mut self, mut command: Vec<u8>, out: &mut Output<Self>) {
+        command.extend((BUG == ALTERS_COMMANDS).then_some(0));
+        out.persist(command.clone());
+        if BUG != SENDS_BEFORE_WRITING {
+            out.wait_for_disk();
+        }
+        for to in 2..=self.setup.members {
+            out.send(to, Message::Append(self.log.len(), vec![command.clone()]), 0);
+        }
+        out.commit(command.clone());
+        self.log.push(command);
+    }
+
+    fn leadership(&self) -> Option<u64> {
+        (self.setup.id == 1 || BUG == EVERYBODY_LEADS).then_some(1)
+    }
+}
+
+/// Asserts that `checker` catches `P`, and returns the number of actions in the shrunk schedule.
+fn caught_by<P: Protocol>(checker: &str) -> usize {
+    let failure = check::<P>(0..100).expect_err(checker);
+    assert_eq!(failure.violation.checker, checker, "{failure}");
+    let printed = Plan::parse(&failure.plan.text()).expect("the schedule can be parsed");
+    assert_eq!(replay::<P>(&printed), Err(failure.violation));
+    printed.happenings.len()
+}
+
+#[test]
+fn each_checker_catches_a_broken_protocol() {
+    check::<Primary<CORRECT>>(0..20).unwrap_or_else(|failure| panic!("{failure}"));
+    let actions = [
+        caught_by::<Primary<SENDS_BEFORE_WRITING>>("agreement"),
+        caught_by::<Primary<NEVER_RETRANSMITS>>("liveness"),
+        caught_by::<Primary<ALTERS_COMMANDS>>("validity"),
+        caught_by::<Primary<EVERYBODY_LEADS>>("election safety"),
+        caught_by::<Primary<PANICS_ON_RESTART>>("own assertions"),
+    ];
+    assert!(actions.iter().all(|count| *count <= 5), "{actions:?}");
+}
