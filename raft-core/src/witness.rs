@@ -375,7 +375,8 @@ impl Entry {
 
 impl Body {
     /// Whether a witness may send this kind of message: a response to a candidate or a leader.
-    pub(crate) fn is_allowed_from_witness(&self) -> bool {
+    #[must_use]
+    pub fn is_allowed_from_witness(&self) -> bool {
         bug!(WitnessMayCampaign => return true);
         matches!(
             self,

@@ -300,7 +300,9 @@ impl Driver {
 
     /// Passes a peer's Raft message to the core, unless this member must not act on it.
     fn on_message(&mut self, message: Message) -> Result<(), Stop> {
-        if !witness::is_response(&message.body)
+        // The core checks this too, but knows only the witness of its own log, which may be
+        // outdated.
+        if !message.body.is_allowed_from_witness()
             && self.access.is_witness(&self.cx, message.from.node)
         {
             self.witness.refuse(&self.cx, message.from);

@@ -305,9 +305,9 @@ impl<S: StateMachine> Node<S> {
         self.settings.node
     }
 
-    /// Whether this member is the [witness](crate::topology::Member::witness). A witness ignores the
-    /// state machine with which it was opened. Its proposals, reads, watches, backups and membership
-    /// changes fail with [`Error::Witness`].
+    /// Whether this member is the [witness](crate::topology::Member::witness). A witness ignores
+    /// the state machine with which it was opened. Its proposals, reads, watches, backups and
+    /// membership changes fail with [`Error::Witness`].
     #[must_use]
     pub const fn is_witness(&self) -> bool {
         self.settings.is_witness

@@ -528,7 +528,8 @@ fn no_quorum(reached: usize, voters: usize, missing: &[u64]) -> ErrorMessage {
     ErrorMessage::new(
         format!("that would leave {reached} of {voters} voters reachable, which is not a majority"),
         format!(
-            "start the members that are down ({missing:?}) or remove them first, or force the change"
+            "start the members that are down ({missing:?}) or remove them first, or force the \
+             change"
         ),
     )
 }

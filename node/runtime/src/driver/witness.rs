@@ -108,20 +108,6 @@ fn current_status(cx: &Context, publisher: &StatusPublisher) -> Option<WitnessSt
     Some(WitnessStatus { node, state, redundant: flags.map(|flags| flags.is_redundant) })
 }
 
-/// Whether a witness may send this Raft message. The core checks that too, but knows only the
-/// witness of its own log, which may be outdated.
-pub(super) const fn is_response(body: &Body) -> bool {
-    matches!(
-        body,
-        Body::PreVoted(_)
-            | Body::Voted(_)
-            | Body::Appended { .. }
-            | Body::Rejected { .. }
-            | Body::HeartbeatAck { .. }
-            | Body::Received { .. }
-    )
-}
-
 /// On a witness, fails if a message carries data, before the data can reach the disk.
 pub(super) fn check_for_data(cx: &Context, body: &Body) -> Result<(), Stop> {
     let has_data = match body {

@@ -172,8 +172,8 @@ impl Recovery {
     ///
     /// `members` are the ids of the members to keep, of which only this member will be a voter. The
     /// call first tries to reach a quorum for up to `timeout`, and fails if one is reachable. A
-    /// witness whose log is ahead of all reachable data members does not count, because it would not
-    /// vote for any of them.
+    /// witness whose log is ahead of all reachable data members does not count, because it would
+    /// not vote for any of them.
     ///
     /// # Errors
     /// See [`RecoverError`].

@@ -27,8 +27,8 @@ pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<Memb
 }
 
 /// Connects to the other members without sending Raft messages, and returns the members that could
-/// help to elect a leader. `own_last` is the last index of this member, or `None` if this member has
-/// lost entries. Returns as soon as the members form a quorum, or after `timeout`.
+/// help to elect a leader. `own_last` is the last index of this member, or `None` if this member
+/// has lost entries. Returns as soon as the members form a quorum, or after `timeout`.
 pub(super) async fn find_available_members(
     config: &mut Config,
     env: &Environment,
@@ -76,7 +76,8 @@ pub(super) async fn find_available_members(
     Ok(available(configuration, &reached))
 }
 
-/// Returns the `reached` members, with the witness only if a data voter's log is as long as its own.
+/// Returns the `reached` members, with the witness only if a data voter's log is as long as its
+/// own.
 fn available(configuration: &Configuration, reached: &Reached) -> BTreeSet<MemberId> {
     let is_data_voter = |id: MemberId| configuration.is_voter(id) && !configuration.is_witness(id);
     let data_voters = reached.iter().filter(|(id, _)| is_data_voter(**id));

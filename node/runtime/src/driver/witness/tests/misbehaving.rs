@@ -274,8 +274,8 @@ async fn endorsement_by_witness_admits_nobody() {
     assert_eq!(admitted, [false, true]);
 }
 
-/// Returns an offer of member 1's entry at `index` with another key. The size stays the same, so the
-/// entry fits into the log.
+/// Returns an offer of member 1's entry at `index` with another key. The size stays the same, so
+/// the entry fits into the log.
 fn forged_offer(sites: &Sites, index: Index) -> RepairOffer {
     let disk = Environment::in_directory(&sites.path(1)).unwrap().disk;
     let (wal, _) = Wal::open(disk, Options { segment_bytes: SEGMENT_BYTES }).unwrap();
