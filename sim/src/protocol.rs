@@ -106,8 +106,8 @@ pub(crate) enum Effect<P: Protocol> {
 }
 
 impl<P: Protocol> Output<P> {
-    /// Sends a message. `payload_bytes` is the size of its commands or other bulk data, to which the
-    /// network adds a header of 64 bytes.
+    /// Sends a message. `payload_bytes` is the size of its commands or other bulk data, to which
+    /// the network adds a header of 64 bytes.
     pub fn send(&mut self, to: u64, message: P::Message, payload_bytes: usize) {
         self.0.push(Effect::Send { to, message, payload_bytes: payload_bytes as u64 });
     }

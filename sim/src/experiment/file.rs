@@ -1,5 +1,5 @@
-//! Expands an experiment file into one scenario for each combination of `[[variants]]` and `[vary]`.
-//! Both override the keys of the rest of the file.
+//! Expands an experiment file into one scenario for each combination of `[[variants]]` and
+//! `[vary]`. Both override the keys of the rest of the file.
 
 use super::Experiment;
 use super::scenario::Scenario;

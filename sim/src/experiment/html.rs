@@ -26,8 +26,8 @@ pub(super) fn render(report: &Report) -> String {
         "<!doctype html>\n<html lang='en'><meta charset='utf-8'>\n\
          <meta name='viewport' content='width=device-width'>\n\
          <title>{title}</title>\n<style>{STYLE}</style>\n<h1>{title}</h1>\n{}\
-         <p>In each row of a plot, the line spans all values, the dot is the median, the bar ends at \
-         p90, and the mark is p99. All times are simulated.</p>\n\
+         <p>In each row of a plot, the line spans all values, the dot is the median, the bar ends \
+         at p90, and the mark is p99. All times are simulated.</p>\n\
          {}<h2>The experiment file</h2>\n<pre>{}</pre>\n</html>\n",
         introduction.concat(),
         sections.concat(),

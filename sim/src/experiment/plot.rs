@@ -127,7 +127,8 @@ pub(super) fn cumulative(metric: &Metric, lines: &[(&str, Vec<f64>)]) -> String 
             |(percent, value): (u8, &f64)| format!("{:.1},{:.1}", axis.x(*value), y(percent));
         let points: Vec<String> = (0..).zip(percentiles).map(point).collect();
         content += &format!(
-            "<path d='M{}M{legend_x} {legend_y}h18' fill='none' stroke='{color}' stroke-width='2'/>",
+            "<path d='M{}M{legend_x} {legend_y}h18' fill='none' stroke='{color}' \
+             stroke-width='2'/>",
             points.join(" ")
         );
         content += &text((legend_x + 24.0, legend_y + 4.0), "start", label);

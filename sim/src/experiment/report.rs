@@ -220,7 +220,8 @@ impl Report {
     }
 
     /// Returns the distribution of a metric in each series that has it. The metrics are `failover`,
-    /// `time without a leader`, `commit latency`, `elections`, `bytes sent` and `bytes sent to SITE`.
+    /// `time without a leader`, `commit latency`, `elections`, `bytes sent` and `bytes sent to
+    /// SITE`.
     pub fn summary(&self, metric: &str) -> impl Iterator<Item = Summary> {
         self.distributions(metric).into_iter().map(|(series, values)| values.summary(series))
     }

@@ -96,7 +96,7 @@ impl<P: Protocol> Run<'_, P> {
             let members = 1..=self.scenario.member_sites().len() as u64;
             others = members.filter(|member| !targets.contains(member)).collect();
         }
-        let lasting = fault.lasting.map_or(u64::MAX, |span| span.sample(&mut self.random));
+        let lasting = fault.duration.map_or(u64::MAX, |span| span.sample(&mut self.random));
         if fault.kind == FaultKind::NoRelay {
             return self.cluster.begin(Action::NoRelay { lasting });
         }

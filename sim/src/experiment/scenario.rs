@@ -82,7 +82,7 @@ pub(super) struct Fault {
     pub(super) at: Option<Span>,
     /// The time since the previous fault, whose leader and followers the names then refer to.
     pub(super) after: Option<Span>,
-    pub(super) lasting: Option<Span>,
+    pub(super) duration: Option<Span>,
     /// Whether the report includes the time from this fault to the next commit. Default: true.
     pub(super) measure: Option<bool>,
 }

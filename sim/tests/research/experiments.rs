@@ -83,7 +83,7 @@ fn partial_partitions_without_pre_vote_or_routes() {
     assert!(elections.percentiles[0] >= 1.0, "a working leader is deposed");
 
     // The transport needs 2 s to detect a silent link.
-    let late = "[[variants.faults]]\nkind = \"no-relay\"\nafter = \"0ms\"\nlasting = \"2s\"\n";
+    let late = "[[variants.faults]]\nkind = \"no-relay\"\nafter = \"0ms\"\nduration = \"2s\"\n";
     let report = run(&PARTITIONS.replace("# Of three members", &format!("{late}#")), 5);
     let failover = row(&report, "failover", "constrained election, relay = true");
     let [min, .., max] = failover.percentiles;

@@ -1,5 +1,5 @@
-//! The crate `omnipaxos` 0.2 as a [`Protocol`]. The crate expects each storage call to be durable on
-//! return, so all its messages and commits wait for the disk.
+//! The crate `omnipaxos` 0.2 as a [`Protocol`]. The crate expects each storage call to be durable
+//! on return, so all its messages and commits wait for the disk.
 
 use holm_sim::protocol::{Output, Protocol, Setup};
 use omnipaxos::ballot_leader_election::Ballot;
@@ -157,7 +157,8 @@ impl Protocol for Omni {
         }
     }
 
-    /// Ballots are ordered by their number, and then by their member, of which there are at most 64.
+    /// Ballots are ordered by their number, and then by their member, of which there are at most
+    /// 64.
     fn leadership(&self) -> Option<u64> {
         let (ballot, me) = (self.node.get_promise(), self.node.get_pid());
         (self.node.get_current_leader() == Some((me, true))).then(|| u64::from(ballot.n) * 100 + me)
