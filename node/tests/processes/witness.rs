@@ -91,19 +91,27 @@ async fn witness_serves_only_monitoring() {
         let error = run_failing(&format!("{line} --endpoint {}", cluster.endpoint(1)));
         assert!(error.contains("witness"), "{line}: {error}");
     }
-    let ticket = run(&cluster, 1, "members invite --witness --id 3");
-    let topology = fs::read_to_string(cluster.directory().join("topology.toml")).unwrap();
-    let topology = Topology::parse(&topology).unwrap();
-    let (secrets, dir) = (cluster.secrets_of(1), cluster.directory().join("new"));
-    let files = format!("--secret-file {} --dir {}", secrets.display(), dir.display());
-    for (id, expected) in [(3, "must not be sent tickets"), (1, "a join can't change its key")] {
-        let member = topology.member(id).unwrap().address.as_ref().unwrap();
-        let error = run_failing(&format!("join --ticket {ticket} --member {member} {files}"));
-        assert!(error.contains(expected), "{error}");
-    }
     let views = cluster.send(1, &ClientRequest::get("/v1/cluster"), WAIT_TIMEOUT).await.unwrap();
     let views: Value = views.json().unwrap();
     assert_eq!(views["members"][2]["page"], Value::Null, "browsers must not fail over to it");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unsafe_joins_are_refused() {
+    let cluster = start_sites().await;
+    let topology = fs::read_to_string(cluster.directory().join("topology.toml")).unwrap();
+    let topology = Topology::parse(&topology).unwrap();
+    for (invite, contact, expected) in [
+        ("members invite", 3, "must not be sent tickets"),
+        ("members invite --witness --id 3", 1, "a join can't change its key"),
+    ] {
+        let ticket = run(&cluster, 1, invite);
+        let (secrets, dir) = (cluster.secrets_of(1), cluster.directory().join(contact.to_string()));
+        let files = format!("--secret-file {} --dir {}", secrets.display(), dir.display());
+        let member = topology.member(contact).unwrap().address.as_ref().unwrap();
+        let error = run_failing(&format!("join --ticket {ticket} --member {member} {files}"));
+        assert!(error.contains(expected), "{error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
