@@ -291,11 +291,13 @@ impl Configuration {
     /// Makes the member `node` the witness of an initial configuration. Has no effect if there is
     /// no such member. At least one other member must be a voter.
     ///
-    /// The driver has three duties towards a witness:
+    /// The driver has these duties:
     ///
     /// - Apply [`Entry::without_command`] to each [`Outbound::Entries`](crate::Outbound::Entries)
     ///   for the witness, before the core handles further events.
     /// - Send the witness snapshots without data.
+    /// - Pass no proposals or reads to a witness. Until its log holds its configuration, the witness
+    ///   would forward them, and the leader would drop them.
     /// - Never use a witness's disk for a data member, nor the reverse. The core does not remember
     ///   removed members.
     #[must_use]

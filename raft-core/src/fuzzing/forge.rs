@@ -196,8 +196,8 @@ impl<'a> Forge<'a> {
         }
     }
 
-    /// Forges a configuration of real and unknown members with random roles and incarnations. The
-    /// result may be empty or malformed.
+    /// Forges a configuration of real and unknown members with random roles and incarnations, and
+    /// sometimes a witness. The result may be empty or malformed.
     fn configuration(&mut self) -> Configuration {
         let mut members = Vec::new();
         for _ in 0..self.byte() % 6 {
@@ -215,8 +215,11 @@ impl<'a> Forge<'a> {
             };
             members.push((Member { id, info: Bytes::new() }, role));
         }
-        let leave = if self.one_in(2) { Leave::Asked } else { Leave::Automatic };
-        Configuration { leave, ..Configuration::with_roles(members) }
+        let choice = self.byte();
+        let leave = if choice.is_multiple_of(2) { Leave::Asked } else { Leave::Automatic };
+        // The witness need not be a member.
+        let witness = (choice >= 192).then_some(NodeId(u64::from(choice / 2 % 5)));
+        Configuration { leave, witness, ..Configuration::with_roles(members) }
     }
 
     /// Forges a chunk of a real or invented snapshot, occasionally with one corrupt field.

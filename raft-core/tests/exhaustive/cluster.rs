@@ -2,10 +2,10 @@
 //! network is the set of all messages ever sent, and each message may arrive at any later time, any
 //! number of times, or never. This one rule models loss, duplication and reordering.
 
+use super::member::{ELECTION_TICKS, Member, PreVotes, Syncs, id};
 use super::member::{FingerprintedMessage, Step, StepCache};
-use super::member::{Member, PreVotes, Syncs};
 use super::safety::{self, History};
-use holm_raft_core::{Body, HardState, Message, Term};
+use holm_raft_core::{Body, Configuration, HardState, Message, NodeId, Term};
 use stateright::{Model, Property};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -21,6 +21,8 @@ pub(crate) struct Bounds {
     pub(crate) crashes: u8,
     /// The number of heartbeat rounds, not counting a new leader's first round, which is dropped.
     pub(crate) heartbeats: u8,
+    /// The number of times that time passes on a leader with a witness.
+    pub(crate) waits: u8,
     /// A member with this many writes in flight receives no messages. 0 means that every write is
     /// durable immediately.
     pub(crate) writes: usize,
@@ -49,6 +51,7 @@ pub(crate) struct Cluster {
     pub(crate) proposals: u8,
     pub(crate) crashes: u8,
     heartbeats: u8,
+    waits: u8,
 }
 
 impl Hash for Cluster {
@@ -58,7 +61,7 @@ impl Hash for Cluster {
             fingerprint.hash(state);
         }
         self.history.hash(state);
-        (self.proposals, self.crashes, self.heartbeats).hash(state);
+        (self.proposals, self.crashes, self.heartbeats, self.waits).hash(state);
     }
 }
 
@@ -70,6 +73,8 @@ pub(crate) type Action = (usize, Step);
 pub(crate) enum Start {
     /// A cluster that was just formed.
     Formed(usize),
+    /// Two data voters and a witness that were just formed.
+    WithWitness,
     /// Members with these hard states, and the terms of their entries after the first.
     Logs(Vec<(HardState, Vec<u64>)>),
 }
@@ -117,16 +122,20 @@ impl Model for Exploration {
     type Action = Action;
 
     fn init_states(&self) -> Vec<Cluster> {
+        let formed = (HardState { term: Term(1), vote: None }, Vec::new());
         let logs = match &self.start {
-            Start::Formed(members) => {
-                let hard_state = HardState { term: Term(1), vote: None };
-                vec![(hard_state, Vec::new()); *members]
-            }
+            Start::Formed(members) => vec![formed; *members],
+            Start::WithWitness => vec![formed; 3],
             Start::Logs(logs) => logs.clone(),
         };
         let count = u64::try_from(logs.len()).expect("a few");
+        let voter = |node| holm_raft_core::Member { id: id(node), info: bytes::Bytes::new() };
+        let mut configuration = Configuration::new((1..=count).map(voter));
+        if matches!(self.start, Start::WithWitness) {
+            configuration = configuration.with_witness(NodeId(count));
+        }
         let member = |(node, (hard_state, terms)): (u64, &(HardState, Vec<u64>))| {
-            Member::new(node, count, self.bounds.pre_votes, *hard_state, terms)
+            Member::new(node, &configuration, self.bounds.pre_votes, *hard_state, terms)
         };
         let members = (1..).zip(&logs).map(member);
         vec![Cluster {
@@ -136,6 +145,7 @@ impl Model for Exploration {
             proposals: 0,
             crashes: 0,
             heartbeats: 0,
+            waits: 0,
         }]
     }
 
@@ -156,6 +166,10 @@ impl Model for Exploration {
             if is_leader && cluster.heartbeats < self.bounds.heartbeats {
                 actions.push((position, Step::Heartbeat));
             }
+            if is_leader && cluster.waits < self.bounds.waits {
+                // One tick releases entries or ends the activity. Two timeouts activate the witness.
+                actions.extend([1, 2 * ELECTION_TICKS].map(|ticks| (position, Step::Wait(ticks))));
+            }
             if !member.pending.is_empty() {
                 actions.push((position, Step::Sync));
             }
@@ -171,6 +185,7 @@ impl Model for Exploration {
         match step {
             Step::Propose => after.proposals += 1,
             Step::Heartbeat => after.heartbeats += 1,
+            Step::Wait(_) => after.waits += 1,
             Step::Crash(_) => after.crashes += 1,
             Step::Receive(_) | Step::Timeout | Step::Sync => {}
         }
@@ -192,7 +207,11 @@ impl Model for Exploration {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let members = self.init_states().first().map_or(0, |cluster| cluster.members.len());
-        safety::properties(members, self.bounds.term)
+        let mut properties = safety::properties(members, self.bounds.term);
+        if matches!(self.start, Start::WithWitness) {
+            properties.extend(safety::witness_properties());
+        }
+        properties
     }
 }
 
@@ -236,6 +255,7 @@ impl Cluster {
             Step::Timeout => format!("{node} times out"),
             Step::Propose => format!("{node} is given a command"),
             Step::Heartbeat => format!("{node} sends heartbeats"),
+            Step::Wait(ticks) => format!("{node} waits for {ticks} ticks"),
             Step::Sync => format!("a write of {node} is durable"),
             Step::Crash(surviving) => {
                 format!("{node} crashes; {surviving} of its writes are on its disk")

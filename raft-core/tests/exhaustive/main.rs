@@ -1,6 +1,6 @@
 //! Bounded model checking of the real core. The test explores every order of deliveries, losses,
-//! duplications, syncs, timeouts and crashes for two or three members, and checks the properties of
-//! the paper's figure 3 in each state.
+//! duplications, syncs, timeouts and crashes for two or three members, one of which may be a
+//! witness, and checks the properties of the paper's figure 3 in each state.
 //!
 //! The bounds here fit an ordinary `cargo test`. Larger ones take minutes, and gigabytes:
 //! `HOLM_EXHAUSTIVE=large cargo test --release -p holm-raft-core --test exhaustive -- --nocapture`.
@@ -75,6 +75,7 @@ fn minimal_bounds(members: usize) -> Bounds {
         proposals: 0,
         crashes: 0,
         heartbeats: 0,
+        waits: 0,
         writes: 1,
         pre_votes: PreVotes::Assumed,
         stale: Stale::Lost,
@@ -109,6 +110,31 @@ fn three_members_with_crash_are_safe() {
     let ordinary = Bounds { crashes: 1, candidates: vec![0, 1], ..minimal_bounds(3) };
     let large = Bounds { candidates: vec![0, 1, 2], ..ordinary.clone() };
     explore("three members, a crash", Start::Formed(3), bounds(ordinary, large));
+}
+
+#[test]
+fn two_members_and_witness_are_safe() {
+    let ordinary = Bounds { candidates: vec![0, 1], ..minimal_bounds(3) };
+    let large = Bounds { waits: 1, ..ordinary.clone() };
+    explore("two members and a witness", Start::WithWitness, bounds(ordinary, large));
+}
+
+fn one_election() -> Bounds {
+    Bounds { term: 2, candidates: vec![0], ..minimal_bounds(3) }
+}
+
+#[test]
+fn witness_changing_modes_is_safe() {
+    let ordinary = Bounds { proposals: 1, waits: 1, ..one_election() };
+    let large = Bounds { waits: 2, ..ordinary.clone() };
+    explore("a witness, a command", Start::WithWitness, bounds(ordinary, large));
+}
+
+#[test]
+fn witness_with_crash_is_safe() {
+    let ordinary = Bounds { crashes: 1, ..one_election() };
+    let large = Bounds { waits: 1, ..ordinary.clone() };
+    explore("a witness, a crash", Start::WithWitness, bounds(ordinary, large));
 }
 
 /// Starts from figure 8 (b): member 1 led term 2 and member 3 led term 3, and neither replicated

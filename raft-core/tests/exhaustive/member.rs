@@ -98,22 +98,20 @@ fn config(node: u64, boot: Boot) -> Config {
 }
 
 impl Member {
-    /// Creates member `node` of a cluster with `members` voters. The log holds the initial
-    /// configuration, followed by one entry for each of `terms`.
+    /// Creates member `node` of a cluster. The log holds the initial `configuration`, followed by
+    /// one entry for each of `terms`.
     pub(crate) fn new(
         node: u64,
-        members: u64,
+        configuration: &Configuration,
         pre_votes: PreVotes,
         hard_state: HardState,
         terms: &[u64],
     ) -> Self {
-        let voters = (1..=members)
-            .map(|node| holm_raft_core::Member { id: id(node), info: bytes::Bytes::new() });
         let first = Entry {
             id: EntryId::new(Term(1), Index(1)),
             time: holm_raft_core::LogTime(0),
             kind: EntryKind::Configuration,
-            data: Configuration::new(voters).encode(),
+            data: configuration.encode(),
         };
         let later = (2..).zip(terms).map(|(index, term)| Entry {
             id: EntryId::new(Term(*term), Index(index)),
@@ -196,7 +194,7 @@ impl Member {
     }
 
     /// Ticks until this member has stepped down, if it was leader, and has become a pre-candidate.
-    /// Messages sent in the meantime are dropped.
+    /// A witness only lets its timer expire. Messages sent in the meantime are dropped.
     fn tick_to_pre_candidate(&mut self) {
         for _ in 0..TIMEOUT_TICKS_MAX {
             self.raft.handle(Event::Tick { now: 0 });
@@ -212,7 +210,23 @@ impl Member {
                 return;
             }
         }
-        panic!("no timeout after {TIMEOUT_TICKS_MAX} ticks");
+        assert!(self.is_witness(), "no timeout after {TIMEOUT_TICKS_MAX} ticks");
+    }
+
+    pub(crate) fn is_witness(&self) -> bool {
+        self.raft.configuration().is_witness(self.status.me)
+    }
+
+    /// Lets time pass on a leader whose heartbeats only the witness responds to.
+    fn wait(&mut self, ticks: u32, syncs: Syncs) -> Vec<Message> {
+        let from = self.raft.configuration().witness().expect("a cluster with a witness");
+        let (to, term) = (self.status.me, self.status.term);
+        for _ in 0..ticks {
+            let body = Body::HeartbeatAck { round: 0 };
+            self.raft.handle(Event::Message(Message { from, to, term, body }));
+            self.raft.handle(Event::Tick { now: 0 });
+        }
+        self.settle(syncs)
     }
 
     fn others(&self) -> impl Iterator<Item = MemberId> + use<> {
@@ -299,7 +313,11 @@ impl Member {
         };
         let is_in_range =
             |entry: &&Entry| entry.id.index > prev.index && entry.id.index <= last.index;
-        let entries: Vec<_> = self.written.entries.iter().filter(is_in_range).cloned().collect();
+        let mut entries: Vec<_> =
+            self.written.entries.iter().filter(is_in_range).cloned().collect();
+        if self.raft.configuration().is_witness(to) {
+            entries = entries.into_iter().map(Entry::without_command).collect();
+        }
         let end = entries.last().map_or(prev, |entry| entry.id);
         assert_eq!(end, last, "the entries to send are in the log");
         messages.push(Message {
@@ -350,6 +368,8 @@ pub(crate) enum Step {
     Timeout,
     Propose,
     Heartbeat,
+    /// This many ticks pass on a leader with a witness.
+    Wait(u32),
     /// The oldest write in flight becomes durable.
     Sync,
     /// The member crashes, and this many of its writes in flight reach the disk.
@@ -385,6 +405,7 @@ impl StepCache {
             Step::Timeout => member.expire_timer(syncs),
             Step::Propose => member.propose(syncs),
             Step::Heartbeat => member.heartbeat(),
+            Step::Wait(ticks) => member.wait(ticks, syncs),
             Step::Sync => member.sync(syncs),
             Step::Crash(surviving) => {
                 member.crash(surviving);

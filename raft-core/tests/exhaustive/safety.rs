@@ -4,9 +4,10 @@
 
 use super::cluster::{Cluster, Exploration};
 use super::member::{Disk, Member};
-use holm_raft_core::{EntryId, Index, NodeId, Term};
+use holm_raft_core::{Entry, EntryId, Index, NodeId, Term, WitnessStatus};
 use stateright::Property;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The leaders and commits of an execution so far, which the current state alone does not show.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -83,14 +84,57 @@ pub(crate) fn properties(members: usize, term: u64) -> Vec<Property<Exploration>
     properties
 }
 
-/// Log Matching: two logs that contain the same entry id are identical up to that entry.
+/// Returns the further properties for two data voters and a witness.
+pub(crate) fn witness_properties() -> Vec<Property<Exploration>> {
+    vec![
+        Property::always("a data voter is as up to date as the witness", |_, cluster: &Cluster| {
+            cluster.members[..2].iter().any(|member| can_win_witness_vote(cluster, member))
+        }),
+        Property::always("either data voter can lead while redundant", |_, cluster: &Cluster| {
+            let can_lead = |member: &Arc<Member>| {
+                let holds = |(id, _): &(EntryId, Term)| member.durable.id(id.index) == Some(*id);
+                can_win_witness_vote(cluster, member)
+                    && cluster.history.committed.values().all(holds)
+            };
+            !witness_status(cluster).is_some_and(|status| status.is_redundant)
+                || cluster.members[..2].iter().all(can_lead)
+        }),
+        Property::sometimes("the cluster is redundant", |_, cluster: &Cluster| {
+            witness_status(cluster).is_some_and(|status| status.is_redundant)
+        }),
+        Property::sometimes("a commit needs the witness", |_, cluster: &Cluster| {
+            cluster.members[0].status.committed > cluster.members[1].status.last.index
+        }),
+    ]
+}
+
+/// Returns the state of the witness according to the latest leader, if that member still leads.
+fn witness_status(cluster: &Cluster) -> Option<WitnessStatus> {
+    let (term, _) = cluster.history.leaders.last_key_value()?;
+    let mut members = cluster.members.iter().filter(|member| member.status.term == *term);
+    members.find_map(|member| member.raft.witness_status())
+}
+
+/// Whether a data voter's durable log is at least as up to date as the witness's log.
+fn can_win_witness_vote(cluster: &Cluster, member: &Member) -> bool {
+    let last = |disk: &Disk| disk.entries.last().map(|entry| entry.id);
+    last(&member.durable) >= last(&cluster.members[2].written)
+}
+
+/// Log Matching: two logs that contain the same entry id are identical up to that entry. A
+/// witness, which is the last member, has the entries without their commands.
 fn logs_match(cluster: &Cluster) -> bool {
-    let logs = cluster.members.iter().flat_map(|member| [&member.written, &member.durable]);
-    let logs: Vec<&Disk> = logs.collect();
-    let matching = |a: &Disk, b: &Disk| {
+    let logs = cluster.members.iter().flat_map(|member| {
+        [(&member.written, member.is_witness()), (&member.durable, member.is_witness())]
+    });
+    let logs: Vec<(&Disk, bool)> = logs.collect();
+    let matching = |(a, _): &(&Disk, bool), (b, is_witness): &(&Disk, bool)| {
+        let is_same = |(one, other): (&Entry, &Entry)| {
+            if *is_witness { one.clone().without_command() == *other } else { one == other }
+        };
         let both = || a.entries.iter().zip(&b.entries);
         let agreed = both().rposition(|(one, other)| one.id == other.id);
-        agreed.is_none_or(|agreed| both().take(agreed + 1).all(|(one, other)| one == other))
+        agreed.is_none_or(|agreed| both().take(agreed + 1).all(is_same))
     };
     logs.iter().enumerate().all(|(position, a)| logs[position + 1..].iter().all(|b| matching(a, b)))
 }
