@@ -201,6 +201,9 @@ struct RunOptions {
     /// Let the disks of a majority fail at once (node simulator only).
     #[arg(long, conflicts_with = "beyond_drift")]
     beyond_disks: bool,
+    /// Give every seed a witness.
+    #[arg(long, conflicts_with_all = ["topology", "beyond_drift", "beyond_disks"])]
+    witness: bool,
     /// Use the islands, members and links of this topology file (core simulator only).
     #[arg(long, value_name = "FILE", value_parser = read_topology)]
     topology: Option<FixedTopology>,

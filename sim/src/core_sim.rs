@@ -29,6 +29,7 @@ pub mod search;
 mod slab;
 pub mod text;
 mod topology;
+mod witness;
 
 use crate::checkers::log_model::LogModel;
 use crate::checkers::{Checkers, Violation};
@@ -43,7 +44,7 @@ use crate::trace::{Place, Trace, TraceEvent};
 use clients::Clients;
 pub(crate) use generate::Overrides;
 use guest::GuestFactory;
-use holm_raft_core::{Configuration, Index, MemberId, Message, StatusSummary};
+use holm_raft_core::{Configuration, Index, MemberId, Message, NodeId, StatusSummary};
 use member::{Effects, Job, Member};
 use network::Network;
 use plan::Plan;
@@ -54,6 +55,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 pub use topology::FixedTopology;
+use witness::WitnessHistory;
 
 /// Generates the plan for `seed` and runs it.
 #[must_use]
@@ -173,8 +175,9 @@ struct Simulation {
     /// The sum of all clock jumps, in milliseconds.
     clock_jumps_millis: u64,
     faults_ended: bool,
-    /// The index of the member that stays down in the liveness phase, if any.
-    kept_down: Option<usize>,
+    /// The indexes of the members that stay down in the liveness phase.
+    kept_down: Vec<usize>,
+    witness: Option<WitnessHistory>,
     messages: u64,
     /// The situation coverage of this run, if a guided search needs it.
     situations: Option<Situations>,
@@ -187,17 +190,11 @@ impl Simulation {
     /// Creates a run of `plan` at time 0, with all members stopped. `guests` creates replicas of
     /// the application's state machine, if the run tests one.
     fn new(plan: Plan, tracing: Tracing, guests: Option<Arc<dyn GuestFactory>>) -> Self {
-        let settings = &plan.settings;
         // 3 distinguishes the members' random streams from other uses of the seed.
         let mut streams = RandomStreams::new(&plan, 3, plan.islands.len());
         let members: Vec<Member> = (0..plan.islands.len())
             .map(|member_idx| {
-                Member::new(
-                    member_idx,
-                    settings,
-                    streams.stream(member_idx, 0).next(),
-                    guests.clone(),
-                )
+                Member::new(member_idx, &plan, streams.stream(member_idx, 0).next(), guests.clone())
             })
             .collect();
         let count = members.len();
@@ -213,7 +210,7 @@ impl Simulation {
             traced_terms: vec![Vec::new(); count],
             timer_generations: vec![0; count],
             backlogs: (0..count).map(|_| Vec::new()).collect(),
-            component: network.components(None),
+            component: network.components(&[]),
             network,
             in_transit: Slab::default(),
             jobs: Slab::default(),
@@ -230,7 +227,8 @@ impl Simulation {
             isolated: BTreeMap::new(),
             clock_jumps_millis: 0,
             faults_ended: false,
-            kept_down: None,
+            kept_down: Vec::new(),
+            witness: plan.witness().map(|id| WitnessHistory::new(network::index_of_member(id))),
             messages: 0,
             situations: None,
             has_converged: false,
@@ -249,7 +247,9 @@ impl Simulation {
         self.trace_header();
         let voters = usize::try_from(self.plan.settings.voters).expect("bounded by the settings");
         let initial = self.members.iter().take(voters).map(Member::as_raft_member);
-        let initial = Configuration::new(initial);
+        let witness = self.plan.witness().map(NodeId);
+        let initial =
+            witness.into_iter().fold(Configuration::new(initial), Configuration::with_witness);
         self.configuration = (Index(0), initial.clone());
         for member_idx in 0..self.members.len() {
             self.start(member_idx);

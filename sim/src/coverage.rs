@@ -89,7 +89,11 @@ impl World {
                 "log salvaged without a loss",
                 "power cut in a mixed batch",
                 "relayed",
+                "site lost while redundant",
                 "stranger made a voter",
+                "witness activated",
+                "witness added",
+                "witness on standby",
             ],
             Self::Node => &[],
         }

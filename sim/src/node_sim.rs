@@ -51,6 +51,7 @@ mod running;
 mod scenario;
 #[cfg(madsim)]
 mod sessions;
+mod sites;
 #[cfg(madsim)]
 mod stability;
 pub mod text;
@@ -58,6 +59,8 @@ mod topologies;
 #[cfg(madsim)]
 mod trace;
 mod wide_area;
+#[cfg(madsim)]
+mod witness;
 #[cfg(madsim)]
 mod workloads;
 
@@ -106,6 +109,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "links insecure",
     "links left cut",
     "links sealed",
+    "markers found on data members",
     "members in memory let in again",
     "members in memory that restarted",
     "members let in again",
@@ -114,6 +118,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "members that left",
     "owners that found their claim over",
     "packets lost and sent again",
+    "payloads searched at the witness",
     "power cuts after a failed sync",
     "reads by lease",
     "reads from an index",
@@ -129,6 +134,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "sessions sealed",
     "sessions through others",
     "silences confirmed",
+    "sites lost while redundant",
     "sleepers among new members",
     "snapshots installed",
     "snapshots on request",
@@ -149,6 +155,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "topology: one way",
     "topology: ring",
     "topology: two islands and a bridge",
+    "topology: two sites and a witness",
     "ways changed",
     "writes that had to wait",
     "writes to a machine that was started anew",

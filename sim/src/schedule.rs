@@ -63,6 +63,14 @@ impl fmt::Display for TextError {
 
 impl std::error::Error for TextError {}
 
+/// The number of the island whose member is the witness.
+pub(crate) const WITNESS_ISLAND: u64 = 100;
+
+/// Returns whether the ordinary plan of this seed has a witness, as one in eight does.
+pub(crate) const fn has_witness(seed: u64) -> bool {
+    crate::core_sim::random::Random::new(seed, 17).one_in(8)
+}
+
 /// The keys of an action whose values are member numbers.
 pub(crate) const MEMBER_KEYS: [&str; 7] = ["member", "from", "to", "a", "b", "leaves", "at"];
 

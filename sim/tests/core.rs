@@ -36,6 +36,20 @@ fn sweep_keeps_invariants_under_all_faults() {
 }
 
 #[test]
+fn witness_sweep_keeps_invariants() {
+    let mut coverage = Coverage::default();
+    for seed in 0..60 {
+        let outcome =
+            core_sim::replay(Plan::generate_with_witness(seed, Mode::Within), Tracing::Off);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        coverage += &outcome.coverage;
+    }
+    for event in ["witness added", "witness activated", "witness on standby"] {
+        assert!(coverage.others.get(event) > Some(&5), "{event}: {:?}", coverage.others);
+    }
+}
+
+#[test]
 fn excess_drift_breaks_only_lease_reads() {
     let mut stale = 0;
     for seed in 0..120 {

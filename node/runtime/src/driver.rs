@@ -268,6 +268,9 @@ impl Driver {
 
     /// Dispatches one input to its handler. An error stops the member.
     fn handle_input(&mut self, input: Input) -> Result<(), Stop> {
+        if let Input::Inbound(inbound) = &input {
+            trace::inbox(&self.cx, inbound);
+        }
         match input {
             Input::Tick => self.tick(),
             Input::Yielded => Ok(()),

@@ -40,6 +40,11 @@ impl ElectionSafety {
         })
     }
 
+    /// The latest term with a leader.
+    pub(crate) fn latest_term(&self) -> Term {
+        self.leaders.last_key_value().map_or(Term(0), |(term, _)| *term)
+    }
+
     /// The number of terms with a leader.
     #[must_use]
     pub fn terms(&self) -> u64 {

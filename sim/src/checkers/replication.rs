@@ -19,9 +19,10 @@
 use super::log_model::{LogModel, PrefixHash};
 use super::{Check, Violation, ensure};
 use holm_raft_core::{
-    Configuration, Entry, Index, LogTime, MemberId, MemberRole, Persist, StatusSummary, Term,
+    Configuration, Entry, EntryId, Index, LogTime, MemberId, MemberRole, Persist, StatusSummary,
+    Term,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const MONOTONIC: &str = "term and commit index are monotonic";
 const QUORUM: &str = "committed on a quorum's disks";
@@ -31,6 +32,8 @@ const QUORUM: &str = "committed on a quorum's disks";
 pub struct LogMatching {
     /// For each index, the hash for each term that has had an entry at that index.
     chains: Vec<Vec<(Term, PrefixHash)>>,
+    /// The entries that were sent to the witness, with their commands.
+    originals: BTreeMap<EntryId, Entry>,
 }
 
 impl LogMatching {
@@ -57,6 +60,18 @@ impl LogMatching {
             }
         }
         Ok(())
+    }
+
+    /// Removes the command from an entry for the witness, and records the original entry.
+    pub(crate) fn remove_command(&mut self, entry: &mut Entry) {
+        self.originals.insert(entry.id, entry.clone());
+        *entry = entry.clone().without_command();
+    }
+
+    /// Reverses [`remove_command`](Self::remove_command). Any other entry is returned unchanged.
+    pub(crate) fn with_command(&self, entry: Entry) -> Entry {
+        let original = self.originals.get(&entry.id).cloned();
+        original.filter(|original| original.clone().without_command() == entry).unwrap_or(entry)
     }
 
     /// Checks that a leader's write only appends.

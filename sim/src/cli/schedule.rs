@@ -19,8 +19,14 @@ impl AnySchedule {
         match options.world {
             World::Core => Self::Core(match &options.topology {
                 Some(topology) => core_sim::plan::Plan::generate_on(seed, options.mode(), topology),
+                None if options.witness => {
+                    core_sim::plan::Plan::generate_with_witness(seed, options.mode())
+                }
                 None => core_sim::plan::Plan::generate(seed, options.mode()),
             }),
+            World::Node if options.witness => {
+                Self::Node(node_sim::plan::Plan::generate_with_witness(seed, options.mode()))
+            }
             World::Node => Self::Node(node_sim::plan::Plan::generate(seed, options.mode())),
         }
     }

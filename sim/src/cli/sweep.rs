@@ -32,6 +32,8 @@ const SEEDS_FOR_RARE_COVERAGE: u64 = 2_000;
 #[derive(Default)]
 struct Totals {
     world: Option<World>,
+    /// Whether the seeds leave out some dimensions, so that coverage is not required.
+    is_restricted: bool,
     sums: BTreeMap<&'static str, u64>,
     coverage: Coverage,
     failing: BTreeMap<u64, String>,
@@ -69,7 +71,7 @@ pub(super) fn sweep(
     bar.set_style(style.map_err(|error| error.to_string())?);
     let next = AtomicU64::new(0);
     let (sender, outcomes) = mpsc::channel::<(u64, Result<Outcome, String>)>();
-    let mut totals = Totals::default();
+    let mut totals = Totals { is_restricted: options.witness, ..Totals::default() };
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             let (sender, next, seeds) = (sender.clone(), &next, seeds.clone());
@@ -227,7 +229,8 @@ impl Totals {
             missing.extend(self.coverage.missing_rare_events().into_iter().map(str::to_owned));
             missing.extend(self.coverage.missing_role_coverage());
         }
-        if mode == Mode::Within && count >= SEEDS_FOR_COVERAGE && !missing.is_empty() {
+        let needs_coverage = mode == Mode::Within && !self.is_restricted;
+        if needs_coverage && count >= SEEDS_FOR_COVERAGE && !missing.is_empty() {
             return Err(format!("never occurred in {count} seeds: {missing:?}"));
         }
         let stale = self.sums.get("stale_leases").copied().unwrap_or(0);

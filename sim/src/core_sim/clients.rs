@@ -233,6 +233,11 @@ impl Simulation {
         if !self.members[member_idx].is_up() {
             return;
         }
+        // A witness's driver refuses requests, because the core may not know its kind yet.
+        if self.members[member_idx].is_witness {
+            return self
+                .schedule_for_client(BACKOFF_MICROS, SimEvent::ClientRetry(client, attempt));
+        }
         let event = match kind {
             Request::Write(command) => {
                 // Update the core's clock before the proposal, except when replaying an old

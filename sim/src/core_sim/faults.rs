@@ -53,7 +53,7 @@ impl Simulation {
         let (Some(member), true) = (target_member(action), action.is_fault()) else { return true };
         let is_up = self.members[member].is_up();
         match action {
-            Action::Wipe { .. } => is_up && self.has_quorum_without(member),
+            Action::Wipe { .. } => is_up && self.has_quorum_without(&[member]),
             // `Rot` with a duration of 0 corrupts the newest log segment. Recovery may miss that
             // corruption after a power cut.
             Action::Rot { lasting: 0, .. } if !self.members[member].has_no_planned_power_cut() => {
@@ -65,7 +65,7 @@ impl Simulation {
                 let is_configured = self.configuration.1.contains(self.members[member].me);
                 let is_healthy =
                     !self.members[member].may_be_corrupt && self.members[member].stalls == 0;
-                is_up && is_configured && is_healthy && self.has_quorum_without(member)
+                is_up && is_configured && is_healthy && self.has_quorum_without(&[member])
             }
             // These faults can restart the member. Skip them while the disk may be corrupt, because
             // an early restart could mistake the corruption for a torn write.

@@ -4,14 +4,15 @@
 
 mod focus;
 mod wide_area;
+mod witness;
 
 use super::action::{Action, Class};
-use super::plan::{Plan, Settings};
+use super::plan::{Link, Plan, Settings};
 use super::random::Random;
 use super::topology;
 use super::topology::FixedTopology;
 use crate::corruption;
-use crate::schedule::Mode;
+use crate::schedule::{Mode, has_witness};
 use focus::Focus;
 
 /// The constructors of the actions that corruption scenarios consist of.
@@ -25,11 +26,25 @@ impl Plan {
     /// Generates the plan for `seed`.
     #[must_use]
     pub fn generate(seed: u64, mode: Mode) -> Self {
-        let mut plan = Self::generate_with(seed, mode, &Overrides::NONE);
-        if mode == Mode::Within {
-            wide_area::vary(&mut plan);
+        if mode == Mode::Within && has_witness(seed) {
+            return Self::generate_with_witness(seed, mode);
         }
-        plan
+        Self::generate_with(seed, mode, &Overrides::NONE).with_varied_links(mode)
+    }
+
+    /// Like [`generate`](Self::generate), but the plan has a witness for every seed.
+    #[must_use]
+    pub fn generate_with_witness(seed: u64, mode: Mode) -> Self {
+        let mut plan = Self::generate_with(seed, mode, &Overrides::NONE);
+        witness::add(&mut plan);
+        plan.with_varied_links(mode)
+    }
+
+    fn with_varied_links(mut self, mode: Mode) -> Self {
+        if mode == Mode::Within {
+            wide_area::vary(&mut self);
+        }
+        self
     }
 
     /// Generates the plan for `seed` on a fixed topology.
@@ -65,11 +80,7 @@ impl Plan {
             }
             None => topology::sample(settings.members, settings.voters, random),
         };
-        // Scale the election timeout to the network. It must span several round trips on the
-        // slowest path, or no leader would stay in office.
-        let max_latency = links.iter().map(|link| link.high).max().unwrap_or(0);
-        let round_trips = 8 * max_latency * (settings.members - 1) / settings.tick;
-        settings.election_ticks = settings.election_ticks.max(round_trips);
+        fit_election_timeout(&mut settings, &links);
         // In a third of the runs within the clock drift bound, each start of a member samples its
         // own settings.
         if mode == Mode::Within && Random::new(seed, 11).one_in(3) {
@@ -90,6 +101,14 @@ impl Plan {
         actions.sort();
         Self { settings, islands, links, happenings: actions }
     }
+}
+
+/// Scales the election timeout to the network. The timeout must span several round trips on the
+/// slowest path, or no leader would stay in office.
+fn fit_election_timeout(settings: &mut Settings, links: &[Link]) {
+    let max_latency = links.iter().map(|link| link.high).max().unwrap_or(0);
+    let round_trips = 8 * max_latency * (settings.members - 1) / settings.tick;
+    settings.election_ticks = settings.election_ticks.max(round_trips);
 }
 
 /// Choices of the caller that replace the random ones when a plan is generated.

@@ -186,8 +186,10 @@ impl Simulation {
         }
         let mut effects = std::mem::take(&mut self.effects);
         let result = self.members[member_idx].run_iteration(&mut effects, &mut self.checkers);
-        let result =
-            result.and_then(|()| self.check_member(member_idx).map_err(StopReason::Violation));
+        let result = result.and_then(|()| {
+            self.check_member(member_idx)?;
+            Ok(self.check_redundancy(member_idx)?)
+        });
         for message in effects.messages.drain(..) {
             self.send(member_idx, message);
         }
@@ -364,7 +366,7 @@ impl Simulation {
     pub(super) fn start(&mut self, member_idx: usize) {
         if self.members[member_idx].running.is_some()
             || self.members[member_idx].held_down > 0
-            || self.kept_down == Some(member_idx)
+            || self.kept_down.contains(&member_idx)
         {
             return;
         }

@@ -1,6 +1,6 @@
-//! The liveness phase. All faults have ended, and at most one member stays down. Within a bounded
-//! simulated time, every reachable member must catch up and every client request must complete,
-//! including probe requests to each member.
+//! The liveness phase. All faults have ended, and at most one member or island stays down. Within a
+//! bounded simulated time, every reachable member must catch up and every client request must
+//! complete, including probe requests to each member.
 
 use super::action::Action;
 use super::member::Power;
@@ -88,28 +88,32 @@ impl Simulation {
     /// If the plan's `keep_down` is set, selects one stopped member to stay down, provided that the
     /// others keep a quorum and stay connected without it.
     fn choose_member_kept_down(&mut self) {
-        if self.plan.settings.keep_down == 0 {
+        if self.plan.settings.keep_down == 0 || self.lose_site_if_redundant() {
             return;
         }
-        let is_down = |member_idx: &usize| {
-            self.members[*member_idx].running.is_none() && !self.members[*member_idx].may_be_corrupt
-        };
+        let is_down = |member_idx: &usize| self.members[*member_idx].running.is_none();
         let mut candidates = (0..self.members.len()).filter(is_down);
-        let chosen = candidates.find(|member_idx| {
-            self.has_quorum_without(*member_idx) && self.stays_connected(*member_idx)
-        });
+        let chosen = candidates.find(|member_idx| self.can_stay_down(&[*member_idx]));
         if chosen.is_some() {
             self.coverage.count_event("stayed down");
         }
-        self.kept_down = chosen;
+        self.kept_down.extend(chosen);
+    }
+
+    /// Returns whether these members have verified disks, and the others are a connected quorum.
+    pub(super) fn can_stay_down(&self, members: &[usize]) -> bool {
+        members.iter().all(|member_idx| !self.members[*member_idx].may_be_corrupt)
+            && self.has_quorum_without(members)
+            && self.stays_connected(members)
     }
 
     /// Returns whether the members of the main component (the connected part of the network with
-    /// the most initial voters) stay connected if the member `without` does not relay.
-    fn stays_connected(&self, without: usize) -> bool {
-        let (main, components) = (self.main_component(), self.network.components(Some(without)));
-        let others = (0..components.len())
-            .filter(|member_idx| *member_idx != without && self.component[*member_idx] == main);
+    /// the most initial voters) stay connected if the members `without` do not relay.
+    fn stays_connected(&self, without: &[usize]) -> bool {
+        let (main, components) = (self.main_component(), self.network.components(without));
+        let others = (0..components.len()).filter(|member_idx| {
+            !without.contains(member_idx) && self.component[*member_idx] == main
+        });
         let mut components = others.map(|member_idx| components[member_idx]);
         let first = components.next();
         components.all(|component| Some(component) == first)
@@ -118,7 +122,7 @@ impl Simulation {
     /// Returns whether the member is in the main component (the connected part of the network with
     /// the most initial voters) and was not chosen to stay down after the faults.
     fn is_reachable(&self, member_idx: usize) -> bool {
-        self.component[member_idx] == self.main_component() && self.kept_down != Some(member_idx)
+        self.component[member_idx] == self.main_component() && !self.kept_down.contains(&member_idx)
     }
 
     /// Ends the run if the cluster has converged, and otherwise schedules another check. Reports a
@@ -132,6 +136,10 @@ impl Simulation {
             None => self.has_converged = true,
             Some(_) if self.now < last_progress_at + self.plan.settings.patience => {
                 self.schedule_after(CHECK_INTERVAL_MICROS, SimEvent::CheckConvergence);
+            }
+            Some(_) if self.is_beyond_witness_limit() => {
+                self.coverage.count_event("only the witness is up to date");
+                self.has_converged = true;
             }
             Some(message) => {
                 let patience = self.plan.settings.patience / 1_000;
@@ -156,6 +164,9 @@ impl Simulation {
                 "clients are still waiting: {}",
                 self.clients.describe_in_flight()
             ));
+        }
+        if self.lacks_redundancy(&running.raft) {
+            return Some("the cluster is not redundant".to_owned());
         }
         let last = self.checkers.committed.last();
         for member_idx in

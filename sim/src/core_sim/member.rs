@@ -9,7 +9,7 @@ mod running;
 use super::guest::{GuestApplied, GuestFactory};
 use super::machine::Command;
 use super::network;
-use super::plan::Settings;
+use super::plan::{Plan, Settings};
 use crate::checkers::contact::{Contact, MayCampaign, MessageInfo};
 use crate::checkers::log_model::LogModel;
 use crate::checkers::{Check, Checkers, Violation};
@@ -33,6 +33,7 @@ pub(super) type Job = Box<dyn FnOnce() + Send>;
 /// A simulated member. Its identity, disk and clock outlive its processes.
 pub(super) struct Member {
     pub(super) me: MemberId,
+    pub(super) is_witness: bool,
     pub(super) boots: u64,
     pub(super) own_settings: MemberSettings,
     /// The number of the latest request to the current process.
@@ -190,7 +191,7 @@ impl Member {
     /// creates replicas of the application's state machine, if the run tests one.
     pub(super) fn new(
         member_idx: usize,
-        settings: &Settings,
+        plan: &Plan,
         seed: u64,
         guests: Option<Arc<dyn GuestFactory>>,
     ) -> Self {
@@ -201,6 +202,7 @@ impl Member {
         let jobs = Arc::new(Mutex::new(Vec::new()));
         let mut member = Self {
             me,
+            is_witness: plan.witness() == Some(node),
             boots: 0,
             own_settings: MemberSettings::default(),
             requests: 0,
@@ -227,7 +229,7 @@ impl Member {
             clock: Clock::new(seed % 100_000_000),
             guests,
         };
-        member.format(settings);
+        member.format(&plan.settings);
         member
     }
 
@@ -337,8 +339,11 @@ impl Member {
         let raft = &running.raft;
         // A member need not campaign while its disk is full, while a promise not to vote from
         // before its restart may still hold, or while the member waits for lost entries to be
-        // replaced.
-        let abstains = raft.is_full() || raft.keeps_earlier_promise() || raft.is_repairing();
+        // replaced. A witness never campaigns.
+        let abstains = self.is_witness
+            || raft.is_full()
+            || raft.keeps_earlier_promise()
+            || raft.is_repairing();
         let may_campaign = if abstains { MayCampaign::No } else { MayCampaign::Yes };
         let (member_and_ticks, election_ticks) = ((self.me, self.ticks), self.longest_timeout.0);
         self.contact.check_tick(

@@ -290,14 +290,14 @@ impl Network {
     }
 
     /// Computes the connected components of the topology, ignoring faults and optionally excluding
-    /// the member `without`. Returns a component id for each member.
-    pub(super) fn components(&self, without: Option<usize>) -> Vec<usize> {
+    /// the members `without`. Returns a component id for each member.
+    pub(super) fn components(&self, without: &[usize]) -> Vec<usize> {
         // Propagate the lowest member index along the links, until it labels the whole component.
         let mut component: Vec<usize> = (0..self.member_count).collect();
         for _ in 0..self.member_count {
             for a in 0..self.member_count {
                 for b in 0..self.member_count {
-                    let is_excluded = without == Some(a) || without == Some(b);
+                    let is_excluded = without.contains(&a) || without.contains(&b);
                     if self.links[a * self.member_count + b].exists && !is_excluded {
                         let min = component[a].min(component[b]);
                         (component[a], component[b]) = (min, min);
@@ -393,6 +393,9 @@ impl Simulation {
         let to = index_of_member(message.to.node.0);
         if to >= self.members.len() {
             return;
+        }
+        if let Err(violation) = self.check_witness_traffic((from, to), &message) {
+            self.record_violation(violation);
         }
         // Check that the target of a leadership transfer has caught up, but only if inputs are not
         // batched (`turn` is 0). Within a batched iteration, the leader may have appended more

@@ -9,8 +9,8 @@ use super::{SimEvent, Simulation};
 use crate::checkers::replication::is_quorum;
 use crate::trace::TraceEvent;
 use holm_raft_core::{
-    Body, Configuration, Entry, EntryId, EntryKind, Event, Leave, Member, MemberId, MemberRole,
-    Step,
+    Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Event, Leave, Member, MemberId,
+    MemberRole, Step,
 };
 
 /// The interval between the operator's periodic checks, in microseconds.
@@ -85,7 +85,20 @@ impl Simulation {
     /// than two voters, or would leave the available members without a quorum.
     fn submit_change(&mut self, leader: usize, steps: Vec<Step>, leave: Leave) {
         let Some(running) = &self.members[leader].running else { return };
-        let Ok(next) = running.raft.configuration().change(&steps, leave) else { return };
+        let current = running.raft.configuration();
+        // A change that would add the plan's witness in any role only adds it as the witness.
+        let new_witness = steps.iter().find_map(|step| match step {
+            Step::Voter(member) | Step::Learner(member) | Step::Joining(member) => {
+                let is_witness = self.plan.witness() == Some(member.id.node.0);
+                (is_witness && current.witness().is_none()).then(|| member.clone())
+            }
+            Step::Remove(_) => None,
+        });
+        let next = match new_witness.clone() {
+            Some(witness) => current.add_witness(witness),
+            None => current.change(&steps, leave),
+        };
+        let Ok(next) = next else { return };
         let final_configuration = next.after_leaving_joint().unwrap_or_else(|_| next.clone());
         let has_too_few_voters = |candidate: &Configuration| candidate.voters().count() < 2;
         if has_too_few_voters(&final_configuration)
@@ -98,8 +111,14 @@ impl Simulation {
         let (configuration_index, _) =
             running.raft.configuration_at(running.raft.status_summary().last.index);
         let number = self.members[leader].next_request();
-        let event = Event::Change { number, expected: Some(configuration_index), steps, leave };
-        self.handle(leader, event);
+        let expected = Some(configuration_index);
+        match (new_witness, &mut self.members[leader].running) {
+            (Some(witness), Some(running)) => {
+                self.coverage.count_event("witness added");
+                running.raft.add_witness(number, expected, witness);
+            }
+            _ => self.handle(leader, Event::Change { number, expected, steps, leave }),
+        }
         // Append the change at once, because the decision whether another disk may be lost depends
         // on the configurations in the logs.
         self.run_iteration(leader);
@@ -128,7 +147,7 @@ impl Simulation {
     /// Returns whether the member `id` can contribute to a quorum: its log is intact, the member is
     /// in the main component (the connected part of the network with the most initial voters), and
     /// the member was not chosen to stay down.
-    fn is_available(&self, id: MemberId) -> bool {
+    pub(super) fn is_available(&self, id: MemberId) -> bool {
         let main = self.main_component();
         (0..self.members.len()).any(|member_idx| {
             let member = &self.members[member_idx];
@@ -139,7 +158,7 @@ impl Simulation {
             member.me == id
                 && is_intact
                 && self.component[member_idx] == main
-                && self.kept_down != Some(member_idx)
+                && !self.kept_down.contains(&member_idx)
         })
     }
 
@@ -159,11 +178,11 @@ impl Simulation {
         all.max_by_key(|component| (size(*component), usize::MAX - component)).unwrap_or(0)
     }
 
-    /// Returns whether every configuration that may be in force keeps a quorum if the given member
-    /// loses its log and its vote.
-    pub(super) fn has_quorum_without(&self, member_idx: usize) -> bool {
-        let is_remaining =
-            |id: MemberId| self.members[member_idx].me != id && self.is_available(id);
+    /// Returns whether every configuration that may be in force keeps a quorum if the given members
+    /// lose their logs and their votes.
+    pub(super) fn has_quorum_without(&self, members: &[usize]) -> bool {
+        let is_lost = |id| members.iter().any(|member_idx| self.members[*member_idx].me == id);
+        let is_remaining = |id: MemberId| !is_lost(id) && self.is_available(id);
         self.configurations_in_force().iter().all(|candidate| has_quorum(candidate, is_remaining))
     }
 
@@ -233,14 +252,18 @@ impl Simulation {
             self.members[*member_idx].is_up() && self.component[*member_idx] == main
         };
         let all = || (0..self.members.len()).filter(is_reachable);
+        let member = |member_idx: usize| self.members[member_idx].as_raft_member();
+        // A voting witness needs two data members that vote or are joining.
+        let has_data_voters = |step: &Step| {
+            let next = configuration.change(std::slice::from_ref(step), Leave::Automatic);
+            next != Err(ChangeError::TooFewDataVoters)
+        };
         if let Some(member_idx) = all().find(has_stale_identity) {
-            return Some((
-                Step::Learner(self.members[member_idx].as_raft_member()),
-                "stranger let in",
-            ));
+            let step = Some(Step::Learner(member(member_idx))).filter(has_data_voters);
+            return Some((step.unwrap_or(Step::Joining(member(member_idx))), "stranger let in"));
         }
-        let member_idx = all().find(is_wiped_learner)?;
-        Some((Step::Voter(self.members[member_idx].as_raft_member()), "stranger made a voter"))
+        let mut promotions = all().filter(is_wiped_learner).map(member).map(Step::Voter);
+        Some((promotions.find(has_data_voters)?, "stranger made a voter"))
     }
 
     /// Returns whether all reachable members that lost their disks have been replaced, and the
@@ -293,7 +316,7 @@ impl Simulation {
         let Some((corrupt, after)) = rest.split_first_mut() else { return Ok(()) };
         let others = before.iter().chain(after.iter());
         let offers: Vec<_> = others
-            .filter(|member| member.is_up() && !member.may_be_corrupt)
+            .filter(|member| member.is_up() && !member.may_be_corrupt && !member.is_witness)
             .map(|member| {
                 let is_leader = leader.is_some_and(|leader| leader as u64 + 1 == member.me.node.0);
                 let running = member.running.as_ref().filter(|_| is_leader);

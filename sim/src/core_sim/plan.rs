@@ -3,7 +3,7 @@
 
 use super::action::Action;
 use crate::schedule::shrink::Schedule;
-use crate::schedule::{settings, summarize};
+use crate::schedule::{WITNESS_ISLAND, settings, summarize};
 
 /// A complete description of one run of the core simulator: its settings, topology and scheduled
 /// actions. A plan is [generated](Plan::generate) from a seed or [parsed](Plan::parse) from a
@@ -13,6 +13,7 @@ pub struct Plan {
     /// The settings of the members, the network and the disks.
     pub settings: Settings,
     /// The island (group of members on one network) of each member. Islands are numbered from 1.
+    /// The member on island 100 is the witness.
     pub islands: Vec<u64>,
     /// The links between members.
     pub links: Vec<Link>,
@@ -101,7 +102,8 @@ settings! {
     faults_end = 8_000_000 in 0..=1_000_000_000_000;
     /// The time without progress after which the liveness phase fails, in microseconds.
     patience = 30_000_000 in 0..=1_000_000_000_000;
-    /// 1 if one member stays down in the liveness phase, provided that the others keep a quorum.
+    /// 1 if one member stays down in the liveness phase, provided that the others keep a quorum. If
+    /// the cluster has a witness and is redundant, a whole island stays down.
     keep_down = 0 in 0..=1;
 }
 
@@ -148,6 +150,12 @@ impl Plan {
         let class = |(_, action): &(u64, Action)| (action.class(), action.field("client"));
         let classes: Vec<_> = self.happenings.iter().map(class).collect();
         summarize(self.settings.members, &classes)
+    }
+
+    /// Returns the member that is the witness whenever it is in the configuration.
+    #[must_use]
+    pub fn witness(&self) -> Option<u64> {
+        (1..).zip(&self.islands).find(|(_, island)| **island == WITNESS_ISLAND).map(|(id, _)| id)
     }
 
     /// Returns a copy of the plan with only the first `members` members. Links and actions that

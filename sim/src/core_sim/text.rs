@@ -2,6 +2,8 @@
 //! so that schedules can be stored, edited by hand and replayed. A parse error names the line and
 //! the key, and suggests a fix.
 //!
+//! The member on island 100 is the witness.
+//!
 //! ```text
 //! holm-schedule 3
 //! set members 3

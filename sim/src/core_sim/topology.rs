@@ -1,10 +1,11 @@
 //! The topologies of the core simulator. An island is a group of members on one network. A topology
 //! is either sampled (one island, a hub with spokes, a chain, two bridged islands, members that
-//! only dial, an unreachable minority, or a random graph) or read from a topology file
-//! ([`FixedTopology`]).
+//! only dial, an unreachable minority, a random graph, or two sites and a witness) or read from a
+//! topology file ([`FixedTopology`]).
 
 use super::plan::{Link, Settings};
 use super::random::Random;
+use crate::schedule::WITNESS_ISLAND;
 use holm::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 
@@ -71,6 +72,19 @@ pub(super) fn sample(members: u64, voters: u64, random: &mut Random) -> (Vec<u64
     (islands, links)
 }
 
+/// Returns two sites, on which the data members alternate, and the links. All members dial the
+/// member `witness`. In half of the cases, the sites have no direct link.
+pub(super) fn two_sites(members: u64, witness: u64, random: &mut Random) -> (Vec<u64>, Vec<Link>) {
+    let site = |member: u64| if member == witness { WITNESS_ISLAND } else { 2 - member % 2 };
+    let islands: Vec<u64> = (1..=members).map(site).collect();
+    let is_mesh = random.one_in(2);
+    let all = (1..=members).flat_map(|a| (a + 1..=members).map(move |b| (a, b)));
+    let is_linked =
+        |(a, b): &(u64, u64)| is_mesh || site(*a) == site(*b) || [*a, *b].contains(&witness);
+    let links = sample_latencies(&all.filter(is_linked).collect::<Vec<_>>(), &islands, random);
+    (islands, links)
+}
+
 /// Creates a link for each of `pairs`, with a random latency range in microseconds. Links between
 /// different islands (networks) tend to be slower.
 fn sample_latencies(pairs: &[(u64, u64)], islands: &[u64], random: &mut Random) -> Vec<Link> {
@@ -119,7 +133,8 @@ impl FixedTopology {
             };
             let island = topology.islands.iter().position(|island| island.name == member.island);
             // An island is a group of members on one network. Islands are numbered from 1.
-            islands.push(island.map_or(1, |index| index as u64 + 1));
+            let island = island.map_or(1, |index| index as u64 + 1);
+            islands.push(if member.is_witness() { WITNESS_ISLAND } else { island });
         }
         let relaying = topology.members.iter().filter(|member| member.relay).count();
         if relaying != 0 && relaying != count {

@@ -106,7 +106,7 @@ async fn diverge(survivor: &Member, reverted: &[&Member]) -> Option<Result<(), S
 }
 
 /// Reads the names and contents of all files on a disk.
-fn copy_files(disk: &SimDisk) -> io::Result<Vec<(String, Bytes)>> {
+pub(super) fn copy_files(disk: &SimDisk) -> io::Result<Vec<(String, Bytes)>> {
     let disk = disk.attach();
     let read = |name: String| {
         let file = disk.open(&name)?;

@@ -6,7 +6,7 @@ use super::plan::{Directed, Place, Plan, Quality, Settings};
 use super::topologies::Shape;
 use crate::core_sim::random::Random;
 use crate::corruption;
-use crate::schedule::Mode;
+use crate::schedule::{Mode, has_witness};
 
 /// Constructors for the three actions of a log corruption scenario.
 const CORRUPTION: [fn(u64, u64) -> Action; 3] = [
@@ -20,6 +20,20 @@ impl Plan {
     /// requests.
     #[must_use]
     pub fn generate(seed: u64, mode: Mode) -> Self {
+        if mode == Mode::Within && has_witness(seed) {
+            return Self::generate_with_witness(seed, mode);
+        }
+        Self::generate_varied(seed, mode, |_| {})
+    }
+
+    /// Like [`generate`](Self::generate), but the plan has a witness for every seed.
+    #[must_use]
+    pub fn generate_with_witness(seed: u64, mode: Mode) -> Self {
+        Self::generate_varied(seed, mode, Self::add_witness)
+    }
+
+    /// Generates a plan whose members and topology `vary` may change.
+    fn generate_varied(seed: u64, mode: Mode, vary: fn(&mut Self)) -> Self {
         let mut random = Random::new(seed, 5);
         let random = &mut random;
         let shapes = Shape::ALL;
@@ -41,10 +55,15 @@ impl Plan {
         }
         let mut plan =
             Self { settings, places, closed, qualities: Vec::new(), happenings: Vec::new() };
-        let links = plan.linked_pairs();
+        let mut links = plan.linked_pairs();
         plan.qualities = random_qualities(&links, random);
         if mode == Mode::Within {
             plan.vary_membership(random);
+        }
+        vary(&mut plan);
+        if plan.witness().is_some() {
+            links = plan.linked_pairs();
+            plan.qualities = random_qualities(&links, random);
         }
         // Schedule the faults and the register requests. Runs within the fault model also get
         // requests to the built-in services (`requests`), and log corruption scenarios.
@@ -54,6 +73,9 @@ impl Plan {
             plan.happenings.extend(requests(&plan));
             let run = (seed, plan.founders(), plan.settings.faults_end);
             plan.happenings.extend(corruption::scenarios(run, CORRUPTION));
+            if let Some(witness) = plan.witness() {
+                plan.add_site_failures(witness);
+            }
             plan.vary_distance();
         }
         plan.happenings.sort();

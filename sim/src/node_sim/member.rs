@@ -9,6 +9,7 @@ use super::plan::{Plan, Settings, address};
 use super::process::{Invitation, serve};
 use super::register::Register;
 use super::trace::record_down;
+use super::witness::{self, is_witness};
 use crate::core_sim::random::Random;
 use holm::config::{KeyPair, KeyRing, Listen, PublicKey, Secret, Security, Start};
 use holm::env::Environment;
@@ -78,6 +79,7 @@ impl Member {
     /// Starts a node on each founding member (a member of the initial configuration).
     pub(super) fn create_all(plan: &Arc<Plan>, net: &Net) -> Vec<Self> {
         database::choose_for_run(&plan.settings);
+        witness::choose_for_run(plan.witness());
         let mut random = Random::new(plan.settings.seed, 6);
         let mut fill = |bytes: &mut [u8]| {
             for part in bytes.chunks_mut(8) {
@@ -134,14 +136,19 @@ impl Member {
         Self { node, host, state, disk_busy: Cell::default() }
     }
 
-    /// The running node, if there is one.
+    /// The running node, unless the member is the witness, which serves no clients.
     pub(super) fn running(&self) -> Option<Node<Register>> {
-        self.state.host.handle()
+        self.state.host.handle().filter(|_| !is_witness(self.node))
+    }
+
+    /// Returns whether the member's node is running.
+    pub(super) fn is_up(&self) -> bool {
+        self.state.host.handle().is_some()
     }
 
     /// The status of the running node.
     pub(super) fn status(&self) -> Option<Status> {
-        Some(self.running()?.status().borrow().clone())
+        Some(self.state.host.handle()?.status().borrow().clone())
     }
 
     /// Raises `durable_index`, the highest log index that this member must never lose, to the lower
@@ -227,10 +234,12 @@ impl Member {
         *self.state.invitation.lock().expect("lock is not poisoned") = invitation;
     }
 
-    /// Returns the addresses of the members that match `filter` and that this member may dial.
+    /// Returns the addresses of the members that match `filter`, that this member may dial, and
+    /// that serve join requests, as the witness does not.
     pub(super) fn addresses(&self, filter: impl Fn(u64) -> bool) -> Vec<String> {
         let topology = &self.state.shared.topology;
-        let peers = topology.members.iter().filter(|member| filter(member.id));
+        let peers =
+            topology.members.iter().filter(|member| filter(member.id) && !member.is_witness());
         let peers = peers.filter(|member| topology.may_dial(self.node, member.id));
         peers.filter_map(|member| member.address.clone()).collect()
     }

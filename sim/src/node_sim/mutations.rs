@@ -23,7 +23,7 @@ pub enum Bug {
 impl Bug {
     /// Runs a seed with this mutation enabled. Returns the outcome, and how often the mutated code
     /// was executed. Courier and store mutations run the courier simulation, whose clusters
-    /// replicate the built-in store.
+    /// replicate the built-in store. The mutations of the witness run with a witness.
     #[must_use]
     pub fn run(self, seed: u64) -> (Outcome, u64) {
         let reached = Arc::new(AtomicU64::new(0));
@@ -43,6 +43,10 @@ impl Bug {
                 if ["Courier", "Store"].iter().any(|area| format!("{bug:?}").starts_with(area)) =>
             {
                 super::couriers::run_wrapped(seed, Tracing::Off, with_mutation)
+            }
+            _ if format!("{self:?}").contains("Witness") => {
+                let plan = Plan::generate_with_witness(seed, Mode::Within);
+                replay_wrapped(plan, Tracing::Off, with_mutation)
             }
             _ => replay_wrapped(Plan::generate(seed, Mode::Within), Tracing::Off, with_mutation),
         };

@@ -4,7 +4,7 @@
 
 use super::action::Action;
 use crate::schedule::shrink::Schedule;
-use crate::schedule::{settings, summarize};
+use crate::schedule::{WITNESS_ISLAND, settings, summarize};
 use holm::config::PublicKey;
 use holm::topology::{Island, Link, Member, Topology};
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub struct Plan {
 /// A member's position in the topology, and its clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The member's island, starting at 1.
+    /// The member's island, starting at 1. The member on island 100 is the witness.
     pub island: u64,
     /// 1 if the member accepts connections, 0 if it only dials.
     pub listens: u64,
@@ -168,7 +168,7 @@ impl Plan {
             let mut member = Member::new(id, name(place.island), address);
             member.key = key(id);
             member.relay = place.relays == 1;
-            member
+            if place.island == WITNESS_ISLAND { member.witness() } else { member }
         };
         let used_islands: BTreeSet<u64> = self.places.iter().map(|place| place.island).collect();
         let closed = self.closed.iter().filter(|(from, to)| {
@@ -188,6 +188,13 @@ impl Plan {
     pub const fn founders(&self) -> u64 {
         let Settings { members, voters, .. } = self.settings;
         if voters == 0 || voters > members { members } else { voters }
+    }
+
+    /// Returns the member that is the witness whenever it is in the configuration.
+    #[must_use]
+    pub fn witness(&self) -> Option<u64> {
+        let mut members = (1..).zip(&self.places);
+        members.find(|(_, place)| place.island == WITNESS_ISLAND).map(|(id, _)| id)
     }
 
     /// Returns whether a member keeps its log in memory, which the last `in_memory` members of the

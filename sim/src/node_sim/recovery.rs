@@ -11,6 +11,7 @@ use super::findings::{has_violation, now, report_violation, trace_note};
 use super::member::Member;
 use super::nemesis::Nemesis;
 use super::process::DURABLE;
+use super::witness::is_witness;
 use holm::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -33,6 +34,7 @@ impl Nemesis {
     pub(super) async fn check_recovery(&self) {
         self.heal_links();
         self.wait_for_members().await;
+        self.wait_for_redundancy().await;
         let cut_links = self.cut_remaining_links();
         if !cut_links.is_empty() {
             self.check_liveness().await;
@@ -81,7 +83,7 @@ impl Nemesis {
         self.reachability().quorum(&configurations::latest_committed().voters())
     }
 
-    fn recovery_timeout(&self) -> Duration {
+    pub(super) fn recovery_timeout(&self) -> Duration {
         Duration::from_micros(self.plan.settings.patience)
     }
 
@@ -108,7 +110,7 @@ impl Nemesis {
         let timeout = self.recovery_timeout();
         let (start_micros, deadline) = (now(), Instant::now() + timeout);
         for member in self.members.iter().filter(|member| quorum.contains(&member.node)) {
-            let mut served = false;
+            let mut served = is_witness(member.node);
             while !has_violation() && !served {
                 served = serves_read(member).await;
                 if Instant::now() > deadline {

@@ -11,7 +11,9 @@ use super::network::{LinkSecurity, Net, RelayFaults};
 use super::plan::Plan;
 use super::topologies::Shape;
 use super::workloads::{claims, watches};
-use super::{configurations, divergence, findings, idle_expiry, stability, trace, workloads};
+use super::{
+    configurations, divergence, findings, idle_expiry, sites, stability, trace, witness, workloads,
+};
 use crate::checkers::Violation;
 use crate::core_sim::random::Random;
 use crate::outcome::{Outcome, Tracing};
@@ -116,6 +118,8 @@ fn run_on_current_thread(plan: &Plan) {
         runtime.set_time_limit(planned + EXTRA_TIME);
         runtime.block_on(async {
             let members = run_phases(Arc::new(plan.clone())).await;
+            witness::check_disks(&members);
+            witness::excuse_documented_limit();
             with_findings(|findings| findings.micros = findings::now());
             switch_off(&members).await;
         });
@@ -140,6 +144,8 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     count_event(if is_encrypted { "links sealed" } else { "links insecure" });
     if let Some(shape) = Shape::from_index(settings.shape) {
         count_event(shape.event_name());
+    } else if settings.shape == sites::TWO_SITES {
+        count_event("topology: two sites and a witness");
     }
     let faults = RelayFaults {
         lose: settings.relays_lose,
@@ -211,6 +217,7 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     let is_selected = |period, phase| {
         plan.settings.beyond == 0 && plan.settings.seed % period == phase && !has_violation()
     };
+    witness::check_disks(members);
     if plan.is_wide_area() {
         claims::clear();
         if !has_violation() {
@@ -223,7 +230,9 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     }
     // Drop the handles of the claims (exclusive key ownerships) that clients still hold.
     claims::clear();
-    if is_selected(8, 1) {
+    if plan.witness().is_some() {
+        nemesis.fail_sites_in_turn().await;
+    } else if is_selected(8, 1) {
         divergence::check(members).await;
     } else {
         // Replace members while some voters (the sleepers) are switched off.
@@ -280,7 +289,8 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
     }
     let mut repeated = 0;
     let configuration = configurations::latest_committed();
-    for member in members.iter().filter(|member| configuration.member(member.node).is_some()) {
+    let has_state = |node| configuration.member(node).is_some() && !witness::is_witness(node);
+    for member in members.iter().filter(|member| has_state(member.node)) {
         let Some(node) = member.running() else {
             return report_violation("liveness", format!("member {} is not running", member.node));
         };

@@ -158,6 +158,9 @@ impl Plan {
                  {founders}"
             ));
         }
+        if self.witness().is_some() && self.settings.sealed == 0 {
+            return Err("`sealed` is 0, but a witness needs encrypted links; write 1".to_owned());
+        }
         if self.settings.disk_low > self.settings.disk_high {
             return Err("`disk_low` is above `disk_high`; write no more than that".to_owned());
         }

@@ -6,7 +6,7 @@
 
 use super::findings::{record_check, trace_event, with_findings};
 use super::workloads::backups::RESTORED_NODE_ID;
-use super::{configurations, findings, promises, sessions};
+use super::{configurations, findings, promises, sessions, witness};
 use crate::trace::{State, TraceEvent};
 use holm_raft_core::{Body, Incarnation, MemberId, NodeId, Raft, Term};
 use std::cell::RefCell;
@@ -83,6 +83,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogLayer {
                 event.record(&mut line);
                 return record_message(&line);
             }
+            "holm::inbox" => return event.record(&mut witness::InboxChecker),
             // A turn is one iteration of a node's driver loop.
             "holm::turn" => {
                 event.record(&mut line);
@@ -107,6 +108,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogLayer {
             trace_event(|| TraceEvent::Said { node, says: format!("{target}: {message}{fields}") });
         }
         sessions::check_line(node, &line);
+        witness::check_line(node, &line);
     }
 }
 
@@ -125,6 +127,7 @@ fn record_message(line: &LogLine) {
     let kind = line.word("kind");
     let is_sent = line.word("way") == "leaves";
     if is_sent {
+        witness::check_sent(from, kind);
         promises::check_message(from, kind, (to, term), line.field("says"));
     } else {
         // Coverage counts each message kind by the receiver's role.
@@ -277,6 +280,11 @@ pub(super) fn first_index_of(node: u64, term: u64) -> Option<u64> {
         let run = cluster.terms.get(&node)?.iter().find(|(_, of)| *of == term);
         run.map(|(first, _)| *first)
     })
+}
+
+/// Returns the term and the index of the last entry in a running member's log.
+pub(super) fn last_entry(node: u64) -> Option<(u64, u64)> {
+    CLUSTER.with_borrow(|cluster| cluster.states.get(&node).map(|it| (it.last_term, it.last)))
 }
 
 /// Returns the leader with the highest term among the running members.

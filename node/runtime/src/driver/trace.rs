@@ -3,10 +3,12 @@
 //!
 //! - `holm::message`: each Raft message that is sent or received.
 //! - `holm::turn`: the member's state after each iteration of the event loop.
+//! - `holm::inbox`: each payload that a witness receives.
 //! - `holm::members`: the newest configuration in the log, whenever it changes.
 
 use super::context::Context;
-use holm_raft_core::{Configuration, Index, Message};
+use holm_raft_core::{Body, Configuration, EntryKind, Index, Message};
+use holm_transport::Inbound;
 use std::fmt;
 
 /// Remembers the last traced configuration, so that only changes are traced.
@@ -42,6 +44,28 @@ pub(super) fn message(way: &str, message: &Message) {
         // The content of the message.
         says = %body,
     );
+}
+
+/// On a witness, traces the decrypted payloads of a message. Each field is named after the kind of
+/// its payload.
+pub(super) fn inbox(cx: &Context, inbound: &Inbound) {
+    const TARGET: &str = "holm::inbox";
+    match inbound {
+        _ if !cx.is_witness => {}
+        Inbound::Note { note, .. } => tracing::trace!(target: TARGET, note = &note[..]),
+        Inbound::Message(Message { body: Body::Append { entries, .. }, .. }) => {
+            for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
+                tracing::trace!(target: TARGET, command = &entry.data[..]);
+            }
+        }
+        Inbound::Message(Message { body: Body::Propose { data, .. }, .. }) => {
+            tracing::trace!(target: TARGET, command = &data[..]);
+        }
+        Inbound::Message(Message { body: Body::Snapshot(chunk), .. }) => {
+            tracing::trace!(target: TARGET, snapshot = &chunk.data[..]);
+        }
+        Inbound::Message(_) | Inbound::Up { .. } | Inbound::Down { .. } => {}
+    }
 }
 
 impl Tracer {

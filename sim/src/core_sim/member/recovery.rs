@@ -74,6 +74,7 @@ impl Member {
         let me = self.me;
         let parts = RunningParts {
             me,
+            is_witness: self.is_witness,
             raft,
             wal,
             disk: attached_disk,
@@ -133,6 +134,9 @@ impl Member {
         for index in (start.index.0 + 1..=recovered.last.index.0).map(Index) {
             let mut entry = wal.entry(index).map_err(|error| self.open_failed(error))?;
             network::copy_data(&mut entry);
+            if self.is_witness {
+                entry = checkers.matching.with_command(entry);
+            }
             recovered_log.push(entry);
         }
         recovered_log.finish_restore();
@@ -250,7 +254,10 @@ impl Member {
             // Skip an offer unless it has the entry before the range and reaches the range's end.
             let Some(before) = offer.id(missing.start().prev()) else { continue };
             let offered = offer.log.entries(*missing.start(), *missing.end());
-            let entries: Vec<Entry> = offered.cloned().collect();
+            let mut entries: Vec<Entry> = offered.cloned().collect();
+            if self.is_witness {
+                entries = entries.into_iter().map(Entry::without_command).collect();
+            }
             if entries.last().is_none_or(|entry| entry.id.index != *missing.end()) {
                 continue;
             }

@@ -10,6 +10,8 @@ use crate::checkers::{Checkers, durable, ensure, membership};
 use crate::core_sim::guest::{GuestApplied, GuestFactory, GuestState};
 use crate::core_sim::machine::Command;
 use crate::core_sim::plan::Settings;
+use crate::core_sim::witness;
+use bytes::Bytes;
 use holm::Position;
 use holm_raft_core::{
     Body, Chunk, Configuration, Entry, EntryId, EntryKind, Event, Index, MemberId, Message, NodeId,
@@ -24,6 +26,9 @@ use std::sync::{Arc, Mutex};
 /// drives.
 pub(in crate::core_sim) struct Running {
     me: MemberId,
+    /// A witness runs no state machine. Its `shadow` has the original commands, so that the
+    /// checkers can compare its log with the other logs.
+    is_witness: bool,
     pub(in crate::core_sim) raft: Raft,
     pub(in crate::core_sim) wal: Wal,
     disk: Arc<dyn Disk>,
@@ -73,6 +78,7 @@ pub(in crate::core_sim) struct Running {
 /// The recovered components from which a `Running` is built.
 pub(super) struct RunningParts {
     pub(super) me: MemberId,
+    pub(super) is_witness: bool,
     pub(super) raft: Raft,
     pub(super) wal: Wal,
     pub(super) disk: Arc<dyn Disk>,
@@ -105,16 +111,26 @@ impl Running {
         settings: &Settings,
         committed: &Committed,
     ) -> Result<Self, StopReason> {
-        let RunningParts { me, raft, wal, disk, snapshots, newest_snapshot, guests, commit_hint } =
-            parts;
+        let RunningParts {
+            me,
+            is_witness,
+            raft,
+            wal,
+            disk,
+            snapshots,
+            newest_snapshot,
+            guests,
+            commit_hint,
+        } = parts;
         let applied =
             newest_snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
-        let state = match &newest_snapshot {
+        let state = match newest_snapshot.as_ref().filter(|_| !is_witness) {
             Some(snapshot) => GuestState::restore(guests.as_deref(), &snapshot.data)?,
             None => GuestState::initial(guests.as_deref())?,
         };
         Ok(Self {
             me,
+            is_witness,
             raft,
             wal,
             disk,
@@ -198,11 +214,15 @@ impl Running {
             let first = (1..=last.0).rev().map(Index).take_while(is_unwritten).last();
             // Without an unwritten entry, `u64::MAX` makes the range empty.
             let waiting = (first.map_or(u64::MAX, |first| first.0)..=last.0).map(Index);
-            shadow.set_unwritten_entries(
-                waiting.filter_map(|index| self.raft.unwritten(index).cloned()),
-            );
+            let entries = waiting.filter_map(|index| self.raft.unwritten(index).cloned());
+            shadow.set_unwritten_entries(entries.map(|entry| self.original(entry, checkers)));
         }
         self.snapshot_if_due(checkers)
+    }
+
+    /// Returns an entry of this member's log as its leader created it.
+    fn original(&self, entry: Entry, checkers: &Checkers) -> Entry {
+        if self.is_witness { checkers.matching.with_command(entry) } else { entry }
     }
 
     /// Processes one `Ready` of the core: appends to the log, stores snapshot chunks, sends
@@ -219,7 +239,13 @@ impl Running {
         }
         self.store_chunks(ready.chunks);
         for outbound in ready.send {
-            let message = self.build_message(outbound, shadow)?;
+            let mut message = self.build_message(outbound, shadow)?;
+            if self.raft.configuration().is_witness(message.to) {
+                witness::check_standby(&self.raft, &message)?;
+                if let Body::Append { entries, .. } = &mut message.body {
+                    entries.iter_mut().for_each(|entry| checkers.matching.remove_command(entry));
+                }
+            }
             durable::check_outgoing(&message, shadow)?;
             effects.messages.push(message);
         }
@@ -309,9 +335,14 @@ impl Running {
                 checkers.rounds.record_replaced_configuration((self.me, summary.term), previous.1);
             }
         }
-        let batch = Batch::from(&persist);
+        let appended = self.wal.append(&Batch::from(&persist));
+        if self.is_witness && (!matches!(appended, Err(Error::Full { .. })) || self.is_version_2())
+        {
+            let entries = persist.entries.into_iter();
+            persist.entries = entries.map(|entry| self.original(entry, checkers)).collect();
+        }
         let chain_at = |id: EntryId| checkers.committed.chain(id.index).unwrap_or_default();
-        let number = match self.wal.append(&batch) {
+        let number = match appended {
             Ok(number) => number,
             Err(Error::Full { .. }) if !self.is_version_2() => {
                 effects.coverage_events.push("write refused by a full disk");
@@ -378,7 +409,7 @@ impl Running {
                 (to, term, Body::Append { prev, entries, commit })
             }
             Outbound::Snapshot { to, term, snapshot, offset, bytes_max } => {
-                let chunk = self.chunk(to.node, snapshot, offset, bytes_max);
+                let chunk = self.chunk(to, snapshot, offset, bytes_max);
                 (to, term, Body::Snapshot(chunk.into()))
             }
         };
@@ -416,11 +447,15 @@ impl Running {
         })?;
         durable::check_apply(self.me, index, shadow)?;
         let entry = self.wal.entry(index).map_err(|error| stop_reason(&error))?;
+        let entry = self.original(entry, checkers);
         self.applied = index;
         self.chain = self.chain.extended_by(&entry);
         let term = self.raft.status_summary().term;
         checkers.committed.record_commit((index, index), term, shadow)?;
         StateMachineSafety::check_applied(self.me, index, self.chain, &checkers.committed)?;
+        if self.is_witness {
+            return Ok(());
+        }
         checkers.exactly_once.record_applied(&entry);
         // A command's padding identifies the client's attempt. With a guest, the guest's command
         // replaces the padding.
@@ -523,11 +558,13 @@ impl Running {
         assert_eq!(snapshot.meta, *meta, "the core installed this snapshot");
         self.applied = snapshot.meta.last.index;
         self.chain = checkers.committed.chain(self.applied).unwrap_or_default();
-        self.state = GuestState::restore(self.guests.as_deref(), &snapshot.data)?;
         checkers.machine.installed += 1;
-        checkers.machine.check_state(self.me, self.applied, &self.state.machine)?;
-        if let Some(guest_snapshot) = self.state.guest_snapshot()? {
-            checkers.machine.check_user_restore(self.me, self.applied, &guest_snapshot)?;
+        if !self.is_witness {
+            self.state = GuestState::restore(self.guests.as_deref(), &snapshot.data)?;
+            checkers.machine.check_state(self.me, self.applied, &self.state.machine)?;
+            if let Some(guest_snapshot) = self.state.guest_snapshot()? {
+                checkers.machine.check_user_restore(self.me, self.applied, &guest_snapshot)?;
+            }
         }
         membership::check_install(self.me, meta, self.raft.configuration_at(self.applied))?;
         self.newest_snapshot = Some(snapshot);
@@ -536,25 +573,29 @@ impl Running {
 
     /// Returns the chunk at `offset` of the snapshot that is being sent to the follower `to`. If
     /// the requested snapshot is no longer available, returns the first chunk of the newest
-    /// snapshot.
+    /// snapshot. A witness's snapshot has no data.
     fn chunk(
         &mut self,
-        to: NodeId,
+        to: MemberId,
         snapshot: Option<SnapshotId>,
         offset: u64,
         bytes_max: u64,
     ) -> Chunk {
-        let current = self.sending.get(&to).filter(|current| Some(current.id()) == snapshot);
+        let current = self.sending.get(&to.node).filter(|current| Some(current.id()) == snapshot);
         let (source, offset) = match current.cloned() {
             Some(current) => (current, offset),
             None => {
-                let newest = self.newest_snapshot.clone().expect("a compacted log has a snapshot");
+                let mut newest =
+                    self.newest_snapshot.clone().expect("a compacted log has a snapshot");
+                if self.raft.configuration().is_witness(to) {
+                    newest = Snapshot::new(newest.meta, Bytes::new());
+                }
                 let offset = if Some(newest.id()) == snapshot { offset } else { 0 };
                 (newest, offset)
             }
         };
         let chunk = source.chunk(offset, bytes_max);
-        self.sending.insert(to, source);
+        self.sending.insert(to.node, source);
         chunk
     }
 
@@ -604,8 +645,11 @@ impl Running {
         }
         let entry = self.wal.entry(self.applied).map_err(|error| stop_reason(&error))?;
         let meta = self.raft.snapshot_meta(&entry);
-        let data = self.state.snapshot(self.salt)?;
-        checkers.machine.check_state(self.me, self.applied, &self.state.machine)?;
+        let mut data = Bytes::new();
+        if !self.is_witness {
+            data = self.state.snapshot(self.salt)?;
+            checkers.machine.check_state(self.me, self.applied, &self.state.machine)?;
+        }
         let snapshot = Snapshot::new(meta, data);
         let done = self.completion_callback(Completion::Snapshot);
         self.disk.run(self.snapshots.save_job(&snapshot), done);

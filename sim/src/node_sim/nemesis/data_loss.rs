@@ -33,8 +33,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 impl Nemesis {
     /// Executes a fault that loses acknowledged writes, and brings the member back by repair or
     /// with a new disk. Skips the fault if the member is down or has no configuration yet
-    /// (`formed`), is affected by another fault, has no disk, or is needed for a quorum. Runs that
-    /// deliberately exceed the fault model (`is_beyond_disks`) ignore the quorum condition.
+    /// (`formed`), is affected by another fault, has no disk, or is needed for a quorum, or if
+    /// the cluster has a witness and is not redundant. Runs that deliberately exceed the fault
+    /// model (`is_beyond_disks`) ignore the last two conditions.
     pub(super) async fn inject_data_loss(&self, action_index: u64, action: &Action) {
         let Some(member) = self.target(action) else { return };
         let is_running = member.status().is_some_and(|status| status.formed);
@@ -43,7 +44,7 @@ impl Nemesis {
         if !is_running
             || !is_idle
             || member.is_in_memory()
-            || !(is_beyond_disks || self.has_quorum_without(member))
+            || !(is_beyond_disks || self.has_quorum_without(member) && self.is_redundant())
         {
             return;
         }
@@ -97,7 +98,7 @@ impl Nemesis {
         self.sleep_for_duration(action).await;
         let deadline = Instant::now() + DISK_TIMEOUT;
         let is_detectable = || sync_count(member.node) >= initial_syncs + SYNCS_UNTIL_PROVEN;
-        while !is_detectable() && member.running().is_some() && Instant::now() < deadline {
+        while !is_detectable() && member.is_up() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
         // Cancel a misdirected write that has not happened yet.

@@ -50,7 +50,7 @@ impl Nemesis {
         member.wipe();
         member.host.restart();
         let deadline = Instant::now() + START_TIMEOUT;
-        while member.running().is_none() && Instant::now() < deadline && !has_violation() {
+        while !member.is_up() && Instant::now() < deadline && !has_violation() {
             sleep(POLL_INTERVAL).await;
         }
         if let Some(new) = member.as_new_member() {
