@@ -167,11 +167,16 @@ impl Raft {
 
     /// Doubles the effective timeout if this candidate has timed out although it won its pre-vote,
     /// because the votes take longer than the measurements suggest. A refused vote instead
-    /// indicates a split vote, which a longer timeout would only prolong.
+    /// indicates a split vote, which a longer timeout would only prolong, unless the deciding vote
+    /// may still be on its way from a voter beyond the reach of the timeout.
     pub(crate) fn back_off_after_failed_election(&mut self) {
         let Role::Candidate(candidate) = &self.role else { return };
+        let is_far = |node| self.core.timeout_with(node) > self.core.timeouts.effective_ticks;
+        let is_late = |node: NodeId| !candidate.votes.contains_key(&node) && is_far(node);
+        let is_too_short = candidate.votes.values().all(|granted| *granted)
+            || self.core.configuration().voters().any(|voter| is_late(voter.id.node));
         let Core { config, timeouts, .. } = &mut self.core;
-        if config.pre_vote.is_on() && candidate.votes.values().all(|granted| *granted) {
+        if config.pre_vote.is_on() && is_too_short {
             let doubled = timeouts.measured_ticks.saturating_mul(2);
             timeouts.backoff_ticks = doubled.min(config.timeout_for(u64::MAX));
         }
