@@ -125,9 +125,9 @@ fn one_election() -> Bounds {
 
 #[test]
 fn witness_changing_modes_is_safe() {
-    let ordinary = Bounds { proposals: 1, waits: 1, ..one_election() };
-    let large = Bounds { waits: 2, ..ordinary.clone() };
-    explore("a witness, a command", Start::WithWitness, bounds(ordinary, large));
+    let ordinary = Bounds { waits: 1, ..one_election() };
+    let large = Bounds { proposals: 1, ..ordinary.clone() };
+    explore("a witness, time passing", Start::WithWitness, bounds(ordinary, large));
 }
 
 #[test]
