@@ -375,7 +375,8 @@ impl Simulation {
             self.record_violation(violation);
         }
         let (operations, completed) = self.checkers.history.counts();
-        if self.violation.is_none() && (self.checkers.committed.last().0 < 2) {
+        let has_committed = self.checkers.committed.last().0 >= 2;
+        if self.violation.is_none() && !has_committed && !self.is_beyond_witness_limit() {
             let message = "nothing was committed in the whole run".to_owned();
             self.record_violation(Violation { checker: "progress", says: message });
         }

@@ -212,12 +212,7 @@ impl Simulation {
             ..
         } = *current;
         current.retries += 1;
-        let (what, value) = match kind {
-            Request::Write(command) if command.what == Write::Put => ("put", command.value),
-            Request::Write(command) => ("add", command.value),
-            Request::Read(ReadMethod::Round) => ("read", 0),
-            Request::Read(ReadMethod::Lease) => ("lease-read", 0),
-        };
+        let (what, value) = describe(kind);
         let node = member_idx as u64 + 1;
         // `Asks` is the trace event for a client request; `again` counts the earlier attempts.
         self.trace.record(self.now, || TraceEvent::Asks {
@@ -480,5 +475,15 @@ impl Simulation {
                 .or(state.preferred);
         }
         self.send_next(client);
+    }
+}
+
+/// Returns a request's keyword and value, for the trace.
+fn describe(kind: Request) -> (&'static str, u64) {
+    match kind {
+        Request::Write(command) if command.what == Write::Put => ("put", command.value),
+        Request::Write(command) => ("add", command.value),
+        Request::Read(ReadMethod::Round) => ("read", 0),
+        Request::Read(ReadMethod::Lease) => ("lease-read", 0),
     }
 }

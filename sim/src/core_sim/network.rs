@@ -191,7 +191,11 @@ impl Network {
                 arrives_at += random.between(0, 20 * link.high + 1_000);
             } else if !overtakes {
                 arrives_at = arrives_at.max(link.last_arrival);
-                link.last_arrival = arrives_at;
+                // On a wide-area route, a message that is still far from its relay must not delay
+                // the relay's own messages.
+                if current == from || !self.has_priorities {
+                    link.last_arrival = arrives_at;
+                }
             }
             if random.happens(self.repeats + link.repeats) {
                 // The duplicate arrives up to `repeat_late` after the original.

@@ -119,7 +119,7 @@ fn run_on_current_thread(plan: &Plan) {
         runtime.block_on(async {
             let members = run_phases(Arc::new(plan.clone())).await;
             witness::check_disks(&members);
-            witness::excuse_documented_limit();
+            witness::excuse_documented_limit(&members);
             with_findings(|findings| findings.micros = findings::now());
             switch_off(&members).await;
         });

@@ -14,6 +14,7 @@ use super::nemesis::Nemesis;
 use super::recovery::Reachability;
 use super::register::{Change, Command, Register};
 use super::trace::{self, LogLine};
+use holm::status::Role;
 use holm::{Node, ProposeOptions};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -76,10 +77,10 @@ pub(super) fn check_sent(from: u64, kind: &str) {
     }
 }
 
-/// Checks that a log line of the member `node` mentions no repair offer from the witness.
+/// Checks that a log line of the member `node` is no repair offer by the witness.
 pub(super) fn check_line(node: u64, line: &LogLine) {
-    if line.number("from").is_some_and(is_witness) && line.message.contains("offered entries") {
-        report_violation(RESPONDS, format!("the witness offers a repair to member {node}"));
+    if is_witness(node) && line.message.starts_with("offering entries for the repair") {
+        report_violation(RESPONDS, format!("member {node} offers a repair"));
     }
 }
 
@@ -98,11 +99,14 @@ pub(super) fn check_disks(members: &[Member]) {
 }
 
 /// Withdraws a liveness violation that the documented limit explains: the witness's log is ahead of
-/// all data voters, because the member with those entries has lost them.
-pub(super) fn excuse_documented_limit() {
+/// all intact data voters, because the member with those entries has lost them.
+pub(super) fn excuse_documented_limit(members: &[Member]) {
     let Some(witness) = WITNESS.get() else { return };
     let voters = configurations::latest_committed().voters();
-    let mut data_voters = voters.into_iter().filter(|node| *node != witness);
+    let is_intact =
+        |member: &&Member| member.status().is_some_and(|it| it.role() != Role::Repairing);
+    let intact = members.iter().filter(is_intact).map(|member| member.node);
+    let mut data_voters = intact.filter(|node| voters.contains(node) && *node != witness);
     let is_ahead = data_voters.all(|node| trace::last_entry(node) < trace::last_entry(witness));
     let has_lost_data = event_count("disks that were lost") + action_count("rot") > 0;
     let is_excused = is_ahead

@@ -33,18 +33,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 impl Nemesis {
     /// Executes a fault that loses acknowledged writes, and brings the member back by repair or
     /// with a new disk. Skips the fault if the member is down or has no configuration yet
-    /// (`formed`), is affected by another fault, has no disk, or is needed for a quorum, or if
-    /// the cluster has a witness and is not redundant. Runs that deliberately exceed the fault
-    /// model (`is_beyond_disks`) ignore the last two conditions.
+    /// (`formed`), is affected by another fault, has no disk, or is needed for a quorum. Runs that
+    /// deliberately exceed the fault model (`is_beyond_disks`) ignore the quorum condition.
     pub(super) async fn inject_data_loss(&self, action_index: u64, action: &Action) {
         let Some(member) = self.target(action) else { return };
         let is_running = member.status().is_some_and(|status| status.formed);
         let is_idle = !member.host.is_reserved() && !member.disk_busy.get();
         let is_beyond_disks = self.plan.settings.beyond == BEYOND_DISKS;
+        // Beside an active witness, the disk may hold the only copy of committed commands.
+        let is_replaced = matches!(action, Action::Wipe { .. } | Action::Lie { .. });
         if !is_running
             || !is_idle
             || member.is_in_memory()
-            || !(is_beyond_disks || self.has_quorum_without(member) && self.is_redundant())
+            || (is_replaced && !self.is_redundant())
+            || !(is_beyond_disks || self.has_quorum_without(member))
         {
             return;
         }

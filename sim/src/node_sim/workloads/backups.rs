@@ -81,6 +81,8 @@ impl NodeClient {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
+            // A database is first saved to temporary files, for which the disk may be too full.
+            Err(holm::Error::Encode(reason)) if reason.contains("no storage space") => {}
             Err(error) => self.check_error(member.node, &error),
         }
     }
