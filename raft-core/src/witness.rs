@@ -296,8 +296,8 @@ impl Configuration {
     /// - Apply [`Entry::without_command`] to each [`Outbound::Entries`](crate::Outbound::Entries)
     ///   for the witness, before the core handles further events.
     /// - Send the witness snapshots without data.
-    /// - Pass no proposals or reads to a witness. Until its log holds its configuration, the witness
-    ///   would forward them, and the leader would drop them.
+    /// - Pass no proposals or reads to a witness. Until its log holds its configuration, the
+    ///   witness would forward them, and the leader would drop them.
     /// - Never use a witness's disk for a data member, nor the reverse. The core does not remember
     ///   removed members.
     #[must_use]

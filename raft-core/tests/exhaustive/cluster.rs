@@ -167,7 +167,7 @@ impl Model for Exploration {
                 actions.push((position, Step::Heartbeat));
             }
             if is_leader && cluster.waits < self.bounds.waits {
-                // One tick releases entries or ends the activity. Two timeouts activate the witness.
+                // One tick releases entries or restores standby. Two timeouts cause activation.
                 actions.extend([1, 2 * ELECTION_TICKS].map(|ticks| (position, Step::Wait(ticks))));
             }
             if !member.pending.is_empty() {

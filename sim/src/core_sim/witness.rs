@@ -32,7 +32,7 @@ pub(super) struct WitnessHistory {
     acknowledged: BTreeMap<Term, Index>,
     /// Whether the witness was active at the last check of the latest leader.
     was_active: bool,
-    /// Whether an island was shut down for good while the leader reported redundancy.
+    /// Whether an island was shut down permanently while the leader reported redundancy.
     has_lost_site: bool,
 }
 
@@ -135,8 +135,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Shuts down a random island for good if the leader reports redundancy, and a connected quorum
-    /// remains. Returns whether an island was shut down.
+    /// Shuts down a random island permanently if the leader reports redundancy, and a connected
+    /// quorum remains. Returns whether an island was shut down.
     pub(super) fn lose_site_if_redundant(&mut self) -> bool {
         let leader = self.leader().and_then(|leader| self.latest_leader(leader));
         if !leader.and_then(Raft::witness_status).is_some_and(|status| status.is_redundant) {
