@@ -18,7 +18,7 @@ pub(crate) fn generate(seed: u64) -> Plan {
     let mut plan = Plan::generate_with(seed, Mode::Within, &Overrides::NONE);
     let members = plan.settings.members;
     // Every member must commit in the end, so every member needs a path to the others.
-    if Network::new(&plan).components(None).iter().any(|component| *component != 0) {
+    if Network::new(&plan).components(&[]).iter().any(|component| *component != 0) {
         (plan.islands, plan.links) = topology::one_island(members, &mut Random::new(seed, 1));
     }
     // Half of the runs adapt to their links.

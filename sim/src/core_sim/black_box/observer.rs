@@ -86,7 +86,7 @@ impl Observer {
         let proposal = usize::try_from(number).ok().and_then(|it| self.proposals.get_mut(it));
         let Some(proposal) = proposal.filter(|proposal| proposal.bytes == command.len()) else {
             let says =
-                format!("member {id} commits {} bytes that nobody has proposed", command.len());
+                format!("member {id} commits {} bytes that no client has proposed", command.len());
             return Err(Violation { checker: "validity", says });
         };
         if proposal.member == member && number >= self.proposals_at_start[member] as u64 {

@@ -250,7 +250,7 @@ async fn cloud_member_is_replaced_by_witness() {
     let result = north.change_members(conversion, None).await;
     assert_eq!(refusal(result), Refusal::KindFixed { node: 3 });
 
-    // The witness dials nobody, and its incarnation is not known in advance.
+    // The witness dials no member, and its incarnation is not known in advance.
     let member = sites.cloud_member(4).await.witness();
     sites.topology.members.push(member.clone());
     let witness = Node::open(sites.config(4), Store::default()).await.unwrap();

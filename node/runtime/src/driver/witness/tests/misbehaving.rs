@@ -236,7 +236,7 @@ async fn forbidden_requests_are_refused() {
 }
 
 #[tokio::test]
-async fn endorsement_by_witness_admits_nobody() {
+async fn endorsement_by_witness_is_ignored() {
     let mut sites = Sites::new().await;
     let listening = sites.cloud_member(1).await;
     let address = listening.address.clone().unwrap();
