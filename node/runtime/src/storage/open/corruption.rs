@@ -54,9 +54,10 @@ pub(crate) async fn open_or_repair(
             progress.send_replace(Status { stopped, ..diagnosis.status(config, Role::Stopped) });
             return Err(diagnosis.error.into());
         }
-        if !diagnosis.is_lossless() && PeerRepair::is_possible(config, env) {
+        let configuration = &diagnosis.configuration;
+        if !diagnosis.is_lossless() && PeerRepair::is_possible(config, env, configuration) {
             progress.send_replace(diagnosis.status(config, Role::Repairing));
-            let (last, configuration) = (diagnosis.last_lost_entry(), &diagnosis.configuration);
+            let last = diagnosis.last_lost_entry();
             if peer_repair.repair(config, env, last, configuration).await? == Repaired::Yes {
                 continue;
             }

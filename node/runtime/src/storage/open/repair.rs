@@ -9,9 +9,11 @@ use crate::cluster::control::{ControlMessage, RepairOffer};
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::storage::island::publish_island_addresses;
-use crate::storage::links::{Links, peers_from_file, transport_config};
+use crate::storage::links::{
+    Links, addresses_from_file, configured_peers, peers_from_file, transport_config,
+};
 use holm_raft_core::{Configuration, Entry, EntryId, Index, MemberId, NodeId, bug};
-use holm_transport::{Epoch, Inbound, Transport};
+use holm_transport::{Epoch, Inbound, Peer, Transport};
 use holm_wal::{Disk, Error, Proof, Repair, Wal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -39,12 +41,16 @@ pub(super) struct PeerRepair {
 
 impl PeerRepair {
     /// Whether peers could repair the log in place: the first corrupt range of the log contains
-    /// only entries, the log belongs to this member, and the topology file lists other members.
-    /// No member offers entries to a witness.
-    pub(super) fn is_possible(config: &Config, env: &Environment) -> bool {
+    /// only entries, the log belongs to this member, and other members are known. No member offers
+    /// entries to a witness.
+    pub(super) fn is_possible(
+        config: &Config,
+        env: &Environment,
+        configuration: &Configuration,
+    ) -> bool {
         let corruption = Wal::plan_repair(&*env.disk).ok().flatten();
         corruption.is_some_and(|corruption| is_own_log(config, corruption.identity()))
-            && !peers_from_file(config).is_empty()
+            && !known_peers(config, configuration).is_empty()
             && !config.is_witness()
     }
 
@@ -65,7 +71,7 @@ impl PeerRepair {
         let Some(corruption) = Wal::plan_repair(&*env.disk)? else { return Ok(Repaired::Yes) };
         let (member, missing) = (corruption.identity().member, corruption.missing());
         drop(corruption);
-        let peers = peers_from_file(config);
+        let peers = known_peers(config, configuration);
         let mut nodes: Vec<NodeId> = peers.iter().map(|peer| peer.node).collect();
         // The witness's entries have the right ids, but no commands.
         let mut witnesses = [
@@ -81,9 +87,11 @@ impl PeerRepair {
                 // The cluster's epoch cannot be read from a corrupt log, so connect without one.
                 // This is safe, because offered entries are verified before they are written.
                 let identity = (member, Epoch::UNASSIGNED);
-                publish_island_addresses(config, env, []);
+                publish_island_addresses(config, env, [configuration]);
                 let transport = transport_config(config, env, identity, peers).await?;
-                self.links.insert(Transport::start(transport)?)
+                let links = Transport::start(transport)?;
+                links.0.set_fallback_addresses(addresses_from_file(config));
+                self.links.insert(links)
             }
         };
         let (node, first, end) = (config.node, missing.start().0, missing.end().0);
@@ -99,6 +107,22 @@ impl PeerRepair {
     pub(super) fn into_links(self) -> Option<Links> {
         self.links
     }
+}
+
+/// Returns the other members of the newest intact configuration and of the topology file. Either
+/// may be outdated: the file lacks the members that joined later, and the configuration those that
+/// the corrupt entries added.
+fn known_peers(config: &Config, configuration: &Configuration) -> Vec<Peer> {
+    let mut peers = configured_peers(config, configuration).unwrap_or_default();
+    for listed in peers_from_file(config) {
+        let is_same = |peer: &Peer| {
+            peer.node == listed.node || (peer.key.is_some() && peer.key == listed.key)
+        };
+        if !peers.iter().any(is_same) {
+            peers.push(listed);
+        }
+    }
+    peers
 }
 
 /// The consecutive entries that one peer has offered so far.
