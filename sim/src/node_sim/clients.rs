@@ -3,10 +3,12 @@
 //! the responses to all clients for the checkers.
 
 use super::action::Action;
+use super::configurations;
 use super::findings::{count_action, count_event, has_violation, report_violation, trace_event};
 use super::member::Member;
 use super::plan::Plan;
 use super::register::{Change, Command, Register};
+use super::witness::is_witness;
 use super::workloads;
 use super::workloads::backups::CompletedCommand;
 use crate::checkers::linearizable::{Handle, History, OperationKind};
@@ -177,11 +179,15 @@ impl NodeClient {
         !self.observations.stop.get() && !has_violation()
     }
 
-    /// Backs off for 1 to 100 ms, and returns the id of a random member for the next attempt.
+    /// Backs off for 1 to 100 ms, and returns the id of a random data member of the committed
+    /// configuration for the next attempt.
     pub(super) async fn back_off_and_pick_member(&self) -> u64 {
         let pause = self.random.borrow_mut().between(1_000, 100_000);
         sleep(Duration::from_micros(pause)).await;
-        self.random.borrow_mut().between(1, self.members.len() as u64)
+        let members = configurations::latest_committed().members.into_iter();
+        let serving: Vec<u64> =
+            members.map(|member| member.node).filter(|node| !is_witness(*node)).collect();
+        self.random.borrow_mut().pick(&serving)
     }
 
     pub(super) fn observations(&self) -> &Observations {
