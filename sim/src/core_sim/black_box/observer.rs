@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 /// A proposed command. Times are in microseconds.
 pub(crate) struct Proposal {
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only experiments read it"))]
     pub(crate) proposed_at: u64,
     /// The time at which the process that received the command committed it.
     pub(crate) committed_at: Option<u64>,
