@@ -187,7 +187,8 @@ impl NodeClient {
         let members = configurations::latest_committed().members.into_iter();
         let serving: Vec<u64> =
             members.map(|member| member.node).filter(|node| !is_witness(*node)).collect();
-        self.random.borrow_mut().pick(&serving)
+        // On slow links, the first configuration may not be committed yet.
+        self.random.borrow_mut().pick(if serving.is_empty() { &[1] } else { &serving })
     }
 
     pub(super) fn observations(&self) -> &Observations {
