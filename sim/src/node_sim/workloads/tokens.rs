@@ -237,9 +237,16 @@ impl MemberSessions<'_> {
             // A member that gets no response from a leader rejects the token after the request
             // timeout.
             Err(_) if start.elapsed() >= self.member.request_timeout() => OpenResult::Inconclusive,
-            Err(_) if !self.member.is_running(&self.node) => OpenResult::Inconclusive,
+            Err(_) if !self.serves_reads().await => OpenResult::Inconclusive,
             Err(_) => OpenResult::Refused,
         }
+    }
+
+    /// Returns `false` if the member has stopped, or its applier has failed, which the status
+    /// reports only later.
+    async fn serves_reads(&self) -> bool {
+        self.member.is_running(&self.node)
+            && !matches!(self.node.read_local(|_| ()).await, Err(holm::Error::Stopped { .. }))
     }
 
     /// Presents revoked session tokens to this member again. Checks that the member accepts no
