@@ -32,13 +32,15 @@ pub(crate) struct MemberInfo {
 
 /// Returns the cluster epoch of a configuration: the highest epoch in the info of any of its
 /// members. The epoch is a number that identifies the cluster's history. An empty configuration
-/// belongs to no cluster yet, and undecodable info counts as the lowest epoch, 0.
+/// belongs to no cluster yet, and info without an epoch counts as the lowest epoch, 0.
 pub(crate) fn epoch_of(configuration: &Configuration) -> Epoch {
     if configuration.is_empty() {
         return Epoch::UNASSIGNED;
     }
+    // The driver asks on every tick, and decoding a member's key would compute a hash.
     let member_epoch = |(member, _): &(raft::Member, raft::MemberRole)| {
-        MemberInfo::decode(&member.info).map_or(0, |info| info.epoch)
+        let after_format = member.info.strip_prefix(&[FORMAT_WITH_EPOCH]);
+        after_format.and_then(<[u8]>::first_chunk).map_or(0, |epoch| u64::from_le_bytes(*epoch))
     };
     Epoch(configuration.members().map(member_epoch).max().unwrap_or(0))
 }

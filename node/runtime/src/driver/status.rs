@@ -74,6 +74,8 @@ pub(super) struct StatusPublisher {
     /// Wakes the callers that wait for a leader.
     leader_changed: Arc<Notify>,
     health_log: HealthLog,
+    /// The configuration of the last status, and the decoded info of its members.
+    decoded: (raft::Configuration, Vec<MemberInfo>),
 }
 
 /// The values that the driver's other components contribute to the member's status.
@@ -96,8 +98,8 @@ impl StatusPublisher {
         placement: watch::Sender<Placement>,
         leader_changed: Arc<Notify>,
     ) -> Self {
-        let (overview, overview_schedule, health_log) = Default::default();
-        Self { overview, overview_schedule, placement, status, leader_changed, health_log }
+        let (overview, overview_schedule, health_log, decoded) = Default::default();
+        Self { overview, overview_schedule, placement, status, leader_changed, health_log, decoded }
     }
 
     /// Returns the status channel and the notification of leader changes, which can report a stop
@@ -156,6 +158,7 @@ impl StatusPublisher {
             cx.metrics.record_leader_change();
         }
         let view = self.peer_view(cx, &raft_status);
+        self.decode_members(cx.raft.configuration());
         cx.metrics.record_dropped(raft_status.dropped);
         let status = Status {
             cluster: cx.config.cluster.clone(),
@@ -205,6 +208,13 @@ impl StatusPublisher {
         });
         if has_new_leader {
             self.leader_changed.notify_waiters();
+        }
+    }
+
+    fn decode_members(&mut self, configuration: &raft::Configuration) {
+        if self.decoded.0 != *configuration {
+            let infos = configuration.members().map(|(member, _)| MemberInfo::decode(&member.info));
+            self.decoded = (configuration.clone(), infos.map(Result::unwrap_or_default).collect());
         }
     }
 
@@ -274,22 +284,21 @@ impl StatusPublisher {
                 cx.metrics.record_round_trip(peer.node.0, round_trip);
             }
         }
-        let configuration = cx.raft.configuration();
+        let (configuration, infos) = &self.decoded;
         if configuration.is_empty() {
             let status = |member: &topology::Member| {
-                self.member_status(cx, NodeId(member.id), member.into(), view)
+                self.member_status(cx, NodeId(member.id), &member.into(), view)
             };
             return cx.config.topology.members.iter().map(status).collect();
         }
-        let status = |(member, _): &(raft::Member, MemberRole)| {
-            let info = MemberInfo::decode(&member.info).unwrap_or_default();
+        let status = |((member, _), info): (&(raft::Member, MemberRole), &MemberInfo)| {
             let status = self.member_status(cx, member.id.node, info, view);
             // If the member has lost acknowledged data, report that instead of a connection error.
             let rolled_back = rollbacks.rollback_of(member.id).cloned();
             let outdated = cx.outdated_learners.get(&member.id.node).map(|_| OUTDATED.to_owned());
             MemberStatus { last_error: rolled_back.or(outdated).or(status.last_error), ..status }
         };
-        configuration.members().map(status).collect()
+        configuration.members().zip(infos).map(status).collect()
     }
 
     /// Builds the status of one member from its configured properties, its replication progress,
@@ -298,7 +307,7 @@ impl StatusPublisher {
         &self,
         cx: &Context,
         node: NodeId,
-        info: MemberInfo,
+        info: &MemberInfo,
         view: &PeerView,
     ) -> MemberStatus {
         // `trails` is the member's lag in entries, `reached` describes the connection to the
@@ -306,8 +315,8 @@ impl StatusPublisher {
         let (matched, trails) = view.progress(node);
         let status = MemberStatus {
             node: node.0,
-            island: info.island,
-            address: info.address,
+            island: info.island.clone(),
+            address: info.address.clone(),
             owns_ppm: self.placement.borrow().share_ppm(node.0),
             matched,
             trails,
