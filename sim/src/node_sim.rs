@@ -29,6 +29,8 @@ mod host;
 #[cfg(madsim)]
 mod idle_expiry;
 #[cfg(madsim)]
+mod log_line;
+#[cfg(madsim)]
 mod member;
 #[cfg(all(madsim, feature = "mutations"))]
 mod mutations;

@@ -5,6 +5,7 @@ use super::clients::{NodeClient, Observations};
 use super::findings::{
     count_event, has_violation, record_check, report_violation, trace_event, with_findings,
 };
+use super::log_line::Capture;
 use super::member::Member;
 use super::nemesis::Nemesis;
 use super::network::{LinkSecurity, Net, RelayFaults};
@@ -110,7 +111,7 @@ fn panic_to_violation(panic: &(dyn Any + Send)) -> Violation {
 
 /// Runs a plan in a new madsim runtime on the current thread, capturing the members' log lines.
 fn run_on_current_thread(plan: &Plan) {
-    tracing::subscriber::with_default(trace::subscriber(), || {
+    tracing::subscriber::with_default(Capture, || {
         let settings = &plan.settings;
         let config = madsim::Config::default();
         let mut runtime = Runtime::with_seed_and_config(settings.seed, config);

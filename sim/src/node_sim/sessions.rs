@@ -4,7 +4,7 @@
 //! earlier *boot*).
 
 use super::findings::{count_event, report_violation};
-use super::trace::LogLine;
+use super::log_line::LogLine;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ pub(super) fn check_line(member: u64, line: &LogLine) {
         "route to peer changed" => count_event("ways changed"),
         "relay session established" => {
             count_event("sessions through others");
-            if line.field_word("renewed") == Some("true") {
+            if line.field("renewed") == "true" {
                 count_event("sessions renewed");
             }
         }
@@ -75,7 +75,7 @@ fn check_decrypted(member: u64, line: &LogLine) {
 fn check_encrypted(member: u64, line: &LogLine) {
     let [peer, boot_id] = ["peer", "start"].map(|name| line.number(name).unwrap_or(0));
     // Handshake frames are exempt: the last one may be so late that it addresses an earlier boot.
-    let has_payload = matches!(line.field_word("kind"), Some("Message" | "Control"));
+    let has_payload = matches!(line.field("kind"), "Message" | "Control");
     if has_payload
         && SESSIONS.with_borrow(|sessions| sessions.superseded.contains(&(member, peer, boot_id)))
     {
@@ -89,7 +89,7 @@ fn check_encrypted(member: u64, line: &LogLine) {
 /// marks the peer's previous boot id as superseded.
 fn record_reachable(member: u64, line: &LogLine) {
     let digits = |text: &str| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
-    let peer = line.field_word("peer").and_then(digits);
+    let peer = digits(line.field("peer"));
     let (Some(peer), Some(boot_id)) = (peer, line.number("start")) else { return };
     SESSIONS.with_borrow_mut(|sessions| {
         let previous = sessions.current_boots.insert((member, peer), boot_id);

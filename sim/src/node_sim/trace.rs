@@ -1,35 +1,17 @@
-//! Observes the members of the node simulator through their log lines.
-//!
-//! [`LogLayer`] receives every Holm log line together with the member that wrote it, and feeds the
-//! trace, the coverage counters and the checkers. It skips madsim's own lines, whose ids are not
-//! reset between runs.
+//! Observes the members of the node simulator through their log lines, and feeds the trace, the
+//! coverage counters and the checkers.
 
 use super::findings::{record_check, trace_event, with_findings};
+use super::log_line::LogLine;
 use super::workloads::backups::RESTORED_NODE_ID;
 use super::{configurations, findings, promises, sessions, witness};
 use crate::trace::{State, TraceEvent};
-use holm_raft_core::{Body, Incarnation, MemberId, NodeId, Raft, Term};
+use holm_raft_core::{Incarnation, MemberId, NodeId, Term};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
-use std::fmt::Write;
 use std::rc::Rc;
 use tokio::sync::Notify;
-use tracing::field::{Field, Visit};
-use tracing::{Event, Id, Level, Subscriber, span};
-use tracing_subscriber::Layer;
-use tracing_subscriber::layer::{Context, SubscriberExt};
-use tracing_subscriber::registry::LookupSpan;
-
-/// The `tracing` layer that receives the members' log lines.
-struct LogLayer;
-
-pub(super) fn subscriber() -> impl Subscriber + Send + Sync {
-    tracing_subscriber::registry().with(LogLayer)
-}
-
-/// A span extension: the member on whose machine the span runs.
-struct SpanMember(u64);
+use tracing::{Event, Level};
 
 /// The tasks that wait for a member to enter a new term, by member.
 type TermWaiters = BTreeMap<u64, Rc<Notify>>;
@@ -53,70 +35,35 @@ std::thread_local! {
     static CLUSTER: RefCell<ClusterState> = RefCell::default();
 }
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogLayer {
-    /// Tags the span of a madsim machine named "member N" with that member's id.
-    fn on_new_span(&self, attributes: &span::Attributes<'_>, id: &Id, context: Context<'_, S>) {
-        let mut line = LogLine::default();
-        attributes.record(&mut line);
-        let member = line.fields.split_once("member ").map(|(_, number)| number);
-        let digits = |text: &str| text.trim_matches(|c: char| !c.is_ascii_digit()).parse().ok();
-        if let (Some(member), Some(span)) = (member.and_then(digits), context.span(id)) {
-            span.extensions_mut().insert(SpanMember(member));
+/// Routes a log line by its target to the recorder for messages, driver iterations or
+/// configurations. Other lines go to the trace and the session checker. `node` is the member on
+/// whose machine the line was written, or 0.
+pub(super) fn on_event(node: u64, event: &Event<'_>, line: &mut LogLine) {
+    let (target, level) = (event.metadata().target(), *event.metadata().level());
+    if target == "holm::inbox" {
+        return event.record(&mut witness::InboxChecker);
+    }
+    line.read(event);
+    let is_restored = || line.number("node").is_some_and(|node| node >= RESTORED_NODE_ID);
+    match target {
+        "holm::message" => record_message(line),
+        // Ignore the separate clusters that backups are restored into.
+        "holm::turn" | "holm::members" if is_restored() => {}
+        // A turn is one iteration of a node's driver loop.
+        "holm::turn" => record_iteration(line),
+        "holm::members" => {
+            let [node, index] = ["node", "index"].map(|name| line.number(name).unwrap_or(0));
+            configurations::record_latest(node, index, line.field("members"));
+        }
+        _ => {
+            // In `tracing`, more verbose levels are greater, so this skips only `TRACE` lines.
+            if level <= Level::DEBUG {
+                trace_event(|| TraceEvent::Said { node, says: format!("{target}: {line}") });
+            }
+            sessions::check_line(node, line);
+            witness::check_line(node, line);
         }
     }
-
-    /// Routes a Holm log line by its target to the recorder for messages, driver iterations or
-    /// configurations. Other lines go to the trace and the session checker.
-    fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
-        let metadata = event.metadata();
-        let target = metadata.target();
-        if !target.starts_with("holm") {
-            return;
-        }
-        let mut line = LogLine::default();
-        match target {
-            // Ignore the separate clusters that backups are restored into.
-            "holm::turn" | "holm::members" if is_from_restored_node(event) => return,
-            "holm::message" => {
-                let is_tracing = with_findings(|findings| findings.trace.is_recording());
-                line.detail = if is_tracing { Detail::All } else { Detail::Minimal };
-                event.record(&mut line);
-                return record_message(&line);
-            }
-            "holm::inbox" => return event.record(&mut witness::InboxChecker),
-            // A turn is one iteration of a node's driver loop.
-            "holm::turn" => {
-                event.record(&mut line);
-                return record_iteration(&line);
-            }
-            "holm::members" => {
-                event.record(&mut line);
-                let [node, index] = ["node", "index"].map(|name| line.number(name).unwrap_or(0));
-                return configurations::record_latest(node, index, line.field("members"));
-            }
-            _ => event.record(&mut line),
-        }
-        let machine = || {
-            let mut scope = context.event_scope(event)?;
-            scope.find_map(|span| span.extensions().get::<SpanMember>().map(|machine| machine.0))
-        };
-        // Node 0 stands for a line from outside any member's machine.
-        let node = machine().unwrap_or(0);
-        // In `tracing`, more verbose levels are greater, so this skips only `TRACE` lines.
-        if *metadata.level() <= Level::DEBUG {
-            let LogLine { message, fields, .. } = &line;
-            trace_event(|| TraceEvent::Said { node, says: format!("{target}: {message}{fields}") });
-        }
-        sessions::check_line(node, &line);
-        witness::check_line(node, &line);
-    }
-}
-
-/// Returns whether a log line comes from a node that was restored from a backup.
-fn is_from_restored_node(event: &Event<'_>) -> bool {
-    let mut line = LogLine { detail: Detail::Minimal, ..LogLine::default() };
-    event.record(&mut line);
-    line.number("node").is_some_and(|node| node >= RESTORED_NODE_ID)
 }
 
 /// Checks and counts a Raft message that was sent or received. If tracing is on, records it and
@@ -138,7 +85,7 @@ fn record_message(line: &LogLine) {
             findings.coverage.count_message(role, kind);
         });
     }
-    if line.detail == Detail::Minimal {
+    if !line.is_complete {
         return;
     }
     let content = line.field("says").to_owned();
@@ -194,7 +141,10 @@ fn record_iteration(line: &LogLine) {
     });
     configurations::record_commit(node, state.commit);
     promises::check_iteration(node, state.term, state.durable);
-    let changes = CLUSTER.with_borrow_mut(|cluster| {
+    if CLUSTER.with_borrow(|cluster| cluster.states.get(&node) == Some(&state)) {
+        return;
+    }
+    let (before, terms) = CLUSTER.with_borrow_mut(|cluster| {
         let before = cluster.states.insert(node, state.clone());
         // An advance of the durable index counts as a sync. A new term wakes the fault, if any,
         // that waits for one.
@@ -211,10 +161,6 @@ fn record_iteration(line: &LogLine) {
         let changed = update_terms(terms, before.as_ref(), &state);
         (before, changed.then(|| terms.clone()))
     });
-    let (before, terms) = changes;
-    if before.as_ref() == Some(&state) {
-        return;
-    }
     let role = before.as_ref().map_or("follower", |before| before.role);
     if role != state.role {
         with_findings(|findings| findings.coverage.count_transition(role, state.role));
@@ -302,88 +248,4 @@ pub(super) fn take_undelivered() -> Vec<(usize, u64)> {
     let mut undelivered: Vec<(usize, u64)> = in_flight.into_values().flatten().collect();
     undelivered.sort_unstable();
     undelivered
-}
-
-/// Selects which fields of a log line are formatted. Formatting message contents dominates the cost
-/// of a run.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Detail {
-    #[default]
-    All,
-    /// Only the fields that the checkers need.
-    Minimal,
-}
-
-/// The message kinds whose contents the checkers need.
-const CHECKED_KINDS: [&str; 2] = ["appended", "voted"];
-
-/// The fields of a log line.
-#[derive(Default)]
-pub(super) struct LogLine {
-    pub(super) message: String,
-    fields: String,
-    numbers: Vec<(&'static str, u64)>,
-    words: Vec<(&'static str, &'static str)>,
-    detail: Detail,
-}
-
-impl LogLine {
-    /// The value of a numeric field.
-    pub(super) fn number(&self, name: &str) -> Option<u64> {
-        self.numbers.iter().find(|(field_name, _)| *field_name == name).map(|(_, value)| *value)
-    }
-
-    /// Returns the formatted value of a field, up to the first space.
-    pub(super) fn field_word(&self, name: &str) -> Option<&str> {
-        let (_, after) = self.fields.split_once(&format!(" {name}="))?;
-        Some(after.split(' ').next().unwrap_or(after))
-    }
-
-    /// Returns the formatted value of a field, which must be the last one of the line.
-    fn field(&self, name: &str) -> &str {
-        self.fields.split_once(&format!(" {name}=")).map_or("", |(_, after)| after)
-    }
-
-    /// Returns the value of a field that holds a well-known word, such as a role or a message kind;
-    /// empty otherwise.
-    fn word(&self, name: &str) -> &'static str {
-        self.words.iter().find(|(field_name, _)| *field_name == name).map_or("", |(_, word)| *word)
-    }
-}
-
-/// The well-known words for the direction of a message.
-const DIRECTIONS: [&str; 2] = ["leaves", "arrives"];
-
-impl Visit for LogLine {
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        self.numbers.push((field.name(), value));
-        if self.detail == Detail::All {
-            self.record_debug(field, &value);
-        }
-    }
-
-    /// Records a string field. A well-known word, such as a role or a message kind, is also stored
-    /// for lookup.
-    fn record_str(&mut self, field: &Field, value: &str) {
-        let known_words = DIRECTIONS.iter().chain(Raft::ROLES).chain(Body::NAMES);
-        if let Some(word) = { known_words }.find(|word| **word == value) {
-            self.words.push((field.name(), *word));
-        }
-        self.record_debug(field, &format_args!("{value:?}"));
-    }
-
-    /// Appends a field's formatted value to the line. At minimal detail, skips every field except
-    /// `says` (a Raft message's contents) of the message kinds that the checkers need.
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        let is_needed = || field.name() == "says" && CHECKED_KINDS.contains(&self.word("kind"));
-        if self.detail == Detail::Minimal && !is_needed() {
-            return;
-        }
-        let written = if field.name() == "message" {
-            write!(self.message, "{value:?}")
-        } else {
-            write!(self.fields, " {}={value:?}", field.name())
-        };
-        written.expect("writing to a String cannot fail");
-    }
 }
