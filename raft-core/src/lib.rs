@@ -51,7 +51,7 @@ extern crate alloc;
 // The `testing` module, which the integration tests also include, refers to this crate by name.
 #[cfg(any(test, feature = "fuzzing"))]
 extern crate self as holm_raft_core;
-#[cfg(any(test, feature = "fuzzing", feature = "mutations"))]
+#[cfg(any(test, madsim, feature = "fuzzing", feature = "mutations"))]
 extern crate std;
 
 // Thirteen files hold the protocol. They follow the Raft paper (§: Ongaro and Ousterhout, extended
@@ -107,6 +107,8 @@ mod election;
 mod fuzzing;
 mod install_snapshot;
 mod interface;
+#[doc(hidden)]
+pub mod limit;
 mod log;
 mod membership;
 mod message;

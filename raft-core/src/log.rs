@@ -2,6 +2,7 @@
 //! the term at each index, using 16 bytes for each run of equal terms, and the durable, commit and
 //! applied indexes. [`Weights`] estimates the size of the entries between two indexes.
 
+use crate::limit;
 use crate::mutation::bug;
 use crate::types::{EntryId, Index, LogTime, Term};
 use alloc::vec::Vec;
@@ -292,7 +293,9 @@ impl Weights {
     pub(crate) fn append(&mut self, index: Index, weight: u64) {
         // Each sample holds the cumulative size up to an index. Bound the number of samples, and
         // start an empty list with a baseline of 0 bytes.
-        if self.samples.len() >= SAMPLES_MAX.max(2 * self.retained_count) {
+        if self.samples.len() >= 2 * self.retained_count
+            && limit::is_reached("size_samples_max", self.samples.len(), SAMPLES_MAX)
+        {
             self.thin_out();
         }
         if self.samples.is_empty() {

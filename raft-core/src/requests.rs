@@ -9,6 +9,7 @@
 //! arrived. While the leader holds a [`Lease`] (thesis §6.4.1), the leader responds immediately.
 
 use crate::interface::ProposalOutcome;
+use crate::limit;
 use crate::message::Body;
 use crate::mutation::bug;
 use crate::promise::Promises;
@@ -104,7 +105,7 @@ impl Raft {
                 Some(leader)
                     if core.forwarding.is_on()
                         && !core.is_witness()
-                        && core.forwarded.proposals.len() < core.config.forwarded_requests_max =>
+                        && core.can_forward(core.forwarded.proposals.len()) =>
                 {
                     core.forwarded.proposals.insert(number);
                     let boot = core.config.boot;
@@ -144,8 +145,16 @@ impl Raft {
         let is_within_limit = is_only_uncommitted
             || uncommitted_bytes().saturating_add(data.len() as u64)
                 <= core.config.uncommitted_bytes_max;
+        limit::is_hit("uncommitted_bytes_max", !is_within_limit);
         let can_accept = leader.transfer.is_none() && !core.writes.is_full() && is_within_limit;
         can_accept.then(|| self.append(EntryKind::Command, data))
+    }
+}
+
+impl Core {
+    /// Whether a follower with this many outstanding proposals or reads may forward another.
+    fn can_forward(&self, outstanding: usize) -> bool {
+        !limit::is_hit("forwarded_requests_max", outstanding >= self.config.forwarded_requests_max)
     }
 }
 
@@ -360,8 +369,7 @@ impl Raft {
             Role::Leader(leader) => leader.reads.push(Reader::Local(number)),
             Role::Follower(follower) => match follower.leader {
                 Some(leader)
-                    if !core.is_witness()
-                        && core.forwarded.reads.len() < core.config.forwarded_requests_max =>
+                    if !core.is_witness() && core.can_forward(core.forwarded.reads.len()) =>
                 {
                     core.forwarded.reads.insert(number);
                     let boot = core.config.boot;

@@ -2,6 +2,7 @@
 //! role received, and the role transitions.
 
 use crate::core_sim::action::Action;
+use crate::node_sim;
 use crate::schedule::Class;
 use holm_raft_core::{Body, Raft};
 use serde::{Deserialize, Serialize};
@@ -100,10 +101,12 @@ impl World {
     }
 
     /// Returns the events that a sweep must reach in order to pass.
-    const fn expected_events(self) -> &'static [&'static str] {
+    fn expected_events(self) -> Vec<&'static str> {
         match self {
-            Self::Core => &[],
-            Self::Node => crate::node_sim::EXPECTED,
+            Self::Core => Vec::new(),
+            Self::Node => {
+                node_sim::EXPECTED.iter().copied().chain(node_sim::limits::names()).collect()
+            }
         }
     }
 }
@@ -137,7 +140,10 @@ impl Coverage {
     }
 
     pub(crate) fn count_event(&mut self, name: &'static str) {
-        *self.others.entry(name.to_owned()).or_default() += 1;
+        match self.others.get_mut(name) {
+            Some(count) => *count += 1,
+            None => _ = self.others.insert(name.to_owned(), 1),
+        }
     }
 
     pub(crate) fn count_message(&mut self, role: &str, kind: &str) {
@@ -169,7 +175,7 @@ impl Coverage {
     pub fn missing(&self) -> BTreeSet<&'static str> {
         let keywords = self.world.keywords().iter().map(|(keyword, ..)| *keyword);
         let keywords = keywords.filter(|keyword| !self.happened.contains_key(*keyword));
-        let others = self.world.expected_events().iter().copied();
+        let others = self.world.expected_events().into_iter();
         keywords.chain(others.filter(|name| !self.others.contains_key(*name))).collect()
     }
 

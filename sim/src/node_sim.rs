@@ -28,6 +28,7 @@ mod generate;
 mod host;
 #[cfg(madsim)]
 mod idle_expiry;
+pub(crate) mod limits;
 #[cfg(madsim)]
 mod log_line;
 #[cfg(madsim)]

@@ -10,7 +10,7 @@ use crate::relay::session::{PeerSessions, RelayChannel};
 use crate::status::{Counts, DropReason, PeerStatus, Reachability, Traffic};
 use crate::transport::Inbound;
 use crate::wire::frame::FrameKind;
-use holm_raft_core::{MemberId, NodeId};
+use holm_raft_core::{MemberId, NodeId, limit};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
@@ -341,6 +341,8 @@ impl PeerHandle {
     /// Counts dropped frames by reason. Logs the first drop for each reason, and again whenever the
     /// count has doubled.
     pub(crate) fn record_dropped(&self, reason: DropReason, frames: usize) {
+        limit::is_hit("queue_frames_max", reason == DropReason::QueueFull);
+        limit::is_hit("inbound_frames_max", reason == DropReason::InboundFull);
         let frames = u64::try_from(frames).unwrap_or(u64::MAX);
         if let Some(total) = self.stats().dropped.add(reason, frames) {
             let (peer, name) = (self.node.0, reason.name());

@@ -62,7 +62,7 @@ use context::{Context, ContextParts, DiskEvent, SecretsUse};
 use export::Exporter;
 use extension_check::ExtensionCheck;
 use formation::Formation;
-use holm_raft_core::{Body, Event, MemberId, Message, Outbound, Ready, SnapshotMeta, bug};
+use holm_raft_core::{Body, Event, MemberId, Message, Outbound, Ready, SnapshotMeta, bug, limit};
 use holm_transport::{Inbound, KeyRing};
 use link_monitor::LinkMonitor;
 use log_writer::LogWriter;
@@ -242,7 +242,8 @@ impl Driver {
     /// Handles the inputs that are already queued, so that they share one log write and one fsync.
     /// Returns the number of inputs handled.
     fn drain_inputs(&mut self) -> Result<usize, Stop> {
-        let (mut budget, mut internal_inputs) = (ITERATION_INPUTS_MAX, 0);
+        let inputs_max = limit::value("iteration_inputs_max", ITERATION_INPUTS_MAX);
+        let (mut budget, mut internal_inputs) = (inputs_max, 0);
         while let Ok(event) = self.disk_events.try_recv() {
             self.handle_input(Input::Disk(event))?;
             internal_inputs += 1;
@@ -263,7 +264,8 @@ impl Driver {
             self.handle_input(Input::Request(request))?;
             budget -= 1;
         }
-        Ok(internal_inputs + ITERATION_INPUTS_MAX - budget)
+        limit::is_hit("iteration_inputs_max", budget == 0);
+        Ok(internal_inputs + inputs_max - budget)
     }
 
     /// Dispatches one input to its handler. An error stops the member.

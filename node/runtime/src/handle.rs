@@ -54,7 +54,7 @@ use crate::state::system::{self, Command, LogPosition, Reply, State};
 use crate::state::{codec, replica};
 use backup::BackupState;
 use bytes::Bytes;
-use holm_raft_core::bug;
+use holm_raft_core::{bug, limit};
 use holm_transport::KeyRing;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -236,6 +236,7 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<ProposalOutput<S::Reply>, Error> {
         let pending = self.metrics.start_proposal(deadline.started_at);
         let reservation = self.command_budget.reserve(body.bytes().len());
+        limit::is_hit("waiting_bytes_max", reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: "waiting_bytes_max" })?;
         let charge = match self.admit_quickly(&body) {
             Some(charge) => charge,
@@ -452,7 +453,10 @@ impl<S: StateMachine> Node<S> {
             self.require_data()?;
         }
         self.requests.try_send(request).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => Error::Busy { limit: "inbox_requests_max" },
+            mpsc::error::TrySendError::Full(_) => {
+                limit::record_hit("inbox_requests_max");
+                Error::Busy { limit: "inbox_requests_max" }
+            }
             mpsc::error::TrySendError::Closed(_) => self.stopped_error(),
         })
     }

@@ -416,6 +416,9 @@ pub(super) fn check_error(client: u64, member: u64, error: &Error) {
         | Error::Unknown { .. }
         | Error::Stopped { .. }
         | Error::Busy { .. }
+        | Error::KeysFull { .. }
+        | Error::SessionsFull { .. }
+        | Error::SessionExpired
         | Error::DiskFull => tracing::debug!(client, member, %error, "not answered"),
         unexpected => report_violation(
             "expected errors",

@@ -4,6 +4,7 @@
 use super::database::{self, Files};
 use super::findings::count_event;
 use super::host::{Host, HostState};
+use super::limits;
 use super::network::Net;
 use super::plan::{Plan, Settings, address};
 use super::process::{Invitation, serve};
@@ -79,6 +80,7 @@ impl Member {
     /// Starts a node on each founding member (a member of the initial configuration).
     pub(super) fn create_all(plan: &Arc<Plan>, net: &Net) -> Vec<Self> {
         database::choose_for_run(&plan.settings);
+        limits::choose_for_run(plan);
         witness::choose_for_run(plan.witness());
         let mut random = Random::new(plan.settings.seed, 6);
         let mut fill = |bytes: &mut [u8]| {
@@ -332,7 +334,7 @@ impl Shared {
             Start::Join => &self.topology,
         };
         let ticks = |value: u64| u32::try_from(value).expect("bounded by the settings");
-        Config {
+        limits::lower_config(Config {
             listen: (place.listens == 1).then(|| Listen::Address(address(node))),
             start,
             // The plan gives the tick on the member's own skewed clock, but timers run in simulated
@@ -347,7 +349,7 @@ impl Shared {
             request_timeout: Duration::from_micros(settings.request_timeout),
             session_secrets: Some(KeyRing::from_secret(self.secret.clone())),
             ..Config::new("simulated", node, topology.clone(), self.security(node))
-        }
+        })
     }
 }
 

@@ -4,7 +4,8 @@
 //! command.
 
 use super::database::Connection;
-use super::findings::report_violation;
+use super::findings::{count_event, report_violation};
+use super::limits;
 use crate::checkers::linearizable::OperationKind;
 use holm::{Position, StateMachine, Table};
 use serde::{Deserialize, Serialize};
@@ -19,8 +20,8 @@ pub(super) struct Register {
     values: BTreeMap<u64, u64>,
     applied: u64,
     hash: u64,
-    /// The client and sequence number of every applied command.
-    commands: BTreeSet<(u64, u64)>,
+    /// The log time and the reply of every applied command, by client and sequence number.
+    commands: BTreeMap<(u64, u64), (Duration, u64)>,
     /// The latest command of each client, which expires after [`LATEST_TTL`]. The watch workload
     /// mirrors this table.
     latest: Table<u64, Latest>,
@@ -77,6 +78,16 @@ const VERSIONS: &str = "versions rise once and in order";
 std::thread_local! {
     /// The hash that the first replica computed after each number of commands.
     static HASHES: RefCell<BTreeMap<u64, u64>> = RefCell::default();
+    /// The client and sequence number of each command that was retried after its key had expired.
+    static LATE_RETRIES: RefCell<BTreeSet<(u64, u64)>> = RefCell::default();
+}
+
+impl Command {
+    /// Returns whether the command was retried after its idempotency key had expired, in which case
+    /// the reply names the index of the retry.
+    pub(super) fn was_retried_late(&self) -> bool {
+        LATE_RETRIES.with_borrow(|late| late.contains(&(self.client, self.number)))
+    }
 }
 
 impl Register {
@@ -86,7 +97,7 @@ impl Register {
 
     /// Returns whether the client's command with this sequence number has been applied.
     pub(super) fn has_applied(&self, client: u64, number: u64) -> bool {
-        self.commands.contains(&(client, number))
+        self.commands.contains_key(&(client, number))
     }
 
     /// Returns the table of each client's latest command, without the expired entries.
@@ -129,7 +140,13 @@ impl StateMachine for Register {
     /// value, or the new sum for an addition. Reports a violation if the command was already
     /// applied or if its fencing token is outdated.
     fn apply(&mut self, command: Command) -> u64 {
-        if !self.commands.insert((command.client, command.number)) {
+        if let Some((applied_at, reply)) = self.commands.get(&(command.client, command.number)) {
+            // Holm guarantees nothing for a retry after the retention.
+            if self.now >= *applied_at + limits::retention() {
+                count_event("retries after the retention");
+                LATE_RETRIES.with_borrow_mut(|late| late.insert((command.client, command.number)));
+                return *reply;
+            }
             let Command { client, number, .. } = command;
             report_violation(
                 "exactly once",
@@ -170,6 +187,7 @@ impl StateMachine for Register {
         self.mix(self.version.into());
         self.applied += 1;
         self.check_hash();
+        self.commands.insert((command.client, command.number), (self.now, reply));
         reply
     }
 

@@ -18,7 +18,7 @@ use crate::wire::fragment::{FRAGMENT_HEADER_BYTES, FragmentHeader, Rope};
 use crate::wire::frame::{Flags, FrameKind, Header, OVERHEAD_BYTES_MAX};
 use crate::wire::message;
 use bytes::BufMut;
-use holm_raft_core::NodeId;
+use holm_raft_core::{NodeId, limit};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,6 +123,7 @@ impl<'a> Scheduler<'a> {
         while out.pending_bytes() < batch_bytes && self.encode_data(out) {
             has_sent = true;
         }
+        limit::is_hit("write_batch_bytes_max", out.pending_bytes() >= batch_bytes);
         if out.pending_bytes() >= batch_bytes {
             self.wake_by(self.now);
         }
@@ -375,6 +376,7 @@ impl<'a> Scheduler<'a> {
         let capacity =
             self.shared.limits.frame_bytes_max - FRAMING_BYTES_MAX - FRAGMENT_HEADER_BYTES;
         let bytes = capacity.min(bytes_max).min(rope.remaining());
+        limit::is_hit("frame_bytes_max", bytes == capacity);
         // The bytes are removed first, because `write_body` is not called if the frame is dropped.
         let mut fragment = Rope::default();
         rope.move_to(bytes, &mut fragment);

@@ -14,7 +14,9 @@ use crate::log::segment::{Segment, creation_error};
 use crate::log::sync::DirectoryState;
 use crate::log::table::check_follows;
 use crate::log::{DiskSpace, Health, Options, Wal};
-use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart, Persist, WriteNumber, bug};
+use holm_raft_core::{
+    Entry, EntryId, HardState, Index, LogStart, Persist, WriteNumber, bug, limit,
+};
 use std::io::ErrorKind;
 use std::ops::Range;
 
@@ -449,7 +451,8 @@ fn assert_follows(id: EntryId, last: EntryId) {
 }
 
 fn should_coalesce(size_bytes: usize, record_count: usize) -> bool {
-    size_bytes <= COALESCED_BYTES_MAX.min(record_count.saturating_mul(COALESCED_RECORD_BYTES_MAX))
+    !limit::is_exceeded("coalesced_bytes_max", size_bytes, COALESCED_BYTES_MAX)
+        && size_bytes <= record_count.saturating_mul(COALESCED_RECORD_BYTES_MAX)
 }
 
 /// The maximum capacity of the scratch buffer that is retained for the next batch, in bytes.

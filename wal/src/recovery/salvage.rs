@@ -14,7 +14,7 @@ use crate::log::{Options, Wal};
 use crate::recovery::discard::{self, parse_discard_marker};
 use crate::recovery::remove_spares;
 use crate::recovery::scan::Scanner;
-use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime};
+use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime, limit};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -203,7 +203,7 @@ impl Salvage {
             let record = entry_record(&entry);
             // The segment is durable before it gets its name, so no bytes count as unsynced.
             record.encode_whole(seed(segment.salt, offset + buffer.len()), 0, &mut buffer);
-            if buffer.len() >= COPY_STEP_BYTES {
+            if limit::is_reached("salvage_buffer_bytes_max", buffer.len(), COPY_STEP_BYTES) {
                 offset += flush(&*segment.file, offset, &mut buffer)?;
             }
         }

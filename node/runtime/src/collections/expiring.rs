@@ -65,14 +65,16 @@ impl<K: Ord + Clone, V: Entry<K> + Clone> Expiring<K, V> {
         Some(result)
     }
 
-    /// Removes all entries that have expired by `now`.
-    pub(crate) fn expire(&mut self, now: LogTime) {
+    /// Removes all entries that have expired by `now`, and returns their number.
+    pub(crate) fn expire(&mut self, now: LogTime) -> usize {
+        let count = self.len();
         while self.next_expiry().is_some_and(|deadline| deadline <= now) {
             let ((_, key), ()) = self.expiry.pop_first().expect("an entry has expired");
             let (_, entry) =
                 self.entries.remove(&key).expect("the expiry index matches the entries");
             self.bytes -= entry.weight(&key);
         }
+        count - self.len()
     }
 
     /// Returns whether over 1,000 entries have expired by `now`. Removing that many takes about a

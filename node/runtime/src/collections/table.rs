@@ -1,7 +1,7 @@
 //! [`Table`], a map for replicated state that can report the changes since a revision.
 
 use crate::collections::tree::Tree;
-use holm_raft_core::bug;
+use holm_raft_core::{bug, limit};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::{Borrow, Cow};
@@ -397,7 +397,9 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
     pub(crate) fn add(&mut self, key: K, revision: u64, mut on_evict: impl FnMut(u64, K)) {
         self.bytes += encoded_size(&key);
         self.keys.insert(key, revision);
-        while self.keys.len() > TOMBSTONES_MAX || self.bytes > TOMBSTONE_BYTES_MAX {
+        while limit::is_exceeded("tombstones_max", self.keys.len(), TOMBSTONES_MAX)
+            || self.bytes > TOMBSTONE_BYTES_MAX
+        {
             let (revision, key) =
                 self.keys.pop_first().expect("a limit is exceeded, so a tombstone exists");
             self.bytes -= encoded_size(&key);

@@ -10,7 +10,7 @@ use super::applier::ApplierHandle;
 use super::context::Context;
 use super::log_writer::LogWriter;
 use super::requests::{PendingRequests, Proposal};
-use holm_raft_core::{Message, NodeId};
+use holm_raft_core::{Message, NodeId, limit};
 use std::collections::BTreeMap;
 
 /// A batch is flushed when it holds this many proposals.
@@ -50,7 +50,8 @@ impl Batcher {
 
     /// Whether the batch may wait for more proposals: it is not full, and no tick has passed.
     fn can_wait(&self) -> bool {
-        self.age == BatchAge::Fresh && self.proposals.len() < BATCH_PROPOSALS_MAX
+        self.age == BatchAge::Fresh
+            && !limit::is_reached("batch_proposals_max", self.proposals.len(), BATCH_PROPOSALS_MAX)
     }
 
     /// Decides whether the driver yields to other tasks once more, so that they can add proposals

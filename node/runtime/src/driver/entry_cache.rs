@@ -2,7 +2,7 @@
 //! entries without reading them back from the log, which costs an allocation, a lock and a checksum
 //! each time.
 
-use holm_raft_core::{Entry, Index};
+use holm_raft_core::{Entry, Index, limit};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
@@ -41,7 +41,9 @@ impl EntryCache {
             }
             self.bytes += entry.weight();
             self.entries.push_back(entry);
-            while self.entries.len() > CACHE_ENTRIES_MAX || self.bytes > CACHE_BYTES_MAX {
+            while limit::is_exceeded("cache_entries_max", self.entries.len(), CACHE_ENTRIES_MAX)
+                || limit::is_exceeded("cache_bytes_max", self.bytes, CACHE_BYTES_MAX)
+            {
                 self.evict_first();
             }
         }

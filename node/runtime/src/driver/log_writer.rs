@@ -12,7 +12,7 @@ use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
 use crate::storage::promise::PromiseRecord;
 use holm_raft_core::{
-    Body, Entry, EntryId, Event, Index, MemberId, Message, Persist, Term, WriteNumber, bug,
+    Body, Entry, EntryId, Event, Index, MemberId, Message, Persist, Term, WriteNumber, bug, limit,
 };
 use holm_wal::{Batch, CommitHint, Job, Wal};
 use std::collections::VecDeque;
@@ -298,6 +298,7 @@ impl LogWriter {
                 assert_eq!(end, last, "the log contains the entries that the core requested");
                 return Ok(());
             }
+            limit::record_hit("append_bytes_max");
             prev = end;
         }
     }
@@ -310,17 +311,18 @@ impl LogWriter {
         cx: &Context,
         range: RangeInclusive<Index>,
     ) -> Result<Vec<Entry>, Stop> {
+        let bytes_max = limit::value("append_bytes_max", APPEND_BYTES_MAX);
         // `unwritten` returns the entries that the Raft core holds only in memory.
         if cx.raft.unwritten(*range.start()).is_none() {
-            let cached = self.entry_cache.entries(range.clone(), APPEND_BYTES_MAX);
+            let cached = self.entry_cache.entries(range.clone(), bytes_max);
             if !cached.is_empty() {
                 return Ok(cached);
             }
             let end = (*range.end()).min(self.wal.last().index);
-            let stored = self.wal.entries(*range.start()..=end, APPEND_BYTES_MAX);
+            let stored = self.wal.entries(*range.start()..=end, bytes_max);
             return stored.map_err(|error| wal_failure(&error));
         }
-        let (mut entries, mut budget_bytes) = (Vec::new(), APPEND_BYTES_MAX);
+        let (mut entries, mut budget_bytes) = (Vec::new(), bytes_max);
         for index in range.start().0..=range.end().0 {
             let Some(entry) = cx.raft.unwritten(Index(index)) else { break };
             if entry.weight() > budget_bytes && !entries.is_empty() {

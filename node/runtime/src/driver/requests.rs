@@ -16,7 +16,7 @@ use crate::state::reply::{AnyProposer, BoxedRead, RequestError, Watcher};
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::{
     Configuration, EntryId, Event, Index, MemberId, NodeId, ProposalOutcome, RequestNumber, Term,
-    bug,
+    bug, limit,
 };
 use holm_transport::{KeyRing, PublicKey};
 use std::collections::BTreeMap;
@@ -354,12 +354,12 @@ impl PendingRequests {
     /// first purges abandoned requests, at most once per tick. `queued` is the number of callers
     /// that wait in the current batch or in the applier.
     pub(super) fn is_at_limit(&mut self, cx: &mut Context, queued: usize) -> bool {
-        let limit = cx.config.waiting_requests_max;
-        if self.count() + queued >= limit && self.purged_at != cx.ticks {
+        let count_max = cx.config.waiting_requests_max;
+        if self.count() + queued >= count_max && self.purged_at != cx.ticks {
             self.purged_at = cx.ticks;
             self.expire_requests(cx, cx.env.clock.now());
         }
-        self.count() + queued >= limit
+        limit::is_hit("waiting_requests_max", self.count() + queued >= count_max)
     }
 
     /// Fails the requests whose caller has timed out or disconnected, and removes them from the

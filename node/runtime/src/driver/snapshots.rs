@@ -17,6 +17,7 @@ use crate::storage::run_job;
 use bytes::Bytes;
 use holm_raft_core::{
     Body, Chunk, EntryId, Event, Index, MemberId, Message, NodeId, SnapshotId, SnapshotMeta, Term,
+    limit,
 };
 use holm_wal::{Snapshot, Snapshots};
 use std::collections::BTreeMap;
@@ -271,7 +272,7 @@ impl SnapshotManager {
         let new_entries = last.0.saturating_sub(self.index());
         let (bytes, newest) = (applier.bytes_since_snapshot(), &self.newest);
         let has_grown_enough = (new_entries >= cx.config.snapshot_entries
-            || bytes >= cx.config.snapshot_log_bytes)
+            || limit::is_hit("snapshot_log_bytes_max", bytes >= cx.config.snapshot_log_bytes))
             && newest.as_ref().is_none_or(|newest| bytes >= log_bytes_min(newest));
         // A corrupt snapshot is replaced by one that ends at or after the same index.
         let replaces_corrupt =
@@ -318,8 +319,10 @@ impl SnapshotManager {
         // estimate of the uncompressed size.
         let uncompressed_bytes =
             self.newest.as_ref().map_or(0, |newest| uncompressed_bytes(&newest.data));
-        let mut buffer_bytes = BUFFERED_BYTES_MAX.max(uncompressed_bytes / BUFFERED_RATIO);
-        if self.newest.as_ref().is_some_and(|newest| newest.data.len() as u64 > buffer_bytes) {
+        let mut buffer_bytes = limit::value("snapshot_buffer_bytes_max", BUFFERED_BYTES_MAX)
+            .max(uncompressed_bytes / BUFFERED_RATIO);
+        let is_larger = |newest: &Snapshot| newest.data.len() as u64 > buffer_bytes;
+        if limit::is_hit("snapshot_buffer_bytes_max", self.newest.as_ref().is_some_and(is_larger)) {
             // This snapshot would probably fill the buffer in vain, when memory is scarcest.
             buffer_bytes = 0;
         }

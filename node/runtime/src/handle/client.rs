@@ -11,7 +11,7 @@ use crate::state::envelope::{Body, Dedup, SessionPosition};
 use crate::state::reply::{Applied, ProposalOutput};
 use crate::state::retries::SESSION_REPLIES_MAX;
 use bytes::Bytes;
-use holm_raft_core::Index;
+use holm_raft_core::{Index, limit};
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -55,8 +55,8 @@ impl Sequence {
     /// Assigns the next sequence number. Returns `None` if too many commands are in flight or
     /// `session` is no longer the current session.
     fn assign_next(&mut self, session: Index) -> Option<SessionPosition> {
-        let window = SESSION_REPLIES_MAX as u64;
-        let window_has_space = self.last_number - self.completed_through() < window;
+        let (used, window) = (self.last_number - self.completed_through(), SESSION_REPLIES_MAX);
+        let window_has_space = !limit::is_reached("session_replies_max", used, window as u64);
         (self.session == Some(session) && window_has_space).then(|| {
             self.last_number += 1;
             self.in_flight.insert(self.last_number);

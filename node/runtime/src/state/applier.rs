@@ -18,7 +18,7 @@ use crate::state::replica::database::Home;
 use crate::state::replica::frozen::EncodeFn;
 use crate::state::replica::{Replica, ReplicaError};
 use crate::state::reply::{AnyProposer, BoxedRead, ProposalResult, Watcher, send_result};
-use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug};
+use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug, limit};
 use holm_wal::Snapshot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -304,7 +304,8 @@ impl<S: StateMachine> Applier<S> {
             self.channels.shared.stopping.store(true, Ordering::Relaxed);
             self.report(Report::Failed(error));
         }
-        if self.channels.clock.now().saturating_sub(start_time) >= SLOW_MS {
+        let elapsed_ms = self.channels.clock.now().saturating_sub(start_time);
+        if limit::is_reached("quick_work_ms_max", elapsed_ms, SLOW_MS) {
             Pace::Slow
         } else {
             Pace::Quick
@@ -318,9 +319,11 @@ impl<S: StateMachine> Applier<S> {
         bug!(AppliedOutOfOrder => if batch.commands.len() > 1 { batch.commands.swap(0, 1) });
         let mut commands = batch.commands.into_iter();
         while commands.len() > 0 {
-            let upcoming = commands.as_slice().iter().take(PREFETCH_COMMANDS);
+            let count = limit::value("prefetch_commands_max", PREFETCH_COMMANDS);
+            limit::is_hit("prefetch_commands_max", commands.len() > count);
+            let upcoming = commands.as_slice().iter().take(count);
             self.replica.prefetch(upcoming.map(|command| &command.envelope));
-            for command in commands.by_ref().take(PREFETCH_COMMANDS) {
+            for command in commands.by_ref().take(count) {
                 if self.channels.shared.stopping.load(Ordering::Relaxed) {
                     return Ok(());
                 }

@@ -100,9 +100,9 @@ impl<S: StateMachine> Replica<S> {
     fn expire_replies(&self, dedup: &Dedup, now: LogTime) {
         let mut copy = self.system.retries().clone();
         if let Dedup::Keyed(_) = dedup {
-            copy.keys.expire(now)
+            copy.keys.expire(now);
         } else {
-            copy.sessions.expire(now)
+            copy.sessions.expire(now);
         }
         std::mem::swap(&mut *self.system.retries(), &mut copy);
     }

@@ -16,7 +16,7 @@ use crate::collections::tree::Tree;
 use crate::state::envelope::{Dedup, IdempotencyKey, SessionPosition};
 use crate::state::reply::RequestError;
 use bytes::Bytes;
-use holm_raft_core::{Index, LogTime};
+use holm_raft_core::{Index, LogTime, limit};
 use serde::{Deserialize, Serialize};
 
 // All members must enforce the same limits, so these limits are not configurable.
@@ -116,7 +116,7 @@ impl RetryCache {
     /// Looks up a command by its idempotency key, after removing expired keys. Fails if the key
     /// belongs to another command, or if the key is new and the cache is full.
     pub(crate) fn find(&mut self, key: &IdempotencyKey, now: LogTime) -> Lookup {
-        self.keys.expire(now);
+        limit::is_hit("idempotency_retention", self.keys.expire(now) > 0);
         match self.keys.get(&key.bytes[..]) {
             Some(entry) if entry.fingerprint == key.fingerprint => Ok(Some(entry.cached.clone())),
             Some(_) => Err(RequestError::KeyReused),
@@ -128,9 +128,13 @@ impl RetryCache {
 
     /// Returns the name of the limit that prevents new keys, if any limit is reached.
     fn limit_reached(&self) -> Option<&'static str> {
-        if self.keys.len() >= IDEMPOTENCY_KEYS_MAX {
+        if limit::is_reached("idempotency_keys_max", self.keys.len(), IDEMPOTENCY_KEYS_MAX) {
             Some("idempotency_keys_max")
-        } else if self.keys.bytes() >= IDEMPOTENCY_BYTES_MAX {
+        } else if limit::is_reached(
+            "idempotency_bytes_max",
+            self.keys.bytes(),
+            IDEMPOTENCY_BYTES_MAX,
+        ) {
             Some("idempotency_bytes_max")
         } else {
             None
@@ -154,7 +158,7 @@ impl RetryCache {
         retention: u64,
     ) -> Result<(), RequestError> {
         self.sessions.expire(now);
-        if self.sessions.len() >= SESSIONS_MAX {
+        if limit::is_reached("sessions_max", self.sessions.len(), SESSIONS_MAX) {
             return Err(RequestError::SessionsFull { limit: "sessions_max" });
         }
         let expires = now.0.saturating_add(retention);
@@ -167,7 +171,7 @@ impl RetryCache {
     /// the replies that the command acknowledges. Fails if the session has expired or a limit is
     /// reached.
     pub(crate) fn find_in_session(&mut self, position: &SessionPosition, now: LogTime) -> Lookup {
-        self.sessions.expire(now);
+        limit::is_hit("session_retention", self.sessions.expire(now) > 0);
         let lookup = self.sessions.modify(&position.session.0, |session, bytes| {
             session.expires = now.0.saturating_add(session.retention);
             session.acknowledged = session.acknowledged.max(position.acknowledged);
@@ -182,11 +186,19 @@ impl RetryCache {
                 // known.
                 return Err(RequestError::Unknown);
             }
-            let limit = match session.replies.get(&position.number) {
-                Some(cached) => return Ok(Some(cached.clone())),
-                None if session.replies.len() >= SESSION_REPLIES_MAX => "session_replies_max",
-                None if *bytes >= SESSION_BYTES_MAX => "session_bytes_max",
-                None => return Ok(None),
+            if let Some(cached) = session.replies.get(&position.number) {
+                return Ok(Some(cached.clone()));
+            }
+            let limit = match (session.replies.len(), *bytes) {
+                (count, _)
+                    if limit::is_reached("session_replies_max", count, SESSION_REPLIES_MAX) =>
+                {
+                    "session_replies_max"
+                }
+                (_, bytes) if limit::is_reached("session_bytes_max", bytes, SESSION_BYTES_MAX) => {
+                    "session_bytes_max"
+                }
+                _ => return Ok(None),
             };
             Err(RequestError::SessionsFull { limit })
         });

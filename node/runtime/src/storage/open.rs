@@ -20,7 +20,7 @@ use corruption::{Diagnosis, describe_loss, is_corruption};
 use holm_raft_core as raft;
 use holm_raft_core::{
     Boot, Configuration, EntryId, Incarnation, Index, MemberId, NodeId, Partial, Raft, Restored,
-    bug,
+    bug, limit,
 };
 use holm_transport as transport;
 use holm_wal::{
@@ -281,6 +281,7 @@ pub(crate) fn create_raft(
     seed: u64,
     storage: &OpenedStorage,
 ) -> Result<Raft, OpenError> {
+    let real = raft::Config::new(member, boot_id, seed);
     let settings = raft::Config {
         election_ticks: config.election_ticks,
         heartbeat_ticks: config.heartbeat_ticks,
@@ -290,7 +291,12 @@ pub(crate) fn create_raft(
         // Allow four chunks in flight.
         snapshot_inflight_bytes_max: config.snapshot_chunk_bytes.saturating_mul(4),
         tick_millis: u64::try_from(config.tick.as_millis()).unwrap_or(u64::MAX),
-        ..raft::Config::new(member, boot_id, seed)
+        append_entries_max: limit::value("append_entries_max", real.append_entries_max),
+        inflight_appends_max: limit::value("inflight_appends_max", real.inflight_appends_max),
+        inflight_bytes_max: limit::value("inflight_bytes_max", real.inflight_bytes_max),
+        uncommitted_bytes_max: limit::value("uncommitted_bytes_max", real.uncommitted_bytes_max),
+        forwarded_requests_max: limit::value("forwarded_requests_max", real.forwarded_requests_max),
+        ..real
     };
     Raft::new(settings, durable_state(storage)?)
         .map_err(|error| OpenError::Config(error.to_string()))

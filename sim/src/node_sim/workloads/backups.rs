@@ -17,7 +17,7 @@ use holm::backup::Backup;
 use holm::config::Security;
 use holm::env::{BoxFuture, Clock, Entropy, Environment, Listener, Network, Stream};
 use holm::topology::{Island, Member, Topology};
-use holm::{Applied, Config, Consistency, Node, ProposeOptions, ReadOptions, ReadResult};
+use holm::{Applied, Config, Consistency, Error, Node, ProposeOptions, ReadOptions, ReadResult};
 use holm_wal::MemoryDisk;
 use std::cell::RefCell;
 use std::io;
@@ -82,7 +82,7 @@ impl NodeClient {
                 }
             }
             // A database is first saved to temporary files, for which the disk may be too full.
-            Err(holm::Error::Encode(reason)) if reason.contains("no storage space") => {}
+            Err(Error::Encode(reason)) if reason.contains("no storage space") => {}
             Err(error) => self.check_error(member.node, &error),
         }
     }
@@ -141,10 +141,10 @@ async fn restore_and_check(
     RESTORED_STATES.with_borrow_mut(|states| states.push((backup.index().0, state)));
     if let Some(CompletedCommand { command, key: Some(key), applied }) = earlier_command {
         let options = ProposeOptions { key: Some(key.into()), timeout: None };
-        let retry = node.propose_with(command, options).await;
+        let retry = node.propose_with(command.clone(), options).await;
         if retry.as_ref() == Ok(&applied) {
             count_event("commands asked for again of a backup");
-        } else {
+        } else if !command.was_retried_late() && !matches!(retry, Err(Error::KeysFull { .. })) {
             report_violation(
                 BACKUP_IDEMPOTENCY,
                 format!("a retry returned {retry:?} instead of {applied:?}"),
@@ -193,7 +193,8 @@ fn restore_env(random_value: u64, clock: WallClock) -> Environment {
 /// to its backup's index.
 pub(in crate::node_sim) fn check_at_end(observed: &Observations) {
     for (index, state) in RESTORED_STATES.take() {
-        for completed in observed.completed.borrow().iter() {
+        let completed = observed.completed.borrow();
+        for completed in completed.iter().filter(|it| !it.command.was_retried_late()) {
             let Command { client, number, .. } = completed.command;
             let command_index = completed.applied.index.0;
             if state.has_applied(client, number) != (command_index <= index) && !has_violation() {

@@ -13,6 +13,7 @@ use crate::core_sim::random::Random;
 use crate::node_sim::clients::{NodeClient, check_error};
 use crate::node_sim::configurations;
 use crate::node_sim::findings::{action_count, count_event, has_violation, now, report_violation};
+use crate::node_sim::limits;
 use crate::node_sim::member::Member;
 use crate::node_sim::register::{Change, Command, Register};
 use holm::rendezvous::{Claim, ClaimError, Fence};
@@ -206,6 +207,7 @@ impl Holder {
     fn check_error(&self, error: ClaimError) {
         match error {
             ClaimError::Node(error) => check_error(self.client, self.member, &error),
+            ClaimError::Full { .. } if limits::is_lowered("claims_max") => {}
             other => report_violation("expected errors", format!("a claim failed with {other}")),
         }
     }

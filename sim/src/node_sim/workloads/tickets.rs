@@ -10,6 +10,7 @@
 use crate::node_sim::clients::NodeClient;
 use crate::node_sim::configurations;
 use crate::node_sim::findings::{action_count, count_event, has_violation, now, report_violation};
+use crate::node_sim::limits;
 use crate::node_sim::member::Member;
 use crate::node_sim::register::Register;
 use holm::session::{TicketError, Tickets};
@@ -82,6 +83,7 @@ impl NodeClient {
                         return;
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
+                    Err(TicketError::Full { .. }) if limits::is_lowered("tickets_max") => return,
                     Err(other) => {
                         report_violation("expected errors", format!("no ticket: {other}"))
                     }

@@ -9,6 +9,7 @@
 use crate::node_sim::clients::NodeClient;
 use crate::node_sim::configurations;
 use crate::node_sim::findings::{count_event, has_violation, report_violation};
+use crate::node_sim::limits;
 use crate::node_sim::member::Member;
 use crate::node_sim::register::Register;
 use crate::node_sim::trace::leader;
@@ -227,7 +228,7 @@ impl MemberSessions<'_> {
     /// stopped node.
     async fn present(&self, token: &str, leader_check: LeaderCheck) -> OpenResult {
         let opener: Opener<Register> = self.sessions.opener();
-        let start = Instant::now();
+        let (start, overloads) = (Instant::now(), limits::overload_count());
         let opened = match leader_check {
             LeaderCheck::IfUnknown => opener.open::<u64>(token).await,
             LeaderCheck::Always => opener.open_linearizable::<u64>(token).await,
@@ -237,6 +238,7 @@ impl MemberSessions<'_> {
             // A member that gets no response from a leader rejects the token after the request
             // timeout.
             Err(_) if start.elapsed() >= self.member.request_timeout() => OpenResult::Inconclusive,
+            Err(_) if limits::overload_count() > overloads => OpenResult::Inconclusive,
             Err(_) if !self.serves_reads().await => OpenResult::Inconclusive,
             Err(_) => OpenResult::Refused,
         }

@@ -9,7 +9,7 @@ use super::{Key, Versioned};
 use crate::collections::packed::{Builder, NEVER, PackedMap, PackedValue, varint};
 use crate::collections::table::{self, Listing, TableView, Tombstones, expiry_ms};
 use crate::collections::tree::{deserialize_rows, serialize_rows};
-use holm_raft_core::bug;
+use holm_raft_core::{bug, limit};
 use journal::{Journal, Slot};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
@@ -98,7 +98,7 @@ impl Keyspace {
 
     /// Loads the rows and journal entries of `keys` into the CPU cache, ahead of changing them.
     pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a str>) {
-        if self.rows.len() > CACHED_KEYS_MAX {
+        if limit::is_exceeded("cached_keys_max", self.rows.len(), CACHED_KEYS_MAX) {
             let rows = self.rows.prefetch(&keys.map(str::as_bytes).collect::<Vec<_>>());
             let slots: Vec<_> = rows.iter().map(|row| Stamp::split(row).0.slot).collect();
             self.journal.prefetch(&slots);

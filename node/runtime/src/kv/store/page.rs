@@ -12,6 +12,7 @@ pub use crate::renamed::page::*;
 use super::{Key, Store, Versioned};
 use crate::collections::table::TableView;
 use bytes::Bytes;
+use holm_raft_core::limit;
 use std::borrow::Cow;
 use std::ops::Bound::{Excluded, Included};
 
@@ -232,7 +233,7 @@ impl dyn TableView<Versioned> {
         let revision = self.revision();
         for (count, (key_revision, key)) in self.changes_after(after.0, after.1).enumerate() {
             // `add` appends the change to the page, or returns `false` if the page is full.
-            if count == CHANGES_MAX
+            if limit::is_reached("changes_max", count, CHANGES_MAX)
                 || selects(filters, key) && !page.add(key, key_revision, self.value(key))
             {
                 let cursor_at =
@@ -265,7 +266,7 @@ impl Store {
         }
         let changes = self.keys.changes_after(since + 1, None);
         let names: Vec<_> = changes.take(CHANGES_MAX + 1).map(|(_, key)| key.into()).collect();
-        if names.len() > CHANGES_MAX {
+        if limit::is_exceeded("changes_max", names.len(), CHANGES_MAX) {
             ChangedKeys::TooMany
         } else {
             ChangedKeys::UpTo(*seen, names)
@@ -294,7 +295,8 @@ impl PageBuilder {
     fn add(&mut self, key: &str, revision: u64, value: Option<Cow<'_, Versioned>>) -> bool {
         let value = value.map(|versioned| versioned.into_owned().value);
         let bytes = self.bytes + key.len() + value.as_ref().map_or(0, Bytes::len);
-        let fits = self.entries.len() < PAGE_KEYS_MAX && bytes <= PAGE_BYTES_MAX;
+        let fits = !limit::is_reached("page_keys_max", self.entries.len(), PAGE_KEYS_MAX)
+            && !limit::is_exceeded("page_bytes_max", bytes, PAGE_BYTES_MAX);
         if fits || self.entries.is_empty() {
             self.bytes = bytes;
             self.entries.push(PageEntry { key: key.to_owned(), revision, value });

@@ -5,7 +5,7 @@
 use crate::cluster::placement::Placement;
 use crate::collections::expiring::{Entry, Expiring};
 use bytes::Bytes;
-use holm_raft_core::{Index, LogTime, bug};
+use holm_raft_core::{Index, LogTime, bug, limit};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of claims. All members must enforce the same limit, so it is not
@@ -145,7 +145,7 @@ impl ClaimTable {
             Some(Grant { member, token, expires, .. }) => {
                 Reply::HeldByOther { member: *member, token: *token, remaining_ms: expires - now.0 }
             }
-            None if self.claims.len() >= CLAIMS_MAX
+            None if limit::is_reached("claims_max", self.claims.len(), CLAIMS_MAX)
                 || self.claims.bytes() + key.len() as u64 > CLAIM_KEYS_BYTES_MAX =>
             {
                 Reply::Full

@@ -6,7 +6,7 @@
 //! it was consumed.
 
 use crate::collections::expiring::{Entry, Expiring};
-use holm_raft_core::{LogTime, bug};
+use holm_raft_core::{LogTime, bug, limit};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of tickets. All members must enforce the same limit, so it is not
@@ -147,7 +147,7 @@ impl TicketTable {
                 let drop_at = expires.saturating_add(retention_ms).max(void_after);
                 let (consumer, spent) = (None, false);
                 let ticket = TicketRecord { purpose, payload, expires, drop_at, consumer, spent };
-                let is_full = self.tickets.len() >= TICKETS_MAX
+                let is_full = limit::is_reached("tickets_max", self.tickets.len(), TICKETS_MAX)
                     || self.tickets.bytes().saturating_add(ticket.weight(&name))
                         > TICKETS_BYTES_MAX;
                 if is_full {

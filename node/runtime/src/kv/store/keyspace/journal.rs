@@ -4,6 +4,7 @@
 
 use crate::collections::packed::varint;
 use crate::collections::tree::Tree;
+use holm_raft_core::limit;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
@@ -67,7 +68,9 @@ impl Journal {
         // The bit was clear, so this marks the entry as live.
         run.live.flip(position);
         self.next = Slot { revision, nth: nth + 1 };
-        if position + 1 == RUN_ENTRIES || run.bytes.len() >= RUN_BYTES {
+        if position + 1 == RUN_ENTRIES
+            || limit::is_reached("journal_run_bytes_max", run.bytes.len(), RUN_BYTES)
+        {
             self.closed.insert(*start, run.compacted());
             self.open = None;
             // If the run was closed early for its size, skip its unused positions.

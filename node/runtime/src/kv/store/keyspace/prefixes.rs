@@ -2,7 +2,7 @@
 
 use super::{Key, Keyspace, Stamp, key_str};
 use crate::collections::table::{TOMBSTONES_MAX, Tombstones};
-use holm_raft_core::bug;
+use holm_raft_core::{bug, limit};
 use std::ops::Bound::Included;
 
 /// The number of key names that a removal holds in memory at a time.
@@ -16,10 +16,12 @@ impl Keyspace {
         let count = self.keys_before(revision, prefix, prefix).count();
         // If the tombstones can't record every removal, all readers must start over anyway, so
         // don't spend time on tombstones.
-        let keeps_tombstones = count <= TOMBSTONES_MAX;
+        let keeps_tombstones = !limit::is_exceeded("tombstones_max", count, TOMBSTONES_MAX);
+        let batch_keys = limit::value("deletion_batch_keys_max", BATCH_KEYS_MAX);
+        limit::is_hit("deletion_batch_keys_max", count > batch_keys);
         let mut start = Key::from(prefix);
-        for _ in 0..count.div_ceil(BATCH_KEYS_MAX) {
-            let batch = self.keys_before(revision, prefix, &start).take(BATCH_KEYS_MAX);
+        for _ in 0..count.div_ceil(batch_keys) {
+            let batch = self.keys_before(revision, prefix, &start).take(batch_keys);
             for key in batch.map(Key::from).collect::<Vec<_>>() {
                 bug!(StoreHidesPrefixDeletion => _ = self.remove_row(&key));
                 if keeps_tombstones {

@@ -1,0 +1,66 @@
+//! Lets the node simulator lower the limits of all of Holm's crates, and count how often each is
+//! hit. A simulated run is far too small to fill a window of 4 MiB, so the code behind such a limit
+//! would never run.
+//!
+//! Code that enforces a limit calls one of these functions with the limit's name and its real
+//! value. Without `--cfg madsim`, each compiles to the plain comparison. The simulator's values are
+//! in `sim/src/node_sim/limits.rs`.
+
+/// Returns the value of a limit.
+#[inline]
+pub fn value<T: TryFrom<u64>>(name: &'static str, real: T) -> T {
+    let lowered = hooks().and_then(|hooks| (hooks.lowered)(name));
+    lowered.and_then(|lowered| T::try_from(lowered).ok()).unwrap_or(real)
+}
+
+/// Records that a limit has taken effect.
+#[inline]
+pub fn record_hit(name: &'static str) {
+    if let Some(hooks) = hooks() {
+        (hooks.on_hit)(name);
+    }
+}
+
+/// Records a hit if `is_hit`, and returns `is_hit`.
+#[inline]
+pub fn is_hit(name: &'static str, is_hit: bool) -> bool {
+    if is_hit {
+        record_hit(name);
+    }
+    is_hit
+}
+
+/// Returns whether `amount` is at or above a limit.
+#[inline]
+pub fn is_reached<T: TryFrom<u64> + Ord>(name: &'static str, amount: T, real: T) -> bool {
+    is_hit(name, amount >= value(name, real))
+}
+
+/// Returns whether `amount` is above a limit.
+#[inline]
+pub fn is_exceeded<T: TryFrom<u64> + Ord>(name: &'static str, amount: T, real: T) -> bool {
+    is_hit(name, amount > value(name, real))
+}
+
+/// The simulator's functions.
+#[derive(Clone, Copy)]
+pub struct Hooks {
+    /// Returns the value of a limit in this run, or `None` for its real value.
+    pub lowered: fn(&'static str) -> Option<u64>,
+    /// Counts a hit.
+    pub on_hit: fn(&'static str),
+}
+
+#[cfg(madsim)]
+std::thread_local! {
+    /// The hooks of the run on this thread.
+    pub static HOOKS: core::cell::Cell<Option<Hooks>> = const { core::cell::Cell::new(None) };
+}
+
+#[inline]
+fn hooks() -> Option<Hooks> {
+    cfg_select! {
+        madsim => HOOKS.get(),
+        _ => None,
+    }
+}
