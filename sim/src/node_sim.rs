@@ -14,6 +14,8 @@ mod check;
 #[cfg(madsim)]
 mod clients;
 #[cfg(madsim)]
+mod committed_log;
+#[cfg(madsim)]
 mod configurations;
 #[cfg(madsim)]
 pub mod couriers;
@@ -95,7 +97,15 @@ pub(crate) const EXPECTED: &[&str] = &[
     "commands of later versions",
     "commands of leaders' jobs",
     "commands refused for their version",
+    "committed prefixes checked",
     "connection attempts that nobody answered",
+    "crashes at a segment",
+    "crashes at a segment, with a conflicting log",
+    "crashes at a snapshot",
+    "crashes at a snapshot, with a conflicting log",
+    "crashes during a recovery",
+    "crashes elsewhere",
+    "crashes elsewhere, with a conflicting log",
     "crashes while loading a database",
     "databases loaded",
     "databases synced",
@@ -128,6 +138,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "relayed frames taken",
     "relays that died",
     "removals followed",
+    "restarts with a superseded log",
     "revoked sessions refused",
     "session keys rotated",
     "sessions opened",

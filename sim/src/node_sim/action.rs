@@ -45,7 +45,10 @@ actions! {
     /// Cuts a machine's power and restores it: unsynced writes are lost, and peers are not
     /// notified.
     Process "power-cut" PowerCut { member, lasting }
-    /// Stalls a member's disk for the duration, and then cuts the power.
+    /// Stalls a member's disk for the duration, and then cuts the power. If the duration is 0,
+    /// instead crashes the machine between two steps of an operation on its files, and perhaps
+    /// again during the recovery. A leader first appends entries, which conflict with those of its
+    /// successor if it is isolated.
     Process "cut-amid-stall" CutAmidStall { member, lasting }
     /// Triggers a leadership transfer, and cuts a machine's power while its member is persisting
     /// the new term.

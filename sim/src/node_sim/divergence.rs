@@ -116,7 +116,7 @@ pub(super) fn copy_files(disk: &SimDisk) -> io::Result<Vec<(String, Bytes)>> {
 }
 
 /// Creates files with the given names and contents on a disk.
-fn restore_files(disk: &SimDisk, files: &[(String, Bytes)]) -> io::Result<()> {
+pub(super) fn restore_files(disk: &SimDisk, files: &[(String, Bytes)]) -> io::Result<()> {
     let disk = disk.attach();
     files
         .iter()

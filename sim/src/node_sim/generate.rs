@@ -73,6 +73,7 @@ impl Plan {
             plan.happenings.extend(requests(&plan));
             let run = (seed, plan.founders(), plan.settings.faults_end);
             plan.happenings.extend(corruption::scenarios(run, CORRUPTION));
+            plan.happenings.extend(crash_points(&plan));
             if let Some(witness) = plan.witness() {
                 plan.add_site_failures(witness);
             }
@@ -203,6 +204,27 @@ fn random_faults(
         let keyword = random.pick(&enabled[usize::try_from(class_index).expect("small value")]);
         let fault = random_action(keyword, plan, links, random);
         actions.push((random.below(end), fault));
+    }
+    actions
+}
+
+/// Generates crashes between the steps of disk operations. Mostly the member
+/// is first made the leader and then isolated, so that its log conflicts with the next leader's.
+fn crash_points(plan: &Plan) -> Actions {
+    let random = &mut Random::new(plan.settings.seed, 52);
+    let mut actions = Actions::new();
+    // Overlapping scenarios would leave no quorum, and so nothing to write.
+    for start in (0..plan.settings.faults_end - 1_000_000).step_by(2_500_000) {
+        if random.one_in(2) {
+            continue;
+        }
+        let (member, time) = (random.between(1, plan.founders()), start + random.below(500_000));
+        if !random.one_in(4) {
+            let lasting = random.pick(&[400_000, 800_000, 1_500_000]);
+            actions.push((time, Action::Transfer { member }));
+            actions.push((time + 150_000, Action::Isolate { member, lasting }));
+        }
+        actions.push((time + 150_001, Action::CutAmidStall { member, lasting: 0 }));
     }
     actions
 }

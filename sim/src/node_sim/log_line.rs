@@ -71,6 +71,8 @@ pub(super) struct LogLine {
     pub(super) message: String,
     /// Whether all fields are formatted, as the trace requires.
     pub(super) is_complete: bool,
+    /// The checksum of the latest field that holds bytes.
+    pub(super) checksum: u32,
     /// The formatted fields, each as ` name=value`.
     text: String,
     /// The position of each formatted value in `text`.
@@ -135,6 +137,10 @@ impl Visit for LogLine {
         if self.is_complete {
             self.record_debug(field, &value);
         }
+    }
+
+    fn record_bytes(&mut self, _: &Field, value: &[u8]) {
+        self.checksum = crc32fast::hash(value);
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {

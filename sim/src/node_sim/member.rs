@@ -300,6 +300,11 @@ impl Member {
         self.state.is_suspect.load(Ordering::Relaxed)
     }
 
+    /// Tolerates stops and failed starts, until a call of `fail_syncs(0)`.
+    pub(super) fn expect_disk_errors(&self) {
+        self.state.has_disk_errors.store(true, Ordering::Relaxed);
+    }
+
     /// Makes the next `count` reads of the member's disk fail.
     pub(super) fn fail_reads(&self, count: u32) {
         self.state.has_disk_errors.store(count > 0, Ordering::Relaxed);

@@ -2,6 +2,7 @@
 //! action of a plan in its own task. At most one fault affects a member's process at a time, and at
 //! most one its disk; link and clock faults may overlap freely.
 
+mod crash_points;
 mod data_loss;
 mod joining;
 mod links;
@@ -94,6 +95,9 @@ impl Nemesis {
             ) =>
             {
                 self.inject_data_loss(action_index, &action).await;
+            }
+            _ if matches!(action, Action::CutAmidStall { lasting: 0, .. }) => {
+                self.crash_between_steps(action_index, time, &action).await;
             }
             Class::Link => self.inject_link_fault(action_index, &action).await,
             Class::Process => self.inject_process_fault(action_index, &action).await,

@@ -8,7 +8,7 @@ use super::database::CRASH_IN_LOAD;
 use super::findings::{count_event, now, report_violation, trace_note};
 use super::member::MemberState;
 use super::trace::record_down;
-use super::{configurations, promises};
+use super::{committed_log, configurations, promises};
 use holm::env::Environment;
 use holm::join::{JoinError, JoinTicket, join};
 use holm::members::StorageKind;
@@ -40,6 +40,9 @@ pub(super) async fn serve(state: Arc<MemberState>) {
                     count_event("starts with a log to repair");
                 } else {
                     state.check_durable(status.last);
+                }
+                if state.storage == StorageKind::Disk {
+                    committed_log::check_disk(&status, &state.host.disk());
                 }
                 // The recovered term must cover every vote and acknowledgement sent before the
                 // restart.

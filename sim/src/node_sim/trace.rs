@@ -4,7 +4,7 @@
 use super::findings::{record_check, trace_event, with_findings};
 use super::log_line::LogLine;
 use super::workloads::backups::RESTORED_NODE_ID;
-use super::{configurations, findings, promises, sessions, witness};
+use super::{committed_log, configurations, findings, promises, sessions, witness};
 use crate::trace::{State, TraceEvent};
 use holm_raft_core::{Incarnation, MemberId, NodeId, Term};
 use std::cell::RefCell;
@@ -48,9 +48,14 @@ pub(super) fn on_event(node: u64, event: &Event<'_>, line: &mut LogLine) {
     match target {
         "holm::message" => record_message(line),
         // Ignore the separate clusters that backups are restored into.
-        "holm::turn" | "holm::members" if is_restored() => {}
+        "holm::turn" | "holm::members" | "holm::entry" if is_restored() => {}
         // A turn is one iteration of a node's driver loop.
         "holm::turn" => record_iteration(line),
+        "holm::entry" => {
+            let [node, index, term] =
+                ["node", "index", "term"].map(|name| line.number(name).unwrap_or(0));
+            committed_log::record(node, index, term, line.checksum);
+        }
         "holm::members" => {
             let [node, index] = ["node", "index"].map(|name| line.number(name).unwrap_or(0));
             configurations::record_latest(node, index, line.field("members"));

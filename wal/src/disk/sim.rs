@@ -172,6 +172,23 @@ impl SimDisk {
         self.device().operations_max = operations;
     }
 
+    /// Stops the disk inside an operation with several steps: after `name_changes` creations,
+    /// renames or removals of files, `operations` more operations succeed, and all later ones fail.
+    /// A kill or a power cut cancels this.
+    pub fn stop_after_name_changes(&self, name_changes: u64, operations: u64) {
+        let mut device = self.device();
+        (device.last_changed, device.has_stopped) = Default::default();
+        device.plan_stop(name_changes, operations);
+    }
+
+    /// If the disk has stopped since [`stop_after_name_changes`](Self::stop_after_name_changes),
+    /// returns the file whose name was changed last in between, or an empty string.
+    #[must_use]
+    pub fn stopped_at(&self) -> Option<String> {
+        let device = self.device();
+        device.has_stopped.then(|| device.last_changed.clone())
+    }
+
     /// Makes the next power cut keep a prefix of each file's unsynced sectors and lose the rest,
     /// like a disk that writes in order.
     pub fn tear_in_order(&self) {
@@ -232,6 +249,7 @@ impl Disk for Handle {
             let halves = device.random_below(2);
             let partial_len = usize::try_from(halves).expect("0 or 1") * (len / 2);
             device.add_file(name, partial_len);
+            device.has_stopped = true;
             return Err(io::Error::other("the simulated disk has stopped"));
         }
         device.count_operation()?;
@@ -381,6 +399,12 @@ struct Device {
     capacity: u64,
     operations: u64,
     operations_max: u64,
+    /// The numbers of name changes and of further operations after which the disk stops.
+    planned_stop: Option<(u64, u64)>,
+    /// The file that was created, renamed or removed last.
+    last_changed: String,
+    /// Whether an operation has failed because the disk had stopped.
+    has_stopped: bool,
     /// The unsynced sectors that the next power cut may lose.
     tear_pattern: TearPattern,
 }
@@ -434,6 +458,9 @@ impl Device {
             capacity: u64::MAX,
             operations: 0,
             operations_max: u64::MAX,
+            planned_stop: None,
+            last_changed: String::new(),
+            has_stopped: false,
             tear_pattern: TearPattern::Anywhere,
         }
     }
@@ -453,11 +480,19 @@ impl Device {
         rate > 0 && self.random_below(RATE_DENOMINATOR) < u64::from(rate)
     }
 
+    fn plan_stop(&mut self, name_changes: u64, operations: u64) {
+        if name_changes == 0 {
+            self.operations_max = self.operations + operations;
+        } else {
+            self.planned_stop = Some((name_changes, operations));
+        }
+    }
+
     /// Simulates a process crash: invalidates all handles and readers, and keeps all data.
     fn kill(&mut self) {
         self.generation += 1;
         self.operations = 0;
-        self.operations_max = u64::MAX;
+        (self.operations_max, self.planned_stop) = (u64::MAX, None);
         self.stalled = None;
         for inode in self.inodes.values_mut() {
             (inode.borrowed_end, inode.reader_token) = Default::default();
@@ -524,6 +559,7 @@ impl Device {
     /// Counts an operation, or fails if the operation limit has been reached.
     fn count_operation(&mut self) -> io::Result<()> {
         if self.operations >= self.operations_max {
+            self.has_stopped = true;
             return Err(io::Error::other("the simulated disk has stopped"));
         }
         self.operations += 1;
@@ -549,6 +585,12 @@ impl Device {
 
     fn change_names(&mut self, change: NameChange) {
         change.apply(&mut self.names);
+        let (NameChange::Add(name, _) | NameChange::Rename(_, name, _) | NameChange::Remove(name)) =
+            &change;
+        self.last_changed.clone_from(name);
+        if let Some((name_changes, operations)) = self.planned_stop.take() {
+            self.plan_stop(name_changes - 1, operations);
+        }
         self.name_changes.push(change);
     }
 

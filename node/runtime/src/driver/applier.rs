@@ -291,6 +291,7 @@ impl ApplierHandle {
         for entry in entries {
             let index = entry.id.index;
             assert_eq!(index, self.sent.next(), "entries are applied in order, exactly once");
+            super::trace::entry(cx, &entry);
             batch.bytes += ENTRY_OVERHEAD_BYTES + entry.data.len() as u64;
             (batch.to, batch.time) = (entry.id, entry.time);
             self.sent = index;

@@ -3,11 +3,12 @@
 //!
 //! - `holm::message`: each Raft message that is sent or received.
 //! - `holm::turn`: the member's state after each iteration of the event loop.
+//! - `holm::entry`: each committed entry that is passed to the applier.
 //! - `holm::inbox`: each payload that a witness receives.
 //! - `holm::members`: the newest configuration in the log, whenever it changes.
 
 use super::context::Context;
-use holm_raft_core::{Body, Configuration, EntryKind, Index, Message};
+use holm_raft_core::{Body, Configuration, Entry, EntryKind, Index, Message};
 use holm_transport::Inbound;
 use std::fmt;
 
@@ -44,6 +45,14 @@ pub(super) fn message(way: &str, message: &Message) {
         // The content of the message.
         says = %body,
     );
+}
+
+/// Traces a committed entry, in simulation only: a subscriber could otherwise log users' data.
+pub(super) fn entry(cx: &Context, entry: &Entry) {
+    if cfg!(madsim) {
+        let (index, term, data) = (entry.id.index.0, entry.id.term.0, &entry.data[..]);
+        tracing::trace!(target: "holm::entry", node = cx.config.node, index, term, data);
+    }
 }
 
 /// On a witness, traces the decrypted payloads of a message. Each field is named after the kind of

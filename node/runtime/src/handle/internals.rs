@@ -63,6 +63,9 @@ pub trait NodeInternals<S: StateMachine> {
     fn reserve_idempotency_key(&self, key: Bytes)
     -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// Appends an entry that has no effect.
+    fn propose_no_op(&self) -> impl Future<Output = Result<(), Error>> + Send;
+
     /// Returns the latency distribution of the proposals made on this member, in microseconds.
     fn proposal_latencies(&self) -> Distribution;
 
@@ -153,6 +156,10 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         let deadline = Deadline::new(self.default_timeout());
         self.propose_with_retries(Body::System(bytes), dedup, &deadline).await?;
         Ok(())
+    }
+
+    async fn propose_no_op(&self) -> Result<(), Error> {
+        self.propose_system(&Command::AdvanceClock).await.map(|_| ())
     }
 
     fn proposal_latencies(&self) -> Distribution {
