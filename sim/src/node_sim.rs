@@ -41,6 +41,8 @@ mod mutations;
 mod nemesis;
 #[cfg(madsim)]
 mod network;
+#[cfg(madsim)]
+mod old_cluster;
 pub mod plan;
 #[cfg(madsim)]
 mod process;
@@ -91,6 +93,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "claims refused",
     "claims released",
     "claims renewed",
+    "clusters with an old log",
     "commands asked for again of a backup",
     "commands in sessions",
     "commands of deposed leaders refused",

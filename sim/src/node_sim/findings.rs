@@ -27,6 +27,8 @@ pub(super) struct Findings {
     pub(super) messages: u64,
     /// The number of driver iterations.
     pub(super) iterations: u64,
+    /// The index before the cluster's first entry.
+    pub(super) first_index: Option<u64>,
     /// The highest known commit index.
     pub(super) commit: u64,
     /// The number of client operations that started, and the number that completed.

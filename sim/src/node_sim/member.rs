@@ -263,6 +263,11 @@ impl Member {
         (config, Environment { disk: Arc::new(MemoryDisk::new()), ..self.state.env() })
     }
 
+    /// Returns the configuration with which the member founds the cluster.
+    pub(super) fn founding_config(&self) -> Config {
+        self.state.shared.config(self.node, Start::Bootstrap)
+    }
+
     /// Returns the member's current or latest incarnation; 0 if its disk is empty.
     pub(super) fn incarnation(&self) -> u64 {
         self.state.incarnation.load(Ordering::Relaxed)

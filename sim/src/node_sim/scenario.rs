@@ -13,7 +13,8 @@ use super::plan::Plan;
 use super::topologies::Shape;
 use super::workloads::{claims, watches};
 use super::{
-    configurations, divergence, findings, idle_expiry, sites, stability, trace, witness, workloads,
+    configurations, divergence, findings, idle_expiry, old_cluster, sites, stability, trace,
+    witness, workloads,
 };
 use crate::checkers::Violation;
 use crate::core_sim::random::Random;
@@ -81,7 +82,7 @@ fn take_outcome(seed: u64) -> Outcome {
     findings.trace.record_lost(&undelivered, LOST_AFTER_MICROS);
     Outcome {
         seed,
-        commits: findings.commit,
+        commits: findings.commit - findings.first_index.unwrap_or(0),
         elections: findings.election.terms(),
         installed: findings.coverage.others.get("snapshots installed").copied().unwrap_or(0),
         operations: findings.operations.0,
@@ -139,30 +140,9 @@ async fn switch_off(members: &[Member]) {
 /// checks and the closing scenarios. Returns the members for shutdown.
 async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     trace_header(&plan);
-    let settings = &plan.settings;
-    let is_encrypted = settings.sealed == 1;
-    let links = if is_encrypted { LinkSecurity::Encrypted } else { LinkSecurity::Insecure };
-    count_event(if is_encrypted { "links sealed" } else { "links insecure" });
-    if let Some(shape) = Shape::from_index(settings.shape) {
-        count_event(shape.event_name());
-    } else if settings.shape == sites::TWO_SITES {
-        count_event("topology: two sites and a witness");
-    }
-    let faults = RelayFaults {
-        lose: settings.relays_lose,
-        repeat: settings.relays_repeat,
-        hold: settings.relays_hold,
-        alter: settings.relays_alter,
-    };
-    let topology = plan.topology(|_| None);
-    let quality = |from, to| plan.quality(from, to);
-    let net = Net::new(&topology, quality, (links, faults), settings.seed);
-    if plan.is_wide_area() {
-        net.set_lookup_time(Duration::from_millis(
-            Random::new(settings.seed, 42).pick(&LOOKUP_MILLIS),
-        ));
-    }
+    let (settings, net) = (&plan.settings, create_network(&plan));
     let members = Rc::new(Member::create_all(&plan, &net));
+    old_cluster::prepare(&plan, &members).await;
     wait_until_formed(&plan, &members).await;
     trace_event(|| TraceEvent::Phase { phase: "safety" });
     let observations = Observations::new();
@@ -209,6 +189,34 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     }
     run_closing_scenarios(&nemesis).await;
     members
+}
+
+/// Creates the network of a plan, and counts its kind.
+fn create_network(plan: &Plan) -> Net {
+    let settings = &plan.settings;
+    let is_encrypted = settings.sealed == 1;
+    let links = if is_encrypted { LinkSecurity::Encrypted } else { LinkSecurity::Insecure };
+    count_event(if is_encrypted { "links sealed" } else { "links insecure" });
+    if let Some(shape) = Shape::from_index(settings.shape) {
+        count_event(shape.event_name());
+    } else if settings.shape == sites::TWO_SITES {
+        count_event("topology: two sites and a witness");
+    }
+    let faults = RelayFaults {
+        lose: settings.relays_lose,
+        repeat: settings.relays_repeat,
+        hold: settings.relays_hold,
+        alter: settings.relays_alter,
+    };
+    let topology = plan.topology(|_| None);
+    let quality = |from, to| plan.quality(from, to);
+    let net = Net::new(&topology, quality, (links, faults), settings.seed);
+    if plan.is_wide_area() {
+        net.set_lookup_time(Duration::from_millis(
+            Random::new(settings.seed, 42).pick(&LOOKUP_MILLIS),
+        ));
+    }
+    net
 }
 
 /// Runs the scenarios that end a run, which the seed selects.

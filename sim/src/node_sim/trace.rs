@@ -142,6 +142,9 @@ fn record_iteration(line: &LogLine) {
     };
     with_findings(|findings| {
         findings.iterations += 1;
+        if state.commit > 0 {
+            findings.first_index.get_or_insert(state.start);
+        }
         findings.commit = findings.commit.max(state.commit);
     });
     configurations::record_commit(node, state.commit);

@@ -168,7 +168,7 @@ async fn restore_and_read(
 
 /// Returns the configuration of the single-member, in-memory cluster that backups are restored
 /// into.
-fn single_member_config() -> Config {
+pub(in crate::node_sim) fn single_member_config() -> Config {
     let name = "island".to_owned();
     let topology = Topology {
         islands: vec![Island { name: name.clone() }],
@@ -180,7 +180,7 @@ fn single_member_config() -> Config {
 }
 
 /// Creates an environment with an empty in-memory disk, the given wall clock and no network.
-fn restore_env(random_value: u64, clock: WallClock) -> Environment {
+pub(in crate::node_sim) fn restore_env(random_value: u64, clock: WallClock) -> Environment {
     Environment {
         disk: Arc::new(MemoryDisk::new()),
         clock: Arc::new(clock),
@@ -211,10 +211,10 @@ pub(in crate::node_sim) fn check_at_end(observed: &Observations) {
 /// A clock that follows simulated time. The field is the wall clock reading at the start of the
 /// run.
 #[derive(Clone, Copy)]
-struct WallClock(Duration);
+pub(in crate::node_sim) struct WallClock(Duration);
 
 impl WallClock {
-    fn from_random(random_value: u64) -> Self {
+    pub(in crate::node_sim) fn from_random(random_value: u64) -> Self {
         let years = WALL_YEARS
             [usize::try_from(random_value % WALL_YEARS.len() as u64).expect("small value")];
         Self(Duration::from_secs(years * 365 * 86_400))

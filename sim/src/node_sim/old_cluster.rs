@@ -1,0 +1,81 @@
+//! Starts some clusters as if they had run for years: with a large log time, and with large log
+//! indexes, revisions and fencing tokens. The founders are restored from the backup of a cluster
+//! whose clock has jumped ahead.
+
+use super::database::Files;
+use super::findings::{count_event, report_violation};
+use super::host::SkewedClock;
+use super::member::Member;
+use super::plan::Plan;
+use super::workloads::backups::{WallClock, restore_env, single_member_config};
+use crate::core_sim::random::Random;
+use holm::env::Environment;
+use holm::{Config, Node, ReadOptions, Start};
+use holm_runtime::handle::NodeInternals;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The initial log times, in milliseconds. A run crosses 2³¹ and 2³², and the last is 20 years.
+const LOG_TIMES: [u64; 3] = [(1 << 31) - 3_000, (1 << 32) - 3_000, 630_000_000_000];
+/// The wall clocks of the restore, in microseconds since 1970, which become log indexes. The first
+/// lets a run cross a multiple of 2³², and the second is the year 2027.
+const WALL_MICROS: [u64; 2] = [(1 << 32) - 100, 1_800_000_000_000_000];
+
+/// In a quarter of the runs, restores the founders before they first start.
+pub(super) async fn prepare(plan: &Plan, members: &[Member]) {
+    let random = &mut Random::new(plan.settings.seed, 53);
+    if !random.one_in(4) || plan.settings.beyond != 0 || plan.settings.in_memory != 0 {
+        return;
+    }
+    let founders = &members[..usize::try_from(plan.founders()).expect("small value")];
+    founders.iter().for_each(|founder| founder.host.kill());
+    let wall_clock = FixedWallClock(Duration::from_micros(random.pick(&WALL_MICROS)));
+    match restore(plan, founders, random.pick(&LOG_TIMES), wall_clock).await {
+        Ok(()) => count_event("clusters with an old log"),
+        Err(error) => {
+            report_violation("backup matches its index", format!("no old cluster: {error}"))
+        }
+    }
+    founders.iter().for_each(|founder| founder.host.restart());
+}
+
+async fn restore(
+    plan: &Plan,
+    founders: &[Member],
+    log_millis: u64,
+    wall_clock: FixedWallClock,
+) -> Result<(), Box<dyn Error>> {
+    let clock = Arc::new(SkewedClock::new(&plan.places[0]));
+    let env = restore_env(plan.settings.seed, WallClock::from_random(0));
+    let env = Environment { clock: Arc::<SkewedClock>::clone(&clock), ..env };
+    let config = Config { start: Start::Bootstrap, ..single_member_config() };
+    let node = Node::open_with(config, env, Files::default().open()).await?;
+    node.propose_no_op().await?;
+    clock.jump(log_millis * 1_000);
+    node.propose_no_op().await?;
+    assert!(node.log_time() >= Duration::from_millis(log_millis), "log time follows the clock");
+    let backup = node.backup(ReadOptions::default()).await?;
+    node.shutdown().await;
+    let storage = |founder: &Member| {
+        let env = Environment { clock: Arc::new(wall_clock), ..founder.host.state.env() };
+        (founder.founding_config(), env)
+    };
+    let storages: Vec<_> = founders.iter().map(storage).collect();
+    holm::backup::restore(&backup, backup.cluster(), &storages).await?;
+    Ok(())
+}
+
+/// A wall clock that stands still.
+#[derive(Clone, Copy)]
+struct FixedWallClock(Duration);
+
+impl holm::env::Clock for FixedWallClock {
+    fn now(&self) -> u64 {
+        0
+    }
+
+    fn wall_time(&self) -> Duration {
+        self.0
+    }
+}
