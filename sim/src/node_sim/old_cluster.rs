@@ -54,7 +54,7 @@ async fn restore(
     node.propose_no_op().await?;
     clock.jump(log_millis * 1_000);
     node.propose_no_op().await?;
-    assert!(node.log_time() >= Duration::from_millis(log_millis), "log time follows the clock");
+    assert!(node.system().now().0 >= log_millis, "log time follows the clock");
     let backup = node.backup(ReadOptions::default()).await?;
     node.shutdown().await;
     let storage = |founder: &Member| {
