@@ -4,6 +4,7 @@ mod compat;
 mod flakey;
 mod ignored;
 mod lab;
+mod sim_coverage;
 mod wal;
 
 use clap::{Parser, Subcommand};
@@ -43,6 +44,13 @@ enum Task {
         /// Seeds for the node simulator; 0 skips it.
         #[arg(long, default_value_t = 1_000)]
         node: u64,
+    },
+    /// Measure which lines the simulators execute (needs `rustup component add llvm-tools`, or
+    /// llvm-cov and llvm-profdata of rustc's LLVM version).
+    SimCoverage {
+        /// Seeds for the node simulator; the core simulator gets ten times as many.
+        #[arg(long, default_value_t = 300)]
+        seeds: u64,
     },
     /// Model-check the core with larger bounds (needs minutes, and gigabytes of memory).
     Exhaustive,
@@ -144,6 +152,7 @@ fn main() -> ExitCode {
         Task::Ignored { filters } => return exit_code(ignored::run(&filters)),
         Task::Fuzz { target, seconds } => fuzz(target.as_deref(), seconds),
         Task::Campaign { core, node } => campaign(core, node),
+        Task::SimCoverage { seeds } => sim_coverage::measure(seeds),
         Task::Exhaustive => exhaustive(),
         Task::Mutants => mutants(),
         Task::Outside => {
