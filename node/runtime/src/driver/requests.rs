@@ -126,6 +126,9 @@ pub(super) struct PendingRequests {
     reads: BTreeMap<RequestNumber, PendingRead>,
     /// Reads that have their read index and wait for it to be applied.
     confirmed: BTreeMap<(Index, RequestNumber), PendingRead>,
+    /// The proposals that ended before the leader's response arrived. The Raft core must forget
+    /// them, because that response may be lost.
+    overtaken: Vec<RequestNumber>,
 }
 
 struct PendingProposal {
@@ -157,7 +160,9 @@ impl PendingRequests {
 
     /// Removes a proposal that is about to be applied, and returns its caller's response channel.
     pub(super) fn take_proposer(&mut self, number: RequestNumber) -> Option<AnyProposer> {
-        self.proposals.remove(&number).map(|pending| pending.reply)
+        let pending = self.proposals.remove(&number)?;
+        self.overtaken.extend(pending.index.is_none().then_some(number));
+        Some(pending.reply)
     }
 
     fn fail(&mut self, number: RequestNumber, failure: RequestError) {
@@ -189,7 +194,8 @@ impl PendingRequests {
         failure: RequestError,
         predicate: impl Fn(&PendingProposal) -> bool,
     ) {
-        for (_, pending) in self.proposals.extract_if(.., |_, pending| predicate(pending)) {
+        for (number, pending) in self.proposals.extract_if(.., |_, pending| predicate(pending)) {
+            self.overtaken.extend(pending.index.is_none().then_some(number));
             pending.reply.fail(failure);
         }
     }
@@ -202,7 +208,7 @@ impl PendingRequests {
     fn expire(&mut self, now: u64) -> Vec<RequestNumber> {
         let is_expired =
             |pending: &PendingProposal| pending.deadline_ms < now || pending.reply.is_abandoned();
-        let mut expired = Vec::new();
+        let mut expired = std::mem::take(&mut self.overtaken);
         for (number, pending) in self.proposals.extract_if(.., |_, pending| is_expired(pending)) {
             pending.reply.fail(RequestError::Unknown);
             expired.push(number);
@@ -405,6 +411,19 @@ mod tests {
         requests.fail_before_term(Term(3));
         assert_eq!(old.try_recv().unwrap().unwrap_err(), RequestError::Refused);
         assert!(new.try_recv().is_err(), "the proposal may still be appended in this term");
+    }
+
+    #[test]
+    fn overtaken_proposals_are_forgotten() {
+        let mut requests = PendingRequests::default();
+        let [applied, answered, covered] = [(); 3].map(|()| add_proposal(&mut requests, 2).0);
+        let id = EntryId::new(Term(2), Index(7));
+        requests.on_proposal_outcome(answered, ProposalOutcome::Appended(id));
+        requests.take_proposer(applied);
+        requests.take_proposer(answered);
+        requests.fail_covered_by_snapshot(id);
+        assert_eq!(requests.expire(0), [applied, covered]);
+        assert_eq!(requests.expire(0), []);
     }
 
     #[test]
