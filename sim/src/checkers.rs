@@ -6,6 +6,7 @@
 //! The modules `linearizable`, `exactly_once` and `reads` check the responses that clients receive.
 
 pub mod contact;
+pub mod describe;
 pub mod durable;
 pub mod election;
 pub mod exactly_once;
@@ -27,6 +28,13 @@ pub struct Violation {
     pub checker: &'static str,
     /// A description of the violation.
     pub says: String,
+}
+
+impl Violation {
+    /// Appends a clause to the description.
+    pub(crate) fn with_context(self, context: impl fmt::Display) -> Self {
+        Self { says: format!("{}; {context}", self.says), ..self }
+    }
 }
 
 impl fmt::Display for Violation {

@@ -182,6 +182,9 @@ enum Command {
         /// simulator only).
         #[arg(long)]
         shrink: bool,
+        /// Print the first failing seed of each mutation, and its violation.
+        #[arg(long)]
+        messages: bool,
     },
 }
 
@@ -332,14 +335,24 @@ impl Cli {
                 single::regress(&source, &folder, tries, &options)
             }
             #[cfg(feature = "mutations")]
-            Command::Mutants { seeds, starts, only, world, everywhere, guided, shrink } => {
+            Command::Mutants {
+                seeds,
+                starts,
+                only,
+                world,
+                everywhere,
+                guided,
+                shrink,
+                messages,
+            } => {
                 let scope = if everywhere { mutants::Scope::All } else { mutants::Scope::Own };
                 let strategy =
                     if guided { mutants::Strategy::Guided } else { mutants::Strategy::Seeds };
                 if guided && world == World::Node {
                     return Err("--guided requires the core simulator; add --world core".to_owned());
                 }
-                mutants::print_table((world, scope), strategy, (seeds, starts), &only, shrink)
+                let columns = mutants::Columns { shrink, messages };
+                mutants::print_table((world, scope), strategy, (seeds, starts), &only, columns)
             }
         }
     }

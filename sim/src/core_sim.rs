@@ -13,6 +13,7 @@
 pub mod action;
 pub(crate) mod black_box;
 mod clients;
+mod context;
 mod faults;
 mod generate;
 pub(crate) mod guest;
@@ -31,6 +32,7 @@ pub mod text;
 mod topology;
 mod witness;
 
+use crate::active_member;
 use crate::checkers::log_model::LogModel;
 use crate::checkers::{Checkers, Violation};
 pub use crate::coverage::Coverage;
@@ -335,6 +337,7 @@ impl Simulation {
                     return;
                 }
                 let DiskJob { member_idx, job } = self.jobs.remove(slot);
+                let _scope = active_member::enter(member_idx);
                 job();
                 self.run_iteration(member_idx);
             }
@@ -350,12 +353,6 @@ impl Simulation {
             SimEvent::EndFaults => self.end_faults(),
             SimEvent::CheckConvergence => self.check_convergence(),
         }
-    }
-
-    /// Records an invariant violation, unless one is already recorded. The run ends after the
-    /// current event.
-    fn record_violation(&mut self, violation: Violation) {
-        self.violation.get_or_insert(violation);
     }
 
     /// Runs the final checks and builds the run's outcome. The clients' history must be

@@ -32,6 +32,7 @@
 #[cfg(madsim)]
 extern crate madsim_tokio as tokio;
 
+mod active_member;
 mod check;
 #[doc(hidden)]
 pub mod checkers;

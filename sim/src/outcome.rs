@@ -1,6 +1,7 @@
 //! [`Outcome`] is the result of a run in either simulator, with text and JSON forms.
 //! A panic in simulated code is caught and reported as a violation.
 
+use crate::active_member;
 use crate::checkers::Violation;
 use crate::coverage::Coverage;
 use crate::schedule::Mode;
@@ -128,41 +129,49 @@ impl fmt::Display for Outcome {
     }
 }
 
-thread_local! {
-    /// `Some` while this thread runs inside [`catch_panic`]. The panic hook stores the source
-    /// location of a panic here.
-    static PANIC_LOCATION: RefCell<Option<String>> = const { RefCell::new(None) };
+/// The source location of a panic, and the name of the member that was active.
+#[derive(Default)]
+struct PanicSite {
+    location: Option<String>,
+    member: Option<String>,
 }
 
-/// Runs a closure and converts a panic into a violation that contains the message and the source
-/// location. Panics outside this function still reach the previous panic hook.
+thread_local! {
+    /// `Some` while this thread runs inside [`catch_panic`]. The panic hook fills it in.
+    static PANIC_SITE: RefCell<Option<PanicSite>> = const { RefCell::new(None) };
+}
+
+/// Runs a closure and converts a panic into a violation that contains the message, the source
+/// location and the member. Panics outside this function still reach the previous panic hook.
 pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Violation> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let previous_hook = take_hook();
         set_hook(Box::new(move |info| {
-            let location = info.location().map(ToString::to_string).unwrap_or_default();
-            // The slot is `Some` only inside `catch_panic`. In that case, store the location there
-            // instead of printing the panic.
-            let is_caught = PANIC_LOCATION
-                .with_borrow_mut(|slot| slot.as_mut().map(|slot| *slot = location).is_some());
-            if !is_caught {
-                previous_hook(info);
+            if PANIC_SITE.with_borrow(Option::is_none) {
+                return previous_hook(info);
             }
+            // madsim reports its time limit and deadlocks between two tasks, on no machine.
+            let location = info.location().filter(|it| !it.file().contains("madsim"));
+            let member = location.and_then(|_| active_member::name());
+            PANIC_SITE.set(Some(PanicSite { location: location.map(ToString::to_string), member }));
         }));
     });
     // Save and restore the slot, because calls may be nested.
-    let outer_location = PANIC_LOCATION.replace(Some(String::new()));
+    let outer_site = PANIC_SITE.replace(Some(PanicSite::default()));
     let result = catch_unwind(AssertUnwindSafe(run));
-    let location = PANIC_LOCATION.replace(outer_location).unwrap_or_default();
+    let site = PANIC_SITE.replace(outer_site).unwrap_or_default();
     result.map_err(|panic| {
         let message = panic.downcast_ref::<String>().map(String::as_str);
-        let message = message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
-        let message = if location.is_empty() {
-            message.to_owned()
-        } else {
-            format!("{message} ({location})")
+        let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+        // `assert_eq!` prints its operands on further lines.
+        let lines = message.unwrap_or("a panic without a message").lines().map(str::trim);
+        let message = lines.collect::<Vec<_>>().join(", ");
+        let says = match (site.member, site.location) {
+            (Some(member), Some(location)) => format!("{message} ({member} panics at {location})"),
+            (None, Some(location)) => format!("{message} ({location})"),
+            (_, None) => message,
         };
-        Violation { checker: "own assertions", says: message }
+        Violation { checker: "own assertions", says }
     })
 }

@@ -111,7 +111,11 @@ impl<M: StateMachine> Guest for EmbeddedMachine<M> {
     fn apply(&mut self, command: &[u8]) -> Result<Bytes, Violation> {
         let reply = self.machine.apply(decode(command, "a command")?);
         let result = (self.workload.invariant)(&self.machine);
-        result.map_err(|message| Violation { checker: "invariant", says: message })?;
+        result.map_err(|message| {
+            let says =
+                format!("{message}; the last command was {}", describe::<M::Command>(command));
+            Violation { checker: "invariant", says }
+        })?;
         encode(&reply, "a reply")
     }
 
@@ -190,7 +194,8 @@ impl<M: StateMachine> GuestClients for Clients<M> {
             encode(&model(decode(command, "a command")?, *position), "the model's reply")?;
         ensure((expected == *reply).into(), "model", || {
             format!(
-                "command {} at index {}: the state machine replied {}, but the model replied {}",
+                "command {} of client {client} at index {}: the state machine replied {}, but the \
+                 model replied {}",
                 describe::<M::Command>(command),
                 position.index,
                 describe::<M::Reply>(reply),

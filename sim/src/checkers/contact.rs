@@ -4,7 +4,7 @@
 //! member's own ticks.
 
 use super::replication::is_quorum;
-use super::{Check, ensure};
+use super::{Check, describe, ensure};
 use holm_raft_core::{Body, Configuration, Index, MemberId, Message, StatusSummary, Term};
 
 pub use crate::renamed::contact::*;
@@ -153,7 +153,11 @@ impl Contact {
                     || last_response.is_some_and(|(_, last_tick)| now - last_tick <= limit_ticks)
             };
             return ensure(is_quorum(configuration, is_active).into(), Self::LEADER, || {
-                format!("{me} is leader in term {} without responses from a quorum", status.term)
+                let active = describe::members_where(configuration, is_active);
+                format!(
+                    "member {me} still leads after {limit_ticks} ticks with only {active} active",
+                    me = me.node
+                )
             });
         }
         // Time during which the member cannot campaign does not count.
@@ -164,8 +168,9 @@ impl Contact {
         let idle_ticks = now - self.timer_reset;
         ensure((!is_waiting_voter || idle_ticks <= limit_ticks).into(), Self::VOTER, || {
             format!(
-                "{me} has not campaigned after {idle_ticks} ticks without a leader in term {}",
-                status.term
+                "member {me} has not campaigned after {idle_ticks} ticks without a leader in term {}",
+                status.term,
+                me = me.node
             )
         })
     }

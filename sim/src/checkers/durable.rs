@@ -10,7 +10,7 @@
 //! restart.
 
 use super::log_model::LogModel;
-use super::{Check, ensure};
+use super::{Check, describe, ensure};
 use holm_raft_core::{Ballot, Body, EntryId, HardState, Index, MemberId, Message};
 use holm_wal::Recovered;
 use std::fmt;
@@ -30,7 +30,10 @@ const RESPONSES: &str = "responses wait for durability";
 pub fn check_recovery(me: MemberId, before: &LogModel, recovered: &LogModel) -> Check {
     let (acknowledged, recovered_state) = (before.acked.hard_state, recovered.hard_state);
     ensure(preserves_hard_state(acknowledged, recovered_state).into(), NAME, || {
-        format!("{me} had acknowledged {acknowledged} but recovered {recovered_state}")
+        format!(
+            "member {me} had acknowledged {acknowledged} but recovered {recovered_state}",
+            me = me.node
+        )
     })?;
     // Compare the logs up to the last index that had to survive. `chain` is the hash of all entries
     // up to an index, and is unavailable for compacted indexes.
@@ -38,22 +41,27 @@ pub fn check_recovery(me: MemberId, before: &LogModel, recovered: &LogModel) -> 
     let is_long_enough = recovered.last().index >= durable_index;
     ensure(is_long_enough.into(), NAME, || {
         format!(
-            "{me} had acknowledged entries up to {durable_index} but recovered only up to {}",
-            recovered.last()
+            "member {me} had acknowledged entries up to {durable_index} but recovered only up to {}",
+            recovered.last(),
+            me = me.node
         )
     })?;
     let is_comparable =
         durable_index >= recovered.start.index && durable_index >= before.start.index;
     let is_same = !is_comparable || recovered.chain(durable_index) == before.chain(durable_index);
     ensure(is_same.into(), NAME, || {
-        format!("{me} recovered different entries than it wrote up to {durable_index}")
+        format!(
+            "member {me} recovered different entries than it wrote up to {durable_index}",
+            me = me.node
+        )
     })?;
     // Recovery must not move the log's start past everything that the member ever held.
     let is_start_ahead = recovered.start.index > before.start.index.max(before.last().index);
     ensure((!is_start_ahead).into(), NAME, || {
         format!(
-            "{me} recovered a log that starts after {}, beyond all that it wrote",
-            recovered.start
+            "member {me} recovered a log that starts after {}, beyond all that it wrote",
+            recovered.start,
+            me = me.node
         )
     })
 }
@@ -97,22 +105,24 @@ pub fn check_recovered_was_written(
     let (end, hard_state) = (recovered.end(), recovered.hard_state);
     ensure(before.is_possible_after_crash(end, hard_state).into(), WRITTEN, || {
         format!(
-            "{me} had written up to {} with {} (durable: up to {} with {}), but recovered {} \
+            "member {me} had written up to {} with {} (durable: up to {} with {}), but recovered {} \
              with {hard_state} after {crash}",
             before.last(),
             before.hard_state,
             before.acked.last,
             before.acked.hard_state,
-            recovered.last()
+            recovered.last(),
+            me = me.node
         )
     })?;
     // A term is written before its entries, so no recovered entry may have a later term.
     let is_term_persisted = recovered.last().term <= hard_state.term;
     ensure(is_term_persisted.into(), WRITTEN, || {
         format!(
-            "{me} recovered entry {}, but its term is only {}",
+            "member {me} recovered entry {}, but its term is only {}",
             recovered.last(),
-            hard_state.term
+            hard_state.term,
+            me = me.node
         )
     })?;
     // A process kill leaves completed writes in the page cache, so only a failed write or a power
@@ -120,7 +130,10 @@ pub fn check_recovered_was_written(
     let is_clean_kill = crash == Crash::Kill && before.has_no_failed_write();
     let expects_intact_tail = is_clean_kill || before.is_durable();
     ensure((!expects_intact_tail || tail == Tail::Whole).into(), WRITTEN, || {
-        format!("{me} reports a torn tail after {crash}, although every write was complete")
+        format!(
+            "member {me} reports a torn tail after {crash}, although every write was complete",
+            me = me.node
+        )
     })
 }
 
@@ -132,6 +145,14 @@ pub struct Opened {
     hard_state: HardState,
     start: EntryId,
     last: EntryId,
+}
+
+impl fmt::Display for Opened {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { tail, hard_state, start, last } = self;
+        let tail = if *tail == Tail::Torn { "a torn" } else { "an intact" };
+        write!(f, "the log ({start}, {last}] with {tail} tail, {hard_state}")
+    }
 }
 
 impl From<&Recovered> for Opened {
@@ -152,7 +173,7 @@ impl From<&Recovered> for Opened {
 pub fn check_reopen(me: MemberId, first: &Opened, second: &Opened) -> Check {
     let is_same = *second == Opened { tail: Tail::Whole, ..*first };
     ensure(is_same.into(), WRITTEN, || {
-        format!("{me} recovered {first:?}, but then {second:?} from the same log")
+        format!("member {me} recovered {first}, but then {second} from the same disk", me = me.node)
     })
 }
 
@@ -165,7 +186,10 @@ pub fn check_apply(me: MemberId, index: Index, log: &LogModel) -> Check {
     // `acked` is the log's durable state. Entries up to its `start` are covered by a snapshot.
     let durable_index = log.acked.last.index.max(log.acked.start.index);
     ensure((index <= durable_index).into(), APPLIED, || {
-        format!("{me} applies {index}, but its log is durable only up to {durable_index}")
+        format!(
+            "member {me} applies {index}, but its log is durable only up to {durable_index}",
+            me = me.node
+        )
     })
 }
 
@@ -195,7 +219,11 @@ pub fn check_outgoing(message: &Message, log: &LogModel) -> Check {
             let is_index_durable = acked.last.index >= matched || acked.start.index >= matched;
             ensure((is_term_durable && is_index_durable).into(), RESPONSES, || {
                 let Message { from, term, .. } = message;
-                format!("{from} acknowledges {matched} in term {term}, with {acked:?} durable")
+                format!(
+                    "member {} acknowledges index {matched} in term {term}, but its log is durable \
+                     only up to {}, with {}",
+                    from.node, acked.last, acked.hard_state
+                )
             })
         }
         _ => Ok(()),
@@ -209,7 +237,13 @@ fn check_vote_is_durable(message: &Message, candidate: MemberId, log: &LogModel)
     let is_durable =
         durable.term > term || (durable.term == term && is_vote_for(durable.vote, candidate));
     ensure(is_durable.into(), RESPONSES, || {
-        format!("{} votes for {candidate} in term {term}, with {durable:?} durable", message.from)
+        let (voter, candidate) = (message.from.node, candidate.node);
+        let vote = describe::members(durable.vote.map(|vote| vote.node));
+        format!(
+            "member {voter} votes for member {candidate} in term {term}, but its durable state is \
+             term {} with a vote for {vote}",
+            durable.term
+        )
     })
 }
 

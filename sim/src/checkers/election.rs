@@ -13,7 +13,7 @@
 
 use super::log_model::LogModel;
 use super::replication::{Committed, is_quorum};
-use super::{Check, ensure};
+use super::{Check, describe, ensure};
 use holm_raft_core::{Ballot, Body, Configuration, EntryId, MemberId, Message, Term};
 use std::collections::BTreeMap;
 
@@ -36,7 +36,13 @@ impl ElectionSafety {
     pub fn record_leader(&mut self, term: Term, me: MemberId) -> Check {
         let first_leader = *self.leaders.entry(term).or_insert(me);
         ensure((first_leader == me).into(), Self::NAME, || {
-            format!("both {first_leader} and {me} lead in term {term}")
+            if first_leader.node == me.node {
+                return format!(
+                    "two incarnations of member {me} lead in term {term}",
+                    me = me.node
+                );
+            }
+            format!("members {} and {} both lead in term {term}", first_leader.node, me.node)
         })
     }
 
@@ -75,7 +81,8 @@ impl OneVote {
         let (voter, term) = (message.from, message.term);
         let first_vote = *self.votes.entry((term, voter)).or_insert(candidate);
         ensure((first_vote == candidate).into(), Self::NAME, || {
-            format!("{voter} votes for {first_vote} and for {candidate} in term {term}")
+            let [voter, first, second] = [voter, first_vote, candidate].map(|member| member.node);
+            format!("member {voter} votes for members {first} and {second} in term {term}")
         })
     }
 
@@ -90,7 +97,11 @@ impl OneVote {
     ) -> Check {
         let has_voted = |member| member == me || self.votes.get(&(term, member)) == Some(&me);
         ensure(is_quorum(configuration, has_voted).into(), Self::ELECTED, || {
-            format!("{me} leads in term {term} without the votes of a majority")
+            let supporters = describe::members_where(configuration, has_voted);
+            format!(
+                "member {me} leads in term {term} with votes only from {supporters}",
+                me = me.node
+            )
         })
     }
 }
@@ -128,8 +139,9 @@ impl UpToDate {
         let own_last = log.last_acknowledged();
         ensure((*last >= own_last).into(), Self::NAME, || {
             format!(
-                "{}, whose log ends with {own_last}, votes for {}, whose log ends with {last}",
-                message.from, message.to
+                "member {}, whose log ends with {own_last}, votes in term {} for member {}, whose \
+                 log ends with {last}",
+                message.from.node, message.term, message.to.node
             )
         })
     }
@@ -145,7 +157,10 @@ pub fn check_new_leader(term: Term, me: MemberId, log: &LogModel, committed: &Co
     let index = committed.last_before(term).max(log.start.index.min(committed.last()));
     let (leader_hash, committed_hash) = (log.chain_with_unwritten(index), committed.chain(index));
     ensure((leader_hash == committed_hash).into(), COMPLETENESS, || {
-        format!("{me} is leader in term {term} but lacks committed entries up to {index}")
+        format!(
+            "member {me} is leader in term {term} but lacks committed entries up to {index}",
+            me = me.node
+        )
     })
 }
 
@@ -158,9 +173,11 @@ pub fn check_transfer(me: MemberId, log: &LogModel, target: (MemberId, &LogModel
     let last = log.end().0;
     ensure((target.1.last() >= last).into(), TRANSFER, || {
         format!(
-            "{me}, whose log ends with {last}, transfers leadership to {}, whose log ends with {}",
-            target.0,
-            target.1.last()
+            "member {me}, whose log ends with {last}, transfers leadership to member {}, whose \
+             log ends with {}",
+            target.0.node,
+            target.1.last(),
+            me = me.node
         )
     })
 }

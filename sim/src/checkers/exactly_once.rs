@@ -3,7 +3,7 @@
 //! appended at most once, at the position reported to its proposer, and never if the attempt was
 //! refused.
 
-use super::{Check, ensure};
+use super::{Check, describe, ensure};
 use crate::core_sim::machine::{Command, Machine};
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, ProposalOutcome};
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ impl ExactlyOnce {
     pub fn record_entry(&mut self, attempt: u64, id: EntryId) -> Check {
         let first_id = *self.attempt_mut(attempt).0.get_or_insert(id);
         ensure((first_id == id).into(), Self::OUTCOME, || {
-            format!("attempt {attempt} was appended twice, as entry {first_id} and as {id}")
+            format!("proposal attempt {attempt} was appended twice, as {first_id} and {id}")
         })?;
         self.check_outcome(attempt)
     }
@@ -85,7 +85,13 @@ impl ExactlyOnce {
     fn check_outcome(&mut self, attempt: u64) -> Check {
         let (Some(entry_id), Some(outcome)) = *self.attempt_mut(attempt) else { return Ok(()) };
         ensure((outcome == ProposalOutcome::Appended(entry_id)).into(), Self::OUTCOME, || {
-            format!("attempt {attempt} is entry {entry_id}, but its proposer received {outcome:?}")
+            let reported = match outcome {
+                ProposalOutcome::Appended(id) => format!("appended as entry {id}"),
+                _ => "refused".to_owned(),
+            };
+            format!(
+                "proposal attempt {attempt} is entry {entry_id}, but was reported as {reported}"
+            )
         })
     }
 
@@ -96,10 +102,11 @@ impl ExactlyOnce {
     pub fn check_reply(&self, command: &Command, reply: u64) -> Check {
         let expected = self.replies.get(&(command.client, command.number));
         ensure((expected == Some(&reply)).into(), Self::NAME, || {
+            let Command { client, number, key, .. } = command;
+            let expected = expected.map(|expected| format!("the first reply was {expected}"));
+            let expected = describe::or_else(expected, "the command never took effect");
             format!(
-                "client {} received {reply} for its command {}, but the expected reply is \
-                 {expected:?}",
-                command.client, command.number
+                "client {client} receives {reply} for command {number} on key {key}, but {expected}"
             )
         })
     }

@@ -4,6 +4,8 @@
 //! each combination of linearized operations and state only once. An operation without a response
 //! may have taken effect at any time after its invocation, or never.
 
+mod explain;
+
 use super::{Check, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +41,23 @@ pub enum OperationKind {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     keys: BTreeMap<u64, Vec<Operation>>,
+    /// For each operation in `keys`, the details that a violation reports.
+    details: BTreeMap<u64, Vec<Option<explain::Details>>>,
     clock: u64,
+}
+
+/// The request that invoked an operation, as the trace shows it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Request {
+    /// The operation's number in the trace.
+    pub(crate) number: u64,
+    pub(crate) client: u64,
+    /// The kind of request, such as `lease-read`.
+    pub(crate) keyword: &'static str,
+    /// The member that responded, or else the member that received the first attempt.
+    pub(crate) member: u64,
+    /// The simulated time of the invocation, in microseconds.
+    pub(crate) micros: u64,
 }
 
 /// Identifies an operation in a [`History`].
@@ -58,7 +76,32 @@ impl History {
         self.clock += 1;
         let operations = self.keys.entry(key).or_default();
         operations.push(Operation { what: kind, begun: self.clock, ended: None });
+        self.details.entry(key).or_default().push(None);
         Handle { key, position: operations.len() - 1 }
+    }
+
+    /// Like [`begin`](Self::begin), with the details that identify the operation in a violation.
+    pub(crate) fn begin_request(
+        &mut self,
+        key: u64,
+        kind: OperationKind,
+        request: Request,
+    ) -> Handle {
+        let handle = self.begin(key, kind);
+        *self.details_mut(handle) = Some((request, None));
+        handle
+    }
+
+    /// Like [`end`](Self::end), with the responding member and the time in microseconds.
+    pub(crate) fn end_request(&mut self, handle: Handle, response: u64, member: u64, micros: u64) {
+        self.end(handle, response);
+        if let Some((request, end)) = self.details_mut(handle) {
+            (request.member, *end) = (member, Some(micros));
+        }
+    }
+
+    fn details_mut(&mut self, handle: Handle) -> &mut Option<explain::Details> {
+        &mut self.details.get_mut(&handle.key).expect("a handle of this history")[handle.position]
     }
 
     /// Records the response to an operation.
@@ -93,11 +136,10 @@ impl History {
     pub fn check(&self) -> Check {
         for (key, operations) in &self.keys {
             if let Verdict::Impossible { longest } = search(operations, STEPS_MAX) {
-                let says = format!(
-                    "the history of key {key} is not linearizable: of {} operations, at most \
-                     {longest} can be ordered",
-                    operations.len()
-                );
+                let says = explain::explain(*key, operations, &self.details[key]).unwrap_or_else(|| {
+                    let count = operations.len();
+                    format!("of the {count} operations on key {key}, at most {longest} can be ordered")
+                });
                 return Err(Violation { checker: Self::NAME, says });
             }
         }
@@ -131,13 +173,7 @@ pub fn first_violation(operations: &[Operation], steps_max: u64) -> Option<Opera
     response_times.sort_unstable();
     // Checks the history as it was after the first `response_count` responses.
     let search_prefix = |response_count: usize| {
-        let now = response_times[response_count - 1];
-        let invoked = operations.iter().filter(|operation| operation.begun < now);
-        let as_of_now = |operation: &Operation| Operation {
-            ended: operation.ended.filter(|(ended, _)| *ended <= now),
-            ..*operation
-        };
-        search(&invoked.map(as_of_now).collect::<Vec<_>>(), steps_max)
+        search(&as_of(operations, response_times[response_count - 1]), steps_max)
     };
     // Binary search for the smallest number of responses that has no valid order.
     let (mut possible, mut impossible) = (0, response_times.len());
@@ -159,26 +195,40 @@ pub fn first_violation(operations: &[Operation], steps_max: u64) -> Option<Opera
         .copied()
 }
 
+/// Returns the history as it was at the logical time `now`.
+fn as_of(operations: &[Operation], now: u64) -> Vec<Operation> {
+    let invoked = operations.iter().filter(|operation| operation.begun < now);
+    let truncate = |operation: &Operation| Operation {
+        ended: operation.ended.filter(|(ended, _)| *ended <= now),
+        ..*operation
+    };
+    invoked.map(truncate).collect()
+}
+
 /// Searches for a valid sequential order of operations on a register whose initial value is 0.
 #[must_use]
 pub fn search(operations: &[Operation], steps_max: u64) -> Verdict {
+    let next = |state: &u64, operation: &Operation| apply(*state, operation.what);
+    find_order(to_calls(operations), 0, next, steps_max)
+}
+
+fn to_calls(operations: &[Operation]) -> Vec<Call<Operation, u64>> {
     // A read without a response has no effect and constrains nothing.
     let is_relevant =
         |operation: &&Operation| operation.what != OperationKind::Read || operation.ended.is_some();
-    let call = |operation: &Operation| {
-        let Operation { what, begun, ended } = *operation;
-        Call { what, begun, ended }
-    };
-    let calls: Vec<_> = operations.iter().filter(is_relevant).map(call).collect();
-    // The sequential model of the register: returns the next state and the response.
-    let next = |state: &u64, kind: &OperationKind| match *kind {
-        OperationKind::Put(value) => (value, *state),
+    let call = |what: &Operation| Call { what: *what, begun: what.begun, ended: what.ended };
+    operations.iter().filter(is_relevant).map(call).collect()
+}
+
+/// The sequential model of the register: returns the next state and the response.
+fn apply(state: u64, kind: OperationKind) -> (u64, u64) {
+    match kind {
+        OperationKind::Put(value) => (value, state),
         OperationKind::Add(value) => (state.wrapping_add(value), state.wrapping_add(value)),
         OperationKind::Set(value) => (value, 0),
-        OperationKind::Clear => (0, u64::from(*state != 0)),
-        OperationKind::Read => (*state, *state),
-    };
-    find_order(calls, 0, next, steps_max)
+        OperationKind::Clear => (0, u64::from(state != 0)),
+        OperationKind::Read => (state, state),
+    }
 }
 
 /// A client's call on an arbitrary object, as input for [`find_order`].

@@ -45,7 +45,10 @@ impl StateMachineSafety {
         committed: &Committed,
     ) -> Check {
         ensure((committed.chain(index) == Some(chain)).into(), Self::NAME, || {
-            format!("{me} applies an entry at {index} that is not the committed one")
+            format!(
+                "member {me} applies an entry at index {index} that is not the committed one",
+                me = me.node
+            )
         })
     }
 
@@ -56,7 +59,10 @@ impl StateMachineSafety {
     pub fn check_state(&mut self, me: MemberId, index: Index, state: &Machine) -> Check {
         let first_state = self.snapshot_states.entry(index).or_insert_with(|| state.clone());
         ensure((first_state == state).into(), Self::NAME, || {
-            format!("the state of {me} at {index} differs from the state of another member")
+            format!(
+                "the state of member {me} at index {index} differs from that of another member",
+                me = me.node
+            )
         })
     }
 
@@ -87,17 +93,20 @@ impl StateMachineSafety {
          hash order";
         ensure((first.reply == *reply).into(), Self::DETERMINISM, || {
             format!(
-                "{} replied {} to the command at {index}, and {me} replies {} (encoded); {hint}",
-                first.member,
+                "member {} replied {} to the command at {index}, and member {me} replies {} \
+                 (encoded); {hint}",
+                first.member.node,
                 hex(&first.reply),
-                hex(reply)
+                hex(reply),
+                me = me.node
             )
         })?;
         ensure((first.state == state).into(), Self::DETERMINISM, || {
             format!(
-                "{} and {me} are in different states after the command at {index}, despite \
-                 equal replies; {hint}",
-                first.member
+                "member {} and member {me} are in different states after the command at {index}, \
+                 despite equal replies; {hint}",
+                first.member.node,
+                me = me.node
             )
         })
     }
@@ -111,9 +120,10 @@ impl StateMachineSafety {
         let Some(first) = self.first_results.get(&index) else { return Ok(()) };
         ensure((first.state == crc32fast::hash(state)).into(), Self::DETERMINISM, || {
             format!(
-                "{me} was restored from a snapshot at {index}, but its state differs from \
-                 the state of {}",
-                first.member
+                "member {me} was restored from a snapshot at {index}, but its state differs \
+                 from the state of member {}",
+                first.member.node,
+                me = me.node
             )
         })
     }

@@ -11,7 +11,7 @@
 
 use super::log_model::LogModel;
 use super::replication::voter_halves;
-use super::{Check, ensure};
+use super::{Check, describe, ensure};
 use holm_raft_core::{
     Body, Configuration, Entry, Index, MemberId, Message, SnapshotMeta, StatusSummary,
 };
@@ -34,20 +34,24 @@ pub fn check_append(
 ) -> Check {
     let Ok(next) = Configuration::decode(entry.data.clone()) else {
         return ensure(false.into(), CONFIGURATION, || {
-            format!("{} is not a configuration", entry.id)
+            format!("entry {} is not a configuration", entry.id)
         });
     };
+    let appends = || {
+        let (old, new) = (describe::voters(previous), describe::voters(&next));
+        format!("the leader appends entry {}, from the voters {old} to {new}", entry.id)
+    };
     ensure((entry_index <= status.committed).into(), CONFIGURATION, || {
-        format!("{} is appended before the configuration at {entry_index} is committed", entry.id)
+        format!("{}, before the configuration at {entry_index} is committed", appends())
     })?;
     // A committed entry that is no longer in the log (compacted) cannot be checked.
     let has_committed_in_term =
         log.entry(status.committed).is_none_or(|entry| entry.id.term == status.term);
     ensure(has_committed_in_term.into(), CONFIGURATION, || {
-        format!("{} is appended before an entry of its own term is committed", entry.id)
+        format!("{}, before an entry of its own term is committed", appends())
     })?;
     ensure(quorums_overlap(previous, &next).into(), CONFIGURATION, || {
-        format!("{}: majorities of the old and the new voters may not overlap", entry.id)
+        format!("{}, whose majorities may not overlap", appends())
     })
 }
 
@@ -62,7 +66,11 @@ pub fn check_install(
 ) -> Check {
     let is_same = entry_index == meta.configuration_index && *configuration == meta.configuration;
     ensure(is_same.into(), CONFIGURATION, || {
-        format!("{me} installs a snapshot of {} without its configuration", meta.last)
+        let (last, voters) = (meta.last, describe::voters(&meta.configuration));
+        format!(
+            "member {me} installs snapshot {last} without its configuration (voters {voters})",
+            me = me.node
+        )
     })
 }
 
@@ -100,6 +108,13 @@ pub fn is_non_member_response(message: &Message, configuration: &Configuration) 
 pub fn check_dropped(message: &Message, dropped_before: u64, dropped_after: u64) -> Check {
     ensure((dropped_after > dropped_before).into(), NON_MEMBERS, || {
         let Message { from, to, .. } = message;
-        format!("{to} accepts {} from the non-member {from}", message.body.name())
+        format!(
+            "member {} accepts `{}` from incarnation {:x} of member {}, which is not in its \
+             configuration",
+            to.node,
+            message.body.name(),
+            from.incarnation.0,
+            from.node
+        )
     })
 }

@@ -19,7 +19,7 @@
 //! - No lease is still valid when a later leader is elected.
 
 use super::replication::is_quorum;
-use super::{Check, Violation, ensure};
+use super::{Check, Violation, describe, ensure};
 use holm_raft_core::{
     Ballot, Body, Cause, Configuration, Event, Index, MemberId, Message, Raft, RequestNumber,
     StatusSummary, Term,
@@ -68,8 +68,10 @@ impl FreshReads {
         if index >= required_index {
             return Ok(());
         }
+        let kind = if method == ReadMethod::Lease { "lease" } else { "ReadIndex" };
         let says = format!(
-            "a read by {method:?} is served at {index}, but {required_index} was applied before it started"
+            "a {kind} read is served at index {index}, but entry {required_index} was applied \
+             before the read started"
         );
         Err(Violation { checker: Self::NAME, says })
     }
@@ -193,7 +195,11 @@ impl Rounds {
             member == me || round_start.is_some_and(|(event, _)| event >= requested_at)
         };
         ensure(is_quorum(configuration, has_acked).into(), Self::NAME, || {
-            format!("{me} serves a read in term {term} that no quorum has confirmed")
+            let confirmers = describe::members_where(configuration, has_acked);
+            format!(
+                "member {me} serves a read in term {term} that is confirmed only by {confirmers}",
+                me = me.node
+            )
         })
     }
 
@@ -211,18 +217,16 @@ impl Rounds {
         configuration: &Configuration,
     ) -> Check {
         let leadership = self.leaders.get(&me).filter(|leadership| leadership.term == term);
+        // Whether a member has renewed the lease, counting only rounds up to `latest`.
+        let has_renewed = |latest: usize, member: MemberId| {
+            let round_start = leadership.and_then(|leadership| {
+                leadership.round_starts.get(latest.min(*leadership.acked_rounds.get(&member)?))
+            });
+            member == me || round_start.is_some_and(|(_, sent_at)| now < sent_at + duration_millis)
+        };
         let is_valid = leadership.is_some_and(|leadership| {
-            // Whether a quorum of `configuration` has renewed the lease, counting only rounds up to
-            // `latest`.
             let is_confirmed_by = |latest: usize, configuration: &Configuration| {
-                is_quorum(configuration, |member| {
-                    let acked_round =
-                        leadership.acked_rounds.get(&member).map(|round| *round.min(&latest));
-                    let round_start =
-                        acked_round.and_then(|round| leadership.round_starts.get(round));
-                    member == me
-                        || round_start.is_some_and(|(_, sent_at)| now < sent_at + duration_millis)
-                })
+                is_quorum(configuration, |member| has_renewed(latest, member))
             };
             let mut earlier_configurations = leadership.replaced.iter().rev();
             // `usize::MAX`: all rounds count for the current configuration.
@@ -231,8 +235,11 @@ impl Rounds {
                     .any(|(latest, configuration)| is_confirmed_by(*latest, configuration))
         });
         ensure(is_valid.into(), Self::LEASE, || {
+            let renewers = describe::members_where(configuration, |it| has_renewed(usize::MAX, it));
             format!(
-                "{me} serves a lease read in term {term}, but no quorum has renewed the lease in time"
+                "member {me} serves a lease read in term {term}, but in the last {duration_millis} \
+                 ms the lease was renewed only by {renewers}",
+                me = me.node
             )
         })
     }
@@ -307,8 +314,9 @@ impl Leases {
             Body::PreVoted(Ballot::Granted) => {
                 ensure((ticks >= election_ticks).into(), Self::PROMISE, || {
                     format!(
-                        "{} grants a pre-vote to {} only {ticks} ticks after its start",
-                        message.from, message.to
+                        "member {} grants a pre-vote to member {} only {ticks} ticks after its \
+                         start, within its election timeout of {election_ticks} ticks",
+                        message.from.node, message.to.node
                     )
                 })
             }
@@ -332,8 +340,11 @@ impl Leases {
             elapsed_ticks >= election_ticks || self.successors.contains(&(candidate, term));
         ensure(may_vote.into(), Self::STICKINESS, || {
             format!(
-                "{me} votes for {candidate} only {elapsed_ticks} ticks after a message from leader {}",
-                last_contact.leader
+                "member {me} votes for member {} only {elapsed_ticks} ticks after a message from \
+                 its leader, member {}",
+                candidate.node,
+                last_contact.leader.node,
+                me = me.node
             )
         })
     }
@@ -362,7 +373,8 @@ impl Leases {
             Body::PreVote { .. } | Body::PreVoted(Ballot::Granted) => {
                 let expiry = self.promise_expiry.get(&message.from).copied().unwrap_or(0);
                 ensure((now >= expiry).into(), Self::STATED, || {
-                    format!("{} joins an election {} us too early", message.from, expiry - now)
+                    let (member, expiry) = (message.from.node, describe::seconds(expiry));
+                    format!("member {member} joins an election, despite its promise until {expiry}")
                 })
             }
             _ => Ok(()),
@@ -383,7 +395,10 @@ impl Leases {
         let is_served =
             copy.ready().reads.iter().any(|(read, index)| *read == number && index.is_some());
         ensure((!is_served).into(), Self::SUPERSEDED, || {
-            format!("term {term} has a leader while the lease of term {} is valid", status.term)
+            let (holder, old_term) = (raft.status().me.node, status.term);
+            format!(
+                "term {term} has a leader while member {holder} holds the lease of term {old_term}"
+            )
         })
     }
 
@@ -396,8 +411,9 @@ impl Leases {
             status.role == "leader" && self.transferring_leaders.contains(&(me, status.term));
         ensure((!has_transferred).into(), Self::TRANSFER, || {
             format!(
-                "{me} serves a lease read after transferring leadership in term {}",
-                status.term
+                "member {me} serves a lease read after transferring leadership in term {}",
+                status.term,
+                me = me.node
             )
         })
     }

@@ -17,7 +17,7 @@
 //! durably, in each half of a joint configuration, and the entry is from the leader's own term.
 
 use super::log_model::{LogModel, PrefixHash};
-use super::{Check, Violation, ensure};
+use super::{Check, Violation, describe, ensure};
 use holm_raft_core::{
     Configuration, Entry, EntryId, Index, LogTime, MemberId, MemberRole, Persist, StatusSummary,
     Term,
@@ -54,7 +54,10 @@ impl LogMatching {
             let hashes_by_term = &mut self.chains[index];
             match hashes_by_term.iter().rev().find(|(term, _)| *term == entry.id.term) {
                 Some((_, first_hash)) => ensure((*first_hash == chain).into(), Self::NAME, || {
-                    format!("two logs contain {} but differ at or before that entry", entry.id)
+                    format!(
+                        "two logs contain entry {}, but differ at or before that entry",
+                        entry.id
+                    )
                 })?,
                 None => hashes_by_term.push((entry.id.term, chain)),
             }
@@ -80,7 +83,10 @@ impl LogMatching {
     /// Fails if the write truncates the leader's log.
     pub fn check_leader_write(&self, persist: &Persist) -> Check {
         ensure(persist.truncate.is_none().into(), "leader append-only", || {
-            format!("a leader truncates its log at {:?}", persist.truncate)
+            format!(
+                "the leader truncates its log at index {}",
+                persist.truncate.unwrap_or_default()
+            )
         })
     }
 }
@@ -144,7 +150,7 @@ impl Committed {
                     continue;
                 }
                 let last = log.last();
-                let says = format!("a member commits {index}, and its log ends with {last}");
+                let says = format!("index {index} is committed in a log that ends with {last}");
                 return Err(Violation { checker: Self::NAME, says });
             };
             match self.get(index) {
@@ -200,7 +206,7 @@ impl Committed {
         // Equal prefix hashes mean that the first truncated entry is the committed one.
         let is_committed = log.chain(from).is_some() && log.chain(from) == self.chain(from);
         ensure((!is_committed).into(), Self::NAME, || {
-            format!("a member truncates the committed entry {from}")
+            format!("the log is truncated at the committed entry {from}")
         })
     }
 }
@@ -215,11 +221,15 @@ pub fn check_transition(me: MemberId, before: &StatusSummary, after: &StatusSumm
         && after.committed >= before.committed
         && after.handed >= before.handed
         && after.start.index >= before.start.index;
-    ensure(is_monotonic.into(), MONOTONIC, || format!("{me} regressed from {before} to {after}"))?;
+    ensure(is_monotonic.into(), MONOTONIC, || {
+        format!("member {me} regressed from {before} to {after}", me = me.node)
+    })?;
     let is_within_log = after.handed <= after.committed && after.committed <= after.last.index;
-    ensure(is_within_log.into(), MONOTONIC, || format!("{me} is ahead of its own log: {after}"))?;
+    ensure(is_within_log.into(), MONOTONIC, || {
+        format!("member {me} is ahead of its own log: {after}", me = me.node)
+    })?;
     ensure((after.last.term <= after.term).into(), MONOTONIC, || {
-        format!("{me} holds an entry from a later term: {after}")
+        format!("member {me} holds an entry from a later term: {after}", me = me.node)
     })
 }
 
@@ -250,8 +260,10 @@ pub fn check_commit<'a>(
     let entry_term = log.entry(index).map(|entry| entry.id.term);
     ensure((entry_term.is_none_or(|entry_term| entry_term == term)).into(), QUORUM, || {
         format!(
-            "{me} commits {index} by counting replicas in term {term}, but the entry is from \
-         term {entry_term:?} (figure 8)"
+            "member {me} commits entry {index} by counting replicas in term {term}, but the entry is \
+             from term {} (figure 8)",
+            entry_term.unwrap_or_default(),
+            me = me.node
         )
     })?;
     let chain = log.chain_with_unwritten(index);
@@ -260,8 +272,11 @@ pub fn check_commit<'a>(
         .map(|(member, _)| member)
         .collect();
     ensure(is_quorum(configuration, |member| holders.contains(&member)).into(), QUORUM, || {
-        let holders: Vec<String> = holders.iter().map(ToString::to_string).collect();
-        format!("{me} commits {index} in term {term}, which only {holders:?} hold durably")
+        let holders = describe::members_where(configuration, |member| holders.contains(&member));
+        format!(
+            "member {me} commits entry {index}, which is durable only on {holders}",
+            me = me.node
+        )
     })
 }
 

@@ -9,10 +9,11 @@
 use super::single::silence_panics;
 use super::{CommandResult, World};
 use holm_raft_core as raft;
-use holm_sim::core_sim;
+use holm_sim::checkers::describe::find_debug_output;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::search::Search;
 use holm_sim::core_sim::{Mode, Tracing};
+use holm_sim::{Violation, core_sim};
 use holm_wal as wal;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -25,6 +26,7 @@ const SEED_SPACING: u64 = 1_000_000;
 const THREADS: usize = 2;
 
 /// The combined result of all searches for one mutation.
+#[derive(Default)]
 struct SearchResult {
     /// The number of seeds that each successful search needed, in ascending order. Searching stops
     /// after the first search that misses the mutation.
@@ -35,6 +37,18 @@ struct SearchResult {
     reached: u64,
     /// The number of events in the first failing schedule, before and after shrinking.
     events: Option<(usize, usize)>,
+    /// The run that ended each successful search (its seed, unless the search is guided), with the
+    /// violation's message.
+    messages: Vec<(u64, String)>,
+}
+
+/// The optional columns of the table.
+#[derive(Clone, Copy)]
+pub(super) struct Columns {
+    /// The number of events in the first failing schedule, before and after shrinking.
+    pub(super) shrink: bool,
+    /// The first failing seed and its violation.
+    pub(super) messages: bool,
 }
 
 /// Runs up to `starts` independent searches for a run that fails with the mutation `bug` enabled.
@@ -45,24 +59,24 @@ fn search_mutation(
     (seeds, starts): (u64, u64),
     should_shrink: bool,
 ) -> SearchResult {
-    let mut result =
-        SearchResult { seeds: Vec::new(), checkers: BTreeMap::new(), reached: 0, events: None };
+    let mut result = SearchResult::default();
     for start in 0..starts {
         let mut search = (strategy == Strategy::Guided).then(|| Search::new(start * SEED_SPACING));
         let caught = (0..seeds).find_map(|run_index| {
-            let (checker, reached) = match &mut search {
+            let (violation, reached) = match &mut search {
                 Some(search) => bug.run_next(search),
                 None => bug.run(start * SEED_SPACING + run_index),
             };
             result.reached += reached;
-            checker.map(|checker| (run_index + 1, checker))
+            violation.map(|violation| (run_index + 1, violation))
         });
-        let Some((run_index, checker)) = caught else { break };
+        let Some((run_index, Violation { checker, says })) = caught else { break };
         if should_shrink && start == 0 && strategy == Strategy::Seeds {
             // The first search starts at seed 0, so the failing seed is the number of runs minus 1.
             result.events = bug.shrink(run_index - 1);
         }
         result.seeds.push(run_index);
+        result.messages.push((start * SEED_SPACING + run_index - 1, says));
         *result.checkers.entry(checker).or_default() += 1;
     }
     result.seeds.sort_unstable();
@@ -88,24 +102,27 @@ pub(super) enum Scope {
 }
 
 /// Tests all selected mutations and prints a Markdown table with one row each. Fails if a search
-/// misses its mutation, or if a seed fails without any mutation.
+/// misses its mutation, if a seed fails without any mutation, or if a violation has `Debug` output.
 pub(super) fn print_table(
     (world, selection): (World, Scope),
     strategy: Strategy,
     (seeds, starts): (u64, u64),
     only: &str,
-    should_shrink: bool,
+    columns: Columns,
 ) -> CommandResult {
     silence_panics();
     let all = all(world, selection)?.into_iter();
     let bugs: Vec<Mutant> =
         all.filter(|bug| bug.name().0.to_lowercase().contains(&only.to_lowercase())).collect();
     let (next_index, (sender, results)) = (AtomicUsize::new(0), mpsc::channel());
-    let mut all_caught = true;
-    let [events, separator] =
-        if should_shrink { [" events: shrunk from | to |", "---:|---:|"] } else { [""; 2] };
-    println!("| bug | of | caught by (of {starts} starts) | seeds: median | most |{events}");
-    println!("|---|---|---|---:|---:|{separator}");
+    let (mut all_caught, mut problems) = (true, Vec::new());
+    let [events, numbers] =
+        if columns.shrink { [" events: shrunk from | to |", "---:|---:|"] } else { [""; 2] };
+    let [message, text] = if columns.messages { [" first violation |", "---|"] } else { [""; 2] };
+    println!(
+        "| bug | of | caught by (of {starts} starts) | seeds: median | most |{events}{message}"
+    );
+    println!("|---|---|---|---:|---:|{numbers}{text}");
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
             let (sender, next_index, bugs) = (sender.clone(), &next_index, &bugs);
@@ -114,13 +131,8 @@ pub(super) fn print_table(
                     // `is_none` marks the control case without a mutation, which needs only one
                     // search.
                     let starts = if bug.is_none() { 1 } else { starts };
-                    if sender
-                        .send((
-                            *bug,
-                            search_mutation(*bug, strategy, (seeds, starts), should_shrink),
-                        ))
-                        .is_err()
-                    {
+                    let result = search_mutation(*bug, strategy, (seeds, starts), columns.shrink);
+                    if sender.send((*bug, result)).is_err() {
                         return;
                     }
                 }
@@ -137,20 +149,33 @@ pub(super) fn print_table(
             // The control case must never fail, and a mutation must be caught by every search.
             all_caught &= bug.is_none() == result.seeds.is_empty()
                 && (bug.is_none() || result.seeds.len() as u64 == starts);
-            let events = match result.events {
-                Some((before, after)) => format!(" {before} | {after} |"),
-                None if should_shrink => " - | - |".to_owned(),
-                None => String::new(),
-            };
-            println!("| {name} | {component} | {row} |{events}");
+            println!("| {name} | {component} | {row} |{}", format_columns(&result, columns));
+            problems.extend(result.messages.iter().find_map(|(seed, message)| {
+                let word = find_debug_output(message)?;
+                Some(format!("{name}, seed {seed}: `Debug` output at `{word}` in: {message}"))
+            }));
         }
     });
-    if all_caught {
-        return Ok(ExitCode::SUCCESS);
+    if !all_caught {
+        problems.push(format!(
+            "a mutation was not caught within {seeds} seeds, or a seed failed without any mutation"
+        ));
     }
-    Err(format!(
-        "a mutation was not caught within {seeds} seeds, or a seed failed without any mutation"
-    ))
+    if problems.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(problems.join("\n")) }
+}
+
+/// Formats the optional cells of a table row.
+fn format_columns(result: &SearchResult, columns: Columns) -> String {
+    let events = match result.events {
+        Some((before, after)) => format!(" {before} | {after} |"),
+        None if columns.shrink => " - | - |".to_owned(),
+        None => String::new(),
+    };
+    match result.messages.first() {
+        _ if !columns.messages => events,
+        Some((seed, message)) => format!("{events} seed {seed}: {} |", message.replace('|', "\\|")),
+        None => format!("{events} - |"),
+    }
 }
 
 /// Formats the last three cells of a table row: the checkers that caught the mutation, and the
@@ -237,15 +262,15 @@ impl Mutant {
     }
 
     /// Runs the next schedule of a guided search with this mutation enabled (core simulator only).
-    /// Returns the checker that failed, if any, and how often the mutated code was executed.
-    fn run_next(self, search: &mut Search) -> (Option<&'static str>, u64) {
+    /// Returns the violation, if any, and how often the mutated code was executed.
+    fn run_next(self, search: &mut Search) -> (Option<Violation>, u64) {
         let run = || search.step().1;
         let (outcome, reached) = match self {
             Self::Core(bug) => raft::with_mutation(Some(bug), run),
             Self::Log(bug) => wal::with_mutation(Some(bug), run),
             _ => raft::with_mutation(None, run),
         };
-        (outcome.violation.map(|violation| violation.checker), reached)
+        (outcome.violation, reached)
     }
 
     /// Shrinks the schedule of a seed that fails with this mutation, and returns its number of
@@ -261,9 +286,9 @@ impl Mutant {
         Some((plan.happenings.len(), shrunk?.plan.happenings.len()))
     }
 
-    /// Runs a seed with this mutation enabled. Returns the checker that failed, if any, and how
+    /// Runs a seed with this mutation enabled. Returns the violation, if any, and how
     /// often the mutated code was executed.
-    fn run(self, seed: u64) -> (Option<&'static str>, u64) {
+    fn run(self, seed: u64) -> (Option<Violation>, u64) {
         let run = || core_sim::run(seed, Mode::Within, Tracing::Off);
         let (outcome, reached) = match self {
             Self::None(World::Core) => (run(), 0),
@@ -272,18 +297,18 @@ impl Mutant {
             #[cfg(madsim)]
             Self::OfNode(bug) => {
                 let (report, reached) = bug.run(seed);
-                return (report.violation.map(|violation| violation.checker), reached);
+                return (report.violation, reached);
             }
             #[cfg(madsim)]
             Self::None(World::Node) => {
                 let report = holm_sim::node_sim::run(seed, Mode::Within, Tracing::Off);
-                return (report.violation.map(|violation| violation.checker), 0);
+                return (report.violation, 0);
             }
             #[cfg(not(madsim))]
             // Never reached: without madsim, listing the node simulator's mutations fails first.
             Self::None(World::Node) => return (None, 0),
         };
-        (outcome.violation.map(|violation| violation.checker), reached)
+        (outcome.violation, reached)
     }
 }
 

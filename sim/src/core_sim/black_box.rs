@@ -10,10 +10,11 @@ use super::action::Action;
 use super::network::{HEADER_BYTES, Network, SendOutcome, index_of_member};
 use super::plan::{Plan, Settings};
 use super::random::RandomStreams;
+use crate::checkers::describe::seconds;
 use crate::outcome::catch_panic;
 use crate::protocol::{Effect, Output, Protocol, Setup};
 use crate::trace::Trace;
-use crate::{Coverage, Outcome, Violation};
+use crate::{Coverage, Outcome, Violation, active_member};
 use observer::Observer;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -149,7 +150,7 @@ impl<P: Protocol> Cluster<P> {
             if self.now - start > self.plan.settings.patience {
                 let seconds = self.plan.settings.patience / 1_000_000;
                 let says = format!("member {member} has committed no new command in {seconds} s");
-                return Err(Violation { checker: "liveness", says });
+                return Err(self.observer.violation("liveness", &says));
             }
             self.propose(None, 0)?;
             self.run_until(self.now + PROBE_MICROS)?;
@@ -164,8 +165,9 @@ impl<P: Protocol> Cluster<P> {
             let ((time, _), event) = first.remove_entry();
             instant_events = if time == self.now { instant_events + 1 } else { 0 };
             if instant_events > INSTANT_EVENTS_MAX {
-                let says = "the members exchange messages without end".to_owned();
-                return Err(Violation { checker: "liveness", says });
+                let says =
+                    format!("the members exchange messages without end at {}", seconds(time));
+                return Err(self.observer.violation("liveness", &says));
             }
             self.now = time;
             self.dispatch(event)?;
@@ -222,6 +224,7 @@ impl<P: Protocol> Cluster<P> {
 
     /// Starts a process on the member's machine.
     fn start(&mut self, member: usize) -> Result<(), Violation> {
+        let _scope = active_member::enter(member);
         let settings = &self.plan.settings;
         let ticks = |ticks: u64| u32::try_from(ticks).expect("bounded by the settings");
         let random = self.streams.stream(member, self.now);
@@ -250,6 +253,7 @@ impl<P: Protocol> Cluster<P> {
     }
 
     fn tick(&mut self, member: usize) -> Result<(), Violation> {
+        let _scope = active_member::enter(member);
         let (now, next) = (self.now, Event::Tick(member, self.machines[member].starts));
         self.schedule(now + self.plan.settings.tick, next);
         let process = self.machines[member].process.as_mut().expect("the member is running");
@@ -271,6 +275,7 @@ impl<P: Protocol> Cluster<P> {
         member: usize,
         call: impl FnOnce(&mut P, &mut Output<P>),
     ) -> Result<(), Violation> {
+        let _scope = active_member::enter(member);
         let machine = &mut self.machines[member];
         let process = machine.process.as_mut().expect("the member is running");
         let (mut out, mut immediate, mut awaited_writes) = (Output(Vec::new()), Vec::new(), 0);

@@ -7,8 +7,9 @@ use super::machine::{Command, Write};
 use super::member::ClientResponse;
 use super::network::index_of_member;
 use super::{SimEvent, Simulation};
+use crate::active_member;
 use crate::checkers::Check;
-use crate::checkers::linearizable::{Handle, OperationKind as Does};
+use crate::checkers::linearizable::{self, Handle, OperationKind as Does};
 use crate::checkers::reads::ReadMethod;
 use crate::trace::TraceEvent;
 use bytes::Bytes;
@@ -81,6 +82,14 @@ enum Request {
     Read(ReadMethod),
 }
 
+impl InFlightRequest {
+    /// Names the request, for a failure message.
+    fn describe(&self, client: u64) -> String {
+        let Self { operation, kind, key, .. } = *self;
+        format!("client {client}'s {} of key {key} (op {operation})", describe(kind).0)
+    }
+}
+
 impl Clients {
     pub(super) fn new(guest_clients: Option<Box<dyn GuestClients>>) -> Self {
         Self { guest_clients, ..Self::default() }
@@ -95,9 +104,9 @@ impl Clients {
     pub(super) fn describe_in_flight(&self) -> String {
         let describe = |(client, state): (&u64, &CoreClient)| {
             let current = state.current?;
-            Some(format!("client {client} for operation {}", current.operation))
+            Some(format!("{} at member {}", current.describe(*client), current.member_idx + 1))
         };
-        self.clients.iter().filter_map(describe).collect::<Vec<_>>().join(", ")
+        crate::checkers::describe::list(self.clients.iter().filter_map(describe))
     }
 }
 
@@ -140,9 +149,10 @@ impl Simulation {
         };
         if let (Request::Write(command), Some(guest_clients)) = (&kind, &mut clients.guest_clients)
         {
+            let _scope = active_member::leave();
             match guest_clients.next_command(command) {
                 Ok(guest_command) => state.guest_command = Some(guest_command),
-                Err(violation) => return self.record_violation(violation),
+                Err(violation) => return self.record_client_violation(violation),
             }
             let message = || format!("client {client} {}", guest_clients.describe_latest(client));
             // `Said` is a log line in the trace, and node 0 stands for the simulator itself.
@@ -154,9 +164,16 @@ impl Simulation {
             .filter(|_| self.faults_ended)
             .unwrap_or_else(|| index_of_member(member_idx));
         clients.operations += 1;
+        let request = linearizable::Request {
+            number: clients.operations,
+            client,
+            keyword: describe(kind).0,
+            member: member_idx as u64 + 1,
+            micros: self.now,
+        };
         state.current = Some(InFlightRequest {
             operation: clients.operations,
-            handle: self.checkers.history.begin(key, operation_kind),
+            handle: self.checkers.history.begin_request(key, operation_kind, request),
             kind,
             key,
             member_idx,
@@ -233,6 +250,7 @@ impl Simulation {
             return self
                 .schedule_for_client(BACKOFF_MICROS, SimEvent::ClientRetry(client, attempt));
         }
+        let _scope = active_member::enter(member_idx);
         let event = match kind {
             Request::Write(command) => {
                 // Update the core's clock before the proposal, except when replaying an old
@@ -335,7 +353,7 @@ impl Simulation {
     /// or a valid lease. The check runs at confirmation, because the configuration may change
     /// before the read is served.
     pub(super) fn on_read_confirmed(&mut self, member_idx: usize, number: RequestNumber) {
-        let Some((_, current)) = self.in_flight_request(member_idx, number) else { return };
+        let Some((client, current)) = self.in_flight_request(member_idx, number) else { return };
         let Some(running) = &self.members[member_idx].running else { return };
         let (summary, me) = (running.raft.status_summary(), self.members[member_idx].me);
         let rounds = &self.checkers.rounds;
@@ -374,7 +392,8 @@ impl Simulation {
             _ => check_read_index(),
         };
         if let Err(violation) = result {
-            self.record_violation(violation);
+            let context = format!("the request is {}", current.describe(client));
+            self.record_violation(violation.with_context(context));
         }
     }
 
@@ -423,7 +442,8 @@ impl Simulation {
                 self.send_next(client);
                 return;
             }
-            self.record_violation(violation);
+            let context = format!("{} returns {value}", current.describe(client));
+            self.record_violation(violation.with_context(context));
         }
         self.finish_request(client, current, value);
     }
@@ -431,10 +451,11 @@ impl Simulation {
     /// Called when a member has applied a command of the application under test (the guest).
     /// Passes the command's reply to the application's own simulated clients, which check it.
     pub(super) fn on_guest_applied(&mut self, applied: &GuestApplied) {
+        let _scope = active_member::leave();
         if let Some(guest_clients) = &mut self.clients.guest_clients
             && let Err(violation) = guest_clients.on_applied(applied)
         {
-            self.record_violation(violation);
+            self.record_client_violation(violation);
         }
     }
 
@@ -443,10 +464,15 @@ impl Simulation {
     /// that a read observed.
     fn notify_guest_client(&mut self, client: u64, current: &InFlightRequest) -> Check {
         let Some(guest_clients) = &mut self.clients.guest_clients else { return Ok(()) };
+        let _scope = active_member::leave();
         let Request::Write(_) = current.kind else {
             let running = self.members[current.member_idx].running.as_ref();
             let guest = running.and_then(|running| running.state.as_guest());
-            return guest.map_or(Ok(()), |guest| guest_clients.on_read(client, guest));
+            let result = guest.map_or(Ok(()), |guest| guest_clients.on_read(client, guest));
+            return result.map_err(|violation| {
+                let (member, operation) = (current.member_idx + 1, current.operation);
+                violation.with_context(format!("member {member} served the read (op {operation})"))
+            });
         };
         let result = guest_clients.on_reply(client);
         let message = || format!("client {client} {}", guest_clients.describe_latest(client));
@@ -458,10 +484,11 @@ impl Simulation {
     /// Completes the client's request with `value`, records it in the history, and starts the
     /// client's next request.
     fn finish_request(&mut self, client: u64, current: InFlightRequest, value: u64) {
-        self.checkers.history.end(current.handle, value);
+        let member = current.member_idx as u64 + 1;
+        self.checkers.history.end_request(current.handle, value, member, self.now);
         self.clients.last_completed_at = self.now;
         if let Err(violation) = self.notify_guest_client(client, &current) {
-            self.record_violation(violation);
+            self.record_client_violation(violation);
         }
         let op = current.operation;
         self.trace.record(self.now, || TraceEvent::Answered { op, client, value });

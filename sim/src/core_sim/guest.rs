@@ -144,7 +144,7 @@ impl GuestState {
     ) -> Result<Self, Violation> {
         let malformed = || Violation {
             checker: "snapshots are readable",
-            says: "a member has a malformed snapshot".to_owned(),
+            says: "a snapshot is malformed".to_owned(),
         };
         let Some(guests) = guests else {
             let machine = Machine::restore(bytes).ok_or_else(malformed)?;

@@ -3,6 +3,7 @@
 
 use super::member::{Effects, Power, Running, StopReason};
 use super::{DiskJob, InTransit, SimEvent, Simulation, network};
+use crate::active_member;
 use crate::checkers::replication::Commit;
 use crate::checkers::{Check, Violation, election, membership, replication};
 use crate::trace::{State, TraceEvent};
@@ -22,6 +23,7 @@ impl Simulation {
         if self.timer_generations[member_idx] != generation || !self.members[member_idx].is_up() {
             return;
         }
+        let _scope = active_member::enter(member_idx);
         let now = self.members[member_idx].clock.millis(self.now);
         self.schedule_tick(member_idx);
         self.measure_links(member_idx);
@@ -63,6 +65,7 @@ impl Simulation {
             self.trace.record(self.now, || in_transit.lost_event());
             return;
         }
+        let _scope = active_member::enter(to);
         let InTransit { message, id, .. } = in_transit;
         let message = network::off_the_wire(message);
         self.trace.record(self.now, || TraceEvent::Delivered { id });
@@ -149,6 +152,7 @@ impl Simulation {
 
     /// Passes `event` to the member's core, and schedules an iteration.
     pub(super) fn handle(&mut self, member_idx: usize, event: Event) {
+        let _scope = active_member::enter(member_idx);
         self.members[member_idx].handle(event);
         self.schedule_iteration(member_idx);
     }
@@ -184,6 +188,7 @@ impl Simulation {
         if self.members[member_idx].running.is_none() {
             return;
         }
+        let _scope = active_member::enter(member_idx);
         let mut effects = std::mem::take(&mut self.effects);
         let result = self.members[member_idx].run_iteration(&mut effects, &mut self.checkers);
         let result = result.and_then(|()| {
@@ -370,6 +375,7 @@ impl Simulation {
         {
             return;
         }
+        let _scope = active_member::enter(member_idx);
         let seed = self.streams.stream(member_idx, self.now).next();
         let settings = self.plan.settings.clone();
         match self.members[member_idx].start(&settings, seed, &self.checkers) {
@@ -406,6 +412,7 @@ impl Simulation {
     /// Otherwise the member's log is repaired or its disk replaced if necessary, and a restart is
     /// scheduled.
     pub(super) fn stop(&mut self, member_idx: usize, stop: StopReason) {
+        let _scope = active_member::enter(member_idx);
         let node = member_idx as u64 + 1;
         let reason = match &stop {
             StopReason::Violation(violation) => {
@@ -416,7 +423,7 @@ impl Simulation {
                 return;
             }
             StopReason::CorruptAtRead(message) if !self.members[member_idx].may_be_corrupt => {
-                let message = format!("{node}: {message}");
+                let message = format!("member {node} can't read its log: {message}");
                 self.record_violation(Violation {
                     checker: "written entries are readable",
                     says: message,

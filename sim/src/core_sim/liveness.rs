@@ -160,10 +160,7 @@ impl Simulation {
             return Some("a member that lost its disk is not readmitted".to_owned());
         }
         if !self.clients.are_idle() {
-            return Some(format!(
-                "clients are still waiting: {}",
-                self.clients.describe_in_flight()
-            ));
+            return Some(format!("there is no response to {}", self.clients.describe_in_flight()));
         }
         if self.lacks_redundancy(&running.raft) {
             return Some("the cluster is not redundant".to_owned());
@@ -174,21 +171,20 @@ impl Simulation {
         {
             let member = &self.members[member_idx];
             if member.may_be_corrupt {
-                return Some(format!("{} has not verified its disk", member.me));
+                return Some(format!("member {} has not verified its disk", member.me.node));
             }
             // A member outside the configuration need not catch up.
             if !configuration.contains(member.me) {
                 continue;
             }
-            let (Some(running), Some(summary)) = (&member.running, &self.summaries[member_idx])
-            else {
-                return Some(format!("{} is down, and {last} is committed", member.me));
+            let (Some(running), Some(_)) = (&member.running, &self.summaries[member_idx]) else {
+                return Some(format!("member {} is down", member.me.node));
             };
             if running.applied < last {
                 let applied = running.applied;
                 return Some(format!(
-                    "{} has applied {applied}, and {last} is committed: {summary}",
-                    member.me
+                    "member {} has applied {applied} of {last} committed entries",
+                    member.me.node
                 ));
             }
         }

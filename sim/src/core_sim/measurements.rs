@@ -53,7 +53,8 @@ impl Simulation {
             raft.ready()
         });
         ensure((lowest == highest).into(), "votes ignore priorities", || {
-            format!("the response of {} to {} depends on its priority", member.me, message.from)
+            let (voter, candidate) = (member.me.node, message.from.node);
+            format!("the vote of member {voter} for member {candidate} depends on its priority")
         })
     }
 }

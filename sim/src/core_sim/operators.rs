@@ -326,7 +326,8 @@ impl Simulation {
             .collect();
         let repaired = corrupt.repair(&offers);
         let node = member_idx as u64 + 1;
-        let message = format!("{node} repairs its log: {:?}", repaired.as_ref().err());
+        let result = if repaired.is_ok() { "repairs" } else { "fails to repair" };
+        let message = format!("{node} {result} its log");
         self.trace.record(self.now, || TraceEvent::Note { says: message });
         repaired
     }

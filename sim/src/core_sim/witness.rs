@@ -11,7 +11,7 @@ use super::Simulation;
 use crate::checkers::durable::Crash;
 use crate::checkers::log_model::LogModel;
 use crate::checkers::replication::is_quorum;
-use crate::checkers::{Check, ensure};
+use crate::checkers::{Check, describe, ensure};
 use holm_raft_core::{Body, EntryId, EntryKind, Index, MemberId, Message, Raft, Term};
 use std::collections::BTreeMap;
 
@@ -49,7 +49,8 @@ pub(super) fn check_standby(raft: &Raft, message: &Message) -> Check {
     let is_active = raft.witness_status().is_some_and(|status| status.is_active);
     let is_committed = entries.last().is_none_or(|entry| entry.id.index <= committed);
     ensure((is_active || is_committed).into(), STANDBY, || {
-        format!("{} sends {} with the commit index {committed}", message.from, message.body)
+        let (leader, entries) = (message.from.node, &message.body);
+        format!("member {leader} sends the witness on standby {entries}, beyond index {committed}")
     })
 }
 
@@ -61,14 +62,14 @@ impl Simulation {
         message: &Message,
     ) -> Check {
         let Some(history) = &mut self.witness else { return Ok(()) };
-        let Message { from: sender, term, body, .. } = message;
+        let (sender, Message { term, body, .. }) = (message.from.node, message);
         if from == history.member_idx {
             let is_response =
                 matches!(body, Body::PreVoted(_) | Body::Voted(_) | Body::Appended { .. })
                     || matches!(body, Body::Rejected { .. } | Body::HeartbeatAck { .. })
                     || matches!(body, Body::Received { .. });
             return ensure(is_response.into(), RESPONDS, || {
-                format!("{sender} sends {} {body}", body.name())
+                format!("member {sender} sends the request `{}`", body.name())
             });
         }
         let acknowledged = history.acknowledged.entry(*term).or_default();
@@ -85,16 +86,20 @@ impl Simulation {
             Body::Snapshot(chunk) => chunk.length > 0,
             _ => matches!(body, Body::Propose { .. }),
         };
-        ensure((!has_data).into(), NO_DATA, || format!("{sender} sends {} {body}", body.name()))?;
+        ensure((!has_data).into(), NO_DATA, || {
+            format!("member {sender} sends the witness data in `{} {body}`", body.name())
+        })?;
         ensure((*body != Body::TimeoutNow).into(), RESPONDS, || {
-            format!("{sender} transfers leadership to the witness")
+            format!("member {sender} transfers leadership to the witness")
         })?;
         let Body::Append { entries, commit, .. } = body else { return Ok(()) };
         let Some(last) = entries.last().map(|entry| entry.id) else { return Ok(()) };
         history.last_sent = history.last_sent.max(last);
         let stored = self.members[from].shadow.acked.last.index.max(*acknowledged).max(*commit);
         ensure((last.index <= stored).into(), STORED, || {
-            format!("{sender} sends {last}, but data members have stored only up to {stored}")
+            format!(
+                "member {sender} sends {last}, but data members have stored only up to {stored}"
+            )
         })
     }
 
@@ -121,7 +126,11 @@ impl Simulation {
                     && logs.any(|(owner, log)| owner == id && log.acked.last >= required)
             };
             ensure(is_quorum(raft.configuration(), holds_required).into(), REDUNDANCY, || {
-                format!("{} reports redundancy, but no data quorum holds {required}", leader.me)
+                let holders = describe::members_where(raft.configuration(), holds_required);
+                let leader = leader.me.node;
+                format!(
+                    "member {leader} reports redundancy, but the data of {required} is only on {holders}"
+                )
             })?;
         }
         if let Some(history) = &mut self.witness

@@ -4,14 +4,16 @@
 
 use super::action::Action;
 use super::configurations;
-use super::findings::{count_action, count_event, has_violation, report_violation, trace_event};
+use super::findings::{
+    count_action, count_event, has_violation, now, report_violation, trace_event,
+};
 use super::member::Member;
 use super::plan::Plan;
 use super::register::{Change, Command, Register};
 use super::witness::is_witness;
 use super::workloads;
 use super::workloads::backups::CompletedCommand;
-use crate::checkers::linearizable::{Handle, History, OperationKind};
+use crate::checkers::linearizable::{self, Handle, History, OperationKind};
 use crate::core_sim::random::Random;
 use crate::trace::TraceEvent as Line;
 use holm::{Error, Index, ProposeOptions};
@@ -243,7 +245,7 @@ impl NodeClient {
                 let options = ProposeOptions { key: Some(key.clone().into()), timeout: None };
                 match node.propose_with(command.clone(), options).await {
                     Ok(applied) => {
-                        self.end_operation(operation, applied.reply);
+                        self.end_operation(operation, member.node, applied.reply);
                         self.observations.record_completed(CompletedCommand {
                             command,
                             key: Some(key),
@@ -294,7 +296,7 @@ impl NodeClient {
         match client.propose(command.clone()).await {
             Ok(applied) => {
                 count_event("commands in sessions");
-                self.end_operation(operation, applied.reply);
+                self.end_operation(operation, member, applied.reply);
                 self.observations.record_completed(CompletedCommand {
                     command,
                     key: None,
@@ -321,7 +323,11 @@ impl NodeClient {
         let min_index = self.last_read_index.get();
         match node.read_from(Index(min_index), Register::applied).await {
             Ok(result) if result.index.0 < min_index => {
-                let message = format!("a read from {min_index} saw the state at {}", result.index);
+                let (client, member, index) = (self.id, member.node, result.index);
+                let message = format!(
+                    "client {client} reads from index {min_index}, but member {member} serves the \
+                     state at index {index}"
+                );
                 report_violation("reads from an index", message);
             }
             Ok(result) => {
@@ -347,7 +353,7 @@ impl NodeClient {
                 if is_lease_read {
                     count_event("reads by lease");
                 }
-                self.end_operation(operation, value);
+                self.end_operation(operation, member.node, value);
             }
             Err(error) => self.check_error(member.node, &error),
         }
@@ -364,7 +370,11 @@ impl NodeClient {
         // `beyond == 1` selects the fault mode with excessive clock drift.
         let is_beyond_drift = self.plan.settings.beyond == 1;
         let is_excluded = is_beyond_drift && request.kind == "lease-read";
-        let begin = |history: &RefCell<History>| history.borrow_mut().begin(request.key, kind);
+        let (client, keyword, member) = (self.id, request.kind, request.member_id);
+        let details = linearizable::Request { number: op, client, keyword, member, micros: now() };
+        let begin = |history: &RefCell<History>| {
+            history.borrow_mut().begin_request(request.key, kind, details)
+        };
         let handle = (!is_excluded).then(|| begin(&self.observations.history));
         let lease_handle = is_beyond_drift.then(|| begin(&self.observations.history_with_leases));
         PendingOperation { op, handles: [handle, lease_handle] }
@@ -387,13 +397,13 @@ impl NodeClient {
     }
 
     /// Records the response to an operation in the trace and in the histories.
-    fn end_operation(&self, operation: PendingOperation, value: u64) {
+    fn end_operation(&self, operation: PendingOperation, member: u64, value: u64) {
         let PendingOperation { op, handles } = operation;
         trace_event(|| Line::Answered { op, client: self.id, value });
         let histories = [&self.observations.history, &self.observations.history_with_leases];
         for (history, handle) in histories.into_iter().zip(handles) {
             if let Some(handle) = handle {
-                history.borrow_mut().end(handle, value);
+                history.borrow_mut().end_request(handle, value, member, now());
             }
         }
     }
@@ -422,7 +432,7 @@ pub(super) fn check_error(client: u64, member: u64, error: &Error) {
         | Error::DiskFull => tracing::debug!(client, member, %error, "not answered"),
         unexpected => report_violation(
             "expected errors",
-            format!("member {member} responded with {unexpected}"),
+            format!("member {member} responded to client {client} with: {unexpected}"),
         ),
     }
 }

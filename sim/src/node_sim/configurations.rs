@@ -7,6 +7,7 @@
 //! thesis, §4.2.1, and chapter 11 for members that lose their state).
 
 use super::findings::{report_violation, trace_event};
+use crate::checkers::describe;
 use crate::trace::TraceEvent;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,7 +115,32 @@ pub(super) fn in_force() -> Vec<Configuration> {
     })
 }
 
+/// Lists the voters of each configuration that may be in force. Returns `None` if no configuration
+/// is known.
+pub(super) fn describe_voters() -> Option<String> {
+    let (committed_index, mut configurations) = (latest_committed().index, in_force());
+    configurations.sort_by_key(|configuration| configuration.index);
+    configurations.dedup_by_key(|configuration| configuration.describe_voters());
+    let describe = |configuration: &Configuration| match configuration.index {
+        index if index == committed_index => configuration.describe_voters(),
+        index => format!("{} by the uncommitted entry {index}", configuration.describe_voters()),
+    };
+    let all: Vec<String> = configurations.iter().map(describe).collect();
+    (!all.is_empty()).then(|| all.join(", or "))
+}
+
 impl Configuration {
+    fn describe_voters(&self) -> String {
+        let old = self.nodes_with_role(&["Voter", "Outgoing", "Demoted"]);
+        describe::halves(&old, &self.nodes_with_role(&["Voter", "Incoming"]))
+    }
+
+    /// Lists the members with their roles.
+    pub(super) fn describe_members(&self) -> String {
+        let members = self.members.iter();
+        describe::members(members.map(|it| format!("{} ({})", it.node, it.role.to_lowercase())))
+    }
+
     fn nodes_with_role(&self, roles: &[&str]) -> Vec<u64> {
         let matching = self.members.iter().filter(|member| roles.contains(&&*member.role));
         matching.map(|member| member.node).collect()

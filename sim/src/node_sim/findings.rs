@@ -2,8 +2,10 @@
 //! its own thread, so the findings are thread-local and any code, including a state machine, can
 //! report to them.
 
+use super::{configurations, trace};
+use crate::active_member;
 use crate::checkers::election::ElectionSafety;
-use crate::checkers::{Check, Violation};
+use crate::checkers::{Check, Violation, describe};
 use crate::coverage::{Coverage, World};
 use crate::outcome::Tracing;
 use crate::trace::{Trace, TraceEvent};
@@ -101,17 +103,36 @@ pub(super) fn event_count(name: &'static str) -> u64 {
     FINDINGS.with_borrow(|findings| findings.coverage.others.get(name).copied().unwrap_or(0))
 }
 
-/// Records the violation of a failed check, unless there is an earlier violation or checking is
-/// suspended.
+/// Records the violation of a failed check with its context, unless there is an earlier violation
+/// or checking is suspended.
 pub(super) fn record_check(check: Check) {
     let Err(violation) = check else { return };
+    if FINDINGS.with_borrow(|findings| findings.violation.is_some() || findings.is_suspended) {
+        return;
+    }
+    let violation = add_context(violation);
     FINDINGS.with_borrow_mut(|findings| {
-        if findings.violation.is_none() && !findings.is_suspended {
-            let Violation { checker, says: message } = violation.clone();
-            findings.trace.record(now(), || TraceEvent::Violation { checker, says: message });
-            findings.violation = Some(violation);
-        }
+        let Violation { checker, says } = violation.clone();
+        findings.trace.record(now(), || TraceEvent::Violation { checker, says });
+        findings.violation = Some(violation);
     });
+}
+
+/// Appends the machine that has detected a violation and the voters in force, where they are known.
+/// A violation of liveness also gets the leader and the members that are down.
+fn add_context(mut violation: Violation) -> Violation {
+    if let Some(name) = active_member::name().filter(|name| !violation.says.contains(name)) {
+        violation = violation.with_context(format!("detected on {name}"));
+    }
+    let Some(voters) = configurations::describe_voters() else { return violation };
+    violation = violation.with_context(format!("the voters in force are {voters}"));
+    if violation.checker != "liveness" {
+        return violation;
+    }
+    let members = configurations::latest_committed().members;
+    let down = members.iter().map(|it| it.node).filter(|node| trace::last_entry(*node).is_none());
+    let (leader, down) = (describe::members(trace::leader()), describe::list(down));
+    violation.with_context(format!("{leader} leads; members that are down: {down}"))
 }
 
 /// Records a violation of the named checker.

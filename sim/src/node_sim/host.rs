@@ -44,7 +44,8 @@ impl<H: Clone> Host<H> {
         state: Arc<HostState<H>>,
         main: impl Fn() -> F + Send + Sync + 'static,
     ) -> Self {
-        let machine = Handle::current().create_node().name(name).init(main).build();
+        let machine = Handle::current().create_node().name(&name).init(main).build();
+        crate::active_member::name_machine(machine.id(), name);
         Self { state, machine, is_reserved: Cell::default() }
     }
 

@@ -68,8 +68,9 @@ pub(super) fn check_iteration(node: u64, term: u64, durable: u64) {
         (acknowledged_term == term && matched > durable).then_some(matched)
     });
     if let Some(matched) = premature {
-        let content =
-            format!("member {node} acknowledges {matched}, but only {durable} is durable");
+        let content = format!(
+            "member {node} acknowledges index {matched}, but its durable log ends at {durable}"
+        );
         report_violation(DURABLE, content);
     }
 }

@@ -12,6 +12,7 @@ use super::member::Member;
 use super::nemesis::Nemesis;
 use super::process::DURABLE;
 use super::witness::is_witness;
+use crate::checkers::describe;
 use holm::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -94,9 +95,10 @@ impl Nemesis {
         let deadline = Instant::now() + timeout;
         while !has_violation() && !self.is_membership_healthy() {
             if Instant::now() > deadline {
-                let configuration = configurations::latest_committed();
-                let message =
-                    format!("members are missing {timeout:?} after the faults: {configuration:?}");
+                let members = configurations::latest_committed().describe_members();
+                let message = format!(
+                    "{timeout:?} after the faults, the membership is incomplete: {members}"
+                );
                 return report_violation(LIVENESS, message);
             }
             sleep(POLL_INTERVAL).await;
@@ -115,9 +117,10 @@ impl Nemesis {
                 served = serves_read(member).await;
                 if Instant::now() > deadline {
                     let message = format!(
-                        "member {} serves no read {timeout:?} after the faults; {quorum:?} are \
+                        "member {} serves no read {timeout:?} after the faults, although {} are \
                          connected",
-                        member.node
+                        member.node,
+                        describe::members(&quorum)
                     );
                     return report_violation(LIVENESS, message);
                 }
@@ -195,11 +198,20 @@ impl Nemesis {
                 // other end.
                 Route::Direct if reported == "direct" => self.net.has_dialled(member_id, other),
                 Route::Direct => reported == "inbound" && self.net.has_dialled(other, member_id),
-                Route::Via(first_hops) => first_hops.iter().any(|next| reported == format!("via {next}")),
+                Route::Via(first_hops) => {
+                    first_hops.iter().any(|next| reported == format!("via {next}"))
+                }
                 Route::None => reported == "not connected",
             };
             (!is_correct).then(|| {
-                format!("member {member_id} reports `{reported}` for member {other}, instead of {route:?}")
+                let route = match route {
+                    Route::Direct => "a direct link".to_owned(),
+                    Route::Via(hops) => format!("a route via {}", describe::alternatives(hops)),
+                    Route::None => "no route".to_owned(),
+                };
+                format!(
+                    "member {member_id} reports `{reported}` for member {other}, instead of {route}"
+                )
             })
         })
     }

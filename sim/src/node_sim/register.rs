@@ -123,7 +123,7 @@ impl Register {
         if expected != *hash {
             report_violation(
                 NAME,
-                format!("after {applied} commands two replicas have different states"),
+                format!("the state after {applied} commands differs from that of another replica"),
             );
         }
     }
@@ -159,8 +159,10 @@ impl StateMachine for Register {
             // A fenced write stores its fencing token, so the register holds the highest token so
             // far.
             Change::Fenced(token) if token < *value => {
-                let message =
-                    format!("a write with token {token} comes after one with token {value}");
+                let message = format!(
+                    "client {} writes with token {token} after token {value}",
+                    command.client
+                );
                 report_violation("stale fencing tokens are rejected", message);
                 (0, token)
             }
@@ -233,7 +235,11 @@ impl StateMachine for Register {
         if self.latest.len() != live_count {
             report_violation(
                 "nothing expires early or late",
-                format!("{} of {live_count}", self.latest.len()),
+                format!(
+                    "{} keys remain at entry {}, but {live_count} are within their TTL",
+                    self.latest.len(),
+                    position.index
+                ),
             );
         }
     }

@@ -16,14 +16,12 @@ use super::{
     configurations, divergence, findings, idle_expiry, old_cluster, sites, stability, trace,
     witness, workloads,
 };
-use crate::checkers::Violation;
+use crate::checkers::{Violation, describe};
 use crate::core_sim::random::Random;
-use crate::outcome::{Outcome, Tracing};
+use crate::outcome::{Outcome, Tracing, catch_panic};
 use crate::trace::{Place, TraceEvent, VERSION};
 use holm::ReadResult;
 use madsim::runtime::Runtime;
-use std::any::Any;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,10 +61,7 @@ pub(super) fn run_on_new_thread(
     let run = move || {
         findings::reset(tracing);
         let mut run_catching_panics = || {
-            let result = catch_unwind(AssertUnwindSafe(&run));
-            if let Err(panic) = result {
-                record_check(Err(panic_to_violation(&*panic)));
-            }
+            record_check(catch_panic(&run).map_err(classify_panic));
         };
         wrapper(&mut run_catching_panics);
         take_outcome(seed)
@@ -99,15 +94,11 @@ fn take_outcome(seed: u64) -> Outcome {
     }
 }
 
-/// Converts a panic into a violation: of liveness if madsim hit its time limit or a deadlock, and
-/// otherwise of an assertion in the code under test.
-fn panic_to_violation(panic: &(dyn Any + Send)) -> Violation {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    let message =
-        text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
-    let is_timeout = message.contains("time limit exceeded") || message.contains("block forever");
-    let checker = if is_timeout { "liveness" } else { "own invariants" };
-    Violation { checker, says: message.to_owned() }
+/// Names the checker of a panic: liveness if madsim hit its time limit or a deadlock, and otherwise
+/// an assertion in the code under test.
+fn classify_panic(Violation { says, .. }: Violation) -> Violation {
+    let is_timeout = says.contains("time limit exceeded") || says.contains("block forever");
+    Violation { checker: if is_timeout { "liveness" } else { "own invariants" }, says }
 }
 
 /// Runs a plan in a new madsim runtime on the current thread, capturing the members' log lines.
@@ -148,6 +139,7 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     let observations = Observations::new();
     let started = Instant::now();
     let clients = NodeClient::all(&plan, &members, &observations, started);
+    let client_ids: Vec<u64> = clients.iter().map(NodeClient::id).collect();
     let clients: Vec<_> =
         clients.into_iter().map(|client| madsim::task::spawn_local(client.run())).collect();
     // Start the readers that mirror a replicated table through watches.
@@ -170,9 +162,11 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     let deadline = Instant::now() + recovery_timeout;
     while !has_violation() && clients.iter().any(|client| !client.is_finished()) {
         if Instant::now() > deadline {
+            let waiting = client_ids.iter().zip(&clients).filter(|(_, it)| !it.is_finished());
+            let waiting = describe::list(waiting.map(|(id, _)| format!("client {id}")));
             report_violation(
                 "liveness",
-                format!("a client got no response within {recovery_timeout:?}"),
+                format!("{waiting} got no response within {recovery_timeout:?}"),
             );
         }
         sleep(Duration::from_millis(50)).await;
@@ -314,14 +308,17 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
         let (count, applied) = (observations.completed_count() + fenced, state.applied());
         let expected = count..=count + observations.uncertain() + uncertain;
         if !expected.contains(&applied) {
-            let message =
-                format!("member {} applied {applied} commands, not {expected:?}", member.node);
+            let (node, low, high) = (member.node, expected.start(), expected.end());
+            let message = format!("member {node} applied {applied} commands, not {low} to {high}");
             report_violation("exactly once", message);
         }
         for (register, sum) in observations.expected_sums() {
             let actual = state.value(register);
             if actual != sum {
-                let message = format!("member {} has a sum of {actual}, not {sum}", member.node);
+                let message = format!(
+                    "member {} has a sum of {actual} in key {register}, not {sum}",
+                    member.node
+                );
                 report_violation("exactly once", message);
             }
         }

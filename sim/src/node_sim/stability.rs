@@ -40,17 +40,23 @@ pub(super) async fn check(plan: &Plan, members: &[Member]) {
     let (term, started_at) = (leader.status_now().term, Instant::now());
     let (change, padding) = (Change::Put(0), vec![0; LARGE_COMMAND_BYTES]);
     let command = Command { client: CLIENT, number: 0, register: 0, change, padding };
-    let result = leader.propose(command).await;
+    let (result, id) = (leader.propose(command).await, leader.id());
     let (duration, limit) = (started_at.elapsed(), commit_time_max(plan));
     if let Err(error) = result {
-        report_violation(NAME, format!("a large command failed: {error}"));
+        report_violation(NAME, format!("a large command failed at member {id}: {error}"));
     } else if duration > limit {
-        report_violation(NAME, format!("a large command took {duration:?}, more than {limit:?}"));
+        report_violation(
+            NAME,
+            format!("a large command took {duration:?} at member {id}, more than {limit:?}"),
+        );
     }
     sleep(IDLE_TIME).await;
     let last_term = leader.status_now().term;
     if last_term != term && !has_violation() {
-        report_violation(NAME, format!("the term rose from {term} to {last_term} without a fault"));
+        report_violation(
+            NAME,
+            format!("the term of member {id} rose from {term} to {last_term} without a fault"),
+        );
     }
     count_event("large commands on slow links");
 }

@@ -15,6 +15,7 @@ use super::nemesis::Nemesis;
 use super::recovery::Reachability;
 use super::register::{Change, Command, Register};
 use super::trace;
+use crate::checkers::describe;
 use holm::status::Role;
 use holm::{Node, ProposeOptions};
 use std::cell::{Cell, RefCell};
@@ -63,7 +64,10 @@ impl Visit for InboxChecker {
         let kind = field.name();
         // A witness's snapshot holds only a format version.
         if has_marker(bytes) || kind == "command" || (kind == "snapshot" && bytes.len() > 1) {
-            report_violation(NO_DATA, format!("it receives a {kind} of {} bytes", bytes.len()));
+            report_violation(
+                NO_DATA,
+                format!("the witness receives a {kind} of {} bytes", bytes.len()),
+            );
         }
         count_event("payloads searched at the witness");
     }
@@ -74,14 +78,14 @@ impl Visit for InboxChecker {
 /// Checks the kind of a Raft message that the member `from` sends.
 pub(super) fn check_sent(from: u64, kind: &str) {
     if is_witness(from) && !RESPONSES.contains(&kind) {
-        report_violation(RESPONDS, format!("member {from} sends {kind}"));
+        report_violation(RESPONDS, format!("the witness, member {from}, sends `{kind}`"));
     }
 }
 
 /// Checks that a log line of the member `node` is no repair offer by the witness.
 pub(super) fn check_line(node: u64, line: &LogLine) {
     if is_witness(node) && line.message.starts_with("offering entries for the repair") {
-        report_violation(RESPONDS, format!("member {node} offers a repair"));
+        report_violation(RESPONDS, format!("the witness, member {node}, offers a repair"));
     }
 }
 
@@ -91,7 +95,9 @@ pub(super) fn check_disks(members: &[Member]) {
         let files = copy_files(&member.disk()).unwrap_or_default();
         match files.iter().find(|(_, bytes)| has_marker(bytes)) {
             Some((name, _)) if is_witness(member.node) => {
-                report_violation(NO_DATA, format!("its file {name} holds part of a command"));
+                let message =
+                    format!("file {name} of member {} holds part of a command", member.node);
+                report_violation(NO_DATA, message);
             }
             Some(_) => count_event("markers found on data members"),
             None => {}
@@ -140,7 +146,10 @@ impl Nemesis {
         let deadline = Instant::now() + timeout;
         while !has_violation() && !self.is_redundant() {
             if Instant::now() > deadline {
-                report_violation("liveness", format!("no redundancy after {timeout:?}"));
+                report_violation(
+                    "liveness",
+                    format!("the cluster is not redundant after {timeout:?}"),
+                );
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -201,7 +210,10 @@ impl Nemesis {
         let deadline = Instant::now() + self.recovery_timeout();
         while !has_violation() && completed.borrow().len() < required {
             if Instant::now() > deadline {
-                report_violation(REDUNDANCY, format!("writes stop without the members {site:?}"));
+                report_violation(
+                    REDUNDANCY,
+                    format!("writes stop while {} are down", describe::members(&site)),
+                );
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -212,7 +224,13 @@ impl Nemesis {
         if let Some(node) = self.leader_node()
             && let Ok(Some(number)) = node.read(find_lost).await
         {
-            report_violation(REDUNDANCY, format!("write {number} is lost with members {site:?}"));
+            let (leader, site) = (node.id(), describe::members(&site));
+            report_violation(
+                REDUNDANCY,
+                format!(
+                    "member {leader} lacks the acknowledged write {number} after the loss of {site}"
+                ),
+            );
         }
         count_event("sites lost while redundant");
         lost.iter().for_each(|member| member.host.restart());

@@ -3,7 +3,8 @@
 use super::Restarted;
 use super::build::{AnyBuild, AnyClients, Start};
 use super::directory::{Contents, Directory};
-use crate::checkers::{Check, Violation, ensure};
+use crate::active_member;
+use crate::checkers::{Check, Violation, describe, ensure};
 use crate::core_sim::random::Random;
 use holm::harness::{AnyHarness, Payload, SnapshotAt, interrupted_snapshot, restored_snapshot};
 use holm::{Applied, Index, Position, StateHash};
@@ -72,11 +73,17 @@ impl Member {
         self.replica.as_deref_mut().expect("the member is running")
     }
 
+    /// Makes this the member that a panic names.
+    fn enter(&self) -> active_member::Scope {
+        active_member::enter(usize::try_from(self.id - 1).expect("small value"))
+    }
+
     /// Runs a step of the replica. An error is one with which a real member would stop.
     fn run<T>(
         &mut self,
         step: impl FnOnce(&mut dyn AnyHarness) -> Result<T, String>,
     ) -> Result<T, Violation> {
+        let _scope = self.enter();
         step(self.replica()).map_err(|error| stopped(self.id, &error))
     }
 
@@ -257,11 +264,11 @@ impl<'a> Cluster<'a> {
                     )
                 })?;
             }
-            self.clients[build].check(
-                client,
-                (&command, reply),
-                self.members[member].replica().state(),
-            )?;
+            let (id, index) = (self.members[member].id, at.index);
+            let state = self.members[member].replica().state();
+            let result = self.clients[build].check(client, (&command, reply), state);
+            result
+                .map_err(|it| it.with_context(format!("member {id} replied to entry {index}")))?;
         }
         Ok(())
     }
@@ -298,7 +305,10 @@ impl<'a> Cluster<'a> {
             let (member, last) = (&mut self.members[member], batch[batch.len() - 1].0);
             member.run(|replica| replica.end_batch(last))?;
             member.applied = last;
-            self.builds[member.build].check_invariant(member.replica().state())?;
+            let (_scope, id, index) = (member.enter(), member.id, last.index);
+            let result = self.builds[member.build].check_invariant(member.replica().state());
+            result
+                .map_err(|it| it.with_context(format!("member {id} has applied entry {index}")))?;
         }
         self.compare(member)
     }
@@ -338,10 +348,13 @@ impl<'a> Cluster<'a> {
                 )
             })?;
             ensure((other.due == due).into(), "due", || {
+                let [due, other_due] = [due, other.due]
+                    .map(|due| describe::or_else(due.map(|due| format!("{due:?}")), "no deadline"));
                 format!(
-                    "after entry {index}, `due` returns {due:?} on member {id}, but returned {:?} \
-                     on member {}. Is a cached value stale after a restart or a snapshot?",
-                    other.due, other.member
+                    "after entry {index}, `due` returns {due} on member {id}, but returned \
+                     {other_due} on member {}. Is a cached value stale after a restart or a \
+                     snapshot?",
+                    other.member
                 )
             })?;
         }
@@ -385,6 +398,7 @@ impl<'a> Cluster<'a> {
     /// Opens `member` from its directory and its snapshot. Returns its database's last index.
     fn start(&mut self, member: usize) -> Result<Index, Violation> {
         let member = &mut self.members[member];
+        let _scope = member.enter();
         let start = Start {
             directory: member.directory.path(),
             identity: (member.id, member.incarnation),
@@ -414,8 +428,9 @@ impl<'a> Cluster<'a> {
         self.catch_up(source)?;
         let (at, id) = (self.last, self.members[source].id);
         self.note(source, &format!("takes a view after entry {}", at.index));
-        let save = self.members[source].replica().export();
+        let save = self.members[source].run(|replica| Ok(replica.export()))?;
         self.propose(source)?;
+        let _scope = self.members[source].enter();
         Ok((save().map_err(|error| stopped(id, &error))?, at))
     }
 

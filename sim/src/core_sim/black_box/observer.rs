@@ -1,6 +1,7 @@
 //! Checks and measures what the members of any protocol show to the outside: commits and leaders.
 
 use crate::Violation;
+use crate::checkers::describe;
 use std::collections::BTreeMap;
 
 /// A proposed command. Times are in microseconds.
@@ -66,6 +67,16 @@ impl Observer {
         (self.claims[*member] == Some(*term)).then_some(*member as u64 + 1)
     }
 
+    /// Returns a violation that also names the voters, and the members that claim to lead.
+    pub(super) fn violation(&self, checker: &'static str, message: &str) -> Violation {
+        let voters = describe::list(1..=self.claims.len());
+        let claims = (1..).zip(&self.claims);
+        let leaders = claims.filter_map(|(id, term)| Some(format!("{id} in term {}", (*term)?)));
+        let leaders = describe::members(leaders);
+        let says = format!("{message}; the voters are {voters}, led by {leaders}");
+        Violation { checker, says }
+    }
+
     /// Returns a new command for `member`, of at least `bytes` bytes.
     pub(super) fn new_command(&mut self, now: u64, member: usize, bytes: u64) -> Vec<u8> {
         let mut command = (self.proposals.len() as u64).to_le_bytes().to_vec();
@@ -88,7 +99,7 @@ impl Observer {
         let Some(proposal) = proposal.filter(|proposal| proposal.bytes == command.len()) else {
             let says =
                 format!("member {id} commits {} bytes that no client has proposed", command.len());
-            return Err(Violation { checker: "validity", says });
+            return Err(self.violation("validity", &says));
         };
         if proposal.member == member && number >= self.proposals_at_start[member] as u64 {
             proposal.committed_at.get_or_insert(now);
@@ -104,7 +115,7 @@ impl Observer {
                     position + 1,
                     first + 1
                 );
-                return Err(Violation { checker: "agreement", says });
+                return Err(self.violation("agreement", &says));
             }
         }
         Ok(())
@@ -125,7 +136,7 @@ impl Observer {
             if first != member {
                 let says =
                     format!("members {} and {} both lead in term {term}", first + 1, member + 1);
-                return Err(Violation { checker: "election safety", says });
+                return Err(self.violation("election safety", &says));
             }
         }
         self.track_leaderless(now);

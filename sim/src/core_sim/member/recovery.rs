@@ -145,8 +145,8 @@ impl Member {
             .map_or(recovered.start.time, |last| last.time);
         ensure((recovered.last_time == time).into(), "log time outlives a restart", || {
             format!(
-                "{} ends its log at {time:?}, but resumes from {:?}",
-                self.me, recovered.last_time
+                "member {} ends its log at log time {time} ms, but resumes from {} ms",
+                self.me.node, recovered.last_time
             )
         })?;
         // A salvaged log may have lost acknowledged entries, and a corrupt log may end anywhere, so
@@ -185,7 +185,7 @@ impl Member {
             }
             _ if !self.may_be_corrupt => {
                 let result = ensure(Holds::No, "log opens after a crash", || {
-                    format!("{}: {message}", self.me)
+                    format!("member {} can't open its log: {message}", self.me.node)
                 });
                 StopReason::Violation(result.expect_err("the check was made to fail"))
             }
@@ -412,7 +412,8 @@ impl Member {
             Ok(salvage) => Ok(Some(salvage)),
             Err(error @ Error::Io { .. }) => Err(StopReason::from_disk_error(&error)),
             Err(error) => {
-                let message = || format!("{} can't repair the end of its log: {error}", self.me);
+                let message =
+                    || format!("member {} can't repair the end of its log: {error}", self.me.node);
                 ensure((!self.must_salvage).into(), CHECKER, message)?;
                 Ok(None)
             }
@@ -434,7 +435,13 @@ impl Member {
         ensure(
             (knows_acked_state || self.is_salvaged || !self.shadow.is_durable()).into(),
             CHECKER,
-            || format!("{} had {acked:?} durable, and knows of {last} and {hard_state}", self.me),
+            || {
+                format!(
+                    "member {} had entries up to {} with {} on disk, but its salvaged log knows \
+                     only of {last} with {hard_state}",
+                    self.me.node, acked.last, acked.hard_state
+                )
+            },
         )?;
         self.shadow.lost = salvage.lost().unwrap_or(EntryId::ZERO);
         self.is_salvaged = true;

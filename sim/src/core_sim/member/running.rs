@@ -402,8 +402,8 @@ impl Running {
                 let last_read = entries.last().map_or(prev, |entry| entry.id);
                 ensure((last_read == last).into(), "entries match their ids", || {
                     format!(
-                        "{} must send entries up to {last}, but its log has {last_read}",
-                        self.me
+                        "member {} must send entries up to {last}, but its log has {last_read}",
+                        self.me.node
                     )
                 })?;
                 (to, term, Body::Append { prev, entries, commit })
@@ -443,7 +443,7 @@ impl Running {
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
         ensure((index == self.applied.next()).into(), "applied in order", || {
-            format!("{} has applied {}, and then gets {index}", self.me, self.applied)
+            format!("member {} gets entry {index} after entry {}", self.me.node, self.applied)
         })?;
         durable::check_apply(self.me, index, shadow)?;
         let entry = self.wal.entry(index).map_err(|error| stop_reason(&error))?;

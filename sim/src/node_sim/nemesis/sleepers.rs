@@ -254,7 +254,8 @@ impl Nemesis {
                 if Instant::now() > deadline {
                     let message = format!(
                         "member {node} serves no read {timeout:?} after sleepers returned; \
-                         {survivors:?} are a connected majority"
+                         {} are a connected majority",
+                        crate::checkers::describe::members(survivors)
                     );
                     return report_violation("liveness", message);
                 }

@@ -193,7 +193,7 @@ impl RelayState {
         }
         // `from` is the previous hop, and `source` is the member that created the frame.
         let (from, source, to) = (frame.from().0, frame.source().0, frame.destination().0);
-        let description = format!("a frame from {source} to {to}");
+        let description = format!("a frame from member {source} to member {to}");
         if source == relay {
             report_violation(NAME, format!("{description} came back to {relay} from {from}"));
         }

@@ -134,7 +134,10 @@ async fn restore_and_check(
     for (label, number) in [("index", index.0), ("revision", state.latest().revision())] {
         // Numbers must stay below 2⁵³, so that a double, as in JavaScript, holds them exactly.
         if number <= highest_index || number >= 1 << 53 {
-            report_violation(UNIQUE_INDEXES, format!("{label} {number} follows {highest_index}"));
+            report_violation(
+                UNIQUE_INDEXES,
+                format!("a restored cluster has {label} {number}, after index {highest_index}"),
+            );
         }
     }
     // Keep the state, which the end of the run compares with the completed commands.
@@ -145,9 +148,12 @@ async fn restore_and_check(
         if retry.as_ref() == Ok(&applied) {
             count_event("commands asked for again of a backup");
         } else if !command.was_retried_late() && !matches!(retry, Err(Error::KeysFull { .. })) {
+            let describe = |it: holm::Applied<u64>| format!("{} from entry {}", it.reply, it.index);
+            let (retry, first) =
+                (retry.map_or_else(|it| format!("`{it}`"), describe), describe(applied));
             report_violation(
                 BACKUP_IDEMPOTENCY,
-                format!("a retry returned {retry:?} instead of {applied:?}"),
+                format!("after a restore, a retry returns {retry} instead of {first}"),
             );
         }
     }

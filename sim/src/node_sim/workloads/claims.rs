@@ -208,7 +208,10 @@ impl Holder {
         match error {
             ClaimError::Node(error) => check_error(self.client, self.member, &error),
             ClaimError::Full { .. } if limits::is_lowered("claims_max") => {}
-            other => report_violation("expected errors", format!("a claim failed with {other}")),
+            other => report_violation(
+                "expected errors",
+                format!("a claim at member {} failed: {other}", self.member),
+            ),
         }
     }
 
@@ -310,16 +313,21 @@ pub(in crate::node_sim) async fn check_at_end(members: &[Member]) {
     for key in with_claims(|claims| claims.keys.clone()) {
         let deadline = Instant::now() + EXPIRY_TIMEOUT;
         while !has_violation() {
-            let result = node.claim(key_bytes(key), Duration::from_millis(100)).await;
-            if let Ok(claim) = result {
-                // If the release fails, the claim expires on its own.
-                let _ = claim.release().await;
-                break;
-            }
+            let error = match node.claim(key_bytes(key), Duration::from_millis(100)).await {
+                Ok(claim) => {
+                    // If the release fails, the claim expires on its own.
+                    let _ = claim.release().await;
+                    break;
+                }
+                Err(error) => error,
+            };
             if Instant::now() > deadline {
                 report_violation(
                     CLAIMS_EXPIRE,
-                    format!("no one holds key {key}, but claiming fails: {result:?}"),
+                    format!(
+                        "no one holds key {key}, but member {} can't claim it: {error}",
+                        node.id()
+                    ),
                 );
             }
             sleep(Duration::from_millis(50)).await;

@@ -23,7 +23,10 @@ impl NodeClient {
                 count_event("snapshots on request");
                 let needed = if report.complete { applied.max(completed) } else { applied };
                 if report.index < needed {
-                    let message = format!("member {member_id} lacks entry {needed}: {report:?}");
+                    let message = format!(
+                        "the snapshot of member {member_id} ends at entry {}, before {needed}",
+                        report.index
+                    );
                     report_violation(SNAPSHOT_IS_CURRENT, message);
                 }
             }

@@ -84,9 +84,10 @@ impl NodeClient {
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
                     Err(TicketError::Full { .. }) if limits::is_lowered("tickets_max") => return,
-                    Err(other) => {
-                        report_violation("expected errors", format!("no ticket: {other}"))
-                    }
+                    Err(other) => report_violation(
+                        "expected errors",
+                        format!("member {} issues no ticket: {other}", member.node),
+                    ),
                 }
             }
             member_id = self.back_off_and_pick_member().await;
@@ -134,9 +135,10 @@ impl NodeClient {
                         return Some(TicketResponse::Refused);
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
-                    Err(other) => {
-                        report_violation("expected errors", format!("no response: {other}"))
-                    }
+                    Err(other) => report_violation(
+                        "expected errors",
+                        format!("member {} rejects a ticket: {other}", member.node),
+                    ),
                 }
             }
             member_id = self.back_off_and_pick_member().await;
@@ -157,7 +159,10 @@ fn record_consumed(ticket: u64, consumer: u64, payload: &[u8]) {
         let first = *record.consumer.get_or_insert(consumer);
         let presented_at = record.presented.get(&consumer).copied().unwrap_or(0);
         if payload != ticket.to_le_bytes() {
-            report_violation(NAME, format!("ticket {ticket} carries {payload:?}"));
+            report_violation(
+                NAME,
+                format!("client {consumer} gets the wrong payload for ticket {ticket}"),
+            );
         } else if first != consumer {
             let message =
                 format!("ticket {ticket} was consumed by client {first}, and by {consumer}");
@@ -239,8 +244,12 @@ async fn check_expiry(members: &[Member]) {
         Err(TicketError::Refused) => count_event("tickets that expired"),
         Err(TicketError::Node(Error::Unknown { .. } | Error::Unavailable { .. })) => {}
         other => {
-            let message =
-                format!("a ticket for {SHORT_TTL:?} returned {other:?} after {EXPIRY_WAIT:?}");
+            let result =
+                other.map_or_else(|it| format!("fails with `{it}`"), |_| "is valid".into());
+            let message = format!(
+                "after {EXPIRY_WAIT:?}, a ticket with a TTL of {SHORT_TTL:?} {result} at member {}",
+                other_node.id()
+            );
             report_violation("tickets expire on time", message);
         }
     }

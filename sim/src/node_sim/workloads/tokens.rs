@@ -153,7 +153,7 @@ impl NodeClient {
             SessionError::Node(error) => self.check_error(member, error),
             other => report_violation(
                 "expected errors",
-                format!("a session request failed with {other}"),
+                format!("a session request at member {member} failed: {other}"),
             ),
         }
     }
@@ -205,7 +205,10 @@ impl MemberSessions<'_> {
             }
             OpenResult::Inconclusive => Some(session),
             OpenResult::Opened(other) => {
-                let message = format!("a session has {other} instead of {}", session.value);
+                let message = format!(
+                    "member {} opens a session with {other} instead of {}",
+                    self.member.node, session.value
+                );
                 report_violation(VALID_ACCEPTED, message);
                 None
             }
