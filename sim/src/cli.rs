@@ -5,6 +5,7 @@ mod couriers;
 mod experiment;
 #[cfg(feature = "mutations")]
 mod mutants;
+mod progress;
 mod schedule;
 mod search;
 mod single;
@@ -145,8 +146,8 @@ enum Command {
     Regress {
         #[command(flatten)]
         source: ScheduleSource,
-        /// Directory for regression schedules; those of the node simulator go into its subdirectory
-        /// `node`.
+        /// Directory for regression schedules; those that require `cargo sim` go into its
+        /// subdirectory `node`.
         #[arg(long, default_value = "sim/regressions")]
         folder: PathBuf,
         /// Maximum number of smaller schedules to try.
@@ -191,8 +192,8 @@ enum Command {
 // Options shared by all subcommands that run or generate schedules.
 #[derive(Args, Clone)]
 struct RunOptions {
-    /// The simulator: `core` (Raft core and log, fast) or `node` (the whole node; requires
-    /// `cargo sim`).
+    /// The simulator: `core` (Raft core and log, fast), `node` (the whole node) or `couriers` (two
+    /// clusters that exchange files). The last two require `cargo sim`.
     #[arg(long, value_enum, default_value_t = World::DEFAULT)]
     world: World,
     /// Run each seed twice and compare the traces byte by byte.
@@ -210,6 +211,10 @@ struct RunOptions {
     /// Use the islands, members and links of this topology file (core simulator only).
     #[arg(long, value_name = "FILE", value_parser = read_topology)]
     topology: Option<FixedTopology>,
+    /// Enable the mutation (injected bug) with this name.
+    #[cfg(feature = "mutations")]
+    #[arg(long, value_name = "NAME")]
+    mutation: Option<String>,
 }
 
 /// A schedule, from a seed or a file.
@@ -256,6 +261,7 @@ struct FormatArgs {
 enum World {
     Core,
     Node,
+    Couriers,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -297,6 +303,14 @@ impl RunOptions {
 
     /// Rejects options that the selected simulator does not support.
     fn validate(&self) -> Result<(), String> {
+        let has_variant = self.mode() != Mode::Within || self.witness || self.topology.is_some();
+        if self.world == World::Couriers && has_variant {
+            return Err(
+                "the courier simulation has fixed clusters and faults; omit --beyond-drift, \
+                --beyond-disks, --witness and --topology"
+                    .to_owned(),
+            );
+        }
         if self.beyond_disks && self.world == World::Core {
             return Err(
                 "--beyond-disks requires the node simulator; run it with `cargo sim`".to_owned()
@@ -348,7 +362,7 @@ impl Cli {
                 let scope = if everywhere { mutants::Scope::All } else { mutants::Scope::Own };
                 let strategy =
                     if guided { mutants::Strategy::Guided } else { mutants::Strategy::Seeds };
-                if guided && world == World::Node {
+                if guided && world != World::Core {
                     return Err("--guided requires the core simulator; add --world core".to_owned());
                 }
                 let columns = mutants::Columns { shrink, messages };

@@ -61,5 +61,5 @@ pub use outcome::{Outcome, Tracing};
 #[doc(hidden)]
 pub use renamed::root::*;
 pub use restarts::{Build, FailedRestarts, Restarted, check_durable, check_upgrade};
-pub use schedule::shrink::{Schedule, Shrunk};
+pub use schedule::shrink::{Schedule, ShrinkProgress, Shrunk, shrink_with_progress};
 pub use schedule::{Class, Mode, TextError};

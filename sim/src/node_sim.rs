@@ -17,6 +17,7 @@ mod clients;
 mod committed_log;
 #[cfg(madsim)]
 mod configurations;
+pub mod courier_plan;
 #[cfg(madsim)]
 pub mod couriers;
 #[cfg(madsim)]

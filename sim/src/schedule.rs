@@ -1,4 +1,4 @@
-//! The parts of the schedule format that both simulators share: the fault [`Mode`], the [`Class`]
+//! The parts of the schedule format that all simulators share: the fault [`Mode`], the [`Class`]
 //! of an action, the macros that define a simulator's actions and settings, and the line parser.
 
 pub(crate) mod shrink;
@@ -77,11 +77,12 @@ pub(crate) const MEMBER_KEYS: [&str; 7] = ["member", "from", "to", "a", "b", "le
 /// Defines a simulator's action enum and its text form from a list of classes, keywords, variant
 /// names and keys.
 macro_rules! actions {
-    ($($(#[$doc:meta])* $class:ident $word:literal $name:ident { $($field:ident),* })*) => {
+    ($(#![$attribute:meta])* $($(#[$doc:meta])* $class:ident $word:literal $name:ident { $($field:ident),* })*) => {
         /// A scheduled fault, operator action or client request. Members are numbered from 1; times
         /// and durations are in simulated microseconds.
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[allow(missing_docs, reason = "the fields' names are the keys of the schedule's text")]
+        $(#[$attribute])*
         pub enum Action {
             $($(#[$doc])* $name { $($field: u64),* },)*
         }
@@ -206,9 +207,10 @@ pub(crate) use actions;
 /// Defines a simulator's numeric settings and their text form from a list of keys, defaults and
 /// bounds.
 macro_rules! settings {
-    ($($(#[$doc:meta])* $key:ident = $default:literal in $low:literal ..= $high:expr;)*) => {
+    ($(#![$attribute:meta])* $($(#[$doc:meta])* $key:ident = $default:literal in $low:literal ..= $high:expr;)*) => {
         /// The numeric settings of a run.
         #[derive(Clone, Debug, PartialEq, Eq)]
+        $(#[$attribute])*
         pub struct Settings {
             $($(#[$doc])* pub $key: u64,)*
         }

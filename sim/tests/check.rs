@@ -149,6 +149,7 @@ fn hash_order_in_snapshot_is_detected() {
 fn panic_and_invariant_failures_replay() {
     let report = failure_report::<Panicking>();
     assert!(report.contains("own assertions: too much: 9"), "{report}");
+    assert!(report.contains(" (member ") && report.contains(" panics at "), "{report}");
 
     let limited_workload = || {
         workload().with_invariant(|auction: &Auction<None>| {
@@ -160,6 +161,9 @@ fn panic_and_invariant_failures_replay() {
     let failed = failed.expect_err("a bid exceeds the limit");
     assert_eq!(failed.violation.checker, "invariant");
     assert!(failed.violation.says.starts_with("bid too high: 9"), "{failed}");
+    for part in ["; the last command was (", "; at member ", ", the voters in force are 1"] {
+        assert!(failed.violation.says.contains(part), "{failed}");
+    }
     let operations = failed.schedule.lines().filter(|line| line.contains("client=")).count();
     assert!(operations <= 3, "it is shrunk: {failed}");
     let again = replay(Auction::<None>::default(), limited_workload(), &failed.schedule);

@@ -189,6 +189,21 @@ fn failing_schedule_shrinks_to_minimum() {
 }
 
 #[test]
+fn shrink_command_reports_progress_and_voters() {
+    let mut plan = Plan::generate(7, Mode::Within);
+    plan.settings.patience = 0;
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("no-patience.schedule");
+    std::fs::write(&path, plan.text()).expect("the directory is writable");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_holm-sim"));
+    let output = command.args(["shrink", "--tries", "90"]).arg(path).output().expect("built");
+    let (stderr, actions) = (String::from_utf8_lossy(&output.stderr), plan.happenings.len());
+    let progress = format!("shrinking: 0 of at most 90 runs tried, actions left: {actions}\n");
+    assert!(stderr.starts_with(&progress), "{stderr}");
+    assert!(stderr.contains("; the voters in force are 1; the cluster has member 1 ("), "{stderr}");
+    assert!(output.stdout.starts_with(b"holm-schedule 3\n"));
+}
+
+#[test]
 fn argument_errors_include_hint() {
     for (arguments, expected) in [
         (&["run", "--seed", "x"][..], "`x` is not a seed; write a whole number, as in 7"),

@@ -52,7 +52,7 @@ fn simulated_network_tests_pass() {
 #[test]
 fn check_node_tests_pass() {
     let out = cargo_stdout(&["sim-test", "node_sim::check"]);
-    assert!(out.contains("test result: ok. 2 passed"), "{out}");
+    assert!(out.contains("test result: ok. 3 passed"), "{out}");
 }
 
 #[test]
@@ -81,8 +81,12 @@ fn node_sweep_passes_and_is_deterministic() {
 fn courier_sweep_passes_and_is_deterministic() {
     let out = cargo_stdout(&["sim", "couriers", "--seeds", "0..20"]);
     assert!(out.ends_with("20 seeds; 0 failing\n"), "{out}");
-    let one = ["sim", "couriers", "--seeds", "7..8"];
-    assert!(cargo_stdout(&one) == cargo_stdout(&one));
+    let path = empty_directory("couriers").join("7.schedule").display().to_string();
+    let schedule = cargo_stdout(&["sim", "schedule", "--world", "couriers", "--seed", "7"]);
+    std::fs::write(&path, schedule).expect("written");
+    let trace = cargo_stdout(&["sim", "trace", &path]);
+    assert!(trace.contains("the import of revision "), "{trace}");
+    assert!(cargo_stdout(&["sim", "couriers", "--seeds", "7..8"]).starts_with(&trace));
 }
 
 #[test]
@@ -137,7 +141,10 @@ fn failing_schedule_shrinks_and_replays() {
     let schedule_path = write_failing_schedule(&directory);
     let replay = run_cargo(&["sim", "replay", &schedule_path]);
     assert!(!replay.status.success());
-    assert!(text(&replay.stdout).contains("BROKEN: liveness: "), "{}", text(&replay.stdout));
+    let output = text(&replay.stdout);
+    let (_, violation) = output.split_once("BROKEN: liveness: ").expect(&output);
+    assert!(violation.contains("; the voters in force are 1, 2"), "{violation}");
+    assert_eq!(holm_sim::checkers::describe::find_debug_output(violation), None);
     let regressions = directory.join("kept").display().to_string();
     let message = cargo_stdout(&[
         "sim",

@@ -14,7 +14,7 @@ const SEEDS_FOR_COVERAGE: u64 = 20;
 
 /// Runs the courier simulation (two clusters that exchange data in files over an unreliable
 /// carrier) for each seed, stopping at the first violation. Prints the trace of a failing or single
-/// seed, and the coverage totals. A long sweep also fails if an expected event never occurred.
+/// seed, and the coverage totals.
 pub(super) fn sweep(seeds: Range<u64>) -> CommandResult {
     silence_panics();
     let (count, mut totals) = (seeds.end - seeds.start, BTreeMap::<String, u64>::new());
@@ -30,13 +30,20 @@ pub(super) fn sweep(seeds: Range<u64>) -> CommandResult {
             *totals.entry(event).or_default() += occurrences;
         }
     }
+    report(&totals, count)
+}
+
+/// Prints the coverage totals of `count` seeds that have passed. A long sweep fails if an expected
+/// event never occurred.
+pub(super) fn report(totals: &BTreeMap<String, u64>, count: u64) -> CommandResult {
     totals
         .iter()
         .try_for_each(|(event, occurrences)| print(&format!("{occurrences:>9}  {event}\n")))?;
     let missing: Vec<_> =
-        couriers::EXPECTED.iter().filter(|event| !totals.contains_key(**event)).collect();
+        couriers::EXPECTED.iter().copied().filter(|event| !totals.contains_key(*event)).collect();
     if count >= SEEDS_FOR_COVERAGE && !missing.is_empty() {
-        return Err(format!("insufficient coverage: these events never occurred: {missing:?}"));
+        let missing = missing.join(", ");
+        return Err(format!("insufficient coverage: these events never occurred: {missing}"));
     }
     print(&format!("{count} seeds; 0 failing\n"))?;
     Ok(ExitCode::SUCCESS)

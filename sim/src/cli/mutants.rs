@@ -6,6 +6,7 @@
 //! Without a mutation, all seeds must pass. A mutation whose code no seed executes is reported as
 //! *unreached* and counts as not caught.
 
+use super::schedule::AnySchedule;
 use super::single::silence_panics;
 use super::{CommandResult, World};
 use holm_raft_core as raft;
@@ -13,7 +14,7 @@ use holm_sim::checkers::describe::find_debug_output;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::search::Search;
 use holm_sim::core_sim::{Mode, Tracing};
-use holm_sim::{Violation, core_sim};
+use holm_sim::{Outcome, Violation, core_sim};
 use holm_wal as wal;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -219,16 +220,16 @@ fn all(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
             all.extend(raft::Mutation::ALL.iter().map(|bug| Mutant::Core(*bug)));
             all.extend(wal::Mutation::ALL.iter().map(|bug| Mutant::Log(*bug)));
         }
-        World::Node => all.extend(node_mutants(scope)?),
+        World::Node | World::Couriers => all.extend(node_mutants(world, scope)?),
     }
     Ok(all)
 }
 
 /// Lists the mutations of the transport and the node. With `Scope::All`, adds those of the log and
-/// the Raft core.
+/// the Raft core. The courier simulation has only the mutations that need it.
 #[cfg(madsim)]
 #[expect(clippy::unnecessary_wraps, reason = "without madsim there are none")]
-fn node_mutants(scope: Scope) -> Result<Vec<Mutant>, String> {
+fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
     use holm_sim::node_sim::Bug as OfNode;
     let transport = holm_transport::Mutation::ALL.iter().map(|bug| OfNode::Transport(*bug));
     let node = holm::Mutation::ALL.iter().map(|bug| OfNode::Node(*bug));
@@ -237,12 +238,44 @@ fn node_mutants(scope: Scope) -> Result<Vec<Mutant>, String> {
         all.extend(wal::Mutation::ALL.iter().map(|bug| OfNode::Log(*bug)));
         all.extend(raft::Mutation::ALL.iter().map(|bug| OfNode::Core(*bug)));
     }
+    all.retain(|bug| world == World::Node || bug.needs_couriers());
     Ok(all.into_iter().map(Mutant::OfNode).collect())
 }
 
 #[cfg(not(madsim))]
-fn node_mutants(_: Scope) -> Result<Vec<Mutant>, String> {
-    Err("the node simulator requires --cfg madsim; run it with `cargo sim`".to_owned())
+fn node_mutants(_: World, _: Scope) -> Result<Vec<Mutant>, String> {
+    Err(super::schedule::NEEDS_MADSIM.to_owned())
+}
+
+/// Runs a schedule with the named mutation enabled.
+pub(super) fn replay(
+    name: &str,
+    schedule: &AnySchedule,
+    tracing: Tracing,
+) -> Result<Outcome, String> {
+    let world = if matches!(schedule, AnySchedule::Core(_)) { World::Core } else { World::Node };
+    let mut mutants = all(world, Scope::All)?.into_iter();
+    let mutant = mutants.find(|mutant| mutant.name().0.eq_ignore_ascii_case(name));
+    let (outcome, _) = match (mutant, schedule.clone()) {
+        (Some(Mutant::Core(bug)), AnySchedule::Core(plan)) => {
+            raft::with_mutation(Some(bug), || core_sim::replay(plan, tracing))
+        }
+        (Some(Mutant::Log(bug)), AnySchedule::Core(plan)) => {
+            wal::with_mutation(Some(bug), || core_sim::replay(plan, tracing))
+        }
+        #[cfg(madsim)]
+        (Some(Mutant::OfNode(bug)), AnySchedule::Node(plan)) => bug.replay(plan, tracing),
+        #[cfg(madsim)]
+        (Some(Mutant::OfNode(bug)), AnySchedule::Couriers(plan)) => {
+            bug.replay_couriers(plan, tracing)
+        }
+        _ => {
+            return Err(format!(
+                "this simulator has no mutation `{name}`; write a name from the table of `mutants`"
+            ));
+        }
+    };
+    Ok(outcome)
 }
 
 impl Mutant {
@@ -304,9 +337,13 @@ impl Mutant {
                 let report = holm_sim::node_sim::run(seed, Mode::Within, Tracing::Off);
                 return (report.violation, 0);
             }
+            #[cfg(madsim)]
+            Self::None(World::Couriers) => {
+                (holm_sim::node_sim::couriers::run(seed, Tracing::Off), 0)
+            }
             #[cfg(not(madsim))]
             // Never reached: without madsim, listing the node simulator's mutations fails first.
-            Self::None(World::Node) => return (None, 0),
+            Self::None(_) => return (None, 0),
         };
         (outcome.violation, reached)
     }

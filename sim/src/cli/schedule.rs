@@ -1,16 +1,19 @@
-//! [`AnySchedule`] is a schedule for either simulator, generated from a seed or read from a file.
+//! [`AnySchedule`] is a schedule for any simulator, generated from a seed or read from a file.
 //! The first line of a file identifies the simulator.
 
+use super::progress::ShrinkDisplay;
 use super::{RunOptions, ScheduleSource, World};
-use holm_sim::{Outcome, Shrunk, Tracing};
+use holm_sim::node_sim::courier_plan;
+use holm_sim::{Outcome, Schedule, Shrunk, Tracing, shrink_with_progress};
 use holm_sim::{core_sim, node_sim};
 use std::path::Path;
 
-/// A schedule for the core simulator or the node simulator.
+/// A schedule for the core simulator, the node simulator or the courier simulation.
 #[derive(Clone)]
 pub(super) enum AnySchedule {
     Core(core_sim::plan::Plan),
     Node(node_sim::plan::Plan),
+    Couriers(courier_plan::Plan),
 }
 
 impl AnySchedule {
@@ -24,6 +27,7 @@ impl AnySchedule {
                 }
                 None => core_sim::plan::Plan::generate(seed, options.mode()),
             }),
+            World::Couriers => Self::Couriers(courier_plan::Plan::generate(seed)),
             World::Node if options.witness => {
                 Self::Node(node_sim::plan::Plan::generate_with_witness(seed, options.mode()))
             }
@@ -53,6 +57,8 @@ impl AnySchedule {
     pub(super) fn parse(text: &str, path: &Path) -> Result<Self, String> {
         let parsed = if text.starts_with(node_sim::text::NAME) {
             node_sim::plan::Plan::parse(text).map(Self::Node)
+        } else if text.starts_with(courier_plan::NAME) {
+            courier_plan::Plan::parse(text).map(Self::Couriers)
         } else {
             core_sim::plan::Plan::parse(text).map(Self::Core)
         };
@@ -63,6 +69,7 @@ impl AnySchedule {
         match self {
             Self::Core(plan) => plan.text(),
             Self::Node(plan) => plan.text(),
+            Self::Couriers(plan) => plan.text(),
         }
     }
 
@@ -70,6 +77,7 @@ impl AnySchedule {
         match self {
             Self::Core(plan) => plan.summary(),
             Self::Node(plan) => plan.summary(),
+            Self::Couriers(plan) => plan.summary(),
         }
     }
 
@@ -77,6 +85,7 @@ impl AnySchedule {
         match self {
             Self::Core(plan) => plan.settings.seed,
             Self::Node(plan) => plan.settings.seed,
+            Self::Couriers(plan) => plan.settings.seed,
         }
     }
 
@@ -84,64 +93,62 @@ impl AnySchedule {
     pub(super) fn subdirectory(&self) -> &'static str {
         match self {
             Self::Core(_) => "",
-            Self::Node(_) => "node",
+            Self::Node(_) | Self::Couriers(_) => "node",
         }
     }
 
-    /// Runs the schedule. Fails if it needs the node simulator and this build lacks it.
-    pub(super) fn run(&self, tracing: Tracing) -> Result<Outcome, String> {
+    /// Runs the schedule. Fails if this build lacks its simulator, or the selected mutation.
+    #[cfg_attr(not(feature = "mutations"), expect(unused_variables, reason = "no mutations"))]
+    pub(super) fn run(&self, tracing: Tracing, options: &RunOptions) -> Result<Outcome, String> {
+        #[cfg(feature = "mutations")]
+        if let Some(name) = &options.mutation {
+            return super::mutants::replay(name, self, tracing);
+        }
         match self {
             Self::Core(plan) => Ok(core_sim::replay(plan.clone(), tracing)),
-            Self::Node(plan) => run_node(plan, tracing),
+            #[cfg(madsim)]
+            Self::Node(plan) => Ok(node_sim::replay(plan.clone(), tracing)),
+            #[cfg(madsim)]
+            Self::Couriers(plan) => Ok(node_sim::couriers::replay(plan.clone(), tracing)),
+            #[cfg(not(madsim))]
+            _ => Err(NEEDS_MADSIM.to_owned()),
         }
     }
 
-    /// Shrinks the schedule to a minimal reproduction. Fails if the schedule violates no invariant.
-    pub(super) fn shrink(&self, tries_max: u64) -> Result<Shrunk<Self>, String> {
+    /// Shrinks the schedule to a minimal reproduction, and shows the progress on standard error.
+    /// Fails if the schedule violates no invariant.
+    pub(super) fn shrink(
+        &self,
+        tries_max: u64,
+        options: &RunOptions,
+    ) -> Result<Shrunk<Self>, String> {
+        // An error does not depend on the schedule's contents, so no later run has one.
+        if self.run(Tracing::Off, options)?.violation.is_none() {
+            return Err(format!("seed {} violates no invariant: {}", self.seed(), self.summary()));
+        }
         let shrunk = match self {
-            Self::Core(plan) => {
-                core_sim::shrink(plan, tries_max).map(|s| wrap_shrunk(s, Self::Core))
-            }
-            Self::Node(plan) => shrink_node(plan, tries_max)?.map(|s| wrap_shrunk(s, Self::Node)),
+            Self::Core(plan) => shrink(plan, Self::Core, tries_max, options),
+            Self::Node(plan) => shrink(plan, Self::Node, tries_max, options),
+            Self::Couriers(plan) => shrink(plan, Self::Couriers, tries_max, options),
         };
-        shrunk.ok_or_else(|| {
-            format!("seed {} violates no invariant: {}", self.seed(), self.summary())
-        })
+        shrunk.ok_or_else(|| format!("seed {} fails only in some runs", self.seed()))
     }
 }
 
-fn wrap_shrunk<P>(shrunk: Shrunk<P>, wrap: fn(P) -> AnySchedule) -> Shrunk<AnySchedule> {
+/// Shrinks the plan of one simulator, which `wrap` converts to a schedule.
+fn shrink<P: Schedule>(
+    plan: &P,
+    wrap: fn(P) -> AnySchedule,
+    tries_max: u64,
+    options: &RunOptions,
+) -> Option<Shrunk<AnySchedule>> {
+    let run = |plan| wrap(plan).run(Tracing::Off, options).expect("the original schedule runs");
+    let mut display = ShrinkDisplay::new(tries_max);
+    let shrunk = shrink_with_progress(&run, plan, tries_max, &mut |it| display.update(it))?;
     let Shrunk { plan, checker, says, tried } = shrunk;
-    Shrunk { plan: wrap(plan), checker, says, tried }
-}
-
-#[cfg(madsim)]
-#[expect(clippy::unnecessary_wraps, reason = "without madsim it can't be run")]
-fn run_node(plan: &node_sim::plan::Plan, tracing: Tracing) -> Result<Outcome, String> {
-    Ok(node_sim::replay(plan.clone(), tracing))
-}
-
-#[cfg(madsim)]
-type ShrunkNode = Result<Option<Shrunk<node_sim::plan::Plan>>, String>;
-
-#[cfg(madsim)]
-#[expect(clippy::unnecessary_wraps, reason = "without madsim it can't be run")]
-fn shrink_node(plan: &node_sim::plan::Plan, tries_max: u64) -> ShrunkNode {
-    Ok(node_sim::shrink(plan, tries_max))
+    Some(Shrunk { plan: wrap(plan), checker, says, tried })
 }
 
 #[cfg(not(madsim))]
-const NEEDS_MADSIM: &str = "the node simulator requires --cfg madsim; run it with `cargo sim`";
-
-#[cfg(not(madsim))]
-fn run_node(_: &node_sim::plan::Plan, _: Tracing) -> Result<Outcome, String> {
-    Err(NEEDS_MADSIM.to_owned())
-}
-
-#[cfg(not(madsim))]
-fn shrink_node(
-    _: &node_sim::plan::Plan,
-    _: u64,
-) -> Result<Option<Shrunk<node_sim::plan::Plan>>, String> {
-    Err(NEEDS_MADSIM.to_owned())
-}
+pub(super) const NEEDS_MADSIM: &str =
+    "the node simulator requires --cfg madsim; run it with `cargo sim`";

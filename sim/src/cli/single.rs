@@ -1,4 +1,4 @@
-//! Subcommands that work on a single seed or schedule, in either simulator.
+//! Subcommands that work on a single seed or schedule, in any simulator.
 
 use super::schedule::AnySchedule;
 use super::{CommandResult, Form, RunOptions, ScheduleSource, ViewSource, compare_traces};
@@ -26,7 +26,7 @@ pub(super) fn schedule(source: &ScheduleSource, options: &RunOptions) -> Command
 /// Runs a schedule and prints its trace in the requested format.
 pub(super) fn trace(source: &ScheduleSource, form: Form, options: &RunOptions) -> CommandResult {
     silence_panics();
-    let outcome = AnySchedule::load(source, options)?.run(Tracing::Kept)?;
+    let outcome = AnySchedule::load(source, options)?.run(Tracing::Kept, options)?;
     print(&match form {
         Form::Text => outcome.trace.text(),
         Form::Json => outcome.trace.json(),
@@ -47,9 +47,9 @@ pub(super) fn print(text: &str) -> Result<(), String> {
 /// produces the same trace.
 fn run_and_print(schedule: &AnySchedule, options: &RunOptions) -> CommandResult {
     silence_panics();
-    let outcome = schedule.run(Tracing::Kept)?;
+    let outcome = schedule.run(Tracing::Kept, options)?;
     if options.twice {
-        let second_run = schedule.run(Tracing::Kept)?;
+        let second_run = schedule.run(Tracing::Kept, options)?;
         compare_traces(outcome.seed, &outcome.trace.json(), &second_run.trace.json())?;
     }
     print(&format!("{}\n\n{}\n{outcome}\n", Trace::COLUMNS, outcome.trace.text()))?;
@@ -61,7 +61,7 @@ fn run_and_print(schedule: &AnySchedule, options: &RunOptions) -> CommandResult 
 pub(super) fn shrink(source: &ScheduleSource, tries: u64, options: &RunOptions) -> CommandResult {
     silence_panics();
     let original = AnySchedule::load(source, options)?;
-    let shrunk = original.shrink(tries)?;
+    let shrunk = original.shrink(tries, options)?;
     eprintln!("{} schedules tried", shrunk.tried);
     eprintln!("before: {}", original.summary());
     eprintln!("after:  {}", shrunk.plan.summary());
@@ -80,7 +80,7 @@ pub(super) fn regress(
 ) -> CommandResult {
     silence_panics();
     let original = AnySchedule::load(source, options)?;
-    let shrunk = original.shrink(tries)?;
+    let shrunk = original.shrink(tries, options)?;
     let name = format!("{}-{}.schedule", shrunk.checker.replace(' ', "-"), original.seed());
     let path = directory.join(original.subdirectory()).join(name);
     let text = shrunk.plan.text();
@@ -113,13 +113,14 @@ pub(super) fn view(
     options.validate()?;
     silence_panics();
     let (trace, name) = match (source.seed, source.file.as_deref()) {
-        (Some(seed), _) => {
-            (json_trace(&AnySchedule::generate(seed, options))?, format!("seed-{seed}").into())
-        }
+        (Some(seed), _) => (
+            json_trace(&AnySchedule::generate(seed, options), options)?,
+            format!("seed-{seed}").into(),
+        ),
         (None, file) => {
             // clap requires either a seed or a file, so the default path is never used.
             let path = file.unwrap_or(Path::new(""));
-            (load_trace(path)?, PathBuf::from(path.file_name().unwrap_or_default()))
+            (load_trace(path, options)?, PathBuf::from(path.file_name().unwrap_or_default()))
         }
     };
     let page = page(&trace).map_err(|error| {
@@ -133,19 +134,19 @@ pub(super) fn view(
     Ok(ExitCode::SUCCESS)
 }
 
-fn json_trace(schedule: &AnySchedule) -> Result<String, String> {
-    Ok(schedule.run(Tracing::Kept)?.trace.json())
+fn json_trace(schedule: &AnySchedule, options: &RunOptions) -> Result<String, String> {
+    Ok(schedule.run(Tracing::Kept, options)?.trace.json())
 }
 
 /// Returns the JSON trace for a file: runs the file if it is a schedule, and otherwise returns its
 /// contents.
-fn load_trace(path: &Path) -> Result<String, String> {
+fn load_trace(path: &Path, options: &RunOptions) -> Result<String, String> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         format!("reading {} failed: {error}; name a schedule or a trace", path.display())
     })?;
     let first_line = text.lines().next().unwrap_or_default();
     if first_line.starts_with("holm-") && first_line.contains("schedule") {
-        return json_trace(&AnySchedule::parse(&text, path)?);
+        return json_trace(&AnySchedule::parse(&text, path)?, options);
     }
     Ok(text)
 }

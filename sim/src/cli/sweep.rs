@@ -71,7 +71,8 @@ pub(super) fn sweep(
     bar.set_style(style.map_err(|error| error.to_string())?);
     let next = AtomicU64::new(0);
     let (sender, outcomes) = mpsc::channel::<(u64, Result<Outcome, String>)>();
-    let mut totals = Totals { is_restricted: options.witness, ..Totals::default() };
+    let is_restricted = options.witness || options.world == super::World::Couriers;
+    let mut totals = Totals { is_restricted, ..Totals::default() };
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             let (sender, next, seeds) = (sender.clone(), &next, seeds.clone());
@@ -101,6 +102,13 @@ pub(super) fn sweep(
         }
     });
     bar.finish_and_clear();
+    #[cfg(madsim)]
+    if options.world == super::World::Couriers
+        && format == Format::Table
+        && totals.failing.is_empty()
+    {
+        return super::couriers::report(&totals.coverage.others, count);
+    }
     totals.report(count, format, options.mode())
 }
 
@@ -108,9 +116,10 @@ pub(super) fn sweep(
 fn run_seed(seed: u64, options: &RunOptions) -> Result<Outcome, String> {
     let schedule = AnySchedule::generate(seed, options);
     if !options.twice {
-        return schedule.run(Tracing::Off);
+        return schedule.run(Tracing::Off, options);
     }
-    let (first, second) = (schedule.run(Tracing::Kept)?, schedule.run(Tracing::Kept)?);
+    let (first, second) =
+        (schedule.run(Tracing::Kept, options)?, schedule.run(Tracing::Kept, options)?);
     compare_traces(seed, &first.trace.json(), &second.trace.json())?;
     Ok(first)
 }
@@ -231,7 +240,7 @@ impl Totals {
         }
         let needs_coverage = mode == Mode::Within && !self.is_restricted;
         if needs_coverage && count >= SEEDS_FOR_COVERAGE && !missing.is_empty() {
-            return Err(format!("never occurred in {count} seeds: {missing:?}"));
+            return Err(format!("never occurred in {count} seeds: {}", missing.join(", ")));
         }
         let stale = self.sums.get("stale_leases").copied().unwrap_or(0);
         if mode == Mode::BeyondDrift && count >= SEEDS_FOR_COVERAGE && stale == 0 {

@@ -8,7 +8,8 @@ use crate::check::Sweep;
 use crate::checkers::Violation;
 use crate::core_sim::random::Random;
 use crate::outcome::{Tracing, catch_panic};
-pub(super) use machines::FaultInjector;
+use machines::FaultInjector;
+pub(super) use machines::ProcessFault;
 pub use machines::{Machine, Machines, ServiceError};
 use madsim::runtime::Runtime;
 use std::fmt;
@@ -116,7 +117,7 @@ async fn run_scenario<H, S, T>(
     S: Future<Output = Result<H, ServiceError>> + Send + 'static,
     T: Future<Output = Result<(), String>> + 'static,
 {
-    let machines = Machines::start(seed, &sweep, service);
+    let machines = Machines::start(seed, &sweep, String::new(), service);
     let mut clients = madsim::task::spawn_local(clients(machines.clone()));
     let faults_end = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let faults = FaultInjector::new(&machines, sweep.overrides.faults.as_deref(), faults_end);
@@ -259,6 +260,18 @@ mod tests {
         check_node(Sweep::seeds(0..10), service, visitors).unwrap();
         let quick = Sweep::seeds(0..2).members(5).fault_duration(Duration::from_secs(3));
         check_node(quick.faults(&[Class::Link]), service, visitors).unwrap();
+    }
+
+    #[test]
+    fn panic_in_service_names_machine() {
+        let service = |machine: Machine| async move {
+            assert_ne!(machine.id, 2, "bad luck");
+            service(machine).await
+        };
+        let clients = |_| std::future::pending();
+        let failed = check_node(Sweep::seeds(0..1), service, clients).expect_err("a panic");
+        let message = failed.violation.says;
+        assert!(message.contains("bad luck, left: 2, right: 2 (machine 2 panics at "), "{message}");
     }
 
     #[test]

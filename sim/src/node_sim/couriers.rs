@@ -4,25 +4,30 @@
 //! cluster may be recovered, restored from a backup, or rolled back to a copy of its disks, or may
 //! get a new key. The checkers are named after the rules in the manual's page on couriers.
 //!
-//! A single operator performs one step at a time, and the whole state is checked after each log
-//! entry.
+//! A run executes a [`Plan`]. A single operator performs one step at a time, and the whole state is
+//! checked after each log entry.
 
 mod bundles;
 mod edits;
+mod messages;
+mod operator;
 mod rules;
 mod side;
 
-use super::findings::{count_event, has_violation, now, record_check};
+use super::check::{Machines, ProcessFault};
+use super::courier_plan::{Action, Plan};
+use super::findings::{has_violation, now, record_check, trace_event, trace_note, with_findings};
 use super::scenario::run_on_new_thread;
-use crate::checkers::Check;
-use crate::core_sim::random::Random;
+use crate::checkers::{Check, Violation};
 use crate::outcome::{Outcome, Tracing};
-use bundles::{ExportedBundle, Extent, Flags, ImportError, import};
-use holm::courier::CourierError;
+use crate::trace::{Place, TraceEvent, VERSION};
+use holm::Node;
+use holm::store::Store;
 use madsim::runtime::Runtime;
+use operator::Operator;
 use side::Side;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::subscriber::NoSubscriber;
 
 /// The coverage events that a sweep must reach in order to pass.
@@ -55,32 +60,37 @@ pub const EXPECTED: &[&str] = &[
     "rollbacks",
 ];
 
-/// The time at which fault injection ends, in simulated microseconds.
-const FAULTS_END: u64 = 30_000_000;
+/// The time within which a step must finish, counted from the end of the machines' faults.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs the courier simulation for one seed.
+/// Generates the plan of a seed and runs it.
 #[must_use]
 pub fn run(seed: u64, tracing: Tracing) -> Outcome {
-    run_wrapped(seed, tracing, |run| run())
+    replay(Plan::generate(seed), tracing)
 }
 
-/// Simulates two air-gapped clusters (sides) that exchange files, for one seed. The simulation runs
-/// inside `wrapper`, which can enable a mutation on the simulation's thread.
-pub(super) fn run_wrapped(
-    seed: u64,
+/// Runs a plan.
+#[must_use]
+pub fn replay(plan: Plan, tracing: Tracing) -> Outcome {
+    replay_wrapped(plan, tracing, |run| run())
+}
+
+/// Runs a plan inside `wrapper`, which can enable a mutation on the run's thread.
+pub(super) fn replay_wrapped(
+    plan: Plan,
     tracing: Tracing,
     wrapper: impl FnOnce(&mut dyn FnMut()) + Send + 'static,
 ) -> Outcome {
+    let seed = plan.settings.seed;
     run_on_new_thread(seed, tracing, wrapper, move || {
         // The `tracing` crate caches for the whole process whether a log line is enabled. A thread
         // without a subscriber could thus disable lines for the simulations on other threads.
         let _log = tracing::subscriber::set_default(NoSubscriber::new());
-        let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
-        runtime.set_time_limit(Duration::from_micros(10 * FAULTS_END));
-        runtime.block_on(async {
-            let sides = Side::create_pair(seed);
-            // 200 selects a random stream of the seed that nothing else uses.
-            record_check(run_scenario(&sides, &mut Random::new(seed, 200)).await);
+        Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(async {
+            trace_header(&plan);
+            let sides = Side::create_pair(&plan.settings);
+            record_check(run_plan(&plan, &sides).await);
+            with_findings(|findings| findings.micros = now());
             sides.iter().for_each(|side| side.machines.switch_off());
             // madsim drops the tasks of killed machines only when it next polls them.
             sleep(Duration::from_millis(1)).await;
@@ -88,146 +98,87 @@ pub(super) fn run_wrapped(
     })
 }
 
-/// Runs two clusters that communicate only through bundles (exported files). Until the fault phase
-/// ends, each step picks a cluster and a random operation: a write, a request to the other cluster,
-/// an export, a delivery, a backup, or a disaster such as a rollback. Then delivers three bundles
-/// reliably, and checks that both clusters have converged.
-async fn run_scenario(sides: &[Side; 2], random: &mut Random) -> Check {
-    for side in sides {
-        side.set_up(random).await?;
-    }
-    let has_disasters = !random.one_in(3);
-    // The bundles that each side has exported.
-    let mut bundles: [Vec<ExportedBundle>; 2] = Default::default();
-    while now() < FAULTS_END && !has_violation() {
-        // The width of each range in the match below is the weight of its operation.
-        let index = random.pick(&[0, 1]);
-        let (side, other) = (&sides[index], &sides[1 - index]);
-        match random.below(45) {
-            0..7 => side.write(random).await?,
-            7..9 => edits::transact(side, random).await?,
-            9 => edits::renew(side, random).await?,
-            10..17 => side.queue_request(random).await?,
-            17..24 => {
-                let extent = if random.one_in(4) { Extent::Full } else { Extent::Incremental };
-                bundles[index].push(ExportedBundle::export(side, extent, random).await?);
-            }
-            24..36 => deliver_unreliably(&mut bundles[index], (side, other), random).await?,
-            36..39 => side.back_up().await,
-            39..41 if side.can_roll_back => side.take_image().await?,
-            41..43 if has_disasters => {
-                roll_back((side, other), &mut bundles[1 - index], random).await?
-            }
-            43 if has_disasters => side.replace_origin(random).await?,
-            44 if other.has_checkpoints => side.replace_key(other, random).await?,
-            _ => {}
-        }
-        sleep(Duration::from_millis(random.below(100))).await;
-    }
-    // The third delivery acknowledges the second, and carries the responses to its requests.
-    for index in [0, 1, 0] {
-        deliver_reliably(&sides[index], &sides[1 - index], random).await?;
-    }
-    rules::check_converged(&sides[0], &sides[1])?;
-    rules::check_converged(&sides[1], &sides[0])
+/// Returns the time at which the plan's last action ends, in microseconds.
+fn faults_end(plan: &Plan) -> u64 {
+    let ends = plan.actions.iter().map(|(time, action)| time + action.duration().unwrap_or(0));
+    ends.max().unwrap_or(0)
 }
 
-/// Rolls the cluster `side` back to its saved disk image, if it has one.
-///
-/// In half of the cases, also provokes a stale response. Before the rollback, `side` sends a
-/// request that `other` serves. The rollback makes `side` forget that request, and `side` reuses
-/// the request number for a new request. Only then does `other` export the response to the
-/// forgotten request.
-async fn roll_back(
-    (side, other): (&Side, &Side),
-    bundles_of_other: &mut Vec<ExportedBundle>,
-    random: &mut Random,
-) -> Check {
-    if side.image.borrow().is_none() || random.one_in(2) {
-        return side.roll_back().await;
-    }
-    side.queue_request(random).await?;
-    deliver_reliably(side, other, random).await?;
-    let last_number = || side.model().requests.keys().last().copied();
-    let (number, revision) = (last_number(), side.model().store.revision());
-    side.roll_back().await?;
-    while last_number() < number {
-        side.queue_request(random).await?;
-    }
-    // Write until the store is back at its revision from before the rollback; each
-    // `write_history_key` raises the revision. The attempts are bounded, because a restore from a
-    // backup since the image was taken may have raised the old revision out of reach.
-    for _ in 0..20 {
-        if side.model().store.revision() < revision {
-            side.write_history_key().await?;
-        }
-    }
-    bundles_of_other.push(ExportedBundle::export(other, Extent::Full, random).await?);
-    deliver_unreliably(bundles_of_other, (other, side), random).await
+/// Writes the header of the trace, in which each cluster is an island.
+fn trace_header(plan: &Plan) {
+    let islands = [1, 2].map(|cluster| (0..plan.settings.members(cluster)).map(move |_| cluster));
+    let islands = (1..).zip(islands.into_iter().flatten());
+    trace_event(|| TraceEvent::Holm {
+        version: VERSION,
+        world: "couriers",
+        seed: plan.settings.seed,
+        members: islands.map(|(node, island)| Place { node, island }).collect(),
+        links: Vec::new(),
+        faults_end: faults_end(plan),
+    });
 }
 
-/// Picks one of the bundles (export files) of the cluster `from`, usually a recent one, and loses
-/// it, corrupts it, or imports it into the cluster `to`. Some imports are interrupted by a power
-/// cut.
-async fn deliver_unreliably(
-    bundles: &mut Vec<ExportedBundle>,
-    (from, to): (&Side, &Side),
-    random: &mut Random,
-) -> Check {
-    let Some(newest) = bundles.len().checked_sub(1) else { return Ok(()) };
-    let index = newest.saturating_sub(random.pick(&[0, 0, 0, 1, 2, 5, 20]));
-    if random.one_in(8) {
-        count_event("bundles lost");
-        bundles.remove(index);
-        return Ok(());
+/// Sets up the couriers, performs the plan's actions, and checks that both clusters converge.
+async fn run_plan(plan: &Plan, sides: &[Side; 2]) -> Check {
+    let mut operator = Operator::new(sides, plan.settings.seed);
+    let setup = run_step(operator.set_up(), Instant::now()).await;
+    setup.map_err(|violation| violation.with_context("during the setup"))?;
+    let started = Instant::now();
+    let at = |micros: u64| started + Duration::from_micros(micros);
+    let faults_end = at(faults_end(plan));
+    // Only the faults of machines have a duration, or move a clock.
+    let (faults, steps): (Vec<_>, Vec<_>) = plan.actions.iter().partition(|(_, action)| {
+        action.duration().is_some() || matches!(action, Action::Jump { .. })
+    });
+    for (time, action) in faults {
+        let side = operator.side_of(action).expect("a fault names its cluster");
+        madsim::task::spawn_local(inject(side.machines.clone(), at(*time), action.clone()));
     }
-    if bundles[index].keys != (from.public_key(), to.public_key()) {
-        return bundles::import_with_replaced_key(&bundles.remove(index), to).await;
+    for (time, action) in steps {
+        sleep_until(at(*time)).await;
+        if has_violation() {
+            return Ok(());
+        }
+        let Some(side) = operator.side_of(action) else { continue };
+        let line = || format!("`at {time} {}`", action.text());
+        trace_note(|| format!("{} runs {}", side.name, line()));
+        run_step(operator.perform(action), faults_end).await.map_err(|violation| {
+            violation.with_context(format!("during {} on {}", line(), side.describe()))
+        })?;
     }
-    if random.one_in(4) {
-        return bundles::import_corrupted(&bundles[index], to, random).await;
-    }
-    if std::mem::replace(&mut bundles[index].was_imported, true) {
-        count_event("bundles taken again");
-    } else if bundles[index + 1..].iter().any(|bundle| bundle.was_imported) {
-        count_event("bundles taken out of order");
-    }
-    // Choose flags that a careful operator could pass. After a restore or a rollback, the sender
-    // has a new history, and `--reset` lets the receiver switch histories. A bundle of the sender's
-    // current history is safe with any flag. A bundle of an abandoned history is safe with
-    // `--reset` only if the receiver can tell that it is older, from checkpoints and the sender's
-    // clock.
-    let flags = match (bundles[index].history == from.model().history, random.below(4)) {
-        (true, 0) => Flags::Force,
-        (true, 1) => Flags::Reset,
-        (false, 0 | 1) if from.has_clock && to.has_checkpoints => Flags::Reset,
-        _ => Flags::None,
+    trace_event(|| TraceEvent::Phase { phase: "liveness" });
+    run_step(operator.converge(), faults_end).await.map_err(|violation| {
+        let [first, second] = sides.each_ref().map(Side::describe);
+        violation.with_context(format!("during the final exchange between {first} and {second}"))
+    })
+}
+
+/// Runs a step of the operator, and reports a violation of liveness if the step does not finish.
+async fn run_step(step: impl Future<Output = Check>, faults_end: Instant) -> Check {
+    let limit = faults_end.saturating_duration_since(Instant::now()) + STEP_TIMEOUT;
+    timeout(limit, step).await.unwrap_or_else(|_| {
+        let says = format!("a cluster does not respond for {STEP_TIMEOUT:?} after the faults");
+        Err(Violation { checker: "liveness", says })
+    })
+}
+
+/// Injects a fault into the machines of one cluster at the time `start`.
+async fn inject(machines: Machines<Node<Store>>, start: Instant, action: Action) {
+    sleep_until(start).await;
+    let duration = Duration::from_micros(action.duration().unwrap_or(0));
+    let (member, fault) = match action {
+        Action::Part { a, b, .. } => return machines.cut_off(a, &[b], duration).await,
+        Action::Isolate { member, .. } => {
+            return machines.cut_off(member, &machines.others(member), duration).await;
+        }
+        Action::Jump { member, millis, .. } => return machines.jump_clock(member, millis),
+        Action::Pause { member, .. } => (member, ProcessFault::Pause),
+        Action::Kill { member, .. } => (member, ProcessFault::Kill),
+        Action::PowerCut { member, .. } => (member, ProcessFault::PowerCut),
+        _ => return,
     };
-    // `u64::MAX` means no power cut.
-    let power_cut_at_piece = if random.one_in(5) { random.between(1, 6) } else { u64::MAX };
-    import(&bundles[index], (from, to), flags, power_cut_at_piece).await.map(drop)
-}
-
-/// Exports a new bundle (a set of files) from one cluster, and imports it into the other without
-/// faults, with `--reset` so that the receiver may switch to a new history of the sender. Reacts to
-/// a refusal as an operator would: forces the import if the bundle may be older than the receiver's
-/// replica, and sends a full bundle instead of an incremental one if changes are missing (`Gap`) or
-/// the sender was rolled back (`Forked`).
-async fn deliver_reliably(from: &Side, to: &Side, random: &mut Random) -> Check {
-    let mut result = Ok(());
-    for extent in [Extent::Incremental, Extent::Full] {
-        let bundle = ExportedBundle::export(from, extent, random).await?;
-        // `u64::MAX` means no power cut during the import.
-        result = import(&bundle, (from, to), Flags::Reset, u64::MAX).await?;
-        if let Err(ImportError::Refused(CourierError::MaybeOlder { .. })) = result {
-            result = import(&bundle, (from, to), Flags::Force, u64::MAX).await?;
-        }
-        if !matches!(
-            result,
-            Err(ImportError::Refused(CourierError::Gap { .. } | CourierError::Forked { .. }))
-        ) {
-            break;
-        }
+    // The operator may have stopped the machine.
+    if machines.host(member).try_reserve() {
+        machines.disrupt_reserved(member, duration, fault).await;
     }
-    rules::ensure(result.is_ok(), rules::LOSS_RECOVERY, || format!("in the end: {result:?}"))
 }

@@ -2,6 +2,7 @@
 
 use super::plan::Plan;
 use super::scenario::replay_wrapped;
+use super::{courier_plan, couriers};
 use crate::outcome::{Outcome, Tracing};
 use crate::schedule::Mode;
 use std::sync::Arc;
@@ -22,13 +23,45 @@ pub enum Bug {
 
 impl Bug {
     /// Runs a seed with this mutation enabled. Returns the outcome, and how often the mutated code
-    /// was executed. Courier and store mutations run the courier simulation, whose clusters
-    /// replicate the built-in store. The mutations of the witness run with a witness.
+    /// was executed. The mutations of the witness run with a witness.
     #[must_use]
     pub fn run(self, seed: u64) -> (Outcome, u64) {
+        if self.needs_couriers() {
+            self.replay_couriers(courier_plan::Plan::generate(seed), Tracing::Off)
+        } else if format!("{self:?}").contains("Witness") {
+            self.replay(Plan::generate_with_witness(seed, Mode::Within), Tracing::Off)
+        } else {
+            self.replay(Plan::generate(seed, Mode::Within), Tracing::Off)
+        }
+    }
+
+    /// Returns whether [`run`](Self::run) uses the courier simulation, whose clusters replicate the
+    /// built-in store.
+    #[must_use]
+    pub fn needs_couriers(self) -> bool {
+        let Self::Node(bug) = self else { return false };
+        ["Courier", "Store"].iter().any(|area| format!("{bug:?}").starts_with(area))
+    }
+
+    /// Like [`run`](Self::run), for a plan of the node simulator.
+    #[must_use]
+    pub fn replay(self, plan: Plan, tracing: Tracing) -> (Outcome, u64) {
         let reached = Arc::new(AtomicU64::new(0));
-        let counter = Arc::clone(&reached);
-        let with_mutation = move |run: &mut dyn FnMut()| {
+        (replay_wrapped(plan, tracing, self.wrapper(&reached)), reached.load(Ordering::Relaxed))
+    }
+
+    /// Like [`run`](Self::run), for a plan of the courier simulation.
+    #[must_use]
+    pub fn replay_couriers(self, plan: courier_plan::Plan, tracing: Tracing) -> (Outcome, u64) {
+        let reached = Arc::new(AtomicU64::new(0));
+        let outcome = couriers::replay_wrapped(plan, tracing, self.wrapper(&reached));
+        (outcome, reached.load(Ordering::Relaxed))
+    }
+
+    /// Returns a wrapper that enables this mutation, and stores its execution count in `counter`.
+    fn wrapper(self, counter: &Arc<AtomicU64>) -> impl FnOnce(&mut dyn FnMut()) + Send + use<> {
+        let counter = Arc::clone(counter);
+        move |run: &mut dyn FnMut()| {
             // The second result of `with_mutation` is the execution count.
             let reached = match self {
                 Self::Transport(bug) => holm_transport::with_mutation(Some(bug), run).1,
@@ -37,19 +70,6 @@ impl Bug {
                 Self::Core(bug) => holm_raft_core::with_mutation(Some(bug), run).1,
             };
             counter.store(reached, Ordering::Relaxed);
-        };
-        let outcome = match self {
-            Self::Node(bug)
-                if ["Courier", "Store"].iter().any(|area| format!("{bug:?}").starts_with(area)) =>
-            {
-                super::couriers::run_wrapped(seed, Tracing::Off, with_mutation)
-            }
-            _ if format!("{self:?}").contains("Witness") => {
-                let plan = Plan::generate_with_witness(seed, Mode::Within);
-                replay_wrapped(plan, Tracing::Off, with_mutation)
-            }
-            _ => replay_wrapped(Plan::generate(seed, Mode::Within), Tracing::Off, with_mutation),
-        };
-        (outcome, reached.load(Ordering::Relaxed))
+        }
     }
 }

@@ -3,7 +3,7 @@
 //! [`shrink`] shortens the run, removes members, actions and random faults, shortens the remaining
 //! faults and moves actions closer together, keeping each change only if the same checker still
 //! fails. When no change succeeds, it repeats the process and also tries each candidate with other
-//! seeds. The [`Schedule`] trait makes it work for both simulators.
+//! seeds. The [`Schedule`] trait makes it work for all simulators.
 
 use crate::outcome::Outcome;
 
@@ -42,8 +42,19 @@ pub struct Shrunk<P> {
     pub tried: u64,
 }
 
+/// The progress of [`shrink_with_progress`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShrinkProgress {
+    /// The number of schedules tried so far.
+    pub tried: u64,
+    /// The number of actions in the smallest failing schedule so far.
+    pub actions: usize,
+}
+
 struct Shrinker<'a, P> {
     run: &'a dyn Fn(P) -> Outcome,
+    report: &'a mut dyn FnMut(ShrinkProgress),
     checker: &'static str,
     tried: u64,
     tries_max: u64,
@@ -66,9 +77,20 @@ pub(crate) fn shrink<P: Schedule>(
     plan: &P,
     tries_max: u64,
 ) -> Option<Shrunk<P>> {
+    shrink_with_progress(run, plan, tries_max, &mut |_| ())
+}
+
+/// Shrinks a schedule that fails under `run`, trying at most `tries_max` candidates, and calls
+/// `report` before each of them. Returns `None` if the schedule does not fail.
+pub fn shrink_with_progress<P: Schedule>(
+    run: &dyn Fn(P) -> Outcome,
+    plan: &P,
+    tries_max: u64,
+    report: &mut dyn FnMut(ShrinkProgress),
+) -> Option<Shrunk<P>> {
     let outcome = run(plan.clone());
     let checker = outcome.violation?.checker;
-    let mut shrinker = Shrinker { run, checker, tried: 0, tries_max, other_seeds: 0 };
+    let mut shrinker = Shrinker { run, report, checker, tried: 0, tries_max, other_seeds: 0 };
     let mut plan = plan.clone();
     loop {
         let before = (plan.clone(), shrinker.tried);
@@ -111,10 +133,11 @@ impl<P: Schedule> Shrinker<'_, P> {
     fn try_change(&mut self, plan: &mut P, change: impl FnOnce(&mut P)) -> bool {
         let mut candidate = plan.clone();
         change(&mut candidate);
-        if candidate == *plan {
+        if candidate == *plan || self.tried >= self.tries_max {
             return false;
         }
         for retry in 0..=self.other_seeds {
+            (self.report)(ShrinkProgress { tried: self.tried, actions: plan.happenings().len() });
             if retry > 0 {
                 let Some(seed) = candidate.value("seed") else { return false };
                 // Derive another seed from the try counter, which `still_fails` increments.
@@ -230,6 +253,19 @@ mod tests {
     use crate::core_sim::{self, Mode, Tracing};
 
     #[test]
+    fn progress_each_try_is_reported() {
+        let (mut plan, mut reports) = (Plan::generate(7, Mode::Within), Vec::new());
+        // Without time to recover, every schedule fails.
+        plan.settings.patience = 0;
+        let run = |plan| core_sim::replay(plan, Tracing::Off);
+        let shrunk = shrink_with_progress(&run, &plan, 8, &mut |it| reports.push(it));
+        assert_eq!(shrunk.expect("the plan fails").tried, 8);
+        assert!(reports.iter().map(|report| report.tried).eq(0..8), "{reports:?}");
+        assert_eq!(reports[0].actions, plan.happenings.len());
+        assert!(reports[7].actions < reports[0].actions / 2, "{reports:?}");
+    }
+
+    #[test]
     fn late_and_unsorted_actions_shrink() {
         let mut plan = Plan::generate(1, Mode::Within);
         let action = plan.happenings[0].1.clone();
@@ -238,8 +274,14 @@ mod tests {
         let mut outcome = core_sim::run(1, Mode::Within, Tracing::Off);
         outcome.violation = Some(crate::Violation { checker: "test", says: String::new() });
         let run = |_| outcome.clone();
-        let mut shrinker =
-            Shrinker { run: &run, checker: "test", tried: 0, tries_max: 10, other_seeds: 0 };
+        let mut shrinker = Shrinker {
+            run: &run,
+            report: &mut |_| (),
+            checker: "test",
+            tried: 0,
+            tries_max: 10,
+            other_seeds: 0,
+        };
         shrinker.close_gaps(&mut plan);
         let times: Vec<u64> = plan.happenings.iter().map(|(time, _)| *time).collect();
         assert_eq!((times, plan.settings.faults_end), (vec![MIN_GAP_MICROS, 0], 0));

@@ -84,6 +84,8 @@ impl<const BUG: u8> Protocol for Primary<BUG> {
 fn caught_by<P: Protocol>(checker: &str) -> usize {
     let failure = check::<P>(0..100).expect_err(checker);
     assert_eq!(failure.violation.checker, checker, "{failure}");
+    let context = if checker == "own assertions" { " panics at " } else { "; the voters are 1" };
+    assert!(failure.violation.says.contains(context), "{failure}");
     let printed = Plan::parse(&failure.plan.text()).expect("the schedule can be parsed");
     assert_eq!(replay::<P>(&printed), Err(failure.violation));
     printed.happenings.len()

@@ -41,6 +41,8 @@ fn database_mistakes_are_detected() {
     ] {
         let Err(failed) = check_bank(Some(mistake), 20) else { panic!("{mistake:?} has passed") };
         assert!(checkers.contains(&failed.violation.checker), "{mistake:?}: {failed}");
+        assert!(failed.violation.says.contains("member "), "{mistake:?}: {failed}");
+        assert_eq!(holm_sim::checkers::describe::find_debug_output(&failed.violation.says), None);
     }
 }
 

@@ -2,6 +2,7 @@
 //! [`Machine`]; clients and the [`FaultInjector`] see all [`Machines`].
 
 use crate::check::Sweep;
+use crate::checkers::describe::list;
 use crate::core_sim::random::Random;
 use crate::node_sim::findings::{has_violation, now, report_violation, trace_note};
 use crate::node_sim::host::{Host, HostState};
@@ -92,6 +93,8 @@ struct Inner<H> {
     launchers: Vec<Arc<Launcher<H>>>,
     net: Net,
     random: RefCell<Random>,
+    /// The end of each machine's name, which identifies the cluster if a run has two.
+    name_suffix: String,
 }
 
 /// Builds the [`Machine`] that the service receives at each start.
@@ -139,6 +142,7 @@ impl<H: Clone + Send + 'static> Machines<H> {
     pub(in crate::node_sim) fn start<S>(
         seed: u64,
         sweep: &Sweep,
+        name_suffix: String,
         service: impl Fn(Machine) -> S + Clone + Send + Sync + 'static,
     ) -> Self
     where
@@ -170,23 +174,21 @@ impl<H: Clone + Send + 'static> Machines<H> {
             })
         };
         let start_host = |launcher: &Arc<Launcher<H>>| {
-            let (name, state) = (format!("machine {}", launcher.host.id), launcher.host.clone());
+            let (name, state) =
+                (format!("machine {}{name_suffix}", launcher.host.id), launcher.host.clone());
             let (launcher, service) = (Arc::clone(launcher), service.clone());
             Host::start(name, state, move || serve(Arc::clone(&launcher), service.clone()))
         };
         let launchers: Vec<_> = topology.members.iter().map(|member| launcher(member.id)).collect();
         let hosts = launchers.iter().map(start_host).collect();
-        Self(Rc::new(Inner { hosts, launchers, net, random: RefCell::new(Random::new(seed, 7)) }))
+        let random = RefCell::new(Random::new(seed, 7));
+        Self(Rc::new(Inner { hosts, launchers, net, random, name_suffix }))
     }
 
     /// Returns the configuration and environment of a stopped machine, for offline work on its
     /// storage.
     pub(in crate::node_sim) fn stopped(&self, id: u64) -> Machine {
         self.0.launchers[usize::try_from(id - 1).expect("small value")].machine()
-    }
-
-    pub(super) fn net(&self) -> &Net {
-        &self.0.net
     }
 
     pub(in crate::node_sim) fn host(&self, id: u64) -> &Host<H> {
@@ -245,7 +247,7 @@ impl<H: Clone> Launcher<H> {
 const CLASSES: [Class; 3] = [Class::Link, Class::Process, Class::Clock];
 
 /// Injects random link, process and clock faults into a set of machines, one fault at a time.
-pub(in crate::node_sim) struct FaultInjector<H> {
+pub(super) struct FaultInjector<H> {
     machines: Machines<H>,
     classes: Vec<Class>,
     /// The time at which fault injection ends, in simulated microseconds.
@@ -261,11 +263,7 @@ impl<H> Clone for FaultInjector<H> {
 
 impl<H: Clone + Send + 'static> FaultInjector<H> {
     /// Creates an injector for all supported fault classes, or only for those in `only`.
-    pub(in crate::node_sim) fn new(
-        machines: &Machines<H>,
-        only: Option<&[Class]>,
-        end_micros: u64,
-    ) -> Self {
+    pub(super) fn new(machines: &Machines<H>, only: Option<&[Class]>, end_micros: u64) -> Self {
         let is_enabled = |class: &Class| only.is_none_or(|only| only.contains(class));
         let classes = CLASSES.into_iter().filter(is_enabled).collect();
         Self { machines: machines.clone(), classes, end_micros }
@@ -273,7 +271,7 @@ impl<H: Clone + Send + 'static> FaultInjector<H> {
 
     /// Injects one random fault after another, at random intervals, until the fault phase ends or
     /// an invariant is violated.
-    pub(in crate::node_sim) async fn run(self, mut random: Random) {
+    pub(super) async fn run(self, mut random: Random) {
         while !self.classes.is_empty() {
             sleep(Duration::from_millis(random.between(100, 1_500))).await;
             if now() >= self.end_micros || has_violation() {
@@ -282,56 +280,83 @@ impl<H: Clone + Send + 'static> FaultInjector<H> {
             let machine = random.between(1, self.machines.count() as u64);
             let duration = Duration::from_millis(random.between(20, 2_500));
             match random.pick(&self.classes) {
-                Class::Link => self.cut(machine, duration, &mut random).await,
-                Class::Clock => {
-                    let millis = random.pick(&[5, 50, 500]);
-                    trace_note(|| format!("the clock of machine {machine} jumps by {millis} ms"));
-                    self.machines.host(machine).state.clock.jump(millis * 1_000);
+                Class::Link => {
+                    let mut others = self.machines.others(machine);
+                    if random.one_in(2) {
+                        others = vec![random.pick(&others)];
+                    }
+                    self.machines.cut_off(machine, &others, duration).await;
                 }
+                Class::Clock => self.machines.jump_clock(machine, random.pick(&[5, 50, 500])),
                 // A process fault needs a machine that no other injector is disrupting.
                 _ if self.machines.host(machine).try_reserve() => {
-                    // The last argument selects a pause, a power cut or a kill.
-                    self.disrupt_process(machine, duration, random.below(3)).await;
-                    self.machines.host(machine).release();
+                    let faults = [ProcessFault::Pause, ProcessFault::PowerCut, ProcessFault::Kill];
+                    self.machines.disrupt_reserved(machine, duration, random.pick(&faults)).await;
                 }
                 _ => {}
             }
         }
     }
+}
 
-    /// Cuts the links between a machine and either one other machine or all others, and heals them
-    /// after `duration`.
-    async fn cut(&self, machine: u64, duration: Duration, random: &mut Random) {
-        let others = (1..=self.machines.count() as u64).filter(|other| *other != machine);
-        let mut others: Vec<u64> = others.collect();
-        if random.one_in(2) {
-            others = vec![random.pick(&others)];
-        }
-        trace_note(|| format!("machine {machine} is cut off from {others:?} for {duration:?}"));
-        let both_directions = |other: &u64| [(machine, *other), (*other, machine)];
-        let links: Vec<(u64, u64)> = others.iter().flat_map(both_directions).collect();
-        links.iter().for_each(|(from, to)| self.machines.net().cut(*from, *to));
-        sleep(duration).await;
-        links.iter().for_each(|(from, to)| self.machines.net().heal(*from, *to));
+/// A fault of a machine's process.
+#[derive(Clone, Copy)]
+pub(in crate::node_sim) enum ProcessFault {
+    Pause,
+    PowerCut,
+    Kill,
+}
+
+impl<H: Clone + Send + 'static> Machines<H> {
+    fn name(&self, machine: u64) -> String {
+        format!("machine {machine}{}", self.0.name_suffix)
     }
 
-    /// Pauses a machine (`kind` 0), cuts its power (1) or kills its process (2), and brings it back
-    /// after `duration`.
-    async fn disrupt_process(&self, machine: u64, duration: Duration, kind: u64) {
-        let description = ["is paused", "loses power", "has its process killed"];
-        let description = description[usize::try_from(kind).expect("one of three")];
-        trace_note(|| format!("machine {machine} {description} for {duration:?}"));
-        if kind == 0 {
-            self.machines.host(machine).pause();
-            sleep(duration).await;
-            return self.machines.host(machine).resume();
-        }
-        if kind == 1 {
-            self.machines.host(machine).power_cut();
-        } else {
-            self.machines.host(machine).kill();
-        }
+    /// Returns the numbers of all machines except `machine`.
+    pub(in crate::node_sim) fn others(&self, machine: u64) -> Vec<u64> {
+        (1..=self.count() as u64).filter(|other| *other != machine).collect()
+    }
+
+    pub(in crate::node_sim) fn jump_clock(&self, machine: u64, millis: u64) {
+        trace_note(|| format!("the clock of {} jumps by {millis} ms", self.name(machine)));
+        self.host(machine).state.clock.jump(millis * 1_000);
+    }
+
+    /// Cuts the links between a machine and `others`, and heals them after `duration`.
+    pub(in crate::node_sim) async fn cut_off(
+        &self,
+        machine: u64,
+        others: &[u64],
+        duration: Duration,
+    ) {
+        trace_note(|| {
+            format!("{} is cut off from {} for {duration:?}", self.name(machine), list(others))
+        });
+        let both_directions = |other: &u64| [(machine, *other), (*other, machine)];
+        let links: Vec<(u64, u64)> = others.iter().flat_map(both_directions).collect();
+        links.iter().for_each(|(from, to)| self.0.net.cut(*from, *to));
         sleep(duration).await;
-        self.machines.host(machine).restart();
+        links.iter().for_each(|(from, to)| self.0.net.heal(*from, *to));
+    }
+
+    /// Disrupts the process of a machine that the caller has reserved. After `duration`, brings the
+    /// process back and releases the machine.
+    pub(in crate::node_sim) async fn disrupt_reserved(
+        &self,
+        machine: u64,
+        duration: Duration,
+        fault: ProcessFault,
+    ) {
+        type Operation<H> = fn(&Host<H>);
+        let (description, begin, end): (_, Operation<H>, Operation<H>) = match fault {
+            ProcessFault::Pause => ("is paused", Host::pause, Host::resume),
+            ProcessFault::PowerCut => ("loses power", Host::power_cut, Host::restart),
+            ProcessFault::Kill => ("has its process killed", Host::kill, Host::restart),
+        };
+        trace_note(|| format!("{} {description} for {duration:?}", self.name(machine)));
+        begin(self.host(machine));
+        sleep(duration).await;
+        end(self.host(machine));
+        self.host(machine).release();
     }
 }

@@ -1,9 +1,10 @@
 //! Exports, corrupts and imports the bundles of the courier simulation. An import works like the
 //! `holm courier` command, and the receiver's replica is checked after each chunk.
 
+use super::messages;
 use super::rules::{self, COURIER_NAME, KeysAtRevision, ensure};
 use super::side::Side;
-use crate::checkers::{Check, Violation};
+use crate::checkers::{Check, Violation, describe};
 use crate::core_sim::random::Random;
 use crate::node_sim::findings::{count_event, now, trace_note};
 use holm::config::{KeyPair, PublicKey};
@@ -52,9 +53,11 @@ impl ExportedBundle {
         trace_note(|| format!("{} exports revisions {since} to {revision}: {counts}", side.name));
         for piece in &bundle.pieces {
             let Chunk::Keys(keys) = piece else { continue };
-            let are_shared =
-                keys.iter().all(|entry| rules::is_shared(&entry.key, entry.value.as_ref()));
-            ensure(are_shared, rules::ONLY_SHARED_KEYS, || format!("packed: {keys:?}"))?;
+            let private = keys.iter().filter(|it| !rules::is_shared(&it.key, it.value.as_ref()));
+            let private: Vec<_> = private.map(|entry| &entry.key).collect();
+            ensure(private.is_empty(), rules::ONLY_SHARED_KEYS, || {
+                format!("{} exports {}, private or with a TTL", side.name, messages::keys(&private))
+            })?;
         }
         if extent == Extent::Full {
             // Record the full export in the sender's log.
@@ -63,7 +66,7 @@ impl ExportedBundle {
         } else if side.terms.one_way {
             let last_full_revision = side.model().last_full_revision;
             ensure(since == last_full_revision, rules::ONE_WAY, || {
-                format!("the bundle starts at {since}, not {last_full_revision}")
+                format!("the bundle starts at revision {since}, not {last_full_revision}")
             })?;
         }
         Ok(bundle)
@@ -150,7 +153,6 @@ pub(super) fn random_key_pair(random: &mut Random) -> KeyPair {
 }
 
 /// The reason why a bundle was not imported.
-#[derive(Debug)]
 pub(super) enum ImportError {
     Corrupt(BundleError),
     Refused(CourierError),
@@ -190,7 +192,7 @@ pub(super) async fn import(
     let before = side.model().replica_keys();
     let result = deliver(bundle, &bundle.files, side, flags, power_cut_at_piece).await?;
     let after = side.model().replica_keys();
-    let message = || format!("{} held {before:?}, and after {result:?} holds {after:?}", side.name);
+    let message = || describe_import(bundle, flags, &result, [&before, &after]);
     let is_other_history = before.history().is_some_and(|history| history != bundle.history);
     let is_same_origin = |history| from.model().have_same_origin([history, bundle.history]);
     let is_other_origin = before.history().is_some_and(|history| !is_same_origin(history));
@@ -213,7 +215,9 @@ pub(super) async fn import(
             // Unless `side` has left its first history, that request must now have a response.
             if let (Some(receipt), 1) = (bundle.manifest.receipt, model.history) {
                 let is_open = model.courier().outcome(receipt.served) == Outcome::Open;
-                ensure(!is_open, rules::LOSS_RECOVERY, || "a response was not imported".into())?;
+                ensure(!is_open, rules::LOSS_RECOVERY, || {
+                    format!("the response to request {} is not imported", receipt.served)
+                })?;
             }
             count_event(if imported.reset { "resets" } else { "bundles taken" });
             (0..imported.requests).for_each(|_| count_event("requests that took effect"));
@@ -258,17 +262,50 @@ pub(super) async fn import(
     Ok(result.map(drop))
 }
 
+/// Describes an import with the receiver's replica before and after.
+fn describe_import(
+    bundle: &ExportedBundle,
+    flags: Flags,
+    result: &Result<ImportStatus, ImportError>,
+    [before, after]: [&KeysAtRevision; 2],
+) -> String {
+    let flags = match flags {
+        Flags::None => "without flags",
+        Flags::Reset => "with --reset",
+        Flags::Force => "with --reset --force",
+    };
+    let (keys, result) = (&bundle.shared_keys, messages::import(result));
+    let effect = if after == before {
+        format!("stays at {before}")
+    } else if after == keys {
+        format!("goes from {before} to {after}")
+    } else {
+        format!("goes from {before} to {after}, in which {}", after.difference(keys))
+    };
+    format!("the import of {keys} {flags} {result}, and the replica {effect}")
+}
+
 /// Checks the time of the last import after `side` has imported `bundle`. Whatever the sender's
 /// clock says, that time is not before the true export time, and a repeated import keeps it.
 async fn check_import_time(bundle: &ExportedBundle, (from, side): (&Side, &Side)) -> Check {
     let (imported_at_ms, exported_at_ms) = (side.model().imported_at_ms(), bundle.exported_at_ms);
-    let message = || format!("exported at {exported_at_ms}, imported at {imported_at_ms:?}");
+    let time = |millis: Option<u64>| {
+        describe::or_else(millis.map(|it| describe::seconds(it * 1_000)), "unknown")
+    };
+    let message = || {
+        let [exported, imported] = [Some(exported_at_ms), imported_at_ms].map(time);
+        format!("a bundle was exported at {exported}, but the time of its import is {imported}")
+    };
     ensure(imported_at_ms >= Some(exported_at_ms), rules::IMPORT_TIME, message)?;
     if exported_at_ms.is_multiple_of(4) {
         _ = deliver(bundle, &bundle.files, side, Flags::None, u64::MAX).await?;
         let after = side.model().imported_at_ms();
         ensure(after == imported_at_ms, rules::IMPORT_TIME, || {
-            format!("a repeated bundle of {} changed {imported_at_ms:?} to {after:?}", from.name)
+            let [before, after] = [imported_at_ms, after].map(time);
+            format!(
+                "a repeated bundle of {} moves the import time from {before} to {after}",
+                from.name
+            )
         })?;
     }
     Ok(())
@@ -289,7 +326,9 @@ pub(super) async fn import_with_replaced_key(bundle: &ExportedBundle, side: &Sid
         }
         _ => false,
     };
-    ensure(is_named, rules::KEY_REPLACEMENT, || format!("a replaced key gave {result:?}"))
+    ensure(is_named, rules::KEY_REPLACEMENT, || {
+        format!("the import of a bundle with a replaced key {}", messages::import(&result))
+    })
 }
 
 /// Corrupts a bundle, and checks that its import fails with an error that names the cause.
@@ -300,13 +339,11 @@ pub(super) async fn import_corrupted(
 ) -> Check {
     let (files, phrases) = bundle.corrupted(random);
     // `u64::MAX` means no power cut during the import.
-    let error_text = match deliver(bundle, &files, side, Flags::None, u64::MAX).await? {
-        Err(ImportError::Corrupt(error)) => error.to_string(),
-        Err(ImportError::Refused(refusal)) => refusal.to_string(),
-        other => format!("{other:?}"),
-    };
-    let is_named = phrases.iter().any(|phrase| error_text.contains(phrase));
-    ensure(is_named, rules::CORRUPT_BUNDLES, || format!("`{error_text}` instead of {phrases:?}"))
+    let result = messages::import(&deliver(bundle, &files, side, Flags::None, u64::MAX).await?);
+    ensure(phrases.iter().any(|phrase| result.contains(phrase)), rules::CORRUPT_BUNDLES, || {
+        let phrases = describe::alternatives(phrases.iter().map(|phrase| format!("`{phrase}`")));
+        format!("the import of a corrupt bundle {result}, instead of an error with {phrases}")
+    })
 }
 
 /// Imports a bundle's `files` into the cluster `side` by proposing the bundle's chunks one by one,
@@ -327,7 +364,7 @@ async fn deliver(
         if delivery.number >= power_cut_at_piece {
             return Err(ImportError::PowerCut);
         }
-        let (epoch, force) = (side.model().epoch, flags == Flags::Force);
+        let (epoch, force, chunk) = (side.model().epoch, flags == Flags::Force, delivery.number);
         let before = side.model().replica_keys();
         // Propose about a fifth of the chunks twice, as if the first response had been lost.
         let is_repeated = (delivery.bundle ^ delivery.number).is_multiple_of(5);
@@ -341,12 +378,18 @@ async fn deliver(
         }
         let reply = side.step(step).await.map_err(ImportError::Violated)?;
         let replica = side.model().replica_keys();
-        let message = || format!("{} holds {replica:?}, not {:?}", side.name, bundle.shared_keys);
+        let message = || {
+            let (keys, difference) = (&bundle.shared_keys, replica.difference(&bundle.shared_keys));
+            format!(
+                "after chunk {chunk} of {keys}, the replica has left {before} for {replica}, in \
+                 which {difference}"
+            )
+        };
         ensure(replica == before || replica == bundle.shared_keys, rules::REPLICA_MATCHES, message)
             .map_err(ImportError::Violated)?;
         match reply.map_err(ImportError::Refused)? {
             StepReply::Taken(imported) => Ok(imported),
-            other => unreachable!("{other:?} is the reply to a different step"),
+            _ => unreachable!("an import gets the reply to a different step"),
         }
     };
     // `find` groups the files into bundles. The files hold at most one bundle.
@@ -357,18 +400,23 @@ async fn deliver(
         Some(error) => Err(error.into()),
         None => bundles[0].import_checked(&key_pair, new_origin, propose).await,
     };
-    let (history, revision) = (bundle.history, bundle.shared_keys.revision);
-    trace_note(|| {
-        format!("{} imports revision {revision} of history {history}: {result:?}", side.name)
-    });
-    match result {
-        Err(ImportError::Violated(violation)) => return Err(violation),
+    let message = || {
+        format!(
+            "the import of {} into {} {}",
+            bundle.shared_keys,
+            side.name,
+            messages::import(&result)
+        )
+    };
+    trace_note(message);
+    match &result {
+        Err(ImportError::Violated(violation)) => return Err(violation.clone()),
         Err(ImportError::Corrupt(_) | ImportError::Refused(_)) => {
             let after = &side.model().store;
             let is_unchanged =
                 (after.couriers(), after.revision()) == (before.couriers(), before.revision());
             ensure(is_unchanged, rules::CORRUPT_BUNDLES, || {
-                format!("{result:?}, but the state has changed")
+                format!("{}, but changes the state", message())
             })?;
         }
         _ => {}

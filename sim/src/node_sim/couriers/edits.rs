@@ -1,6 +1,7 @@
 //! The workload for prefix deletions, renewals and writes that keep a TTL. The courier's rules then
 //! check that the other cluster's replica reflects these operations.
 
+use super::messages;
 use super::rules::{EXPIRING_VALUE, ensure};
 use super::side::Side;
 use crate::checkers::Check;
@@ -41,13 +42,28 @@ pub(super) async fn transact(side: &Side, random: &mut Random) -> Check {
     let is_correct = names(&after) == &(&names(&before) - &deleted) | written
         && changed == &deleted | written
         && (reply.deleted, after.revision()) == (deleted.len() as u64, before.revision() + 1);
-    ensure(is_correct, PREFIX_DELETION, || format!("{reply:?} for {deleted:?}: {changed:?}"))?;
+    ensure(is_correct, PREFIX_DELETION, || {
+        format!(
+            "deleting `{prefix}` must remove {} and write {} in revision {}, but reports {} \
+             deletions, changes {} up to revision {}, and leaves {}",
+            messages::keys(&deleted),
+            messages::keys(written),
+            before.revision() + 1,
+            reply.deleted,
+            messages::keys(&changed),
+            after.revision(),
+            messages::keys(names(&after))
+        )
+    })?;
     if !deleted.is_empty() {
         count_event("prefixes deleted");
     }
     for key in written {
         let (old, new) = (before.expires_at(key), after.expires_at(key));
-        ensure(old == new, KEPT_TTL, || format!("{key} expired at {old:?}, and now at {new:?}"))?;
+        ensure(old == new, KEPT_TTL, || {
+            let [old, new] = [old, new].map(messages::expiry);
+            format!("`{key}` had {old}, but has {new} after a write with `keep_ttl`")
+        })?;
         old.inspect(|_| count_event("TTLs kept"));
     }
     side.model().advance(after)
@@ -74,7 +90,15 @@ pub(super) async fn renew(side: &Side, random: &mut Random) -> Check {
     let actual = (reply, after.expires_at(&key).map(|expiry| expiry.as_secs() * 1000 / HOUR_MS));
     let is_invisible = (after.revision(), after.get(&key)) == (before.revision(), before.get(&key));
     ensure(actual == expected && is_invisible, RENEWAL, || {
-        format!("{key}: {actual:?} at revision {}, after {}", after.revision(), before.revision())
+        format!(
+            "after a renewal for {hours} h, `{key}` is reported as {} (expected: {}) and has {}, \
+             and the store's revision goes from {} to {}",
+            messages::renewal(&actual.0),
+            messages::renewal(&expected.0),
+            messages::expiry(after.expires_at(&key)),
+            before.revision(),
+            after.revision()
+        )
     })?;
     side.model().advance(after)
 }

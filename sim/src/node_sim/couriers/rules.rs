@@ -1,8 +1,9 @@
 //! The invariants of the courier simulation: those of one cluster after each log entry, and those
 //! of both clusters at the end.
 
+use super::messages;
 use super::side::Side;
-use crate::checkers::{Check, Violation};
+use crate::checkers::{Check, Violation, describe};
 use crate::node_sim::findings::count_event;
 use crate::node_sim::workloads::backups::UNIQUE_INDEXES;
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use holm::courier::{Chunk, Courier, Outcome};
 use holm::store::remote::{RemoteReply, Request};
 use holm::store::{Changed, Reply, Store, Versioned};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::ops::Bound::Unbounded;
 use std::time::SystemTime;
 
@@ -109,7 +111,26 @@ pub(super) fn is_shared(key: &str, value: Option<&Versioned>) -> bool {
     key.starts_with("out/") && value.is_none_or(|item| item.value != EXPIRING_VALUE)
 }
 
+impl fmt::Display for KeysAtRevision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {} of history {}", self.revision, self.history().unwrap_or(0))
+    }
+}
+
 impl KeysAtRevision {
+    /// Describes the first key that differs from `expected`.
+    pub(super) fn difference(&self, expected: &Self) -> String {
+        let mut keys = self.rows.keys().chain(expected.rows.keys());
+        let Some(key) = keys.find(|key| self.rows.get(*key) != expected.rows.get(*key)) else {
+            return "all keys are equal".to_owned();
+        };
+        let [actual, expected] = [self, expected].map(|keys| match keys.rows.get(key) {
+            Some((revision, value)) => format!("{} (revision {revision})", describe::bytes(value)),
+            None => "missing".to_owned(),
+        });
+        format!("`{key}` is {actual} instead of {expected}")
+    }
+
     /// Collects the keys that match `filter`. With `courier` set to `None`, reads the store's own
     /// keys; otherwise reads the keys that the store has imported from the remote cluster of that
     /// name.
@@ -191,7 +212,7 @@ impl ClusterModel {
     pub(super) fn start_history(&mut self, epoch: u64, store: Store, cause: HistoryCause) -> Check {
         let (before, after) = (self.store.revision(), store.revision());
         let is_new_epoch = epoch != self.epoch && cause != HistoryCause::Rollback;
-        let message = || format!("revision {after} follows {before}");
+        let message = || format!("the new epoch starts at revision {after}, after {before}");
         ensure(!is_new_epoch || after > before, UNIQUE_INDEXES, message)?;
         // The new history has no full export yet, so `last_full_revision` is 0.
         (self.history, self.epoch, self.last_full_revision) = (self.history + 1, epoch, 0);
@@ -235,12 +256,15 @@ impl ClusterModel {
             "the courier is gone".into()
         })?;
         let (tracked, counted) = (store.bytes(), store.count_bytes());
-        ensure(tracked == counted, STORE_SIZE, || format!("{tracked} bytes instead of {counted}"))?;
+        ensure(tracked == counted, STORE_SIZE, || {
+            format!("the store reports {tracked} bytes, but holds {counted}")
+        })?;
         let rejected_keys = KeysAtRevision::collect(&store, None, |key, _| {
             key.starts_with(STALE_PREFIX) || key.starts_with(FORBIDDEN_PREFIX)
         });
         ensure(rejected_keys.rows.is_empty(), REQUEST_VALIDATION, || {
-            format!("these were written: {rejected_keys:?}")
+            let keys = messages::keys(rejected_keys.rows.keys());
+            format!("a forbidden or conflicting request has written {keys}")
         })?;
         self.check_responses_and_conditions(&store)?;
         // The generation rises when a reset replaces the keys imported from the other cluster.
@@ -256,14 +280,18 @@ impl ClusterModel {
             &KeysAtRevision::collect(&store, None, |key, _| key.starts_with(VALID_PREFIX)).rows
         {
             let is_once = self.store.key(key).is_none_or(|before| before.revision == *revision);
-            ensure(is_once, ONCE_IN_ORDER, || format!("{key} was written again"))?;
+            ensure(is_once, ONCE_IN_ORDER, || {
+                format!("the request for `{key}` takes effect again, at revision {revision}")
+            })?;
             if *revision > self.ordered_after {
                 // A request's key has the form `in/sound/HISTORY/SUFFIX`, and suffixes sort in
                 // request order.
                 let history = key.split('/').nth(2).map(String::from);
                 // `insert` returns the revision of the previous request from the same history.
                 let is_in_order = latest_by_history.insert(history, *revision) < Some(*revision);
-                ensure(is_in_order, ONCE_IN_ORDER, || format!("{key} was written out of order"))?;
+                ensure(is_in_order, ONCE_IN_ORDER, || {
+                    format!("the request for `{key}` takes effect out of order")
+                })?;
             }
             self.effects.entry(key.clone()).or_default().insert(*revision);
         }
@@ -284,7 +312,10 @@ impl ClusterModel {
                 // Only conditional requests get a `Changed` response, which names no key.
                 RemoteReply::Changed { .. } => key.starts_with(CONDITIONAL_PREFIX),
             };
-            ensure(is_own, RESPONSE_MATCHES, || format!("the request for {key} got {response:?}"))?;
+            ensure(is_own, RESPONSE_MATCHES, || {
+                let response = messages::response(&response);
+                format!("request {number}, for `{key}`, is answered with {response}")
+            })?;
         }
         let is_new =
             |key: &str| key.starts_with(CONDITIONAL_PREFIX) && self.store.get(key).is_none();
@@ -293,7 +324,11 @@ impl ClusterModel {
         {
             count_event("expects that matched");
             let message = || {
-                format!("{key} expected the value {expected_value:?} in history {}", self.history)
+                format!(
+                    "the conditional request for `{key}` expects a revision of history {}, but \
+                     takes effect in history {}",
+                    expected_value[0], self.history
+                )
             };
             ensure(
                 store.get(HISTORY_KEY).is_some_and(|item| item.value == expected_value),
@@ -309,14 +344,20 @@ impl ClusterModel {
 /// request of `side` has the correct response and effect.
 pub(super) fn check_converged(side: &Side, other: &Side) -> Check {
     let (local, remote) = (side.model(), other.model());
-    let (replica_keys, shared_keys) = (local.replica_keys().rows, remote.shared_keys().rows);
-    ensure(replica_keys == shared_keys, REPLICA_MATCHES, || {
-        format!("{} holds {replica_keys:?}, not {shared_keys:?}", side.name)
+    let (replica_keys, shared_keys) = (local.replica_keys(), remote.shared_keys());
+    ensure(replica_keys.rows == shared_keys.rows, REPLICA_MATCHES, || {
+        format!("in the replica at {}, {}", side.name, replica_keys.difference(&shared_keys))
     })?;
     for (number, key) in &local.requests {
         // `effects` holds the revisions at which `other` applied the request, if it ever did.
         let (outcome, effects) = (local.courier().outcome(*number), remote.effects.get(key));
-        let message = || format!("request {number} of {}, for {key}, is {outcome:?}", side.name);
+        let request = || format!("request {number} of {}, for `{key}`,", side.name);
+        let message = || {
+            let effect =
+                effects.map(|all| format!("took effect at revision {}", describe::list(all)));
+            let effect = describe::or_else(effect, "has no recorded effect");
+            format!("{} {}, and {effect}", request(), messages::outcome(&outcome))
+        };
         ensure(outcome != Outcome::Open, LOSS_RECOVERY, message)?;
         // An import in the format of version 0.1.1 keeps no answered requests.
         let listed = local.courier().request(*number).map(|request| request.keys().0);
@@ -324,7 +365,11 @@ pub(super) fn check_converged(side: &Side, other: &Side) -> Check {
         ensure(
             is_listed && local.courier().request_numbers().contains(number),
             REQUEST_LIST,
-            message,
+            || {
+                let listing =
+                    listed.as_ref().map(|keys| format!("with the keys {}", messages::keys(keys)));
+                format!("{} is listed {}", request(), describe::or_else(listing, "nowhere"))
+            },
         )?;
         ensure(effects.is_some() == key.starts_with(VALID_PREFIX), ONCE_IN_ORDER, message)?;
         let is_correct = match &outcome {

@@ -3,11 +3,12 @@
 
 use super::bundles::random_key_pair;
 use super::rules::{COURIER_NAME, ClusterModel, HISTORY_KEY, HistoryCause, ensure};
-use super::{FAULTS_END, rules};
+use super::{messages, rules};
 use crate::check::Sweep;
-use crate::checkers::{Check, Violation};
+use crate::checkers::{Check, Violation, describe};
 use crate::core_sim::random::Random;
-use crate::node_sim::check::{FaultInjector, Machine, Machines};
+use crate::node_sim::check::{Machine, Machines};
+use crate::node_sim::courier_plan::Settings;
 use crate::node_sim::findings::{count_event, trace_note};
 use bytes::Bytes;
 use holm::backup::{Backup, Recovery};
@@ -59,17 +60,15 @@ pub(super) struct AcceptedRequest {
 }
 
 impl Side {
-    /// Creates both clusters: "harbour" with three members, and "plant" with one or three. Each
-    /// shares its keys under `out/`, and accepts the other's requests for keys under `in/` unless
-    /// the courier is one-way. In a quarter of the runs, one cluster (`legacy_side`) behaves like
-    /// version 0.1.1.
-    pub(super) fn create_pair(seed: u64) -> [Self; 2] {
-        let mut random = Random::new(seed, 201);
-        let (one_way, snapshot_entries) = (random.one_in(5), random.pick(&[3, 20, 1_000]));
-        // `legacy_side` is a cluster's number (1 or 2), or 0 for neither.
-        let (legacy_side, has_clock) = (random.pick(&[0, 0, 0, 0, 0, 0, 1, 2]), !random.one_in(4));
+    /// Creates both clusters. Each shares its keys under `out/`, and accepts the other's requests
+    /// for keys under `in/` unless the courier is one-way.
+    pub(super) fn create_pair(settings: &Settings) -> [Self; 2] {
+        let mut random = Random::new(settings.seed, 202);
+        let Settings { snapshot_entries, legacy, wrong_clocks, .. } = *settings;
+        let one_way = settings.one_way == 1;
         let key = |number: u8| KeyPair::from_private_key([number; 32].into());
-        [("harbour", 1, 3), ("plant", 2, random.pick(&[1, 3]))].map(|(name, number, members)| {
+        [("harbour", 1), ("plant", 2)].map(|(name, number)| {
+            let members = settings.members(number.into());
             // The sweep only carries the topology, so its seed range is empty.
             let mut sweep = Sweep::seeds(0..0);
             sweep.topology =
@@ -81,7 +80,7 @@ impl Side {
             let accepts = if one_way { Vec::new() } else { vec!["in/".into()] };
             Self {
                 name,
-                machines: Machines::start(random.next(), &sweep, service),
+                machines: Machines::start(random.next(), &sweep, format!(" of {name}"), service),
                 key: RefCell::new(key(number)),
                 remote_key: Cell::new(key(3 - number).public()),
                 // The courier's policy: the other cluster's public key (`3 - number` swaps 1 and
@@ -94,9 +93,9 @@ impl Side {
                     one_way,
                 },
                 model: RefCell::default(),
-                has_checkpoints: legacy_side != number,
-                can_roll_back: legacy_side == 0,
-                has_clock: has_clock || legacy_side != 0,
+                has_checkpoints: legacy != u64::from(number),
+                can_roll_back: legacy == 0,
+                has_clock: wrong_clocks == 0 || legacy != 0,
                 backup: RefCell::default(),
                 image: RefCell::default(),
                 request: RefCell::default(),
@@ -110,17 +109,16 @@ impl Side {
         self.model.borrow_mut()
     }
 
+    /// Names the cluster and its voters, for a violation.
+    pub(super) fn describe(&self) -> String {
+        format!("{} (voters: {})", self.name, describe::list(self.members.borrow().iter()))
+    }
+
     /// Adds the courier (this cluster's configuration for exchanging files with the other cluster),
-    /// starts the model's first history, and starts fault injection.
+    /// and starts a history with a new origin in the model.
     pub(super) async fn set_up(&self, random: &mut Random) -> Check {
         self.add_courier(random).await;
-        self.start_history(HistoryCause::NewOrigin).await?;
-        // A single machine has no links to cut.
-        let non_link_faults = [crate::Class::Process, crate::Class::Clock];
-        let classes = (self.machines.count() == 1).then_some(&non_link_faults[..]);
-        let faults = FaultInjector::new(&self.machines, classes, FAULTS_END);
-        madsim::task::spawn_local(faults.run(Random::new(random.next(), 0)));
-        Ok(())
+        self.start_history(HistoryCause::NewOrigin).await
     }
 
     /// Retries `request` at random members under one idempotency key until it succeeds.
@@ -213,7 +211,18 @@ impl Side {
         let (after, policy) = (model.courier_state(), model.courier().policy());
         let is_kept = after == before && *policy == Policy { key, ..self.terms.clone() };
         ensure(is_kept, rules::KEY_REPLACEMENT, || {
-            format!("{reply:?}: {before:?} became {after:?}")
+            let part = [
+                (before.0 != after.0, "replica"),
+                (before.1 != after.1, "generation"),
+                (before.2 != after.2, "requests"),
+            ]
+            .into_iter()
+            .find_map(|(differs, part)| differs.then_some(part));
+            let (reply, part) = (messages::step(&reply), part.unwrap_or("policy"));
+            format!(
+                "the replacement of the key {reply}, but leaves {} with the wrong {part}",
+                self.name
+            )
         })
     }
 
@@ -273,13 +282,18 @@ impl Side {
         }));
         let store = self.read().await;
         self.model().advance(store)?;
-        trace_note(|| format!("{} requests {key}: {reply:?}", self.name));
+        let message =
+            format!("the request of {} for `{key}` {}", self.name, messages::step(&reply));
+        trace_note(|| message.clone());
         match reply {
             Ok(StepReply::Requested(number)) => drop(self.model().requests.insert(number, key)),
             _ => count_event("requests refused one way"),
         }
         // A request must be refused if and only if data flows only one way between the clusters.
-        ensure(reply.is_err() == self.terms.one_way, rules::ONE_WAY, || format!("{reply:?}"))
+        ensure(reply.is_err() == self.terms.one_way, rules::ONE_WAY, || {
+            let kind = if self.terms.one_way { "one-way" } else { "two-way" };
+            format!("{message}, although the courier is {kind}")
+        })
     }
 
     /// Takes a backup, and stores it with the latest request to the other cluster, which is retried
@@ -296,43 +310,39 @@ impl Side {
         self.start(members);
     }
 
-    /// Simulates a disaster after which the other cluster must treat this cluster as a new source
-    /// of data (a new origin): restores this cluster from a backup, recovers it from one surviving
-    /// member, or removes and re-adds its courier. After a restore, retries the last request from
-    /// before the backup.
-    pub(super) async fn replace_origin(&self, random: &mut Random) -> Check {
-        let (backup, members) = (self.backup.borrow().clone(), self.members.borrow().len());
-        let mut retried = None;
-        let event = match (random.below(4), backup) {
-            (0 | 1, Some((backup, request))) => {
-                retried = request;
-                self.restore(&backup).await;
-                "restores"
-            }
-            (2, _) if members > 1 => {
-                let survivor = random.pick(&self.stop().await);
-                let Machine { config, edges: env, .. } =
-                    with_small_segments(self.machines.stopped(survivor));
-                // Keep only the survivor, and spend no time looking for a quorum.
-                let plan = Recovery::plan(config, env, &[survivor], Duration::ZERO).await;
-                plan.expect("the other members are stopped")
-                    .execute()
-                    .await
-                    .expect("the disk has no faults");
-                self.start(vec![survivor]);
-                "recoveries"
-            }
-            _ => {
-                _ = self.propose(Step::Remove { name: COURIER_NAME.into(), force: true }).await;
-                "couriers removed and added"
-            }
-        };
-        count_event(event);
-        trace_note(|| format!("{} has a new origin ({event})", self.name));
-        // The courier may be missing after a restore or a recovery too, so always add it.
-        self.add_courier(random).await;
-        self.start_history(HistoryCause::NewOrigin).await?;
-        self.retry(retried).await
+    /// Restores the latest backup, if there is one, and retries the last request from before the
+    /// backup.
+    pub(super) async fn restore_backup(&self, random: &mut Random) -> Check {
+        let Some((backup, request)) = self.backup.borrow().clone() else { return Ok(()) };
+        self.restore(&backup).await;
+        count_event("restores");
+        // The courier may be missing after a restore or a recovery, so always add it.
+        self.set_up(random).await?;
+        self.retry(request).await
+    }
+
+    /// Recovers the cluster from the member `survivor`, unless the cluster has only one member.
+    pub(super) async fn recover(&self, survivor: u64, random: &mut Random) -> Check {
+        if self.members.borrow().len() == 1 {
+            return Ok(());
+        }
+        self.stop().await;
+        let Machine { config, edges: env, .. } =
+            with_small_segments(self.machines.stopped(survivor));
+        // Keep only the survivor, and spend no time looking for a quorum.
+        let plan = Recovery::plan(config, env, &[survivor], Duration::ZERO).await;
+        let plan = plan.expect("the other members are stopped");
+        plan.execute().await.expect("the disk has no faults");
+        self.start(vec![survivor]);
+        count_event("recoveries");
+        self.set_up(random).await
+    }
+
+    /// Removes the courier and adds it again, which gives the cluster a new origin.
+    pub(super) async fn re_add_courier(&self, random: &mut Random) -> Check {
+        _ = self.propose(Step::Remove { name: COURIER_NAME.into(), force: true }).await;
+        count_event("couriers removed and added");
+        self.set_up(random).await
     }
 
     /// Rolls the cluster back to its latest disk image, if there is one. Then resets the model to
@@ -355,8 +365,10 @@ impl Side {
         let Some(AcceptedRequest { key, request, reply }) = accepted else { return Ok(()) };
         count_event("requests retried after a restore");
         let retry_reply = self.propose_request(&key, &request).await;
-        ensure(retry_reply == Some(reply), rules::RETRIES, || {
-            format!("the retry got {retry_reply:?}")
+        ensure(retry_reply.as_ref() == Some(&reply), rules::RETRIES, || {
+            let (first, retry) = (messages::step(&reply), retry_reply.as_ref().map(messages::step));
+            let retry = describe::or_else(retry, "is rejected for a reused idempotency key");
+            format!("the request for `{key}` {first}, but its retry {retry}")
         })
     }
 
@@ -399,7 +411,7 @@ impl Side {
 
     /// Reserves all members against other faults and cuts their power. Returns their ids.
     pub(super) async fn stop(&self) -> Vec<u64> {
-        let members = self.members.take();
+        let members = self.members.borrow().clone();
         for &id in &members {
             while !self.machines.host(id).try_reserve() {
                 sleep(PAUSE).await;
