@@ -187,7 +187,7 @@ pub fn check_apply(me: MemberId, index: Index, log: &LogModel) -> Check {
     let durable_index = log.acked.last.index.max(log.acked.start.index);
     ensure((index <= durable_index).into(), APPLIED, || {
         format!(
-            "member {me} applies {index}, but its log is durable only up to {durable_index}",
+            "member {me} applies entry {index}, but its log is durable only up to {durable_index}",
             me = me.node
         )
     })

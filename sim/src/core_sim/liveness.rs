@@ -4,8 +4,9 @@
 
 use super::action::Action;
 use super::member::Power;
+use super::operators::was_wiped;
 use super::{SimEvent, Simulation};
-use crate::checkers::Violation;
+use crate::checkers::{Violation, describe};
 use crate::trace::TraceEvent;
 use holm_wal::Faults;
 
@@ -156,8 +157,14 @@ impl Simulation {
         };
         let running = self.members[leader].running.as_ref()?;
         let configuration = running.raft.configuration();
+        if configuration.is_joint() {
+            return Some("the configuration is still joint".to_owned());
+        }
         if !self.are_all_replaced(configuration) {
-            return Some("a member that lost its disk is not readmitted".to_owned());
+            let ids = self.members.iter().map(|member| member.me);
+            let waiting = ids.filter(|id| was_wiped(*id) && !configuration.is_voter(*id));
+            let waiting = describe::members(waiting.map(|id| id.node));
+            return Some(format!("the readmission of {waiting} after a disk loss is unfinished"));
         }
         if !self.clients.are_idle() {
             return Some(format!("there is no response to {}", self.clients.describe_in_flight()));

@@ -335,7 +335,7 @@ impl Simulation {
 
 /// Returns whether the member `id` has lost its disk before. A member's first incarnation number is
 /// 1,000 times its node id, and each wipe increments the number.
-fn was_wiped(id: MemberId) -> bool {
+pub(super) fn was_wiped(id: MemberId) -> bool {
     id.incarnation.0 != id.node.0 * 1_000
 }
 

@@ -80,12 +80,13 @@ impl Transfer {
             }
             Self::InProgress(files) if files.is_next_chunk(chunk) => files,
             previous => {
-                assert_eq!(
-                    chunk.offset,
-                    0,
-                    "a chunk of snapshot {} does not follow the stored data: {:?}",
+                assert!(
+                    chunk.offset == 0,
+                    "a chunk of snapshot {} does not follow the stored data: its offset is {}, \
+                     after {} durable bytes",
                     id.last,
-                    previous.progress()
+                    chunk.offset,
+                    previous.progress().and_then(|(_, bytes)| bytes).unwrap_or(0)
                 );
                 previous.discard(disk)?;
                 match TransferFiles::create(disk, chunk) {
@@ -299,8 +300,16 @@ impl TransferFiles {
     /// If the transfer is incomplete, or is for another snapshot.
     pub(super) fn finish(self, disk: &dyn Disk, last: &EntryId) -> io::Result<Snapshot> {
         let Self { partial, file, data_start, durable_bytes, .. } = self;
-        assert_eq!(partial.meta.last, *last, "only the received snapshot can be finished");
-        assert_eq!(durable_bytes, Some(partial.length), "all of snapshot {last} is stored");
+        let (received, stored, length) =
+            (partial.meta.last, durable_bytes.unwrap_or(0), partial.length);
+        assert!(
+            received == *last,
+            "only the received snapshot can be finished: {received}, not {last}"
+        );
+        assert!(
+            durable_bytes == Some(length),
+            "all of snapshot {last} is stored: {stored} of {length} bytes"
+        );
         let length = usize::try_from(partial.length).map_err(|_| io::ErrorKind::FileTooLarge)?;
         // The state machine will be restored from these bytes, and the log before them will be
         // discarded, so verify them once more. The check copies the bytes instead of using the
