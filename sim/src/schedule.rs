@@ -274,6 +274,8 @@ pub(crate) fn parse_lines(
     (name, versions): (&str, &[u64]),
     mut parse_line: impl FnMut(&[&str]) -> Result<(), String>,
 ) -> Result<u64, TextError> {
+    // Accept a byte order mark, and the line endings of all systems.
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let mut lines = (1..).zip(text.lines());
     let (line, first) = lines.next().unwrap_or((1, ""));
     let version = check_version(first, name, versions).map_err(|what| TextError { line, what })?;

@@ -55,6 +55,7 @@ impl AnySchedule {
     /// Parses a schedule for the simulator that its first line names. `path` is used in error
     /// messages.
     pub(super) fn parse(text: &str, path: &Path) -> Result<Self, String> {
+        let text = text.trim_start_matches('\u{feff}');
         let parsed = if text.starts_with(node_sim::text::NAME) {
             node_sim::plan::Plan::parse(text).map(Self::Node)
         } else if text.starts_with(courier_plan::NAME) {

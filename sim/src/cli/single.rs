@@ -144,7 +144,7 @@ fn load_trace(path: &Path, options: &RunOptions) -> Result<String, String> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         format!("reading {} failed: {error}; name a schedule or a trace", path.display())
     })?;
-    let first_line = text.lines().next().unwrap_or_default();
+    let first_line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
     if first_line.starts_with("holm-") && first_line.contains("schedule") {
         return json_trace(&AnySchedule::parse(&text, path)?, options);
     }

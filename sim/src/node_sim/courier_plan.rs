@@ -256,6 +256,15 @@ mod tests {
     }
 
     #[test]
+    fn text_with_other_line_endings_is_equal() {
+        let plan = Plan::generate(1);
+        for ending in ["\r\n", "\r"] {
+            let text = format!("\u{feff}{}", plan.text().replace('\n', ending));
+            assert_eq!(Plan::parse(&text).as_ref(), Ok(&plan));
+        }
+    }
+
+    #[test]
     fn failing_plan_shrinks_to_its_cause() {
         let passed = core_sim::run(1, Mode::Within, Tracing::Off);
         // A stand-in for the simulation, which needs madsim.

@@ -16,7 +16,9 @@ mod side;
 
 use super::check::{Machines, ProcessFault};
 use super::courier_plan::{Action, Plan};
-use super::findings::{has_violation, now, record_check, trace_event, trace_note, with_findings};
+use super::findings::{
+    count_action, has_violation, now, record_check, trace_event, trace_note, with_findings,
+};
 use super::scenario::run_on_new_thread;
 use crate::checkers::{Check, Violation};
 use crate::outcome::{Outcome, Tracing};
@@ -90,7 +92,8 @@ pub(super) fn replay_wrapped(
             trace_header(&plan);
             let sides = Side::create_pair(&plan.settings);
             record_check(run_plan(&plan, &sides).await);
-            with_findings(|findings| findings.micros = now());
+            let commits = sides.iter().map(Side::commit_index).sum();
+            with_findings(|findings| (findings.micros, findings.commit) = (now(), commits));
             sides.iter().for_each(|side| side.machines.switch_off());
             // madsim drops the tasks of killed machines only when it next polls them.
             sleep(Duration::from_millis(1)).await;
@@ -142,9 +145,11 @@ async fn run_plan(plan: &Plan, sides: &[Side; 2]) -> Check {
         let Some(side) = operator.side_of(action) else { continue };
         let line = || format!("`at {time} {}`", action.text());
         trace_note(|| format!("{} runs {}", side.name, line()));
+        with_findings(|findings| findings.operations.0 += 1);
         run_step(operator.perform(action), faults_end).await.map_err(|violation| {
             violation.with_context(format!("during {} on {}", line(), side.describe()))
         })?;
+        with_findings(|findings| findings.operations.1 += 1);
     }
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     run_step(operator.converge(), faults_end).await.map_err(|violation| {
@@ -165,6 +170,7 @@ async fn run_step(step: impl Future<Output = Check>, faults_end: Instant) -> Che
 /// Injects a fault into the machines of one cluster at the time `start`.
 async fn inject(machines: Machines<Node<Store>>, start: Instant, action: Action) {
     sleep_until(start).await;
+    count_action(action.keyword());
     let duration = Duration::from_micros(action.duration().unwrap_or(0));
     let (member, fault) = match action {
         Action::Part { a, b, .. } => return machines.cut_off(a, &[b], duration).await,

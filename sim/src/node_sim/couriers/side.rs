@@ -109,6 +109,12 @@ impl Side {
         self.model.borrow_mut()
     }
 
+    /// Returns the highest commit index among the running members.
+    pub(super) fn commit_index(&self) -> u64 {
+        let nodes = (1..=self.machines.count()).filter_map(|id| self.machines.handle(id));
+        nodes.map(|node| node.status_now().commit).max().unwrap_or(0)
+    }
+
     /// Names the cluster and its voters, for a violation.
     pub(super) fn describe(&self) -> String {
         format!("{} (voters: {})", self.name, describe::list(self.members.borrow().iter()))
