@@ -22,6 +22,7 @@ use crate::outcome::{Outcome, Tracing, catch_panic};
 use crate::trace::{Place, TraceEvent, VERSION};
 use holm::ReadResult;
 use madsim::runtime::Runtime;
+use madsim::task::JoinHandle;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,9 +140,8 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     let observations = Observations::new();
     let started = Instant::now();
     let clients = NodeClient::all(&plan, &members, &observations, started);
-    let client_ids: Vec<u64> = clients.iter().map(NodeClient::id).collect();
-    let clients: Vec<_> =
-        clients.into_iter().map(|client| madsim::task::spawn_local(client.run())).collect();
+    let spawn = |client: NodeClient| (client.id(), madsim::task::spawn_local(client.run()));
+    let clients: Vec<_> = clients.into_iter().map(spawn).collect();
     // Start the readers that mirror a replicated table through watches.
     for reader in 0..MIRRORS {
         let random = Random::new(settings.seed, 2_000_000 + reader);
@@ -159,18 +159,7 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     nemesis.check_recovery().await;
     observations.stop.set(true);
-    let deadline = Instant::now() + recovery_timeout;
-    while !has_violation() && clients.iter().any(|client| !client.is_finished()) {
-        if Instant::now() > deadline {
-            let waiting = client_ids.iter().zip(&clients).filter(|(_, it)| !it.is_finished());
-            let waiting = describe::list(waiting.map(|(id, _)| format!("client {id}")));
-            report_violation(
-                "liveness",
-                format!("{waiting} got no response within {recovery_timeout:?}"),
-            );
-        }
-        sleep(Duration::from_millis(50)).await;
-    }
+    wait_for_clients(&clients, recovery_timeout).await;
     with_findings(|findings| findings.operations = observations.history.borrow().counts());
     if !has_violation() {
         if nemesis.plan.is_wide_area() {
@@ -211,6 +200,19 @@ fn create_network(plan: &Plan) -> Net {
         ));
     }
     net
+}
+
+/// Waits until the tasks of all clients have finished, and reports the others on timeout.
+async fn wait_for_clients(clients: &[(u64, JoinHandle<()>)], timeout: Duration) {
+    let deadline = Instant::now() + timeout;
+    let waiting = || clients.iter().filter(|(_, task)| !task.is_finished());
+    while !has_violation() && waiting().next().is_some() {
+        if Instant::now() > deadline {
+            let names = describe::list(waiting().map(|(id, _)| format!("client {id}")));
+            report_violation("liveness", format!("{names} got no response within {timeout:?}"));
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// Runs the scenarios that end a run, which the seed selects.

@@ -122,7 +122,7 @@ impl KeysAtRevision {
     pub(super) fn difference(&self, expected: &Self) -> String {
         let mut keys = self.rows.keys().chain(expected.rows.keys());
         let Some(key) = keys.find(|key| self.rows.get(*key) != expected.rows.get(*key)) else {
-            return "all keys are equal".to_owned();
+            return "only the revision differs".to_owned();
         };
         let [actual, expected] = [self, expected].map(|keys| match keys.rows.get(key) {
             Some((revision, value)) => format!("{} (revision {revision})", describe::bytes(value)),
