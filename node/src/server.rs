@@ -15,6 +15,9 @@ pub mod client;
 pub mod cluster;
 #[doc(hidden)]
 pub mod file;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzz;
 pub mod http;
 pub mod limits;
 

@@ -4,7 +4,7 @@
 //! returns [`Checked`] or [`Failed`].
 
 pub(crate) mod adapter;
-mod script;
+pub(crate) mod script;
 pub(crate) mod workload;
 
 use crate::checkers::Violation;

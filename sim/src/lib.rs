@@ -41,6 +41,8 @@ mod corruption;
 mod coverage;
 #[cfg(feature = "cli")]
 pub mod experiment;
+#[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
+mod fuzz;
 pub mod node_sim;
 mod outcome;
 pub mod protocol;
@@ -55,6 +57,9 @@ pub use check::{Checked, Client, Failed, Sweep, Workload, check, replay};
 pub use checkers::Violation;
 pub use core_sim::random::Random;
 pub use coverage::{Coverage, World};
+#[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
+#[doc(hidden)]
+pub use fuzz::fuzz_files;
 #[cfg(madsim)]
 pub use node_sim::{FailedService, Machine, Machines, ServiceError, check_node};
 pub use outcome::{Outcome, Tracing};

@@ -1,9 +1,11 @@
-//! The bodies of the fuzz targets: `wal_recovery` opens arbitrary bytes as a segment, and
-//! `wal_operations` runs random operation histories with crashes (see `crash`).
+//! The bodies of the fuzz targets: `wal_recovery` opens arbitrary bytes as a segment,
+//! `wal_operations` runs random operation histories with crashes (see `crash`), and `wal_files`
+//! edits the files of a data directory (see `files`).
 
 #[cfg(test)]
 mod corruption;
 pub(crate) mod crash;
+pub(crate) mod files;
 mod model;
 #[cfg(test)]
 mod mutations;

@@ -71,6 +71,7 @@ pub use error::Error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{
     crash::{CrashOutcome, RunEnd, fuzz_operations, run_crash_history},
+    files::fuzz_files,
     fuzz_recovery, random_bytes,
 };
 pub use holm_raft_core::LogStart;

@@ -46,6 +46,15 @@ fn operations_corpus_keeps_invariants() {
     assert!(fully_recovered > inputs.len() / 2, "{recovered:?}");
 }
 
+#[test]
+fn files_corpus_keeps_invariants() {
+    let inputs = corpus("wal_files");
+    assert!(inputs.len() >= 10);
+    for (name, data) in inputs {
+        assert_eq!(holm_wal::fuzz_files(&data), !name.starts_with("bad-"), "{name}");
+    }
+}
+
 proptest! {
     #[test]
     fn random_operations_keep_invariants(

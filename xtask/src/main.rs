@@ -2,6 +2,7 @@
 
 mod compat;
 mod flakey;
+mod fuzz;
 mod ignored;
 mod lab;
 mod sim_coverage;
@@ -28,7 +29,7 @@ enum Task {
         /// Only tests whose names contain one of these.
         filters: Vec<String>,
     },
-    /// Fuzz each target in turn (needs a nightly toolchain and cargo-fuzz, which it installs).
+    /// Fuzz each target in turn (installs cargo-fuzz; uses a nightly toolchain if there is one).
     Fuzz {
         /// Only this target.
         target: Option<String>,
@@ -124,23 +125,6 @@ enum Task {
     },
 }
 
-/// The fuzz targets; a test compares them with the folder.
-const FUZZ_TARGETS: [&str; 13] = [
-    "core_events",
-    "core_forged",
-    "node_bundles",
-    "node_points",
-    "node_sessions",
-    "transport_frames",
-    "transport_handshake",
-    "transport_proxy_http",
-    "transport_proxy_socks",
-    "transport_records",
-    "transport_session",
-    "wal_operations",
-    "wal_recovery",
-];
-
 /// The manifest of the comparisons with other crates. They are a separate workspace, so that
 /// ordinary builds don't compile those crates.
 const PEERS: &str = "benches/peers/Cargo.toml";
@@ -150,7 +134,7 @@ const CLUSTER: &str = "benches/cluster/Cargo.toml";
 fn main() -> ExitCode {
     let result = match Cli::parse().task {
         Task::Ignored { filters } => return exit_code(ignored::run(&filters)),
-        Task::Fuzz { target, seconds } => fuzz(target.as_deref(), seconds),
+        Task::Fuzz { target, seconds } => fuzz::fuzz(target.as_deref(), seconds),
         Task::Campaign { core, node } => campaign(core, node),
         Task::SimCoverage { seeds } => sim_coverage::measure(seeds),
         Task::Exhaustive => exhaustive(),
@@ -191,27 +175,6 @@ fn exit_code(result: Result<ExitCode, String>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Fuzzes every target, or `only` one, for `seconds` each.
-fn fuzz(only: Option<&str>, seconds: u64) -> Result<(), String> {
-    if let Some(target) = only
-        && !FUZZ_TARGETS.contains(&target)
-    {
-        return Err(format!("no target {target}; there are {}", FUZZ_TARGETS.join(", ")));
-    }
-    install("fuzz")?;
-    let limit = format!("-max_total_time={seconds}");
-    for target in FUZZ_TARGETS.into_iter().filter(|target| only.is_none_or(|only| only == *target))
-    {
-        // libFuzzer writes new inputs to the first directory; the checked-in corpus is only read.
-        let (new_inputs, corpus) =
-            (format!("target/fuzz/{target}"), format!("fuzz/corpus/{target}"));
-        std::fs::create_dir_all(root().join(&new_inputs))
-            .map_err(|e| format!("{new_inputs}: {e}"))?;
-        run(cargo(&["+nightly", "fuzz", "run", target, &new_inputs, &corpus, "--", &limit]))?;
-    }
-    Ok(())
 }
 
 fn exhaustive() -> Result<(), String> {
@@ -348,20 +311,4 @@ fn output(program: &str, arguments: &[&str]) -> Result<String, String> {
         return Err(format!("{program} {}: {reason}", arguments.join(" ")));
     }
     Ok(String::from_utf8_lossy(&result.stdout).trim().to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn fuzz_target_list_matches_directory() {
-        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/fuzz_targets");
-        let files = std::fs::read_dir(directory).unwrap();
-        let name =
-            |file: std::fs::DirEntry| file.path().file_stem().unwrap().to_str().unwrap().to_owned();
-        let mut found: Vec<String> = files.map(|file| name(file.unwrap())).collect();
-        found.sort();
-        assert_eq!(found, FUZZ_TARGETS);
-    }
 }

@@ -26,6 +26,7 @@ const LAYERS: [(&str, &[&str]); 2] = [
     (
         "node/runtime/src/",
         &[
+            "fuzzing",
             "courier",
             "rendezvous",
             "session",
@@ -62,7 +63,7 @@ fn sources() -> BTreeMap<String, String> {
     for (directory, _) in CRATES {
         visit(&root().join(directory), &mut found);
     }
-    visit(&root().join("fuzz").join("fuzz_targets"), &mut found);
+    visit(&root().join("fuzz"), &mut found);
     visit(&root().join("examples"), &mut found);
     assert!(found.len() > 60, "{} files were found", found.len());
     found
@@ -310,7 +311,7 @@ fn compiled(choice: &[&str]) -> BTreeSet<String> {
         Some(format!("{} {}", words.next()?, words.next()?))
     };
     let crates: BTreeSet<String> = tree.lines().filter_map(name_and_version).collect();
-    assert!(crates.len() > 10, "{tree}");
+    assert!(crates.len() > 5, "{tree}");
     crates
 }
 
@@ -325,6 +326,14 @@ fn library_stays_in_dependency_budget() {
     // `serde_fmt` shows the commands of a failing run.
     let names: Vec<&str> = more.iter().filter_map(|name| name.split(' ').next()).collect();
     assert_eq!(names, ["holm-sim", "serde_fmt"]);
+}
+
+/// Also fails if `fuzz/Cargo.lock` is outdated, because fuzzing would then change that file. To
+/// update it, run `cargo tree --manifest-path fuzz/Cargo.toml`.
+#[test]
+fn core_fuzz_targets_omit_the_server() {
+    let crates = compiled(&["--manifest-path", "fuzz/Cargo.toml", "--package", "holm-fuzz-core"]);
+    assert!(crates.len() <= 12, "{crates:#?}");
 }
 
 #[test]

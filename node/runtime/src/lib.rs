@@ -13,6 +13,8 @@ pub mod collections;
 pub mod config;
 pub mod courier;
 pub mod driver;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 pub mod handle;
 pub mod kv;
 mod renamed;

@@ -29,6 +29,8 @@ use super::{bench, demo};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::ClientArgs;
 use holm_runtime::cluster::topology::{MEMBER_PORT, with_port};
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) use kv::export_file::fuzz as fuzz_export;
 pub(super) use output::print;
 use output::{StdoutWriter, print_error, print_output, print_raw, table_cell};
 use std::fmt::Display;
@@ -381,6 +383,17 @@ fn build_runtime(layout: ThreadLayout) -> Result<Runtime, String> {
 /// Parses a member's peer address, and adds the default port if the address has none.
 fn parse_member_address(text: &str) -> Result<String, String> {
     with_port(text, MEMBER_PORT)
+}
+
+/// The part of the fuzz target `server_inputs` for the command line, with one argument on each line
+/// of `text`. Runs no command. Checks that a usage error has no control characters.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) fn fuzz_arguments(text: &str) -> bool {
+    let arguments: Vec<_> = ["holm"].into_iter().chain(text.lines()).map(Into::into).collect();
+    let Err(error) = Cli::try_parse_from(&arguments) else { return true };
+    let message = usage::render(error, &arguments).replace(['\n', '\t'], " ");
+    assert!(!message.contains(char::is_control), "{message:?}");
+    false
 }
 
 #[cfg(test)]

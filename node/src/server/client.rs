@@ -447,6 +447,12 @@ fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
     delay.map(|delay| delay.min(WAIT_MAX))
 }
 
+/// The part of the fuzz target `server_inputs` for `Retry-After`.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) fn fuzz_retry_after(headers: &HeaderMap) -> bool {
+    parse_retry_after(headers).inspect(|delay| assert!(*delay <= WAIT_MAX)).is_some()
+}
+
 /// Appends a chunk to a buffered response body, and fails if the body is then too large.
 fn append_limited(body: &mut Vec<u8>, chunk: &[u8]) -> Result<(), String> {
     body.extend_from_slice(chunk);

@@ -11,6 +11,8 @@
 
 mod abort;
 mod fast_path;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) mod fuzz;
 mod request_body;
 mod stream;
 
@@ -313,16 +315,7 @@ impl HttpServer {
         let state = Arc::clone(&stream.state);
         let requests_before = state.requests.load(Relaxed);
         let service = service_fn(|request| Box::pin(self.respond(request, caller, slot, &state)));
-        let mut connection = http1::Builder::new()
-            // hyper's timeout can't distinguish a slow request head from an idle connection, so
-            // `TimedStream` enforces both timeouts.
-            .header_read_timeout(None)
-            // `TimedStream` notices a half-closed connection, and `Abort` limits its lifetime.
-            .half_close(true)
-            .max_buf_size(HEAD_BYTES_MAX)
-            // `HEADERS_MAX` equals hyper's default. Setting the limit explicitly would slow down
-            // every request.
-            .serve_connection(TokioIo::new(stream), service);
+        let mut connection = hyper_builder().serve_connection(TokioIo::new(stream), service);
         let (mut stop, mut drain) = (self.stop.clone(), self.stop.clone());
         let input_closed = async {
             state.input_closed.notified().await;
@@ -468,6 +461,21 @@ impl HttpBody for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         self.inner.size_hint()
     }
+}
+
+/// Returns hyper's settings for a client's connection.
+fn hyper_builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    // `HEADERS_MAX` equals hyper's default. Setting the limit explicitly would slow down every
+    // request.
+    builder
+        // hyper's timeout can't distinguish a slow request head from an idle connection, so
+        // `TimedStream` enforces both timeouts.
+        .header_read_timeout(None)
+        // `TimedStream` notices a half-closed connection, and `Abort` limits its lifetime.
+        .half_close(true)
+        .max_buf_size(HEAD_BYTES_MAX);
+    builder
 }
 
 #[cfg(test)]

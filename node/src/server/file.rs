@@ -15,6 +15,8 @@ use secrets::load_security;
 use serde::Deserialize;
 pub(super) use serving::HttpOptions;
 pub use serving::Serving;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) use serving::fuzz_settings;
 pub use settings::{
     ELECTION_TIMEOUT_MS, HEARTBEAT_MS, IDEMPOTENCY_RETENTION_S, Overrides, REQUEST_TIMEOUT_MS,
     SEGMENT_BYTES, SNAPSHOT_ENTRIES, SNAPSHOT_LOG_BYTES, ServingOverrides,

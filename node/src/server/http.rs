@@ -7,6 +7,8 @@ mod conditions;
 mod counters;
 pub(in crate::server) mod couriers;
 mod dispatch;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) mod fuzz;
 mod gate;
 mod idempotency;
 mod input;

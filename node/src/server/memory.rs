@@ -186,6 +186,16 @@ fn cgroup_directories(groups: &str, mount: &str) -> Option<Vec<PathBuf>> {
     Some(group.ancestors().map(|group| Path::new(&mount_point).join(group)).collect())
 }
 
+/// The part of the fuzz target `server_inputs` for the kernel's files. The first line of `text` is
+/// a mount, and the other lines are the process's cgroups.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) fn fuzz_cgroups(text: &str) -> bool {
+    let (mount, groups) = text.split_once('\n').unwrap_or_default();
+    let directories = cgroup_directories(groups, mount);
+    directories.inspect(|directories| assert!(!directories.is_empty())).is_some()
+        | field(text, "MemTotal:").is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,7 +23,7 @@ pub(super) type Commands = Mutex<BTreeMap<[u64; 3], Bytes>>;
 
 /// A schedule and the commands that its clients send.
 #[derive(Clone)]
-pub(super) struct Script {
+pub(crate) struct Script {
     pub(super) plan: Plan,
     /// The commands recorded so far. Clients generate the missing ones during a run.
     pub(super) commands: Arc<Commands>,
@@ -65,7 +65,7 @@ impl Script {
     /// Formats the script as the text of a schedule file. Each application command becomes a line
     /// with the keyword `ask`, the command's bytes in hexadecimal, and a readable description that
     /// `describe` produces from those bytes.
-    pub(super) fn text(&self, describe: impl Fn(&[u8]) -> String) -> String {
+    pub(crate) fn text(&self, describe: impl Fn(&[u8]) -> String) -> String {
         let commands = self.commands.lock().expect("lock is not poisoned");
         self.plan.text_with(|action| {
             // A plan has no action for application commands. `AddTo` serves as a placeholder, and
@@ -84,7 +84,7 @@ impl Script {
     /// Parses a schedule. A line `at TIME ask ...` holds an encoded application command. Each such
     /// line becomes a placeholder `AddTo` action, whose unique `value` identifies the command in
     /// `commands`. Other lines are parsed unchanged.
-    pub(super) fn parse(text: &str) -> Result<Self, TextError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, TextError> {
         let (mut plain_schedule, mut commands) = (String::new(), BTreeMap::new());
         for (line, text) in (1..).zip(text.lines()) {
             let (content, _) = text.split_once('#').unwrap_or((text, ""));

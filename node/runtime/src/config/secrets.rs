@@ -47,7 +47,7 @@ pub fn load_key_ring(path: &Path) -> Result<KeyRing, FileError> {
 
 /// Parses the text of a key file, which must contain exactly one private key. Blank lines and
 /// comments after `#` are ignored.
-fn parse_key_pair(text: &str) -> Result<KeyPair, String> {
+pub(crate) fn parse_key_pair(text: &str) -> Result<KeyPair, String> {
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let mut lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
     let (number, line) =

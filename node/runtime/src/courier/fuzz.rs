@@ -1,7 +1,7 @@
 //! The fuzz target `fuzz_bundles`.
 
 use super::format::{DIGEST_BYTES, HEADER_BYTES};
-use super::{InMemory, NewOrigin, Policy, Step, find};
+use super::{InMemory, NewOrigin, Policy, Step, find, names};
 use crate::cluster::digest::digest;
 use crate::kv::store::Store;
 use crate::kv::store::page::KeyFilter;
@@ -20,6 +20,7 @@ static KEYS: LazyLock<[KeyPair; 2]> =
 
 /// Fuzzes the import of bundles, the encrypted files that clusters exchange. Interprets the input
 /// in three ways: as a bundle file, as a sequence of decrypted chunks, and as one compressed chunk.
+/// Also parses the input as the name of a bundle file.
 /// Returns whether the input was a complete bundle in one of the first two interpretations.
 ///
 /// # Panics
@@ -27,6 +28,8 @@ static KEYS: LazyLock<[KeyPair; 2]> =
 pub fn fuzz_bundles(input: &[u8]) -> bool {
     // The expected length of 64 KiB is arbitrary: the call only must not panic.
     let _ = decompress(input, 1 << 16);
+    let name = String::from_utf8_lossy(input);
+    assert_eq!(names::parse(&name), names::parse(&format!("stick/{name}")));
     fuzz_file(input.to_vec()) | fuzz_chunks(input)
 }
 

@@ -2,6 +2,8 @@
 //! state from a log or snapshot. `cargo test` runs the target on the saved corpus.
 
 use super::Ticket;
+use super::cookie::Cookie;
+use super::options::SessionOptions;
 use super::token::fuzz_token;
 use crate::state::envelope::Envelope;
 use crate::state::system::{Command, State};
@@ -15,11 +17,24 @@ use holm_raft_core::{Index, LogTime};
 pub fn fuzz_sessions(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     match kind % 5 {
-        0 => fuzz_token(&String::from_utf8_lossy(data)),
+        0 => {
+            let text = String::from_utf8_lossy(data);
+            fuzz_cookie(&text);
+            fuzz_token(&text)
+        }
         1 => fuzz_ticket(&String::from_utf8_lossy(data)),
         2 => fuzz_envelope(data),
         3 => fuzz_commands(data),
         _ => fuzz_state(data),
+    }
+}
+
+/// Looks up the session cookie in `header`, and asserts that the token is found again in the cookie
+/// that sets it.
+fn fuzz_cookie(header: &str) {
+    let cookie = Cookie::new(&SessionOptions::new("a"));
+    if let Some(token) = cookie.find(header) {
+        assert_eq!(cookie.find(&cookie.set(token, 1)), Some(token));
     }
 }
 

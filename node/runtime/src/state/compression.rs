@@ -325,4 +325,13 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn impossible_length_fails_before_decoding() {
+        let zeros = vec![0; 8 << 20];
+        let compressed = compress(&zeros).unwrap();
+        assert!(decompress(&compressed, 8 << 20) == Ok(zeros));
+        let result = read::<()>(&compressed, 1 << 40, |_| panic!("the length was trusted"));
+        assert!(result.unwrap_err().contains("can't expand"));
+    }
 }

@@ -1,7 +1,7 @@
 //! `holm kv`: reads, writes, lists, watches, exports and imports keys.
 
 mod export;
-mod export_file;
+pub(super) mod export_file;
 mod import;
 mod listing;
 mod watch;

@@ -21,7 +21,7 @@ pub(super) fn report(error: Error, arguments: &[OsString]) -> ExitCode {
     ExitCode::from(EXIT_USAGE)
 }
 
-fn render(mut error: Error, arguments: &[OsString]) -> String {
+pub(super) fn render(mut error: Error, arguments: &[OsString]) -> String {
     let text_of = |error: &Error, kind| error.get(kind).map(ToString::to_string);
     let argument = text_of(&error, ContextKind::InvalidArg).unwrap_or_default();
     let hidden = || ContextValue::String("…".to_owned());

@@ -108,7 +108,7 @@ async fn input_closed(stream: &mut (impl AsyncRead + Unpin), input: &mut Vec<u8>
 /// Parses the first request in `input` into `request`. Returns the body and the total length of the
 /// request. Returns `None` if the request is incomplete or malformed, or uses a feature that the
 /// fast path lacks, such as chunked encoding or `Connection: close`.
-fn parse_simple_request(input: &[u8], request: &mut Request) -> Option<(Bytes, usize)> {
+pub(super) fn parse_simple_request(input: &[u8], request: &mut Request) -> Option<(Bytes, usize)> {
     let (mut head, mut header_slots) =
         (httparse::Request::new(&mut []), [MaybeUninit::uninit(); HEADERS_MAX]);
     let httparse::Status::Complete(head_len) =
@@ -140,7 +140,7 @@ fn parse_simple_request(input: &[u8], request: &mut Request) -> Option<(Bytes, u
 
 /// Encodes responses byte for byte as hyper does.
 #[derive(Default)]
-struct ResponseEncoder {
+pub(super) struct ResponseEncoder {
     bytes: Vec<u8>,
     /// The cached `Date` header: the Unix time in seconds, and its formatted text.
     date: (u64, String),
@@ -149,7 +149,7 @@ struct ResponseEncoder {
 impl ResponseEncoder {
     /// Encodes a response as two buffers. The second buffer is empty unless the body is too large
     /// to copy into the first.
-    fn encode<'a>(&'a mut self, head: &Parts, body: &'a [u8]) -> [&'a [u8]; 2] {
+    pub(super) fn encode<'a>(&'a mut self, head: &Parts, body: &'a [u8]) -> [&'a [u8]; 2] {
         let seconds = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs());
         // `date` caches the `Date` header as (Unix time in seconds, formatted text).
         if self.date.0 != seconds || self.date.1.is_empty() {

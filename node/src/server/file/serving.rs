@@ -295,3 +295,18 @@ impl HttpOptions {
         }
     }
 }
+
+/// The part of the fuzz target `server_inputs` for the configuration file. Opens none of the files
+/// that the settings name. Checks that the line endings don't affect the verdict.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(in crate::server) fn fuzz_settings(text: &str) -> bool {
+    let is_valid = |text: &str| {
+        let settings = Settings::parse(text, "".as_ref(), &<_>::default(), &<_>::default());
+        settings.is_ok_and(|it| {
+            parse_tokens(&it.tokens).is_ok() & it.origins().is_ok() & it.routing().is_ok()
+        })
+    };
+    let verdict = is_valid(text);
+    assert!(text.contains('\r') || is_valid(&text.replace('\n', "\r\n")) == verdict);
+    verdict
+}

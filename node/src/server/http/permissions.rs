@@ -100,7 +100,7 @@ pub(super) fn authorize(
 
 /// Returns the decoded value of the first parameter of `route` in `path`. A parameter at the end of
 /// the route takes the rest of the path, including slashes.
-fn name_in_path<'a>(route: &str, path: &'a str) -> Cow<'a, str> {
+pub(super) fn name_in_path<'a>(route: &str, path: &'a str) -> Cow<'a, str> {
     let (before, parameter) = route.split_once('{').unwrap_or((route, ""));
     let rest = path.strip_prefix(before).unwrap_or("");
     let name = if parameter.contains('/') { rest.split('/').next().unwrap_or("") } else { rest };

@@ -173,7 +173,7 @@ async fn mistaken_prefix_warning(app: &App, grant: &Grant, change: &Change) -> O
 
 /// Parses the JSON body. Rejects too many keys, keys of invalid length, and keys that are changed
 /// twice.
-fn parse_transaction(body: &Bytes) -> Result<Transaction, Problem> {
+pub(super) fn parse_transaction(body: &Bytes) -> Result<Transaction, Problem> {
     let StrictObject(ChangeJson { expect, put, delete, delete_prefixes }) = from_json(body)
         .map_err(|error| Problem::bad_request(format!("invalid body: {error}"), BODY_HINT))?;
     let count = expect.0.len() + put.0.len() + delete.len() + delete_prefixes.len();

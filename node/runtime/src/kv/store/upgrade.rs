@@ -40,3 +40,16 @@ impl Store {
         if command.is_empty() { Ok(Vec::new()) } else { self.apply_extension(command, index) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_upgrades_need_no_deep_stack() {
+        let (command, mut store) = (encode(&[]).repeat(100_000), Store::default());
+        assert_eq!(Store::growth_max(&command), 0);
+        assert_eq!(store.apply_extension(&command, Index(1)), Ok(Vec::new()));
+        assert_eq!(store.extension(), Extension::NEWEST);
+    }
+}

@@ -240,4 +240,13 @@ mod tests {
         commit(&mut loaded, &mut table, 6);
         assert_eq!(ledger(2).resume(table.into_values().collect()), Ok(()));
     }
+
+    #[test]
+    fn large_key_reserves_no_smaller_keys() {
+        let (mut source, mut table) = (Ledger { key_count: 1_000, ..ledger(1) }, BTreeMap::new());
+        commit(&mut source, &mut table, 2);
+        let mut resumed = ledger(1);
+        resumed.resume(table.into_values().collect()).unwrap();
+        assert_eq!(resumed.free, [1_000].into());
+    }
 }

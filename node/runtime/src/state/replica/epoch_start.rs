@@ -228,4 +228,14 @@ mod tests {
             assert!(load(&bytes[..length], 100).is_err(), "{length} bytes");
         }
     }
+
+    #[test]
+    fn deep_nesting_needs_no_deep_stack() {
+        let header = |depth: u64| {
+            let base_bytes = depth * (HEADER_BYTES + RECORD_HEADER_BYTES) as u64;
+            [&[VERSION], [0, depth, 5, base_bytes].map(u64::to_le_bytes).as_flattened()].concat()
+        };
+        let bytes: Vec<u8> = (0..20_000).rev().flat_map(header).collect();
+        assert_eq!(load(&bytes, 90_000).unwrap().revision(), 90_000);
+    }
 }

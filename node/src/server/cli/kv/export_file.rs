@@ -215,6 +215,30 @@ impl Line {
     }
 }
 
+/// The part of the fuzz target `server_inputs` for exports. Checks that the size of the read buffer
+/// does not matter, and that the records of a valid export survive a round trip.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(in crate::server) fn fuzz(data: &[u8]) -> bool {
+    let read = |bytes: &[u8], buffer_bytes| {
+        let mut reader = Reader::new(io::BufReader::with_capacity(buffer_bytes, bytes));
+        std::iter::from_fn(|| reader.next_record().transpose()).collect::<Result<Vec<_>, _>>()
+    };
+    let records = read(data, 4_096);
+    assert_eq!(read(data, 1), records);
+    let Ok(records) = records else { return false };
+    let to_json = |(key, put): &Record| match put {
+        Some(Put { value, ttl_ms }) => {
+            json!({ "key": key, "value": Base64::encode_string(value), "ttl_ms": ttl_ms })
+        }
+        None => json!({ "key": key, "removed": true }),
+    };
+    let lines: String = records.iter().map(|record| to_line(&to_json(record))).collect();
+    let export = [header_line(), lines, trailer_line(records.len(), 0)].concat();
+    assert!(is_export(export.as_bytes()));
+    assert_eq!(read(export.as_bytes(), 4_096), Ok(records));
+    true
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

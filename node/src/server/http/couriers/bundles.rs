@@ -211,7 +211,7 @@ fn is_within_limits(chunk: &Chunk) -> bool {
 }
 
 /// Encodes a chunk, prefixed with its length as a little-endian `u32`.
-fn encode_frame(chunk: &Chunk) -> Bytes {
+pub(in crate::server::http) fn encode_frame(chunk: &Chunk) -> Bytes {
     // The chunk is appended to four zero bytes, which are then overwritten with the length.
     let mut bytes = codec::encode(chunk, vec![0; 4]).expect("made of strings and numbers");
     let length = u32::try_from(bytes.len() - 4).expect("chunks are bounded");

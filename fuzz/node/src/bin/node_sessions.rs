@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    holm::fuzz_sessions(data);
+    holm_runtime::session::fuzz::fuzz_sessions(data);
 });

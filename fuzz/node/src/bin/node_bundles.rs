@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    holm::courier::fuzz_bundles(data);
+    holm_runtime::courier::fuzz_bundles(data);
 });

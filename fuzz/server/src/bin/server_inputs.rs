@@ -1,0 +1,7 @@
+//! Query strings, headers, request bodies, exports, settings and command lines: see
+//! `holm::server::fuzz::fuzz_inputs`.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    holm_fuzz::run_with_memory_limit(holm::server::fuzz::fuzz_inputs, data, 4 << 10);
+});

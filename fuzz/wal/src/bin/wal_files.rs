@@ -1,0 +1,7 @@
+//! Changed footers, commit hints, snapshot files and file names in a data directory: see
+//! `holm_wal::fuzz_files`.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    holm_fuzz::run_with_memory_limit(holm_wal::fuzz_files, data, 4 << 10);
+});

@@ -1,0 +1,175 @@
+//! The body of the fuzz target `wal_files`, which changes the files of a valid data directory: log
+//! segments, their footers, the commit hint, a snapshot, and a partly received snapshot.
+
+use super::fix_checksums;
+use crate::disk::{Disk, memory::MemoryDisk};
+use crate::log::append::Batch;
+use crate::log::commit_hint::CommitHint;
+use crate::log::footer::footer_sequence;
+use crate::log::format::{HEADER_BYTES, Identity, salt, seeded_crc};
+use crate::log::segment::segment_sequence;
+use crate::log::{Options, Wal};
+use crate::snapshot::{Snapshot, Snapshots};
+use bytes::Bytes;
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term};
+use std::ops::Range;
+use std::sync::{Arc, LazyLock};
+
+/// The names and contents of the files in a directory.
+type Files = Vec<(String, Vec<u8>)>;
+
+const OPTIONS: Options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
+const ENTRY_COUNT: u64 = 12;
+
+static VALID_FILES: LazyLock<Files> = LazyLock::new(valid_files);
+
+/// Applies the edits in `data` to a valid directory, and opens its log and its snapshots. Checks
+/// that opening twice has the same result, that the log returns no entry under a wrong index, and
+/// that a snapshot is saved as the bytes that it was read from. Returns whether the whole log, the
+/// commit index and both snapshots were found.
+///
+/// An edit is a byte that selects a file, an offset (`u16`), a length (`u8`) and that many bytes to
+/// write. The length 0 resizes the file to the offset, and the offset `0xffff` renames the file.
+/// The checksums of the edited file are then corrected, unless the first byte is 128 or more.
+///
+/// # Panics
+/// If a check fails.
+pub fn fuzz_files(mut data: &[u8]) -> bool {
+    let mut files = VALID_FILES.clone();
+    while let Some((&[selector, low, high, length], rest)) = data.split_first_chunk() {
+        let patch;
+        (patch, data) = rest.split_at(rest.len().min(length.into()));
+        let (name, bytes) = &mut files[usize::from(selector % 128) % VALID_FILES.len()];
+        match usize::from(u16::from_le_bytes([low, high])) {
+            0xffff => *name = String::from_utf8_lossy(patch).into_owned(),
+            offset if length == 0 => bytes.resize(offset % 2_048 + 1, 0),
+            offset => {
+                let start = offset % bytes.len();
+                bytes[start..].iter_mut().zip(patch).for_each(|(old, new)| *old = *new);
+            }
+        }
+        if selector < 128 {
+            correct_checksums(name, bytes);
+        }
+    }
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+    for (name, bytes) in &files {
+        // An edit may have produced an invalid or duplicate name.
+        if let Ok(file) = disk.create(name, bytes.len() as u64) {
+            file.write(0, &[bytes]).expect("the bytes fit");
+        }
+    }
+    check_log(&disk) & check_snapshots(&disk)
+}
+
+fn check_log(disk: &Arc<dyn Disk>) -> bool {
+    let Ok((wal, first)) = Wal::open_fast(Arc::clone(disk), OPTIONS) else { return false };
+    // A footer may list wrong locations, which reading must detect.
+    let indexes = (first.start.id.index.0..first.last.index.0).map(|index| Index(index + 1));
+    let entries = indexes.filter_map(|index| Some((index, wal.entry(index).ok()?)));
+    let count = entries.inspect(|(index, entry)| assert_eq!(*index, entry.id.index)).count();
+    let hint = CommitHint::open(Arc::clone(disk), first.identity);
+    assert!(hint.committed_entries().is_sorted_by(|a, b| a >= b));
+    drop(wal);
+    let (_, mut second) = Wal::open_fast(Arc::clone(disk), OPTIONS).expect("the log was opened");
+    // Only the first recovery can find a torn tail.
+    second.torn.clone_from(&first.torn);
+    assert_eq!(first, second, "recovery is idempotent");
+    count as u64 == ENTRY_COUNT && !hint.committed_entries().is_empty()
+}
+
+fn check_snapshots(disk: &Arc<dyn Disk>) -> bool {
+    let open = || Snapshots::open_checked(Arc::clone(disk)).map(|(_, new, part)| (new, part)).ok();
+    let Some((snapshot, partial)) = open() else { return false };
+    assert_eq!(open(), Some((snapshot.clone(), partial.clone())), "opening is idempotent");
+    assert!(partial.iter().all(|partial| partial.stored <= partial.length));
+    let Some(snapshot) = snapshot else { return false };
+    let copy: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+    save(&copy, &snapshot);
+    let (_, saved) = read_files(&*copy).remove(0);
+    assert!(read_files(&**disk).iter().any(|(_, bytes)| *bytes == saved), "{snapshot:?}");
+    partial.is_some()
+}
+
+/// Corrects the checksums of a file, whose name determines its format.
+fn correct_checksums(name: &str, bytes: &mut [u8]) {
+    let (length, identity) = (bytes.len(), Identity::default());
+    let mut correct = |offset: usize, covered: Range<usize>, seed| {
+        if let Some(covered) = bytes.get(covered) {
+            let checksum = seeded_crc(covered, seed).to_le_bytes();
+            bytes.iter_mut().skip(offset).zip(checksum).for_each(|(old, new)| *old = new);
+        }
+    };
+    if let Some(sequence) = segment_sequence(name) {
+        correct(HEADER_BYTES - 4, 0..HEADER_BYTES - 4, 0);
+        fix_checksums(bytes, salt(&identity, sequence));
+    } else if let Some(sequence) = footer_sequence(name) {
+        correct(8, 12..length, salt(&identity, sequence));
+    } else if name.ends_with(".holm") {
+        correct(12, 16..length, 0);
+    } else {
+        for slot in [0, 512] {
+            if name == "committed" {
+                correct(slot + 12, slot + 16..slot + 32, salt(&identity, 0));
+                correct(slot + 44, slot + 48..slot + 160, 0);
+            } else {
+                correct(slot + 12, slot + 16..slot + 64, 0);
+            }
+        }
+    }
+}
+
+fn valid_files() -> Files {
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+    let id = |index| EntryId::new(Term(1 + index / 4), Index(index));
+    let mut wal = Wal::create(Arc::clone(&disk), OPTIONS, Identity::default()).expect("a new log");
+    wal.keep_footers();
+    for index in 1..=ENTRY_COUNT {
+        let (time, data) = (LogTime(index), Bytes::from_static(&[7; 120]));
+        let entries = &[Entry { id: id(index), time, kind: EntryKind::Command, data }];
+        let hard_state = Some(holm_raft_core::HardState { term: id(index).term, vote: None });
+        wal.append(&Batch { entries, hard_state, ..Batch::default() }).expect("the entry fits");
+        wal.sync().expect("the disk is intact");
+    }
+    let hint = CommitHint::for_wal(&wal).expect("the disk is intact");
+    hint.job(id(ENTRY_COUNT)).expect("no job is running")().expect("the disk is intact");
+    // The part that has not arrived is zero, so the incomplete file has the final checksum.
+    let snapshot = |index| {
+        let meta = SnapshotMeta { last: id(index), ..SnapshotMeta::default() };
+        Snapshot::new(meta, Bytes::from_static(b"state\0\0\0"))
+    };
+    let snapshots = save(&disk, &snapshot(2));
+    snapshots.store_job(vec![snapshot(20).chunk(0, 5)])().expect("the disk is intact");
+    let mut files = read_files(&*disk);
+    files.retain(|(name, _)| !name.starts_with("spare-"));
+    files
+}
+
+fn save(disk: &Arc<dyn Disk>, snapshot: &Snapshot) -> Snapshots {
+    let (snapshots, ..) = Snapshots::open(Arc::clone(disk)).expect("there is no snapshot yet");
+    snapshots.save_job(snapshot)().expect("the disk is intact");
+    snapshots
+}
+
+fn read_files(disk: &dyn Disk) -> Files {
+    let read = |name: String| {
+        let file = disk.open(&name).expect("the file is listed");
+        let length = usize::try_from(file.len()).expect("the file is small");
+        (name, file.copy(0, length).expect("the disk is intact").to_vec())
+    };
+    disk.list().expect("the disk is intact").into_iter().map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seeds select files by their positions in this list.
+    #[test]
+    fn valid_files_have_every_format() {
+        let kinds = VALID_FILES.iter().map(|(name, _)| name.split('-').next().unwrap());
+        let expected = "committed footer footer receiving receiving.progress segment segment \
+                        segment snapshot";
+        assert_eq!(kinds.collect::<Vec<_>>().join(" "), expected);
+    }
+}
