@@ -572,6 +572,9 @@ where
             let message = format!("a table of version {version}, and this build reads {VERSION}");
             return Err(D::Error::custom(message));
         }
+        if rest.removed.keys().any(|key| rows.contains_key(key)) {
+            return Err(D::Error::custom("a key of a table is both present and removed"));
+        }
         Ok(Self::from_snapshot(revision, rows, rest))
     }
 }

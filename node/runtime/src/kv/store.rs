@@ -343,7 +343,7 @@ impl Store {
             }
             // `to` is the feature level to upgrade to, and `rest` is an optional command to apply
             // afterwards.
-            [upgrade::TAG, to, rest @ ..] => self.upgrade(*to, rest, index),
+            [upgrade::TAG, _, ..] => self.upgrade(command, index),
             [edit::TAG, rest @ ..] => self.apply_edit(rest),
             _ => Err("unknown command from a later version".to_owned()),
         }

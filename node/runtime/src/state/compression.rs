@@ -10,6 +10,8 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 
 /// The number of bytes compressed at a time.
 const BLOCK_BYTES: usize = 128 << 10;
+/// zstd's highest compression ratio: a block of one repeated byte takes four bytes.
+const RATIO_MAX: u64 = BLOCK_BYTES as u64 / 4;
 
 /// A streaming compressor. At least one byte must be written before `finish`.
 pub(super) struct Compressor<W: Write> {
@@ -78,6 +80,10 @@ pub(super) fn read<T>(
     length: u64,
     consume: impl FnOnce(&mut BufReader<&mut dyn Read>) -> Result<T, String>,
 ) -> Result<T, String> {
+    // Decoders allocate up to `length` bytes for one string before they read it.
+    if length / RATIO_MAX > compressed.len() as u64 {
+        return Err(format!("{} bytes can't expand to {length} bytes", compressed.len()));
+    }
     let inner = selected::decoder(compressed).map_err(|error| error.to_string())?;
     // Allow one extra byte, to detect a stream that is too long.
     let limit = length.saturating_add(1);

@@ -63,6 +63,16 @@ impl Keyspace {
         self.contents().map(|(key, value, ..)| key_bytes(key.len(), value.len())).sum()
     }
 
+    /// Returns whether no change is later than the store's revision, and no key is both present and
+    /// removed. Writes and listings rely on both.
+    pub(super) fn is_consistent(&self) -> bool {
+        let is_valid_removal = |(key, revision): (&Key, &u64)| {
+            *revision <= self.revision && self.rows.get(key.as_bytes()).is_none()
+        };
+        self.journal.last_revision() <= self.revision
+            && self.tombstones.keys().iter().all(is_valid_removal)
+    }
+
     pub(super) fn get(&self, key: &str) -> Option<Versioned> {
         self.rows.get(key.as_bytes()).map(|row| unpack(&row))
     }

@@ -38,10 +38,12 @@ impl Store {
     }
 
     /// Returns an upper bound of the bytes that an encoded command adds to any store.
-    pub(crate) fn growth_max(command: &[u8]) -> u64 {
+    pub(crate) fn growth_max(mut command: &[u8]) -> u64 {
+        while let [upgrade::TAG, _, rest @ ..] = command {
+            command = rest;
+        }
         match command {
             [] => 0,
-            [upgrade::TAG, _, rest @ ..] => Self::growth_max(rest),
             // A transaction begins with its change.
             [CHANGE_TAG, change @ ..] | [edit::TAG, 0, change @ ..] => change_growth_max(change),
             // A renewal only replaces an expiry time.

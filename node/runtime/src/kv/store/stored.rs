@@ -97,6 +97,9 @@ impl<'de> Deserialize<'de> for Store {
             });
         let (keys, now) =
             (Keyspace::from_snapshot(revision, keys, lifetimes), Duration::from_millis(now_ms));
+        if !keys.is_consistent() {
+            return Err(D::Error::custom("the keys of a store contradict its revisions"));
+        }
         let (counter_bytes, courier_bytes) =
             (size::total_counter_bytes(&counters), couriers.bytes());
         Ok(Self {

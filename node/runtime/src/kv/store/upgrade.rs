@@ -28,15 +28,13 @@ pub(super) fn decode_extension(number: u8) -> Result<Extension, String> {
 }
 
 impl Store {
-    /// Records that the store now requires the feature level `extension`. Then applies `command`,
-    /// unless it is empty, and returns its encoded reply.
-    pub(super) fn upgrade(
-        &mut self,
-        extension: u8,
-        command: &[u8],
-        index: Index,
-    ) -> Result<Vec<u8>, String> {
-        self.upgraded_to = self.upgraded_to.max(decode_extension(extension)?);
+    /// Records that the store now requires the feature level that the upgrade `command` names. Then
+    /// applies the rest of the command, unless it is empty, and returns its encoded reply.
+    pub(super) fn upgrade(&mut self, mut command: &[u8], index: Index) -> Result<Vec<u8>, String> {
+        while let [TAG, extension, rest @ ..] = command {
+            self.upgraded_to = self.upgraded_to.max(decode_extension(*extension)?);
+            command = rest;
+        }
         if command.is_empty() { Ok(Vec::new()) } else { self.apply_extension(command, index) }
     }
 }

@@ -59,7 +59,7 @@ struct Receipt {
 
 /// Tracks which entries a database contains, and which of its receipts are still needed.
 ///
-/// Invariant: each key below `key_count` is either in `needed` or in `free`.
+/// Invariant: each key in use is below `key_count`, and either in `needed` or in `free`.
 pub(crate) struct Ledger {
     owner: Owner,
     /// The last entry that the database contains. The term is 0 at the index of a snapshot.
@@ -105,7 +105,8 @@ impl Ledger {
                 self.needed.insert((index, receipt.key));
                 self.stored_replies.extend(receipt.replies);
             }
-            self.key_count = self.key_count.max(receipt.key.saturating_add(1));
+            self.free.insert(receipt.key);
+            self.key_count = self.key_count.max(receipt.key + 1);
             if receipt.serial > self.serial {
                 (self.serial, self.version) = (receipt.serial, receipt.version);
                 (self.stored, owner) = (EntryId::new(term, index), receipt.owner);
@@ -118,8 +119,9 @@ impl Ledger {
                 self.owner
             ));
         }
-        let needed: BTreeSet<u32> = self.needed.iter().map(|(_, key)| *key).collect();
-        self.free = (0..self.key_count).filter(|key| !needed.contains(key)).collect();
+        for (_, key) in &self.needed {
+            self.free.remove(key);
+        }
         Ok(())
     }
 
@@ -176,6 +178,11 @@ fn decode(receipt: &[u8]) -> Result<Receipt, String> {
         Some((&VERSION, rest)) => codec::decode(rest),
         _ => Err("unknown format".to_owned()),
     };
+    // Receipts have no checksum. Both numbers count up from 0, and must be able to grow.
+    let decoded = decoded.and_then(|receipt: Receipt| {
+        let is_plausible = receipt.key <= u32::MAX / 2 && receipt.serial <= u64::MAX / 2;
+        is_plausible.then_some(receipt).ok_or_else(|| "a number is too large".to_owned())
+    });
     decoded.map_err(|reason| {
         format!(
             "a receipt in the database can't be decoded ({reason}); `receipts` must return the \

@@ -119,12 +119,24 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         time: LogTime,
     ) -> Result<(), ReplicaError> {
-        let mut rest = bytes.get(HEADER_BYTES..).unwrap_or_default();
-        let base = read_record(&mut rest)?;
+        // The base may itself start an epoch. Recursion would let a file overflow the stack.
+        let (mut base, mut epochs) = (Record { index, time, data: bytes }, Vec::new());
+        while base.data.first() == Some(&VERSION) {
+            let mut commands = base.data.get(HEADER_BYTES..).unwrap_or_default();
+            let inner = read_record(&mut commands)?;
+            epochs.push(Record { data: commands, ..base });
+            base = inner;
+        }
         // Without a base snapshot, the commands apply to the initial state.
         if !base.data.is_empty() {
             self.restore(base.data, base.index, base.time)?;
         }
+        epochs.into_iter().rev().try_for_each(|epoch| self.enter_epoch(epoch))
+    }
+
+    /// Replays the command records in `epoch`, and raises revisions and fencing tokens to its index.
+    fn enter_epoch(&mut self, epoch: Record<&[u8]>) -> Result<(), ReplicaError> {
+        let Record { index, time, data: mut rest } = epoch;
         while !rest.is_empty() {
             let Record { index, time, data } = read_record(&mut rest)?;
             let envelope = Envelope::decode(Bytes::copy_from_slice(data)).ok_or_else(|| {

@@ -49,6 +49,11 @@ struct Run<B> {
 struct LiveBits([u64; 8]);
 
 impl Journal {
+    /// Returns the revision of the latest write, or 0 if there was none.
+    pub(super) const fn last_revision(&self) -> u64 {
+        self.next.revision
+    }
+
     /// Appends an entry for the key `name`, and returns the entry's slot (its address). Entries are
     /// stored in runs of bounded size; a full run is moved to `closed`. Entries must arrive ordered
     /// by revision, then by name.
