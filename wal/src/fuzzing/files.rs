@@ -9,6 +9,7 @@ use crate::log::footer::footer_sequence;
 use crate::log::format::{HEADER_BYTES, Identity, salt, seeded_crc};
 use crate::log::segment::segment_sequence;
 use crate::log::{Options, Wal};
+use crate::recovery::salvage::Salvage;
 use crate::snapshot::{Snapshot, Snapshots};
 use bytes::Bytes;
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term};
@@ -24,9 +25,9 @@ const ENTRY_COUNT: u64 = 12;
 static VALID_FILES: LazyLock<Files> = LazyLock::new(valid_files);
 
 /// Applies the edits in `data` to a valid directory, and opens its log and its snapshots. Checks
-/// that opening twice has the same result, that the log returns no entry under a wrong index, and
-/// that a snapshot is saved as the bytes that it was read from. Returns whether the whole log, the
-/// commit index and both snapshots were found.
+/// that opening twice has the same result, that the log returns no entry under a wrong index, that
+/// the salvage of a corrupt log keeps a prefix, and that a snapshot is saved as the bytes that it
+/// was read from. Returns whether the whole log, the commit index and both snapshots were found.
 ///
 /// An edit is a byte that selects a file, an offset (`u16`), a length (`u8`) and that many bytes to
 /// write. The length 0 resizes the file to the offset, and the offset `0xffff` renames the file.
@@ -63,7 +64,13 @@ pub fn fuzz_files(mut data: &[u8]) -> bool {
 }
 
 fn check_log(disk: &Arc<dyn Disk>) -> bool {
-    let Ok((wal, first)) = Wal::open_fast(Arc::clone(disk), OPTIONS) else { return false };
+    let Ok((wal, first)) = Wal::open_fast(Arc::clone(disk), OPTIONS) else {
+        if let Ok(salvage) = Salvage::plan(disk, OPTIONS, None) {
+            let entries = salvage.entries().expect("the entries to keep are readable");
+            assert!(entries.iter().map(|entry| entry.id.index.0).eq(1..=salvage.kept().index.0));
+        }
+        return false;
+    };
     // A footer may list wrong locations, which reading must detect.
     let indexes = (first.start.id.index.0..first.last.index.0).map(|index| Index(index + 1));
     let entries = indexes.filter_map(|index| Some((index, wal.entry(index).ok()?)));

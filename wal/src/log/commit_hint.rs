@@ -17,7 +17,7 @@
 use crate::disk::{Disk, File, Job};
 use crate::error::Error;
 use crate::log::Wal;
-use crate::log::format::{Identity, salt};
+use crate::log::format::{Identity, POSITION_MAX, salt};
 use bytes::{Buf, BufMut, Bytes};
 use crc32fast::Hasher;
 use holm_raft_core::{EntryId, HardState, Incarnation, Index, MemberId, NodeId, Raft, Term};
@@ -367,7 +367,8 @@ fn decode_sync_point(slot: &[u8]) -> Option<(Identity, SyncPoint)> {
     let configuration = Index(rest.get_u64_le());
     let point = SyncPoint { position, hard_state, last, lost, configuration };
     // Re-encoding verifies the magic, the version and the checksum.
-    (encode_sync_point(&point, &identity) == bytes).then_some((identity, point))
+    (position <= POSITION_MAX && encode_sync_point(&point, &identity) == bytes)
+        .then_some((identity, point))
 }
 
 fn read_member(bytes: &mut &[u8]) -> MemberId {

@@ -4,8 +4,8 @@
 
 use crate::disk::Disk;
 use crate::log::format::{
-    Checkpoint, Header, STATE_BODY_BYTES, VERSION, decode_checkpoint, encode_checkpoint,
-    seeded_crc, u32_at, u64_at,
+    Checkpoint, Header, PREAMBLE_BYTES, STATE_BODY_BYTES, VERSION, decode_checkpoint,
+    encode_checkpoint, seeded_crc, u32_at, u64_at,
 };
 use crate::log::segment::Segment;
 use crate::log::table::{EntryTable, Location};
@@ -108,6 +108,13 @@ impl Footer {
         let crc = seeded_crc(&out[12..], salt);
         out[8..12].copy_from_slice(&crc.to_le_bytes());
         out
+    }
+
+    /// Returns whether the footer can describe a segment of `segment_bytes`. A highest index that is
+    /// too low would let the log remove a segment whose entries are still in use.
+    pub(crate) fn is_plausible(&self, segment_bytes: usize) -> bool {
+        (PREAMBLE_BYTES..=segment_bytes).contains(&self.used)
+            && (self.locations.is_empty() || self.highest_index >= self.state.last)
     }
 
     /// Decodes a footer, the index file of a full segment. Returns `None` unless the footer is

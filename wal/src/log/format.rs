@@ -28,6 +28,8 @@ pub(crate) const PREAMBLE_BYTES: usize = HEADER_BYTES + RECORD_HEADER_BYTES + ST
 /// Records start at multiples of this alignment.
 pub(crate) const ALIGN: usize = 8;
 pub(crate) const STATE_BODY_BYTES: usize = 56;
+/// The highest valid log position. No log gets this long, and sums with it can't overflow.
+pub(crate) const POSITION_MAX: u64 = u64::MAX / 2;
 
 const STATE: u8 = 1;
 const HARD_STATE: u8 = 2;
@@ -156,7 +158,7 @@ impl Header {
         if version != VERSION {
             return Err(HeaderError::Version(version));
         }
-        if u32_at(bytes, 60) != crc32fast::hash(&bytes[..60]) {
+        if u32_at(bytes, 60) != crc32fast::hash(&bytes[..60]) || u64_at(bytes, 16) > POSITION_MAX {
             return Err(HeaderError::Malformed);
         }
         let trailer = match u32_at(bytes, 56) {

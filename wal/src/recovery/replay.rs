@@ -182,8 +182,7 @@ impl Replay {
                     ReplayMode::Footers => Footer::read(disk, &header, &mut self.footer_buffer),
                     ReplayMode::All => None,
                 };
-                let fits = |footer: &Footer| footer.used <= len && footer.used >= PREAMBLE_BYTES;
-                let footer = footer.filter(fits);
+                let footer = footer.filter(|footer| footer.is_plausible(len));
                 return self.replay_segment(Arc::clone(&file), &header, footer, scanner);
             }
         }

@@ -2,8 +2,9 @@
 
 use super::split_parts;
 use crate::collections::table::{Table, TableView};
+use crate::kv::couriers::Couriers;
 use crate::kv::store::page::KeyFilter;
-use crate::kv::store::{Command, Store};
+use crate::kv::store::{Command, Store, remote, upgrade};
 use crate::state::codec::{decode, encode};
 use crate::state::machine::{Position, StateMachine};
 use holm_raft_core::Index;
@@ -40,8 +41,14 @@ fn run_store(mut store: Store, commands: &[&[u8]]) -> bool {
     if store.revision() > REVISION_MAX {
         return true;
     }
+    // Decoding does not validate the couriers' counters and queues, so courier steps are applied
+    // only to a state that earlier steps have produced.
+    let has_decoded_couriers = *store.couriers() != Couriers::default();
     let mut are_valid = true;
     for (index, command) in (1..).zip(commands) {
+        if has_decoded_couriers && is_courier_step(command) {
+            continue;
+        }
         store.advance(Position { index: Index(index), time: Duration::from_millis(100 * index) });
         let bytes_before = store.bytes();
         are_valid &= apply(&mut store, command, Index(index));
@@ -49,7 +56,12 @@ fn run_store(mut store: Store, commands: &[&[u8]]) -> bool {
         assert!(growth <= Store::growth_max(command), "the store grew by {growth} bytes");
     }
     check_store(&store);
+    assert!(has_decoded_couriers || store.bytes() == store.count_bytes());
     are_valid
+}
+
+fn is_courier_step(command: &[u8]) -> bool {
+    command.chunks(2).find(|bytes| bytes[0] != upgrade::TAG).is_some_and(|it| it[0] == remote::TAG)
 }
 
 /// Applies an encoded command as a member does, and returns whether the command was valid. The
@@ -69,7 +81,9 @@ fn apply(store: &mut Store, command: &[u8], index: Index) -> bool {
 /// Asserts the invariants of a store, and runs its queries.
 pub(super) fn check_store(store: &Store) {
     check_round_trip(store);
-    assert_eq!(store.bytes(), store.count_bytes(), "the tracked size is correct");
+    if store.couriers().bytes() == store.couriers().count_bytes() {
+        assert_eq!(store.bytes(), store.count_bytes(), "the tracked size is correct");
+    }
     let keys = store.keys_of(None).expect("local keys always exist");
     check_indexes(keys);
     assert!(keys.changes_after(store.revision(), None).all(|(at, _)| at == store.revision()));

@@ -22,7 +22,10 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
     /// Returns the size of all imported keys, requests and replies. Takes time linear in the number
     /// of couriers. Checkpoints do not count, so that a full store can still export bundles.
     pub(crate) fn bytes(&self) -> u64 {
-        self.by_name.values().map(|courier| courier.bytes(Sum::Tracked)).sum()
+        self.by_name
+            .values()
+            .map(|courier| courier.bytes(Sum::Tracked))
+            .fold(0, u64::saturating_add)
     }
 
     /// Computes [`bytes`](Self::bytes) from all items.
@@ -37,11 +40,12 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         // for a snapshot, it does not count twice.
         let staged = self.import.as_ref().and_then(|import| import.staged.as_ref());
         let staged_bytes = staged.map_or(0, |staged| imported_bytes(&staged.imported, sum));
-        imported_bytes(&self.imported, sum).max(staged_bytes)
-            + queue_bytes(&self.open_requests, sum)
-            + queue_bytes(&self.replies, sum)
-            + queue_bytes(&self.activity.outlines, sum)
-            + queue_bytes(&self.unconfirmed_replies, sum)
+        imported_bytes(&self.imported, sum)
+            .max(staged_bytes)
+            .saturating_add(queue_bytes(&self.open_requests, sum))
+            .saturating_add(queue_bytes(&self.replies, sum))
+            .saturating_add(queue_bytes(&self.activity.outlines, sum))
+            .saturating_add(queue_bytes(&self.unconfirmed_replies, sum))
     }
 }
 
@@ -51,7 +55,7 @@ fn imported_bytes<V: Payload>(Imported { keys, bytes, .. }: &Imported<V>, sum: S
         Sum::Recounted => keys.iter().map(|row| exported_bytes(row.key, row.value)).sum(),
     };
     let (tombstones, tombstone_bytes) = keys.tombstone_size();
-    bytes + tombstone_bytes + (keys.len() as u64 + tombstones) * ITEM_OVERHEAD_BYTES
+    bytes.saturating_add(tombstone_bytes + (keys.len() as u64 + tombstones) * ITEM_OVERHEAD_BYTES)
 }
 
 fn queue_bytes<T: Payload>(queue: &Queue<T>, sum: Sum) -> u64 {
@@ -59,5 +63,5 @@ fn queue_bytes<T: Payload>(queue: &Queue<T>, sum: Sum) -> u64 {
         Sum::Tracked => queue.bytes(),
         Sum::Recounted => queue.iter().map(|(_, item)| encoded_size(&item) as u64).sum(),
     };
-    bytes + queue.len() * ITEM_OVERHEAD_BYTES
+    bytes.saturating_add(queue.len() * ITEM_OVERHEAD_BYTES)
 }

@@ -27,7 +27,7 @@ impl Store {
     /// keeps, counts its encoded size and 200 bytes.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
-        self.keys.bytes() + self.counter_bytes + self.courier_bytes
+        (self.keys.bytes() + self.counter_bytes).saturating_add(self.courier_bytes)
     }
 
     /// Computes [`bytes`](Self::bytes) from the whole state, for checks. The two must be equal.
