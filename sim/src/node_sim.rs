@@ -10,6 +10,9 @@
 
 pub mod action;
 #[cfg(madsim)]
+mod any_node;
+mod call;
+#[cfg(madsim)]
 mod check;
 #[cfg(madsim)]
 mod clients;
@@ -44,6 +47,8 @@ mod nemesis;
 mod network;
 #[cfg(madsim)]
 mod old_cluster;
+#[cfg(madsim)]
+mod outcomes;
 pub mod plan;
 #[cfg(madsim)]
 mod process;
@@ -87,6 +92,8 @@ pub(crate) const EXPECTED: &[&str] = &[
     "answers in a claim's name",
     "backups taken",
     "bits that flipped on a link",
+    "calls between members",
+    "calls refused",
     "changes followed",
     "changes of the members",
     "claims granted",
@@ -102,6 +109,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "commands of leaders' jobs",
     "commands refused for their version",
     "committed prefixes checked",
+    "complete listings",
     "connection attempts that nobody answered",
     "crashes at a segment",
     "crashes at a segment, with a conflicting log",
@@ -114,6 +122,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "databases loaded",
     "databases synced",
     "disks that were lost",
+    "effects despite a timeout",
     "effects in a claim's name",
     "effects of late owners refused",
     "frames passed on for others",
@@ -121,6 +130,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "frames that a relay held back",
     "frames that a relay lost",
     "frames that a relay repeated",
+    "graceful shutdowns",
     "joins amid a power cut",
     "leaders that died",
     "links insecure",
@@ -129,14 +139,21 @@ pub(crate) const EXPECTED: &[&str] = &[
     "markers found on data members",
     "members in memory let in again",
     "members in memory that restarted",
+    "members inspected",
     "members let in again",
     "members that a failed sync stopped",
     "members that joined by a ticket",
     "members that left",
+    "overlapping commands in sessions",
     "owners that found their claim over",
     "packets lost and sent again",
     "payloads searched at the witness",
+    "pages refused by a member that is behind",
+    "pages with a successor",
+    "plain proposals",
     "power cuts after a failed sync",
+    "proposals that must have no effect",
+    "proposals whose future was dropped",
     "reads by lease",
     "reads from an index",
     "relayed frames taken",
@@ -144,6 +161,8 @@ pub(crate) const EXPECTED: &[&str] = &[
     "removals followed",
     "restarts with a superseded log",
     "revoked sessions refused",
+    "secrets changed",
+    "session keys revoked",
     "session keys rotated",
     "sessions opened",
     "sessions opened at the end",
@@ -160,12 +179,26 @@ pub(crate) const EXPECTED: &[&str] = &[
     "starts on a disk that was damaged",
     "starts with own settings",
     "states verified",
+    "store TTLs kept",
+    "store TTLs renewed",
+    "store changes followed",
+    "store conflicts",
+    "store keys that expired while idle",
+    "store keys that expired",
+    "store prefixes deleted",
+    "store transactions",
+    "store writes fenced off",
+    "store writes over the limit",
+    "store writes",
+    "stores compared with the model",
+    "stores restored from a backup",
     "tickets consumed",
     "tickets made",
     "tickets presented again",
     "tickets refused",
     "tickets that expired",
     "tickets tried a second time",
+    "tickets withdrawn",
     "topology: any",
     "topology: chain",
     "topology: hub and spokes",
@@ -174,6 +207,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "topology: ring",
     "topology: two islands and a bridge",
     "topology: two sites and a witness",
+    "watch calls cancelled",
     "ways changed",
     "writes that had to wait",
     "writes to a machine that was started anew",

@@ -2,6 +2,9 @@
 //! where `unsafe` is allowed, and the library's dependency budget. `deny.toml` has the rules for
 //! licences and duplicate crates.
 
+#[path = "tidy/simulated_calls.rs"]
+mod simulated_calls;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;

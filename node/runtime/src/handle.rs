@@ -248,7 +248,8 @@ impl<S: StateMachine> Node<S> {
         let mut maybe_applied = false;
         loop {
             let (reply, response) = oneshot::channel();
-            let can_retry = dedup.is_retryable();
+            let mut can_retry = dedup.is_retryable();
+            bug!(PlainProposalRetried => can_retry = true);
             let proposal = Proposal {
                 command: Arc::clone(&command),
                 deduplication: dedup.clone(),
@@ -267,7 +268,10 @@ impl<S: StateMachine> Node<S> {
                     Some(Ok(Err(failure))) => failure,
                     // The driver has stopped and dropped the reply channel.
                     Some(Err(_)) => return Err(self.stopped_error()),
-                    None => return Err(deadline.unknown()),
+                    None => {
+                        bug!(TimeoutMeansNoEffect => return Err(deadline.unavailable()));
+                        return Err(deadline.unknown());
+                    }
                 };
             match failure {
                 // This attempt had no effect, for example because there was no leader.

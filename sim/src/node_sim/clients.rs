@@ -3,11 +3,13 @@
 //! the responses to all clients for the checkers.
 
 use super::action::Action;
+use super::call::{Call, CallKind};
 use super::configurations;
 use super::findings::{
     count_action, count_event, has_violation, now, report_violation, trace_event,
 };
 use super::member::Member;
+use super::outcomes;
 use super::plan::Plan;
 use super::register::{Change, Command, Register};
 use super::witness::is_witness;
@@ -142,6 +144,13 @@ impl NodeClient {
             if self.observations.stop.get() || has_violation() {
                 return;
             }
+            if let Some(call) = Call::from_action(action) {
+                match call.kind {
+                    CallKind::Propose => self.propose_once(number, call).await,
+                    _ => workloads::dispatch_call(&self, number, call).await,
+                }
+                continue;
+            }
             count_action(action.keyword());
             // `dispatch` runs the requests that do not concern registers, and returns whether the
             // request was one of those.
@@ -175,6 +184,10 @@ impl NodeClient {
 
     pub(super) const fn id(&self) -> u64 {
         self.id
+    }
+
+    pub(super) fn plan(&self) -> &Plan {
+        &self.plan
     }
 
     pub(super) fn should_continue(&self) -> bool {
@@ -216,6 +229,11 @@ impl NodeClient {
         // 0 is the number of the first attempt.
         self.record_request(op, &Request { kind, key, value, member_id }, 0);
         op
+    }
+
+    /// Like [`trace_request`](Self::trace_request), for a call.
+    pub(super) fn trace_call(&self, call: Call) -> u64 {
+        self.trace_request(call.kind.keyword(), call.key, call.value, call.at)
     }
 
     /// Records the response to an operation that was started with `trace_request`.
@@ -272,6 +290,21 @@ impl NodeClient {
         }
     }
 
+    /// Sets a register with a plain proposal, which has no idempotency key and is never retried.
+    async fn propose_once(&self, number: u64, Call { kind, key, value, at, .. }: Call) {
+        let Some(node) = self.member(at).running() else { return };
+        let command = self.command(number, key, Change::Put(value));
+        let request = Request { kind: kind.keyword(), key, value, member_id: at };
+        let operation = self.begin_operation(&request, command.change.operation());
+        match outcomes::track(at, command.id(), node.propose(command)).await {
+            Ok(applied) => {
+                count_event("plain proposals");
+                self.end_operation(operation, at, applied.reply);
+            }
+            Err(error) => self.check_error(at, &error),
+        }
+    }
+
     /// Proposes one write through a client session: a member's id and a client handle of that
     /// member. An existing `session` overrides the member in `request`; otherwise a session is
     /// opened there. Returns the session for reuse, or `None` if that member is down or the write
@@ -293,7 +326,9 @@ impl NodeClient {
         };
         let operation =
             self.begin_operation(&Request { member_id: member, ..request }, change.operation());
-        match client.propose(command.clone()).await {
+        let result = client.propose(command.clone()).await;
+        outcomes::check_result(member, command.id(), &result);
+        match result {
             Ok(applied) => {
                 count_event("commands in sessions");
                 self.end_operation(operation, member, applied.reply);
@@ -414,8 +449,20 @@ impl NodeClient {
         &self.members[index.min(self.members.len() - 1)]
     }
 
+    /// Returns the member whose id is `offset` higher than `member_id`, wrapping around.
+    pub(super) fn member_after(&self, member_id: u64, offset: u64) -> &Member {
+        self.member((member_id - 1 + offset) % self.members.len() as u64 + 1)
+    }
+
     pub(super) fn check_error(&self, member: u64, error: &Error) {
         check_error(self.id, member, error);
+    }
+}
+
+/// Reports a violation of `checker` unless `condition` holds.
+pub(super) fn ensure(condition: bool, checker: &'static str, message: impl FnOnce() -> String) {
+    if !condition {
+        report_violation(checker, message());
     }
 }
 

@@ -1,6 +1,8 @@
 //! Generates a plan from a seed. Following *swarm testing* (Groce et al. 2012), each seed disables
 //! some kinds of faults, so that the remaining kinds interact more often.
 
+mod calls;
+
 use super::action::{Action, Class};
 use super::plan::{Directed, Place, Plan, Quality, Settings};
 use super::topologies::Shape;
@@ -78,6 +80,7 @@ impl Plan {
                 plan.add_site_failures(witness);
             }
             plan.vary_distance();
+            plan.add_calls();
         }
         plan.happenings.sort();
         plan

@@ -1,6 +1,7 @@
 //! A member of the simulated cluster. [`Member`] represents its machine, whose disk and clock
 //! outlive the successive processes that run on it.
 
+use super::any_node::AnyNode;
 use super::database::{self, Files};
 use super::findings::count_event;
 use super::host::{Host, HostState};
@@ -11,13 +12,15 @@ use super::process::{Invitation, serve};
 use super::register::Register;
 use super::trace::record_down;
 use super::witness::{self, is_witness};
+use super::workloads::store;
 use crate::core_sim::random::Random;
 use holm::config::{KeyPair, KeyRing, Listen, PublicKey, Secret, Security, Start};
 use holm::env::Environment;
 use holm::members::{NewMember, StorageKind};
 use holm::status::Status;
+use holm::store::Store;
 use holm::topology::Topology;
-use holm::{Config, Node, OpenError};
+use holm::{Config, Node, NodeBuilder, OpenError, StateMachine};
 use holm_wal::{MemoryDisk, SimDisk};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -29,7 +32,7 @@ use tokio::time::sleep;
 /// The simulated machine of a member, as seen by clients and the nemesis.
 pub(super) struct Member {
     pub(super) node: u64,
-    pub(super) host: Host<Node<Register>>,
+    pub(super) host: Host<AnyNode>,
     state: Arc<MemberState>,
     /// Whether a fault currently affects the member's disk.
     pub(super) disk_busy: Cell<bool>,
@@ -50,7 +53,7 @@ struct Shared {
 pub(super) struct MemberState {
     pub(super) node: u64,
     shared: Arc<Shared>,
-    pub(super) host: Arc<HostState<Node<Register>>>,
+    pub(super) host: Arc<HostState<AnyNode>>,
     /// Whether the member's log is on disk or in memory.
     pub(super) storage: StorageKind,
     database: Files,
@@ -81,6 +84,7 @@ impl Member {
     pub(super) fn create_all(plan: &Arc<Plan>, net: &Net) -> Vec<Self> {
         database::choose_for_run(&plan.settings);
         limits::choose_for_run(plan);
+        store::choose_for_run(plan);
         witness::choose_for_run(plan.witness());
         let mut random = Random::new(plan.settings.seed, 6);
         let mut fill = |bytes: &mut [u8]| {
@@ -139,8 +143,18 @@ impl Member {
     }
 
     /// The running node, unless the member is the witness, which serves no clients.
-    pub(super) fn running(&self) -> Option<Node<Register>> {
+    pub(super) fn any_node(&self) -> Option<AnyNode> {
         self.state.host.handle().filter(|_| !is_witness(self.node))
+    }
+
+    /// Like [`any_node`](Self::any_node), in a run whose members replicate registers.
+    pub(super) fn running(&self) -> Option<Node<Register>> {
+        if let AnyNode::Registers(node) = self.any_node()? { Some(node) } else { None }
+    }
+
+    /// Like [`any_node`](Self::any_node), in a run whose members replicate the built-in store.
+    pub(super) fn running_store(&self) -> Option<Node<Store>> {
+        if let AnyNode::Store(node) = self.any_node()? { Some(node) } else { None }
     }
 
     /// Returns whether the member's node is running.
@@ -384,10 +398,27 @@ impl MemberState {
         config
     }
 
+    /// Opens the member's node with the run's state machine.
+    pub(super) async fn open(&self, env: Environment) -> Result<AnyNode, OpenError> {
+        if !store::is_enabled() {
+            let open = |builder: NodeBuilder<Register>| builder.open(self.database.open());
+            return self.open_with(env, open).await.map(AnyNode::Registers);
+        }
+        let bytes_max = store::bytes_max(self.shared.plan.settings.seed, self.node);
+        let open = |builder| {
+            bytes_max.into_iter().fold(builder, NodeBuilder::store_bytes_max).open(Store::default())
+        };
+        self.open_with(env, open).await.map(AnyNode::Store)
+    }
+
     /// Opens the member's node with its current keys and topology, and with settings that
     /// `vary_settings` may randomize. A member of the initial configuration (a founder) tries to
     /// bootstrap first; all other members join.
-    pub(super) async fn open(&self, env: Environment) -> Result<Node<Register>, OpenError> {
+    async fn open_with<S: StateMachine, F: Future<Output = Result<Node<S>, OpenError>>>(
+        &self,
+        env: Environment,
+        finish: impl Fn(NodeBuilder<S>) -> F,
+    ) -> Result<Node<S>, OpenError> {
         let Self { node, shared, .. } = self;
         let open = |start| {
             let mut config = shared.config(*node, start);
@@ -402,7 +433,7 @@ impl MemberState {
             let is_automatic = Random::new(shared.plan.settings.seed, 42).one_in(3);
             let builder = Node::builder(config).upgrade_automatically(is_automatic);
             let builder = builder.priority(shared.plan.priority(*node));
-            builder.environment(env.clone()).open(self.database.open())
+            finish(builder.environment(env.clone()))
         };
         if !self.is_founder.load(Ordering::Relaxed) {
             return open(Start::Join).await;

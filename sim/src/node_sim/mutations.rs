@@ -35,12 +35,10 @@ impl Bug {
         }
     }
 
-    /// Returns whether [`run`](Self::run) uses the courier simulation, whose clusters replicate the
-    /// built-in store.
+    /// Returns whether [`run`](Self::run) uses the courier simulation.
     #[must_use]
     pub fn needs_couriers(self) -> bool {
-        let Self::Node(bug) = self else { return false };
-        ["Courier", "Store"].iter().any(|area| format!("{bug:?}").starts_with(area))
+        matches!(self, Self::Node(bug) if format!("{bug:?}").starts_with("Courier"))
     }
 
     /// Like [`run`](Self::run), for a plan of the node simulator.

@@ -10,7 +10,8 @@ use super::plan::Plan;
 use super::workloads::backups::{WallClock, restore_env, single_member_config};
 use crate::core_sim::random::Random;
 use holm::env::Environment;
-use holm::{Config, Node, ReadOptions, Start};
+use holm::store::Store;
+use holm::{Config, Node, ReadOptions, Start, StateMachine};
 use holm_runtime::handle::NodeInternals;
 use std::error::Error;
 use std::sync::Arc;
@@ -31,7 +32,13 @@ pub(super) async fn prepare(plan: &Plan, members: &[Member]) {
     let founders = &members[..usize::try_from(plan.founders()).expect("small value")];
     founders.iter().for_each(|founder| founder.host.kill());
     let wall_clock = FixedWallClock(Duration::from_micros(random.pick(&WALL_MICROS)));
-    match restore(plan, founders, random.pick(&LOG_TIMES), wall_clock).await {
+    let log_millis = random.pick(&LOG_TIMES);
+    let result = if plan.uses_store() {
+        restore(plan, founders, log_millis, wall_clock, Store::default()).await
+    } else {
+        restore(plan, founders, log_millis, wall_clock, Files::default().open()).await
+    };
+    match result {
         Ok(()) => count_event("clusters with an old log"),
         Err(error) => {
             report_violation("backup matches its index", format!("no old cluster: {error}"))
@@ -45,12 +52,13 @@ async fn restore(
     founders: &[Member],
     log_millis: u64,
     wall_clock: FixedWallClock,
+    state: impl StateMachine,
 ) -> Result<(), Box<dyn Error>> {
     let clock = Arc::new(SkewedClock::new(&plan.places[0]));
     let env = restore_env(plan.settings.seed, WallClock::from_random(0));
     let env = Environment { clock: Arc::<SkewedClock>::clone(&clock), ..env };
     let config = Config { start: Start::Bootstrap, ..single_member_config() };
-    let node = Node::open_with(config, env, Files::default().open()).await?;
+    let node = Node::open_with(config, env, state).await?;
     node.propose_no_op().await?;
     clock.jump(log_millis * 1_000);
     node.propose_no_op().await?;

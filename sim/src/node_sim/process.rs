@@ -4,10 +4,12 @@
 //! A machine with an invitation first joins the cluster with its one-time ticket, retrying until it
 //! is admitted or the ticket is withdrawn.
 
+use super::any_node::with_node;
 use super::database::CRASH_IN_LOAD;
-use super::findings::{count_event, now, report_violation, trace_note};
+use super::findings::{count_event, event_count, now, report_violation, trace_note};
 use super::member::MemberState;
 use super::trace::record_down;
+use super::workloads::operations::SHUTDOWNS;
 use super::{committed_log, configurations, promises};
 use holm::env::Environment;
 use holm::join::{JoinError, JoinTicket, join};
@@ -52,7 +54,7 @@ pub(super) async fn serve(state: Arc<MemberState>) {
                 }
                 state.incarnation.store(status.incarnation.0, Ordering::Relaxed);
                 state.host.set_handle(Some(node.clone()));
-                let stop = node.stopped().await;
+                let stop = with_node!(node, node => node.stopped().await);
                 state.host.set_handle(None);
                 record_down(state.node, &format!("stopped: {stop}"));
                 // The process has ended, so its pending disk jobs end too.
@@ -112,6 +114,7 @@ impl MemberState {
                 count_event("members that left");
                 return AfterStop::Off;
             }
+            Stop::Shutdown if event_count(SHUTDOWNS) > 0 => {}
             other => report_violation(NAME, format!("member {} stopped: {other}", self.node)),
         }
         AfterStop::Restart

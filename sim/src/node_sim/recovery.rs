@@ -6,6 +6,7 @@
 //! links, it computes the route that each member should use to each other member, and which members
 //! form a connected quorum.
 
+use super::any_node::with_node;
 use super::configurations;
 use super::findings::{has_violation, now, report_violation, trace_note};
 use super::member::Member;
@@ -220,8 +221,8 @@ impl Nemesis {
 /// Returns whether a member is running and serves a linearizable read within half of its request
 /// timeout.
 pub(super) async fn serves_read(member: &Member) -> bool {
-    let Some(node) = member.running() else { return false };
-    node.read_within(member.request_timeout() / 2, |_| ()).await.is_ok()
+    let Some(node) = member.any_node() else { return false };
+    with_node!(node, node => node.read_within(member.request_timeout() / 2, |_| ()).await).is_ok()
 }
 
 /// The graph of open links between members, and the set of members that relay.

@@ -6,8 +6,9 @@
 use super::database::Connection;
 use super::findings::{count_event, report_violation};
 use super::limits;
+use super::outcomes;
 use crate::checkers::linearizable::OperationKind;
-use holm::{Position, StateMachine, Table};
+use holm::{Applied, Index, Position, StateMachine, Table};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,9 @@ pub(super) struct Register {
     /// mirrors this table.
     latest: Table<u64, Latest>,
     now: Duration,
+    /// The log index of the command that is being applied.
+    #[serde(skip)]
+    index: Index,
     /// The latest version that `on_upgrade` has reported.
     #[serde(with = "holm::Since::<1>")]
     version: u32,
@@ -35,6 +39,9 @@ pub(super) struct Register {
 
 /// A client's latest command: its sequence number, and the log time at which it was applied.
 pub(super) type Latest = (u64, Duration);
+
+/// The number of table keys that [`Change::Mark`] writes.
+const MARKED_KEYS: u64 = 4;
 
 /// The TTL of the entry for a client's latest command.
 pub(super) const LATEST_TTL: Duration = Duration::from_secs(1);
@@ -58,13 +65,16 @@ pub(super) enum Change {
     Fenced(u64),
     /// A write that needs this version of the state.
     Versioned(u32),
+    /// A write that also puts this key and its successors into the table `latest`. The keys lie
+    /// around the point where `u64` wraps, and thus at both ends of the table.
+    Mark(u64),
 }
 
 impl Change {
     /// Converts the change to an operation for the linearizability checker.
     pub(super) const fn operation(self) -> OperationKind {
         match self {
-            Self::Put(value) | Self::Fenced(value) => OperationKind::Put(value),
+            Self::Put(value) | Self::Fenced(value) | Self::Mark(value) => OperationKind::Put(value),
             Self::Add(value) => OperationKind::Add(value),
             Self::Versioned(version) => OperationKind::Put(version as u64),
         }
@@ -103,6 +113,23 @@ impl Register {
     /// Returns the table of each client's latest command, without the expired entries.
     pub(super) const fn latest(&self) -> &Table<u64, Latest> {
         &self.latest
+    }
+
+    pub(super) const fn version(&self) -> u32 {
+        self.version
+    }
+
+    /// Puts a command into the table `latest`, and returns the table's new revision.
+    fn record_latest(&mut self, command: &Command) -> u64 {
+        let (first, count) = match command.change {
+            Change::Mark(first) => (first, MARKED_KEYS),
+            _ => (command.client, 1),
+        };
+        for key in (0..count).map(|offset| first.wrapping_add(offset)) {
+            self.latest.insert(key, (command.number, self.now));
+            self.latest.expire_at(&key, self.now + LATEST_TTL);
+        }
+        self.latest.revision()
     }
 
     /// Mixes a value into the hash, using a variant of FNV-1a on 64-bit words.
@@ -145,6 +172,10 @@ impl StateMachine for Register {
             if self.now >= *applied_at + limits::retention() {
                 count_event("retries after the retention");
                 LATE_RETRIES.with_borrow_mut(|late| late.insert((command.client, command.number)));
+                outcomes::record_applied(
+                    command.id(),
+                    Applied { reply: *reply, index: self.index },
+                );
                 return *reply;
             }
             let Command { client, number, .. } = command;
@@ -155,7 +186,7 @@ impl StateMachine for Register {
         }
         let value = self.values.entry(command.register).or_default();
         let (reply, operand) = match command.change {
-            Change::Put(new) => (std::mem::replace(value, new), new),
+            Change::Put(new) | Change::Mark(new) => (std::mem::replace(value, new), new),
             // A fenced write stores its fencing token, so the register holds the highest token so
             // far.
             Change::Fenced(token) if token < *value => {
@@ -180,8 +211,7 @@ impl StateMachine for Register {
             }
         };
         // Record the client's latest command with a TTL, which exercises expiry and watches.
-        let revision = self.latest.insert(command.client, (command.number, self.now));
-        self.latest.expire_at(&command.client, self.now + LATEST_TTL);
+        let revision = self.record_latest(&command);
         // Hashing the revision detects replicas that expire keys at different log entries.
         for part in [command.client, command.number, command.register, operand, revision] {
             self.mix(part);
@@ -190,6 +220,7 @@ impl StateMachine for Register {
         self.applied += 1;
         self.check_hash();
         self.commands.insert((command.client, command.number), (self.now, reply));
+        outcomes::record_applied(command.id(), Applied { reply, index: self.index });
         reply
     }
 
@@ -230,7 +261,7 @@ impl StateMachine for Register {
             row.value.is_some_and(|(_, applied_at)| position.time < *applied_at + LATEST_TTL)
         };
         let live_count = self.latest.iter().filter(is_live).count();
-        self.now = position.time;
+        (self.now, self.index) = (position.time, position.index);
         self.latest.expire(position.time);
         if self.latest.len() != live_count {
             report_violation(

@@ -11,7 +11,7 @@ use super::nemesis::Nemesis;
 use super::network::{LinkSecurity, Net, RelayFaults};
 use super::plan::Plan;
 use super::topologies::Shape;
-use super::workloads::{claims, watches};
+use super::workloads::{claims, store, watches};
 use super::{
     configurations, divergence, findings, idle_expiry, old_cluster, sites, stability, trace,
     witness, workloads,
@@ -230,6 +230,13 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         }
         return;
     }
+    // Only the sleeper scenario works without registers.
+    if plan.uses_store() {
+        if plan.witness().is_none() {
+            nemesis.run_sleeper_scenario().await;
+        }
+        return;
+    }
     if is_selected(4, 0) {
         idle_expiry::check(members).await;
     }
@@ -295,7 +302,8 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
     let mut repeated = 0;
     let configuration = configurations::latest_committed();
     let has_state = |node| configuration.member(node).is_some() && !witness::is_witness(node);
-    for member in members.iter().filter(|member| has_state(member.node)) {
+    // The store's workload has compared the members' stores with its model.
+    for member in members.iter().filter(|member| has_state(member.node) && !store::is_enabled()) {
         let Some(node) = member.running() else {
             return report_violation("liveness", format!("member {} is not running", member.node));
         };
@@ -304,10 +312,10 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
         let (true, Ok(ReadResult { value: state, .. })) = (caught_up, state) else {
             return report_violation("liveness", format!("member {} serves no read", member.node));
         };
-        // Expect all acknowledged commands, including those under a fencing token, plus any number
-        // of the commands whose outcome is unknown.
-        let (fenced, uncertain) = claims::fenced_commands();
-        let (count, applied) = (observations.completed_count() + fenced, state.applied());
+        // Expect all acknowledged commands, plus any number of the commands whose outcome is
+        // unknown.
+        let (tracked, uncertain) = super::outcomes::tracked_counts();
+        let (count, applied) = (observations.completed_count() + tracked, state.applied());
         let expected = count..=count + observations.uncertain() + uncertain;
         if !expected.contains(&applied) {
             let (node, low, high) = (member.node, expected.start(), expected.end());

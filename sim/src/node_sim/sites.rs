@@ -59,7 +59,10 @@ impl Plan {
             }
         }
         if witness > self.founders() {
-            self.happenings.push((random.below(1_000_000), Action::Add { member: witness }));
+            let by_ticket = self.settings.seed % 2 == 1;
+            let member = witness;
+            let action = if by_ticket { Action::Join { member } } else { Action::Add { member } };
+            self.happenings.push((random.below(1_000_000), action));
         }
         let mut time = random.below(2 * self.settings.faults_end);
         while time < self.settings.faults_end {

@@ -10,7 +10,7 @@
 //! at 1200000 power-cut member=2 lasting=300000
 //! ```
 
-use super::action::Action;
+use super::call::{Call, format_action, parse_action};
 use super::plan::{Directed, Place, Plan, Quality, Settings};
 use crate::schedule::{TextError, check_members, parse_lines, parse_values, push_action};
 use std::fmt::Write;
@@ -49,7 +49,8 @@ impl Plan {
             .expect("writing to a String cannot fail");
         }
         for (time, action) in &self.happenings {
-            writeln!(out, "at {time} {}", action.text()).expect("writing to a String cannot fail");
+            writeln!(out, "at {time} {}", format_action(action))
+                .expect("writing to a String cannot fail");
         }
         out
     }
@@ -128,7 +129,7 @@ impl Plan {
                 Ok(())
             }
             ["at", time, keyword, ref rest @ ..] => {
-                push_action(&mut self.happenings, time, || Action::parse(keyword, rest))
+                push_action(&mut self.happenings, time, || parse_action(keyword, rest))
             }
             _ => Err(format!(
                 "`{}` can't begin a line; write `set`, `member`, `closed`, `link` or `at`",
@@ -138,9 +139,9 @@ impl Plan {
     }
 
     /// Checks the constraints that span several lines: consistent settings, a valid topology, and
-    /// actions that refer to existing members and keys.
+    /// valid actions.
     pub(super) fn validate(&self) -> Result<(), String> {
-        let Settings { members, election_ticks, heartbeat_ticks, keys, .. } = self.settings;
+        let Settings { members, election_ticks, heartbeat_ticks, .. } = self.settings;
         if heartbeat_ticks >= election_ticks {
             return Err(format!(
                 "`heartbeat_ticks` is {heartbeat_ticks}; write less than `election_ticks`, \
@@ -188,19 +189,27 @@ impl Plan {
                 "the first `voters` members do not form a valid topology: {error}; change `voters`"
             )
         })?;
+        self.validate_actions()
+    }
+
+    /// Checks that the actions refer to existing members and keys.
+    fn validate_actions(&self) -> Result<(), String> {
+        let Settings { members, keys, .. } = self.settings;
         for (time, action) in &self.happenings {
             let fields = action.fields();
-            check_members(*time, (action.keyword(), &fields), members)?;
+            let call = Call::from_action(action);
+            let keyword = call.map_or(action.keyword(), |call| call.kind.keyword());
+            check_members(*time, (keyword, &fields), members)?;
             let field = |key| action.field(key).unwrap_or(0);
-            if field("key") >= keys {
-                let (key, last) = (field("key"), keys - 1);
+            let register = call.map_or(Some(field("key")), Call::register);
+            if let Some(key) = register.filter(|key| *key >= keys) {
+                let last = keys - 1;
                 return Err(format!("at {time}, key={key}; write a key from 0 to {last}"));
             }
             // A link fault names its two ends either `a` and `b`, or `from` and `to`.
             let (a, b) = (action.field("a"), action.field("b"));
             let (from, to) = (action.field("from"), action.field("to"));
             if (a.is_some() && a == b) || (from.is_some() && from == to) {
-                let keyword = action.keyword();
                 return Err(format!(
                     "at {time}, `{keyword}` names the same member twice; use two different members"
                 ));
@@ -212,7 +221,7 @@ impl Plan {
                 return Err(format!("at {time}, `permille` is 0; write at least 1"));
             }
         }
-        Ok(())
+        self.validate_calls()
     }
 }
 

@@ -4,6 +4,7 @@
 use super::findings::{record_check, trace_event, with_findings};
 use super::log_line::LogLine;
 use super::workloads::backups::RESTORED_NODE_ID;
+use super::workloads::store;
 use super::{committed_log, configurations, findings, promises, sessions, witness};
 use crate::trace::{State, TraceEvent};
 use holm_raft_core::{Incarnation, MemberId, NodeId, Term};
@@ -40,8 +41,10 @@ std::thread_local! {
 /// whose machine the line was written, or 0.
 pub(super) fn on_event(node: u64, event: &Event<'_>, line: &mut LogLine) {
     let (target, level) = (event.metadata().target(), *event.metadata().level());
-    if target == "holm::inbox" {
-        return event.record(&mut witness::InboxChecker);
+    match target {
+        "holm::inbox" => return event.record(&mut witness::InboxChecker),
+        "holm::apply" => return store::record_entry(event),
+        _ => {}
     }
     line.read(event);
     let is_restored = || line.number("node").is_some_and(|node| node >= RESTORED_NODE_ID);

@@ -15,7 +15,7 @@ const STRETCH: u64 = 3;
 /// The socket buffer of a wide-area link. Urgent frames cannot overtake the bytes in the buffer.
 const BUFFER_BYTES: u64 = 256 << 10;
 /// The client numbers up to this one belong to the register workload.
-const REGISTER_CLIENTS: u64 = 4;
+pub(super) const REGISTER_CLIENTS: u64 = 4;
 
 impl Plan {
     /// Makes some plans wide-area plans. The choices come from a random stream of their own.
@@ -54,7 +54,6 @@ impl Plan {
     }
 
     /// Returns whether the plan has long links with large buffers.
-    #[cfg(madsim)]
     pub(super) fn is_wide_area(&self) -> bool {
         self.qualities.iter().any(|link| link.quality.window == BUFFER_BYTES)
     }

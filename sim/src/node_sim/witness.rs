@@ -5,6 +5,7 @@
 //! - Once the faults have ended, the cluster becomes redundant. From the moment that the leader
 //!   reports redundancy, the loss of any one island stops no writes and loses none.
 
+use super::any_node::with_node;
 use super::configurations;
 use super::divergence::copy_files;
 use super::findings::{action_count, count_event, event_count, has_violation};
@@ -135,7 +136,8 @@ impl Nemesis {
 
     /// Returns whether the cluster has no witness, or its leader reports redundancy.
     pub(super) fn is_redundant(&self) -> bool {
-        let status = || self.leader_node().map(|node| node.witness());
+        let leader = || self.members.iter().find(|member| Some(member.node) == trace::leader());
+        let status = || Some(with_node!(leader()?.any_node()?, node => node.witness()));
         WITNESS.get().is_none()
             || status().is_some_and(|status| status.is_none_or(|it| it.redundant == Some(true)))
     }

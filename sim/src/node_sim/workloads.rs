@@ -1,17 +1,23 @@
-//! The workloads for Holm's built-in services: tickets, claims, session tokens, backups,
-//! snapshots, leaders' jobs, upgrades and watches. This module dispatches client requests to them,
-//! and runs their final checks.
+//! The workloads for everything beyond single reads and writes of registers: the built-in store,
+//! bursts of proposals, tickets, claims, session tokens, backups, snapshots, leaders' jobs,
+//! upgrades, watches, RPCs and a member's operation. This module dispatches client requests to
+//! them, and runs their final checks.
 
 pub(super) mod backups;
 pub(super) mod claims;
 mod leaders;
+pub(super) mod operations;
+mod proposals;
+mod rpc;
 pub(super) mod snapshots;
+pub(super) mod store;
 pub(super) mod tickets;
 pub(super) mod tokens;
 mod upgrades;
 pub(super) mod watches;
 
 use super::action::Action;
+use super::call::{Call, CallKind};
 use super::clients::{NodeClient, Observations};
 use super::member::Member;
 
@@ -40,9 +46,30 @@ pub(super) async fn dispatch(client: &NodeClient, number: u64, action: &Action) 
     true
 }
 
+/// Performs a call. `number` is the request's position in the client's schedule.
+pub(super) async fn dispatch_call(client: &NodeClient, number: u64, call: Call) {
+    match call.kind {
+        CallKind::ProposeMany | CallKind::ProposeAndDrop | CallKind::Pipeline => {
+            client.propose_many(number, call).await;
+        }
+        CallKind::Watch => client.watch_with_cancellation(call).await,
+        CallKind::Inspect => client.inspect(call).await,
+        CallKind::Rpc => client.call_member(number, call).await,
+        CallKind::ChangeSecrets => client.change_secrets(call).await,
+        CallKind::ShutDown => client.shut_down(call).await,
+        CallKind::Withdraw => client.withdraw(number, call).await,
+        CallKind::RevokeKey => client.revoke_key(call).await,
+        _ => client.use_store(number, call).await,
+    }
+}
+
 /// Runs the final checks of all service workloads. Call it after all faults have ended and all
 /// clients have finished.
 pub(super) async fn check_at_end(members: &[Member], observations: &Observations) {
+    if store::is_enabled() {
+        return store::check_at_end(members).await;
+    }
+    proposals::check_at_end(members).await;
     tickets::check_at_end(members).await;
     claims::check_at_end(members).await;
     tokens::check_at_end(members).await;

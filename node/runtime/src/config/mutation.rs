@@ -8,6 +8,12 @@ holm_raft_core::mutations! {
     AppliedOutOfOrder,
     /// A retry omits its idempotency key.
     RetryWithoutItsKey,
+    /// A proposal without an idempotency key is retried after an unknown outcome.
+    PlainProposalRetried,
+    /// A forwarded proposal counts as refused when its leader is lost, and is sent again.
+    ForwardedProposalRefused,
+    /// A proposal that times out is reported as having had no effect.
+    TimeoutMeansNoEffect,
     /// An fsync error is ignored.
     SyncErrorSwallowed,
     /// A follower serves a linearizable read at its own commit index, without ReadIndex.
@@ -108,6 +114,20 @@ holm_raft_core::mutations! {
     StoreRenewalRewritesKey,
     /// A write with `keep_ttl` makes the key permanent.
     StoreIgnoresKeepTtl,
+    /// A key outlives its expiry time by a millisecond.
+    StoreExpiresLate,
+    /// The store does not tell the leader when its next key expires.
+    StoreNeverDue,
+    /// A transaction deletes its prefixes despite a conflict.
+    StoreDeletesDespiteConflict,
+    /// A listing skips the empty key.
+    StoreSkipsLowestKey,
+    /// A listing omits the changes that were made while it was in progress.
+    StoreListingMissesChanges,
+    /// A page that ends within a revision is continued at the next revision.
+    StoreCursorSkipsRevision,
+    /// A watcher misses the first revision after its cursor.
+    StoreWatcherMissesChange,
     /// Courier rule 1: snapshots omit the couriers' state.
     CourierNotInSnapshots,
     /// Courier rule 2: changes outside the exported prefixes are exported.

@@ -323,7 +323,9 @@ impl PendingRequests {
             ProposalOutcome::Unknown if pending.retry == Retry::Safe => {
                 self.fail(number, RequestError::Unknown);
             }
-            ProposalOutcome::Unknown => {}
+            ProposalOutcome::Unknown => {
+                bug!(ForwardedProposalRefused => self.fail(number, RequestError::Refused));
+            }
         }
     }
 

@@ -264,10 +264,14 @@ impl StateMachine for Store {
 
     fn advance(&mut self, to: Position) {
         self.now = to.time;
+        bug!(StoreExpiresLate => {
+            return self.keys.expire(to.time.saturating_sub(Duration::from_millis(1)));
+        });
         self.keys.expire(to.time);
     }
 
     fn due(&self) -> Option<Duration> {
+        bug!(StoreNeverDue => return None);
         self.keys.due()
     }
 

@@ -166,6 +166,7 @@ impl<S: StateMachine> Replica<S> {
                 Ok(Err(RequestError::Fenced))
             }
             Body::Command(command) | Body::Fenced(_, command) if is_extension(command) => {
+                self.trace_entry(index, now, command);
                 // `advance` tells the state machine the entry's index and log time, so that it can
                 // expire data.
                 self.state.advance(Position::of(index, now));
@@ -182,6 +183,7 @@ impl<S: StateMachine> Replica<S> {
                 Ok(Err(RequestError::ReplyLost))
             }
             Body::Command(command) | Body::Fenced(_, command) => {
+                self.trace_entry(index, now, command);
                 self.advance(Position::of(index, now))?;
                 let reply = self.apply_command(command, index)?;
                 if let Some(encoded) = self.encode_for_retries(&envelope.dedup, index, &reply) {
@@ -195,6 +197,15 @@ impl<S: StateMachine> Replica<S> {
                 self.cache_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::System(Applied { reply, index })))
             }
+        }
+    }
+
+    /// Traces an entry that is about to reach the state machine, for the simulator's model of the
+    /// store. Other builds have no such event, so that no log filter can reveal a command.
+    fn trace_entry(&self, index: Index, now: LogTime, command: &[u8]) {
+        if cfg!(madsim) {
+            let (cluster, index, time_ms) = (self.system.name(), index.0, now.0);
+            tracing::trace!(target: "holm::apply", cluster, index, time_ms, command);
         }
     }
 
@@ -248,7 +259,10 @@ impl<S: StateMachine> Replica<S> {
         match command {
             _ if self.is_stored(index) => {}
             // A clock entry exists only to advance log time, so the state machine must see it too.
-            system::Command::AdvanceClock => self.advance(Position::of(index, now))?,
+            system::Command::AdvanceClock => {
+                self.trace_entry(index, now, &[]);
+                self.advance(Position::of(index, now))?;
+            }
             system::Command::RaiseVersion(version) => self.upgrade(version, index, now)?,
             _ => {}
         }

@@ -23,6 +23,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const PAUSE: Duration = Duration::from_millis(20);
+/// The keys at both ends of the shared prefix and of the store, and just outside that prefix. With
+/// them, the checker's [`HISTORY_KEY`] is not always the last shared key.
+const EDGE_KEYS: [&str; 8] =
+    ["\0", "out", "out/", "out/\0", "out/z", "out/\u{10FFFF}", "out0", "\u{10FFFF}"];
 
 /// One of the two clusters, with the checkers' model of its state.
 pub(super) struct Side {
@@ -237,7 +241,10 @@ impl Side {
     pub(super) async fn write(&self, random: &mut Random) -> Check {
         let mut change = Change::default();
         for _ in 0..random.between(1, 3) {
-            let key = format!("{}/{}", random.pick(&["out", "out", "own"]), random.below(6));
+            let key = match random.one_in(3) {
+                true => random.pick(&EDGE_KEYS).to_owned(),
+                false => format!("{}/{}", random.pick(&["out", "out", "own"]), random.below(6)),
+            };
             let expiring = Put { value: rules::EXPIRING_VALUE.into(), ttl_ms: Some(3_600_000) };
             let permanent = Put { value: self.unique_suffix().into(), ttl_ms: None };
             match random.below(6) {

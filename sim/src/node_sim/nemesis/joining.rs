@@ -4,11 +4,13 @@
 
 use super::Nemesis;
 use crate::node_sim::action::Action;
+use crate::node_sim::any_node::with_node;
 use crate::node_sim::configurations;
 use crate::node_sim::configurations::Configuration;
 use crate::node_sim::findings::{count_event, has_violation, report_violation, trace_note};
 use crate::node_sim::member::Member;
 use crate::node_sim::process::Invitation;
+use crate::node_sim::witness::is_witness;
 use holm::join::{JoinError, join};
 use holm::members::{Change, Promotion};
 use std::time::Duration;
@@ -66,7 +68,7 @@ impl Nemesis {
         let configuration = configurations::latest_committed();
         let addresses = member.addresses(|other| configuration.member(other).is_some());
         // The choice draws no random number, so that recorded schedules keep their other draws.
-        let is_learner = self.plan.settings.seed.wrapping_add(node) % 4 == 2;
+        let is_learner = self.plan.settings.seed.wrapping_add(node) % 4 == 2 && !is_witness(node);
         let votes = if is_learner { Promotion::WhenPromoted } else { Promotion::OnceCaughtUp };
         if let Some(invitation) = self.invite_as(node, addresses, votes).await {
             self.record_begin(action_index, action);
@@ -95,10 +97,11 @@ impl Nemesis {
         }
         let issued_at_index = configurations::latest_committed().index;
         let issuer = self.any_node()?;
-        let ticket = match votes {
+        let ticket = with_node!(issuer, issuer => match votes {
+            _ if is_witness(node) => issuer.invite_witness(Some(node), TICKET_TTL).await,
             Promotion::OnceCaughtUp => issuer.invite(Some(node), TICKET_TTL).await,
             Promotion::WhenPromoted => issuer.invite_learner(Some(node), TICKET_TTL).await,
-        };
+        });
         match ticket {
             Ok(ticket) => Some(Invitation { ticket, addresses, issued_at_index }),
             Err(error) => {
@@ -173,6 +176,5 @@ fn check_learner(node: u64) {
 fn has_joined(member: &Member) -> bool {
     let configuration = configurations::latest_committed();
     let listed = configuration.member(member.node);
-    member.running().is_some()
-        && listed.is_some_and(|listed| listed.incarnation == member.incarnation())
+    member.is_up() && listed.is_some_and(|listed| listed.incarnation == member.incarnation())
 }

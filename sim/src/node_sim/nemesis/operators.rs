@@ -4,14 +4,14 @@
 
 use super::Nemesis;
 use crate::node_sim::action::Action;
+use crate::node_sim::any_node::AnyNode;
 use crate::node_sim::configurations;
 use crate::node_sim::configurations::{Configuration, ConfiguredMember};
 use crate::node_sim::findings::{count_event, has_violation, trace_note};
 use crate::node_sim::member::Member;
-use crate::node_sim::register::Register;
 use crate::node_sim::trace::leader;
+use holm::Error;
 use holm::members::{Change, MembershipError, Promotion};
-use holm::{Error, Node};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -83,7 +83,7 @@ impl Nemesis {
 
     /// Requests a membership change from a node. If the outcome is unknown, waits until the change
     /// can no longer take effect.
-    async fn request_change(&self, node: &Node<Register>, change: Change) -> ChangeResult {
+    async fn request_change(&self, node: &AnyNode, change: Change) -> ChangeResult {
         let result = node.change_members(change.clone(), None).await;
         trace_note(|| format!("{change:?}: {}", describe(&result)));
         match result {
@@ -100,18 +100,18 @@ impl Nemesis {
     }
 
     /// Returns the node of a random running member of the cluster.
-    pub(super) fn any_node(&self) -> Option<Node<Register>> {
+    pub(super) fn any_node(&self) -> Option<AnyNode> {
         let configuration = configurations::latest_committed();
         let is_member = |member: &&Member| configuration.member(member.node).is_some();
         let running: Vec<&Member> = self
             .members
             .iter()
             .filter(is_member)
-            .filter(|member| member.running().is_some())
+            .filter(|member| member.any_node().is_some())
             .collect();
         let count = u64::try_from(running.len()).expect("small value");
         let index = self.between(0, count.checked_sub(1)?);
-        running[usize::try_from(index).expect("small value")].running()
+        running[usize::try_from(index).expect("small value")].any_node()
     }
 
     /// Returns whether every configuration that may be in force would still have three voters and a

@@ -9,13 +9,17 @@
 //! - Log indexes and revisions after a restore exceed all earlier ones and stay below 2⁵³, even if
 //!   the wall clock is far off. Each backup is restored twice to check this.
 
+use super::store;
+use crate::node_sim::any_node::with_node;
 use crate::node_sim::clients::{NodeClient, Observations};
 use crate::node_sim::database::Files;
 use crate::node_sim::findings::{count_event, has_violation, now, report_violation};
 use crate::node_sim::register::{Command, Register};
+use holm::StateMachine;
 use holm::backup::Backup;
 use holm::config::Security;
 use holm::env::{BoxFuture, Clock, Entropy, Environment, Listener, Network, Stream};
+use holm::store::Store;
 use holm::topology::{Island, Member, Topology};
 use holm::{Applied, Config, Consistency, Error, Node, ProposeOptions, ReadOptions, ReadResult};
 use holm_wal::MemoryDisk;
@@ -54,7 +58,7 @@ impl NodeClient {
     /// second restore must produce higher log indexes than the first.
     pub(in crate::node_sim) async fn back_up(&self, member_id: u64) {
         let member = self.member(member_id);
-        let Some(node) = member.running() else { return };
+        let Some(node) = member.any_node() else { return };
         // A backup has no key or value, so the trace shows 0 for both.
         let operation = self.trace_request("back-up", 0, 0, member_id);
         let consistency = if self.next_random().is_multiple_of(2) {
@@ -62,7 +66,13 @@ impl NodeClient {
         } else {
             Consistency::Linearizable
         };
-        match node.backup(ReadOptions { consistency, timeout: None }).await {
+        let options = ReadOptions { consistency, timeout: None };
+        match with_node!(node, node => take_backup(node, options, operation).await) {
+            Ok(backup) if store::is_enabled() => {
+                self.trace_response(operation, backup.index().0);
+                let clock = WallClock::from_random(self.next_random());
+                restore_store(&backup, restore_env(self.next_random(), clock)).await;
+            }
             Ok(backup) => {
                 count_event("backups taken");
                 let index = backup.index().0;
@@ -85,6 +95,41 @@ impl NodeClient {
             Err(Error::Encode(reason)) if reason.contains("no storage space") => {}
             Err(error) => self.check_error(member.node, &error),
         }
+    }
+}
+
+/// Takes a backup in memory if `choice` is even, and otherwise through a writer.
+async fn take_backup<S: StateMachine>(
+    node: &Node<S>,
+    options: ReadOptions,
+    choice: u64,
+) -> Result<Backup, holm::Error> {
+    if choice.is_multiple_of(2) {
+        return node.backup(options).await;
+    }
+    let (index, file) = node.backup_to(options, Vec::new()).await?;
+    let problem = match Backup::read(file.into()) {
+        Ok(backup) if backup.index() == index => return Ok(backup),
+        Ok(backup) => format!("the file has index {}", backup.index()),
+        Err(error) => error.to_string(),
+    };
+    let message = format!("member {} wrote a backup at index {index}, but {problem}", node.id());
+    report_violation(BACKUP_STATE, message);
+    Err(holm::Error::Write(problem))
+}
+
+/// Restores a backup of the built-in store, and compares the result with the store's model.
+async fn restore_store(backup: &Backup, env: Environment) {
+    let result = match restore_and_read(backup, env, Store::default()).await {
+        Ok((node, read)) => {
+            node.shutdown().await;
+            store::check_restored(&read.value, backup.index().0)
+        }
+        Err(error) => Err(error.to_string()),
+    };
+    if let Err(problem) = result {
+        let index = backup.index();
+        report_violation(BACKUP_STATE, format!("after restoring index {index}, {problem}"));
     }
 }
 
@@ -121,16 +166,17 @@ async fn restore_and_check(
     env: Environment,
     highest_index: u64,
 ) -> u64 {
-    let (node, ReadResult { value: state, index }) = match restore_and_read(backup, env).await {
-        Ok(restored) => restored,
-        Err(error) => {
-            report_violation(
-                BACKUP_STATE,
-                format!("restoring, opening or reading the backup failed: {error}"),
-            );
-            return highest_index;
-        }
-    };
+    let (node, ReadResult { value: state, index }) =
+        match restore_and_read(backup, env, Files::default().open()).await {
+            Ok(restored) => restored,
+            Err(error) => {
+                report_violation(
+                    BACKUP_STATE,
+                    format!("restoring, opening or reading the backup failed: {error}"),
+                );
+                return highest_index;
+            }
+        };
     for (label, number) in [("index", index.0), ("revision", state.latest().revision())] {
         // Numbers must stay below 2⁵³, so that a double, as in JavaScript, holds them exactly.
         if number <= highest_index || number >= 1 << 53 {
@@ -162,13 +208,14 @@ async fn restore_and_check(
 }
 
 /// Restores a backup as a single-member cluster, opens the node, and reads its whole state.
-async fn restore_and_read(
+async fn restore_and_read<S: StateMachine + Clone>(
     backup: &Backup,
     env: Environment,
-) -> Result<(Node<Register>, ReadResult<Register>), Box<dyn std::error::Error>> {
+    state: S,
+) -> Result<(Node<S>, ReadResult<S>), Box<dyn std::error::Error>> {
     holm::backup::restore(backup, "simulated", &[(single_member_config(), env.clone())]).await?;
-    let node = Node::open_with(single_member_config(), env, Files::default().open()).await?;
-    let seen = node.read_with(ReadOptions::default(), Register::clone).await?;
+    let node = Node::open_with(single_member_config(), env, state).await?;
+    let seen = node.read_with(ReadOptions::default(), S::clone).await?;
     Ok((node, seen))
 }
 

@@ -10,14 +10,15 @@
 //! - Every claim eventually ends.
 
 use crate::core_sim::random::Random;
-use crate::node_sim::clients::{NodeClient, check_error};
+use crate::node_sim::clients::{NodeClient, check_error, ensure};
 use crate::node_sim::configurations;
 use crate::node_sim::findings::{action_count, count_event, has_violation, now, report_violation};
 use crate::node_sim::limits;
 use crate::node_sim::member::Member;
+use crate::node_sim::outcomes::track;
 use crate::node_sim::register::{Change, Command, Register};
-use holm::rendezvous::{Claim, ClaimError, Fence};
-use holm::{Error, Node, ProposeOptions};
+use holm::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
+use holm::{Node, ProposeOptions};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,10 +38,6 @@ struct Claims {
     keys: BTreeSet<u64>,
     /// Granted claims that have not ended.
     held: Vec<(u64, Claim<Register>)>,
-    /// The number of fenced commands that were acknowledged.
-    applied: u64,
-    /// The number of fenced commands whose outcome is unknown.
-    uncertain: u64,
 }
 
 std::thread_local! {
@@ -51,33 +48,18 @@ fn with_claims<T>(change: impl FnOnce(&mut Claims) -> T) -> T {
     CLAIMS.with_borrow_mut(change)
 }
 
-/// Returns the number of acknowledged fenced commands, and the number whose outcome is unknown.
-pub(in crate::node_sim) fn fenced_commands() -> (u64, u64) {
-    with_claims(|claims| (claims.applied, claims.uncertain))
-}
-
-/// Awaits the proposal of a fenced command, and counts it for [`fenced_commands`].
-pub(super) async fn count_outcome<T, E>(
-    proposal: impl Future<Output = Result<T, E>>,
-    is_unknown: fn(&E) -> bool,
-) -> Result<T, E> {
-    // Count the outcome as unknown first, because this task may be killed while it waits.
-    with_claims(|claims| claims.uncertain += 1);
-    let result = proposal.await;
-    with_claims(|claims| {
-        claims.uncertain -= u64::from(!result.as_ref().is_err_and(is_unknown));
-        claims.applied += u64::from(result.is_ok());
-    });
-    result
-}
-
 /// Clears all claims after a run.
 pub(in crate::node_sim) fn clear() {
     with_claims(|claims| claims.held.clear());
 }
 
+/// Returns a key's name. The first two keys are at the ends of the sort order.
 fn key_bytes(key: u64) -> Vec<u8> {
-    format!("key {key}").into_bytes()
+    match key {
+        0 => vec![0],
+        1 => vec![0xff; 5],
+        _ => format!("key {key}").into_bytes(),
+    }
 }
 
 impl NodeClient {
@@ -132,6 +114,7 @@ impl Holder {
     async fn run(mut self) {
         let Some(claim) = self.acquire().await else { return };
         count_event("claims granted");
+        self.check_granted(&claim);
         // Register the claim, so that other holders can detect overlapping ownership.
         with_claims(|claims| {
             claims.held.retain(|(_, claim)| claim.is_held());
@@ -148,7 +131,7 @@ impl Holder {
             }
             // At random, write under the claim's fencing token, renew the claim, or do neither.
             match self.random.below(5) {
-                0 => drop(self.run_fenced(claim.fence()).await),
+                0 => drop(self.run_fenced(claim.fence(), Some(&claim)).await),
                 1 | 2 => self.renew(&claim).await,
                 _ => {}
             }
@@ -161,7 +144,39 @@ impl Holder {
                 self.sleep_between(1_000, 5_000).await;
             }
             // The claim has expired locally, but its expiry may not be committed yet.
-            self.run_fenced(claim.fence()).await;
+            self.run_fenced(claim.fence(), None).await;
+        }
+    }
+
+    /// Checks what a new claim says about itself, and what its member says about the key.
+    fn check_granted(&self, claim: &Claim<Register>) {
+        let (member, token, ttl) = (self.member, claim.token(), claim.duration());
+        let remaining = claim.remaining();
+        let is_correct = claim.key()[..] == key_bytes(self.key)
+            && (claim.member(), ttl) == (member, Duration::from_millis(self.ttl_millis))
+            && remaining < ttl;
+        ensure(is_correct, ONE_OWNER, || {
+            format!(
+                "member {member} claimed key {} for {} ms, but got `{}` on member {} for {ttl:?}, \
+                 of which {remaining:?} remain",
+                self.key,
+                self.ttl_millis,
+                claim.key().escape_ascii(),
+                claim.member()
+            )
+        });
+        // The claim may have expired already, but an earlier one can't return.
+        if let Some(holder) = self.node.holder(claim.key()) {
+            ensure(
+                holder.token > token || (holder.token, holder.member) == (token, member),
+                ONE_OWNER,
+                || {
+                    let (other, other_token) = (holder.member, holder.token);
+                    format!(
+                        "member {member} has claim {token}, but names {other} with {other_token}"
+                    )
+                },
+            );
         }
     }
 
@@ -217,7 +232,7 @@ impl Holder {
 
     /// Acts as the key's owner once, if the claim is still valid. Returns whether it was valid.
     fn serve_as_owner(&self, claim: &Claim<Register>) -> bool {
-        if !claim.is_held() {
+        if claim.guard().is_err() {
             return false;
         }
         count_event("answers in a claim's name");
@@ -248,7 +263,12 @@ impl Holder {
 
     /// Renews the claim. Losing the claim is not an error.
     async fn renew(&self, claim: &Claim<Register>) {
-        match claim.renew().await {
+        // A renewal for less than the remaining time must not shorten the claim. The choice draws
+        // no random number, so that recorded schedules keep their other draws.
+        let is_short = claim.token().is_multiple_of(4);
+        let result =
+            if is_short { claim.renew_for(CLAIM_TIME_MIN).await } else { claim.renew().await };
+        match result {
             Ok(()) => count_event("claims renewed"),
             Err(ClaimError::Lost) => {}
             Err(error) => self.check_error(error),
@@ -261,7 +281,7 @@ impl Holder {
         match claim.release().await {
             Ok(()) => {
                 count_event("claims released");
-                if self.run_fenced(&fence).await.is_some() {
+                if self.run_fenced(&fence, None).await.is_some() {
                     let message = format!("claim {} had an effect after its release", fence.token);
                     report_violation(FENCING, message);
                 }
@@ -272,8 +292,9 @@ impl Holder {
 
     /// Proposes a write under the fencing token in `fence`. The cluster must reject the write with
     /// `ClaimError::Lost` if the token's claim (exclusive ownership of a key) has ended. Returns
-    /// the write's log index if the write is known to have been applied.
-    async fn run_fenced(&mut self, fence: &Fence) -> Option<u64> {
+    /// the write's log index if the write is known to have been applied. A write without an
+    /// idempotency key goes through `claim`, if there is one.
+    async fn run_fenced(&mut self, fence: &Fence, claim: Option<&Claim<Register>>) -> Option<u64> {
         self.number += 1;
         // Each claimed key has its own register. The write stores the token there, so that the
         // state machine can detect a write with an older token.
@@ -284,12 +305,13 @@ impl Holder {
         // Half of the writes also carry an idempotency key.
         let key = self.random.one_in(2).then(|| format!("claim {client} {number}").into());
         let options = ProposeOptions { key, timeout: None };
-        let proposal = self.node.propose_fenced(fence.clone(), command, options);
-        let is_unknown = |error: &ClaimError| {
-            matches!(error, ClaimError::Node(Error::Unknown { .. } | Error::Stopped { .. }))
+        let proposal = async {
+            match claim.filter(|_| options.key.is_none()) {
+                Some(claim) => claim.propose(command).await,
+                None => self.node.propose_fenced(fence.clone(), command, options).await,
+            }
         };
-        let result = count_outcome(proposal, is_unknown).await;
-        match result {
+        match track(self.member, (client, number), proposal).await {
             Ok(applied) => {
                 count_event("effects in a claim's name");
                 return Some(applied.index.0);

@@ -6,10 +6,10 @@
 //! - When a job starts, its member has applied all entries of earlier terms.
 //! - `Leadership::ended` returns once a proposal has failed with `NotLeader`.
 
-use super::claims::count_outcome;
 use crate::core_sim::random::Random;
 use crate::node_sim::clients::{NodeClient, check_error};
 use crate::node_sim::findings::{count_event, now, report_violation};
+use crate::node_sim::outcomes::track;
 use crate::node_sim::register::{Change, Command, Register};
 use crate::node_sim::trace::first_index_of;
 use holm::{Error, Node, ProposeOptions, ReadResult};
@@ -57,10 +57,15 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
         let change = Change::Fenced(term);
         let command = Command { client, number, register: REGISTER, change, padding: Vec::new() };
         let key = random.one_in(2).then(|| format!("job {client} {number}").into());
-        let proposal = leadership.propose_with(command, ProposeOptions { key, timeout: None });
-        let is_unknown =
-            |error: &Error| matches!(error, Error::Unknown { .. } | Error::Stopped { .. });
-        match count_outcome(proposal, is_unknown).await {
+        let proposal = async {
+            match key {
+                None => leadership.propose(command).await,
+                key => {
+                    leadership.propose_with(command, ProposeOptions { key, timeout: None }).await
+                }
+            }
+        };
+        match track(node.id(), (client, number), proposal).await {
             Ok(_) => count_event("commands of leaders' jobs"),
             Err(Error::NotLeader { .. }) => {
                 count_event("commands of deposed leaders refused");

@@ -4,6 +4,7 @@
 //! Invariant: the reported snapshot includes every entry that the member had applied before the
 //! request. After a complete compaction, it includes every command that any client saw completed.
 
+use crate::node_sim::any_node::with_node;
 use crate::node_sim::clients::NodeClient;
 use crate::node_sim::findings::{count_event, report_violation};
 use std::time::Duration;
@@ -16,9 +17,10 @@ impl NodeClient {
     /// Requests a snapshot on a member, and checks the report.
     pub(in crate::node_sim) async fn request_snapshot(&self, member_id: u64) {
         let member = self.member(member_id);
-        let Some(node) = member.running() else { return };
-        let (applied, completed) = (node.status_now().applied, self.observations().highest_index());
-        match tokio::time::timeout(TIMEOUT, node.snapshot()).await {
+        let Some(node) = member.any_node() else { return };
+        let (applied, completed) =
+            (node.status().borrow().applied, self.observations().highest_index());
+        match with_node!(node, node => tokio::time::timeout(TIMEOUT, node.snapshot()).await) {
             Ok(Ok(report)) => {
                 count_event("snapshots on request");
                 let needed = if report.complete { applied.max(completed) } else { applied };

@@ -7,6 +7,7 @@
 //! - An unused ticket is not rejected before it expires.
 //! - After its first rejection or its expiry, a ticket is rejected for every new consumer.
 
+use crate::node_sim::call::Call;
 use crate::node_sim::clients::NodeClient;
 use crate::node_sim::configurations;
 use crate::node_sim::findings::{action_count, count_event, has_violation, now, report_violation};
@@ -145,6 +146,55 @@ impl NodeClient {
         }
         None
     }
+}
+
+impl NodeClient {
+    /// Issues a ticket for a purpose of its own, and withdraws it while another member consumes it.
+    /// `number` is the request's position in the client's schedule.
+    pub(in crate::node_sim) async fn withdraw(&self, number: u64, call: Call) {
+        let other = self.member_after(call.at, call.key).running();
+        let (Some(node), Some(other)) = (self.member(call.at).running(), other) else { return };
+        let (operation, purpose) = (self.trace_call(call), format!("{} {number}", self.id()));
+        let result = race_withdrawal(&node.tickets(&purpose), &other.tickets(&purpose)).await;
+        self.trace_response(operation, u64::from(result.is_ok()));
+        match result {
+            Ok(None) | Err(TicketError::Full { .. }) => {}
+            Ok(Some(problem)) => {
+                let (issuer, other) = (node.id(), other.id());
+                let ticket =
+                    format!("a ticket that member {issuer} issued and member {other} checks");
+                report_violation(NAME, format!("{ticket} {problem}"));
+            }
+            Err(TicketError::Node(error)) => self.check_error(node.id(), &error),
+            Err(other) => report_violation("expected errors", format!("no withdrawal: {other}")),
+        }
+    }
+}
+
+/// Checks that exactly one of a withdrawal and a concurrent use of a ticket succeeds, and that the
+/// ticket counts as valid only before. Returns a description of the violation, if any.
+async fn race_withdrawal(
+    tickets: &Tickets<Register>,
+    other_tickets: &Tickets<Register>,
+) -> Result<Option<String>, TicketError> {
+    let ticket = tickets.issue(Duration::from_secs(3_600), b"").await?.reveal();
+    let before = other_tickets.count_valid().await?;
+    let (withdrawn, consumed) =
+        tokio::join!(tickets.withdraw(&ticket), other_tickets.consume(&ticket, b"racer"));
+    let succeeded = |result| match result {
+        Ok(()) => Ok(true),
+        Err(TicketError::Refused) => Ok(false),
+        Err(error) => Err(error),
+    };
+    match (succeeded(withdrawn)?, succeeded(consumed.map(drop))?) {
+        (true, true) => return Ok(Some("was both withdrawn and consumed".to_owned())),
+        (false, false) => return Ok(Some("can be neither withdrawn nor consumed".to_owned())),
+        (true, false) => count_event("tickets withdrawn"),
+        (false, true) => {}
+    }
+    let after = other_tickets.count_valid().await?;
+    Ok(((before, after) != (1, 0))
+        .then(|| format!("counts {before} times before its use, and {after} times afterwards")))
 }
 
 fn record_presented(ticket: u64, consumer: u64) {

@@ -6,7 +6,8 @@
 //! - A member that has rejected a revoked token never opens it again.
 //! - After a linearizable read, no member opens a token that was revoked earlier.
 
-use crate::node_sim::clients::NodeClient;
+use crate::node_sim::call::Call;
+use crate::node_sim::clients::{NodeClient, ensure};
 use crate::node_sim::configurations;
 use crate::node_sim::findings::{count_event, has_violation, report_violation};
 use crate::node_sim::limits;
@@ -14,7 +15,7 @@ use crate::node_sim::member::Member;
 use crate::node_sim::register::Register;
 use crate::node_sim::trace::leader;
 use holm::Node;
-use holm::session::{Opener, SessionError, SessionOptions, Sessions};
+use holm::session::{KeyState, Opener, SessionError, SessionOptions, Sessions};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -143,6 +144,28 @@ impl NodeClient {
         }
     }
 
+    /// Replaces and revokes the active session key, and checks at the member whose id is `call.key`
+    /// higher that the key's token is rejected.
+    pub(in crate::node_sim) async fn revoke_key(&self, call: Call) {
+        let Some(member_sessions) = self.sessions_at(call.at).await else { return };
+        let operation = self.trace_call(call);
+        let result = member_sessions.revoke_active_key().await;
+        self.trace_response(operation, u64::from(result.is_ok()));
+        let result = result.inspect_err(|error| self.check_session_error(call.at, error));
+        let Ok(Some(token)) = result else { return };
+        count_event("session keys revoked");
+        let other = self.member_after(call.at, call.key).node;
+        let Some(MemberSessions { sessions, .. }) = self.sessions_at(other).await else { return };
+        let is_opened = sessions.opener().open_linearizable::<u64>(&token).await.is_ok();
+        ensure(!is_opened, REVOKED_REFUSED, || {
+            format!("member {other} opens a token whose key member {} has revoked", call.at)
+        });
+        let (name, refused) = (sessions.cookie_name(), sessions.refused());
+        ensure(name.ends_with("visit") && refused == 1, REVOKED_REFUSED, || {
+            format!("member {other} refused one cookie `visit`, but counts {refused} of `{name}`")
+        });
+    }
+
     /// Returns the subject of the client's tokens: the user name by which sessions are revoked.
     fn subject(&self, tokens_of_client: &ClientTokens) -> Vec<u8> {
         format!("client {} as {}", self.id(), tokens_of_client.generation).into_bytes()
@@ -218,6 +241,46 @@ impl MemberSessions<'_> {
                 None
             }
         }
+    }
+
+    /// Seals a token, rotates the keys, reseals the token, and revokes the first key. Checks that
+    /// the resealed token stays valid. Returns the first token, unless the keys rotated on their
+    /// own meanwhile or the member could not open a token in time.
+    async fn revoke_active_key(&self) -> Result<Option<String>, SessionError> {
+        let (keys, member) = (self.node.session_keys(), self.member.node);
+        let (sealer, opener) = (self.sessions.sealer(), self.sessions.opener());
+        let key_in_state = async |state| {
+            let list = keys.list().await?;
+            Ok::<_, SessionError>(
+                list.iter().rfind(|info| info.state == state).map(|info| info.key),
+            )
+        };
+        let Some(key) = key_in_state(KeyState::Active).await? else { return Ok(None) };
+        let Ok(token) = sealer.seal(&7_u64) else { return Ok(None) };
+        if key_in_state(KeyState::Active).await? != Some(key) {
+            return Ok(None);
+        }
+        keys.rotate().await?;
+        let Ok(opened) = opener.open::<u64>(&token).await else { return Ok(None) };
+        ensure(opened.needs_reseal(), VALID_ACCEPTED, || {
+            format!("member {member} has replaced key {key}, but does not ask to reseal its token")
+        });
+        let Ok(resealed) = sealer.reseal(&opened) else { return Ok(None) };
+        keys.revoke(key).await?;
+        ensure(key_in_state(KeyState::Revoked).await? == Some(key), REVOKED_REFUSED, || {
+            format!("member {member} has revoked key {key}, but does not list it as revoked")
+        });
+        let result = self.present(&resealed, LeaderCheck::IfUnknown).await;
+        ensure(
+            matches!(result, OpenResult::Opened(7) | OpenResult::Inconclusive),
+            VALID_ACCEPTED,
+            || {
+                format!(
+                    "member {member} refuses a token that it resealed before revoking key {key}"
+                )
+            },
+        );
+        Ok(Some(token))
     }
 
     /// Encrypts the counter `value` into a session token for the user `subject`.

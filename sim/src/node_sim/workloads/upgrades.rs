@@ -5,13 +5,15 @@
 //!   is applied before the version that it needs. (`Register` checks both.)
 //! - A verification never reports a difference, whatever faults occur meanwhile.
 
-use super::claims::count_outcome;
+use crate::node_sim::any_node::with_node;
 use crate::node_sim::clients::{NodeClient, check_error};
 use crate::node_sim::findings::{count_event, report_violation};
+use crate::node_sim::outcomes::track;
 use crate::node_sim::register::{Change, Command, Register};
 use holm::status::Verdict;
 use holm::{Error, Node, StateMachine};
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// The register to which only this workload writes.
 const REGISTER: u64 = 998;
@@ -33,9 +35,9 @@ impl NodeClient {
     /// Compares the members' states.
     pub(in crate::node_sim) async fn verify(&self, member_id: u64) {
         let (member, client) = (self.member(member_id), self.id());
-        let Some(node) = member.running() else { return };
+        let Some(node) = member.any_node() else { return };
         let verify = async move {
-            match tokio::time::timeout(VERIFY_TIMEOUT, node.verify()).await {
+            match with_node!(node, node => timeout(VERIFY_TIMEOUT, node.verify()).await) {
                 Ok(Ok(verification)) if verification.all_match() => count_event("states verified"),
                 Ok(Ok(verification)) => {
                     let is_alarm = |it| matches!(it, Verdict::Differs | Verdict::NotComparable);
@@ -46,7 +48,7 @@ impl NodeClient {
                         report_violation("verified states are equal", message);
                     }
                 }
-                Ok(Err(error)) => check_error(client, node.id(), &error),
+                Ok(Err(error)) => check_error(client, member_id, &error),
                 Err(_) => {}
             }
         };
@@ -58,8 +60,7 @@ async fn use_version(node: Node<Register>, client: u64, number: u64) {
     let version = u32::try_from(number).unwrap_or(0) % Register::STATE_VERSION + 1;
     let change = Change::Versioned(version);
     let command = Command { client, number, register: REGISTER, change, padding: Vec::new() };
-    let is_unknown = |error: &Error| matches!(error, Error::Unknown { .. } | Error::Stopped { .. });
-    let result = match count_outcome(node.propose(command), is_unknown).await {
+    let result = match track(node.id(), command.id(), node.propose(command)).await {
         Ok(_) => return count_event("commands of later versions"),
         Err(Error::NotUpgraded { .. }) => {
             count_event("commands refused for their version");

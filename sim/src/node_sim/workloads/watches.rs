@@ -3,7 +3,8 @@
 //! served earlier updates and of any kills, partitions or installed snapshots in between.
 
 use crate::core_sim::random::Random;
-use crate::node_sim::clients::Observations;
+use crate::node_sim::call::Call;
+use crate::node_sim::clients::{NodeClient, Observations, ensure};
 use crate::node_sim::findings::{count_event, has_violation, report_violation};
 use crate::node_sim::member::Member;
 use crate::node_sim::register::{Latest, Register};
@@ -11,11 +12,13 @@ use holm::{Node, ReadOptions, ReadResult};
 use holm_raft_core::bug;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::mpsc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const MIRROR_MATCHES: &str = "watch reproduces the state";
 const NO_HIDDEN_WRITES: &str = "idle watch misses no write";
+const IN_ORDER: &str = "watch results arrive in order";
 const WATCH_WAKES: &str = "watch wakes on change";
 
 /// The time for which a reader waits for a change.
@@ -64,7 +67,7 @@ pub(in crate::node_sim) async fn follow(
     mut random: Random,
 ) {
     let mut mirror = Mirror::default();
-    while !observations.stop.get() && !has_violation() {
+    while !observations.stop.get() && !has_violation() && !super::store::is_enabled() {
         let index = random.between(0, members.len() as u64 - 1);
         let member = &members[usize::try_from(index).expect("small value")];
         if let Some(node) = member.running() {
@@ -73,6 +76,44 @@ pub(in crate::node_sim) async fn follow(
             mirror.poll(&node, member.node, acknowledged).await;
         }
         sleep(Duration::from_micros(random.between(1_000, 100_000))).await;
+    }
+}
+
+impl NodeClient {
+    /// Calls `Watch::next` repeatedly and with short timeouts. Checks that the caller receives each
+    /// result of the closure once and in order, and that the closure never sees an older state.
+    pub(in crate::node_sim) async fn watch_with_cancellation(&self, call: Call) {
+        let member = self.member(call.at);
+        let Some(node) = member.running() else { return };
+        let ((sender, produced), mut last) = (mpsc::channel(), None);
+        let select = move |register: &Register| {
+            let count = register.applied();
+            (last.replace(count) != Some(count) && sender.send(count).is_ok()).then_some(count)
+        };
+        let Ok(mut watch) = node.watch(select) else { return };
+        let (operation, mut previous) = (self.trace_call(call), None);
+        for _ in 0..call.value {
+            let limit = Duration::from_millis([0, 1, 50, 50][(self.next_random() % 4) as usize]);
+            let count = match timeout(limit, watch.next()).await {
+                Ok(Some(count)) => count,
+                Ok(None) => break,
+                Err(_) => {
+                    count_event("watch calls cancelled");
+                    continue;
+                }
+            };
+            let expected = produced.try_recv().unwrap_or(0);
+            ensure(count == expected && previous < Some(count), IN_ORDER, || {
+                format!(
+                    "a watch on member {} returned the state after {count} commands; its closure \
+                     selected {expected}, and the previous result was {}",
+                    member.node,
+                    previous.unwrap_or(0)
+                )
+            });
+            previous = Some(count);
+        }
+        self.trace_response(operation, previous.unwrap_or(0));
     }
 }
 

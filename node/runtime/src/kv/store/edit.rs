@@ -161,6 +161,9 @@ impl Store {
         let revision = self.next_revision();
         let changed = self.change(change);
         if !matches!(changed, Changed::Applied { .. }) {
+            bug!(StoreDeletesDespiteConflict => for prefix in &delete_prefixes {
+                self.keys.remove_prefix(prefix, revision);
+            });
             return changed.into();
         }
         let deleted =

@@ -12,7 +12,7 @@ pub use crate::renamed::page::*;
 use super::{Key, Store, Versioned};
 use crate::collections::table::TableView;
 use bytes::Bytes;
-use holm_raft_core::limit;
+use holm_raft_core::{bug, limit};
 use std::borrow::Cow;
 use std::ops::Bound::{Excluded, Included};
 
@@ -182,8 +182,10 @@ impl dyn TableView<Versioned> {
             Some(start_cursor @ Cursor::Seen { revision, key }) => {
                 // Resume after `key` within the cursor's revision, or else at the first change of
                 // the next revision.
-                let after =
+                let mut after =
                     key.as_deref().map_or((revision + 1, None), |key| (*revision, Some(key)));
+                bug!(StoreCursorSkipsRevision => after = (revision + 1, None));
+                bug!(StoreWatcherMissesChange => after.0 += u64::from(key.is_none()));
                 self.list_changes(filters, after, PageBuilder::default(), start_cursor.clone())
             }
         })
@@ -191,7 +193,9 @@ impl dyn TableView<Versioned> {
 
     /// Lists the selected keys after the key `after`, in key order. If the page has space left,
     /// continues with the changes after `since`, the revision at which the listing began.
-    fn list(&self, filters: &[KeyFilter], since: u64, after: Option<&str>) -> Page {
+    fn list(&self, filters: &[KeyFilter], mut since: u64, mut after: Option<&str>) -> Page {
+        bug!(StoreListingMissesChanges => since = self.revision());
+        bug!(StoreSkipsLowestKey => after = after.or(Some("")));
         let mut rows = filters.iter().flat_map(|filter| {
             let lowest = filter.lowest_key();
             let first = after.filter(|after| *after >= lowest).map_or(Included(lowest), Excluded);
@@ -279,12 +283,12 @@ impl Store {
     pub fn counters(&self, prefix: &str, after: Option<&str>) -> (Vec<(String, i64)>, bool) {
         let first = after.filter(|after| *after >= prefix).map_or(Included(prefix), Excluded);
         let counters = self.counters.range::<str>(first);
-        let counters =
-            counters.take_while(|(name, _)| name.starts_with(prefix)).take(PAGE_KEYS_MAX + 1);
+        let keys_max = limit::value("page_keys_max", PAGE_KEYS_MAX);
+        let counters = counters.take_while(|(name, _)| name.starts_with(prefix)).take(keys_max + 1);
         let mut counters: Vec<_> =
             counters.map(|(name, value)| (name.to_string(), *value)).collect();
-        let more = counters.len() > PAGE_KEYS_MAX;
-        counters.truncate(PAGE_KEYS_MAX);
+        let more = counters.len() > keys_max;
+        counters.truncate(keys_max);
         (counters, more)
     }
 }

@@ -147,6 +147,9 @@ impl<S: StateMachine> Replica<S> {
         }
         #[allow(unused_mut, reason = "an injected bug modifies it")]
         let mut floor = index.0;
+        if cfg!(madsim) {
+            tracing::trace!(target: "holm::apply", cluster = self.system.name(), floor);
+        }
         bug!(RevisionsNotRaised => floor = 0);
         if !self.is_stored(index) {
             match self.transaction()? {

@@ -1,0 +1,45 @@
+//! [`AnyNode`], the handle to a member's node in code that works with both state machines.
+
+use super::register::Register;
+use holm::members::{Change, MembershipError};
+use holm::status::Status;
+use holm::store::Store;
+use holm::{Index, Node};
+use tokio::sync::watch;
+
+/// A node that replicates either registers or the built-in store. All members of a run have the
+/// same variant.
+#[derive(Clone)]
+pub(super) enum AnyNode {
+    Registers(Node<Register>),
+    Store(Node<Store>),
+}
+
+/// Evaluates an expression with the `Node` inside an [`AnyNode`]: `with_node!(any, node => …)`.
+macro_rules! with_node {
+    ($any:expr, $node:ident => $body:expr) => {
+        match &$any {
+            $crate::node_sim::any_node::AnyNode::Registers($node) => $body,
+            $crate::node_sim::any_node::AnyNode::Store($node) => $body,
+        }
+    };
+}
+pub(super) use with_node;
+
+impl AnyNode {
+    pub(super) fn status(&self) -> watch::Receiver<Status> {
+        with_node!(self, node => node.status())
+    }
+
+    pub(super) async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {
+        with_node!(self, node => node.transfer(to).await)
+    }
+
+    pub(super) async fn change_members(
+        &self,
+        change: Change,
+        expect: Option<Index>,
+    ) -> Result<Index, MembershipError> {
+        with_node!(self, node => node.change_members(change, expect).await)
+    }
+}

@@ -1,0 +1,135 @@
+//! Compares the result that a caller gets for a proposal with what the replicas have applied.
+//!
+//! Invariants:
+//! - A successful proposal returns the log index and the reply of its own command.
+//! - After an error other than `Unknown` and `Stopped`, the command never takes effect.
+
+use super::findings::{count_event, report_violation};
+use super::register::Command;
+use holm::rendezvous::ClaimError;
+use holm::{Applied, Error};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+pub(super) const REPLY_MATCHES: &str = "a reply belongs to its command";
+pub(super) const NO_EFFECT: &str = "a failed proposal has no effect";
+
+/// A command's client and sequence number.
+pub(super) type CommandId = (u64, u64);
+
+#[derive(Default)]
+struct Outcomes {
+    applied: BTreeMap<CommandId, Applied<u64>>,
+    /// The commands that must never be applied, each with a description of its error.
+    failed: BTreeMap<CommandId, String>,
+    /// The number of tracked commands that were acknowledged.
+    acknowledged_count: u64,
+    /// The number of tracked commands whose outcome is unknown.
+    uncertain_count: u64,
+}
+
+std::thread_local! {
+    static OUTCOMES: RefCell<Outcomes> = RefCell::default();
+}
+
+/// The error of a proposal.
+pub(super) trait ProposalError: Display {
+    /// Returns whether the command may take effect despite the error.
+    fn is_uncertain(&self) -> bool;
+}
+
+impl ProposalError for Error {
+    fn is_uncertain(&self) -> bool {
+        matches!(self, Self::Unknown { .. } | Self::Stopped { .. })
+    }
+}
+
+impl ProposalError for ClaimError {
+    fn is_uncertain(&self) -> bool {
+        matches!(self, Self::Node(error) if error.is_uncertain())
+    }
+}
+
+impl Command {
+    pub(super) const fn id(&self) -> CommandId {
+        (self.client, self.number)
+    }
+}
+
+/// Records that a replica has applied a command.
+pub(super) fn record_applied(id: CommandId, applied: Applied<u64>) {
+    OUTCOMES.with_borrow_mut(|outcomes| {
+        outcomes.applied.insert(id, applied);
+        outcomes.check_no_effect(id);
+    });
+}
+
+/// Checks the result of a command's only proposal.
+pub(super) fn check_result(
+    member: u64,
+    id @ (client, number): CommandId,
+    result: &Result<Applied<u64>, impl ProposalError>,
+) {
+    OUTCOMES.with_borrow_mut(|outcomes| match (result, outcomes.applied.get(&id)) {
+        (Ok(actual), expected) if expected == Some(actual) => {}
+        (Ok(actual), expected) => {
+            let expected = expected.map_or("no member has applied it".to_owned(), |applied| {
+                format!("the state machine returned {}", describe(applied))
+            });
+            let message = format!(
+                "member {member} answered command {number} of client {client} with {}, but \
+                 {expected}",
+                describe(actual)
+            );
+            report_violation(REPLY_MATCHES, message);
+        }
+        (Err(error), Some(_)) if error.is_uncertain() => count_event("effects despite a timeout"),
+        (Err(error), None) if error.is_uncertain() => {}
+        (Err(error), _) => {
+            count_event("proposals that must have no effect");
+            outcomes.failed.insert(id, format!("member {member} responded with \"{error}\""));
+            outcomes.check_no_effect(id);
+        }
+    });
+}
+
+/// Awaits a command's only proposal, checks the result, and counts it for [`tracked_counts`].
+pub(super) async fn track<E: ProposalError>(
+    member: u64,
+    id: CommandId,
+    proposal: impl Future<Output = Result<Applied<u64>, E>>,
+) -> Result<Applied<u64>, E> {
+    // Count the outcome as unknown first, because this future may be dropped while it waits.
+    OUTCOMES.with_borrow_mut(|outcomes| outcomes.uncertain_count += 1);
+    let result = proposal.await;
+    OUTCOMES.with_borrow_mut(|outcomes| {
+        outcomes.uncertain_count -= u64::from(!result.as_ref().is_err_and(E::is_uncertain));
+        outcomes.acknowledged_count += u64::from(result.is_ok());
+    });
+    check_result(member, id, &result);
+    result
+}
+
+/// Returns the number of tracked commands that were acknowledged, and the number whose outcome is
+/// unknown.
+pub(super) fn tracked_counts() -> (u64, u64) {
+    OUTCOMES.with_borrow(|outcomes| (outcomes.acknowledged_count, outcomes.uncertain_count))
+}
+
+/// Describes a reply and its log index.
+pub(super) fn describe(applied: &Applied<u64>) -> String {
+    format!("the reply {} at index {}", applied.reply, applied.index)
+}
+
+impl Outcomes {
+    fn check_no_effect(&self, id @ (client, number): CommandId) {
+        if let (Some(failure), Some(applied)) = (self.failed.get(&id), self.applied.get(&id)) {
+            let message = format!(
+                "command {number} of client {client} was applied at index {}, although {failure}",
+                applied.index
+            );
+            report_violation(NO_EFFECT, message);
+        }
+    }
+}

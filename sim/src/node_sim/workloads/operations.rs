@@ -1,0 +1,184 @@
+//! The workload for the calls with which an application monitors and operates a member.
+//!
+//! Invariants:
+//! - A member reports its own settings, and no corruption unless a disk fault was injected.
+//! - The member list and the version are linearizable, and the placement lists only members.
+//! - A membership change that expects an outdated configuration is refused.
+//! - A member reports the secrets that it was given.
+//! - A member that was shut down says so, and accepts no further request.
+
+use crate::core_sim::random::Random;
+use crate::node_sim::action::Class;
+use crate::node_sim::any_node::with_node;
+use crate::node_sim::call::Call;
+use crate::node_sim::clients::{NodeClient, ensure};
+use crate::node_sim::configurations;
+use crate::node_sim::findings::{action_count, count_event, event_count, report_violation};
+use crate::node_sim::register::Register;
+use holm::config::{KeyRing, Secret, Security};
+use holm::members::{Change, ChangeOptions, Members};
+use holm::{Consistency, Error, Index, Node, ReadOptions, StateMachine, Stop};
+use std::fmt::Display;
+
+const NAME: &str = "a member describes itself correctly";
+const SHUTDOWN: &str = "a shutdown stops the member";
+/// The coverage event that explains why a member stops with [`Stop::Shutdown`].
+pub(in crate::node_sim) const SHUTDOWNS: &str = "graceful shutdowns";
+
+fn check_equal<T: PartialEq + Display>(member: u64, subject: &str, actual: T, expected: T) {
+    ensure(actual == expected, NAME, || {
+        format!("member {member} reports {subject} as {actual} instead of {expected}")
+    });
+}
+
+fn join(items: impl Iterator<Item = impl ToString>) -> String {
+    items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+impl NodeClient {
+    /// Queries everything that a member reports about itself and the cluster.
+    pub(in crate::node_sim) async fn inspect(&self, call: Call) {
+        let member = self.member(call.at);
+        let Some(node) = member.running() else { return };
+        let (id, operation) = (member.node, self.trace_call(call));
+        check_equal(id, "its id", node.id(), id);
+        check_equal(id, "being a witness", node.is_witness(), false);
+        let (actual, expected) = (node.request_timeout(), member.request_timeout());
+        check_equal(id, "its timeout in ms", actual.as_millis(), expected.as_millis());
+        ensure(node.random() != node.random(), NAME, || {
+            format!("member {id} draws the same random number twice")
+        });
+        let timeouts = node.timeouts();
+        let (effective, base) = (timeouts.election_timeout_ms, timeouts.base_election_timeout_ms);
+        ensure(effective >= base, NAME, || {
+            format!("member {id} has an election timeout of {effective} ms, below its own {base}")
+        });
+        if let Some(witness) = node.witness() {
+            check_equal(id, "the witness", witness.node, self.plan().witness().unwrap_or(0));
+        }
+        if self.plan().happenings.iter().all(|(_, action)| action.class() != Class::Disk) {
+            for (file, count) in node.corruptions() {
+                check_equal(id, &format!("the number of corrupt {file} files"), count, 0);
+            }
+        }
+        let result = inspect_cluster(&node).await;
+        if result.is_ok() {
+            check_stale_change(&node).await;
+        }
+        self.trace_response(operation, u64::from(result.is_ok()));
+        match result {
+            Ok(()) => count_event("members inspected"),
+            Err(error) => self.check_error(id, &error),
+        }
+    }
+
+    /// Gives a member a second cluster secret, as the first step of a rotation does.
+    pub(in crate::node_sim) async fn change_secrets(&self, call: Call) {
+        let member = self.member(call.at);
+        let Some(node) = member.running() else { return };
+        let operation = self.trace_call(call);
+        let mut random = Random::new(call.value, 61);
+        let added =
+            Secret::generate(&mut |bytes| bytes.fill_with(|| random.next().to_le_bytes()[0]));
+        let (current, is_encrypted) = match member.founding_config().security {
+            Security::Sealed { ring, .. } => (ring.first().reveal().to_string(), true),
+            Security::Insecure => (String::new(), false),
+        };
+        let ring: KeyRing =
+            format!("{current}\n{}", *added.reveal()).parse().expect("valid secrets");
+        let expected = join(ring.ids());
+        let result = node.change_secrets(ring).await;
+        self.trace_response(operation, u64::from(result.is_ok()));
+        match result {
+            Ok(()) => {
+                count_event("secrets changed");
+                let actual = join(node.status_now().secrets.iter());
+                check_equal(member.node, "its secrets", actual, expected);
+            }
+            Err(Error::Insecure) if !is_encrypted => {}
+            Err(error) => self.check_error(member.node, &error),
+        }
+    }
+
+    /// Shuts a member down, unless it would lose its log or its identity, or has a process fault.
+    pub(in crate::node_sim) async fn shut_down(&self, call: Call) {
+        let member = self.member(call.at);
+        let Some(any_node) = member.any_node() else { return };
+        let is_formed = any_node.status().borrow().formed;
+        if member.is_in_memory() || !is_formed || !member.host.try_reserve() {
+            return;
+        }
+        count_event(SHUTDOWNS);
+        let operation = self.trace_call(call);
+        with_node!(any_node, node => check_shutdown(node).await);
+        self.trace_response(operation, 0);
+        member.host.release();
+    }
+}
+
+/// Checks the member list, the placement, the epoch and the version.
+async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
+    let (id, min_index) = (node.id(), configurations::latest_committed().index);
+    let check_members = |method: &str, Members { index, members, .. }: Members| {
+        ensure(index >= min_index, NAME, || {
+            format!("`{method}` on member {id} has configuration {index}; {min_index} is committed")
+        });
+        let committed = configurations::latest_committed();
+        if index == committed.index {
+            let expected = join(committed.members.iter().map(|member| member.node));
+            check_equal(id, "the members", join(members.iter().map(|it| it.node)), expected);
+        }
+    };
+    let lease = ReadOptions { consistency: Consistency::Lease, timeout: None };
+    match node.random() % 2 {
+        0 => check_members("members", node.members().await?),
+        _ => check_members("members_with", node.members_with(lease).await?),
+    }
+    check_members("members_local", node.members_local().await?);
+    let (placement, committed) = (node.placement(), configurations::latest_committed());
+    if placement.index().0 == committed.index {
+        let owner = placement.owner(&node.random().to_le_bytes()).unwrap_or(0);
+        ensure(committed.member(owner).is_some(), NAME, || {
+            format!(
+                "member {id} places a key on {owner}, outside configuration {}",
+                committed.index
+            )
+        });
+    }
+    let is_restored = event_count("clusters with an old log") > 0;
+    check_equal(id, "having a new epoch", node.epoch().await? != 0, is_restored);
+    let before = node.read(Register::version).await?;
+    let (version, after) = (node.version().await?, node.read(Register::version).await?);
+    ensure((before..=after).contains(&version), NAME, || {
+        format!("member {id} reports version {version} while its state has {before} to {after}")
+    });
+    Ok(())
+}
+
+/// Asks a voter to demote itself under an outdated configuration index, which must be refused.
+async fn check_stale_change(node: &Node<Register>) {
+    let (id, committed) = (node.id(), configurations::latest_committed());
+    let is_voter = committed.member(id).is_some_and(|member| member.role == "Voter");
+    let Some(stale) = committed.index.checked_sub(1).filter(|_| is_voter) else { return };
+    let options = ChangeOptions { expect: Some(Index(stale)), ..ChangeOptions::default() };
+    let result = node.change_members_with(Change::Demote { node: id }, options).await;
+    // A repeated attempt succeeds if an operator has made the same change meanwhile.
+    ensure(result.is_err() || action_count("demote") > 0, "a stale change is refused", || {
+        let current = committed.index;
+        format!("member {id} was demoted under configuration {stale}, although {current} is newer")
+    });
+}
+
+async fn check_shutdown<S: StateMachine>(node: &Node<S>) {
+    let (id, stop) = (node.id(), node.shutdown().await);
+    // A removal or a disk fault may stop the member first, and `process` checks the reason.
+    let reported: Stop = node.stopped().await;
+    ensure(reported.to_string() == stop.to_string(), SHUTDOWN, || {
+        format!("member {id} stopped with \"{stop}\", but then reports \"{reported}\"")
+    });
+    match node.read_local(|_| ()).await {
+        Err(Error::Stopped { .. }) => {}
+        Err(error) => report_violation(SHUTDOWN, format!("member {id} responds with \"{error}\"")),
+        Ok(_) => report_violation(SHUTDOWN, format!("member {id} serves a read after stopping")),
+    }
+}

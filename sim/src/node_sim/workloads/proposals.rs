@@ -1,0 +1,132 @@
+//! The workload for overlapping proposals without an idempotency key: plain ones, those with a
+//! short timeout, those whose future is dropped, and those that share a client session.
+//!
+//! Invariants:
+//! - A command takes effect at most once, whichever member forwards it, and whatever happens to the
+//!   leader. (`Register` checks this.)
+//! - Each result is true. (`outcomes` checks this.)
+//! - A proposal that has ended no longer counts as pending.
+
+use crate::node_sim::call::{Call, CallKind, REPETITIONS_MAX};
+use crate::node_sim::clients::{NodeClient, check_error, ensure};
+use crate::node_sim::findings::count_event;
+use crate::node_sim::member::Member;
+use crate::node_sim::outcomes::track;
+use crate::node_sim::register::{Change, Command, Register};
+use holm::{Client, Node};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The register to which only this workload writes.
+const REGISTER: u64 = 997;
+/// The time between two proposals of a burst.
+const INTERVAL: Duration = Duration::from_millis(1);
+/// The number of table keys that a burst may start at, on each side of the point where `u64` wraps.
+const KEY_RANGE: u64 = 40;
+
+/// The API through which a command is proposed.
+enum Proposer {
+    Node(Node<Register>),
+    Session(Arc<Client<Register>>),
+}
+
+/// The way in which the wait for a result is limited.
+#[derive(Clone, Copy)]
+enum Limit {
+    Default,
+    Timeout(Duration),
+    DropAfter(Duration),
+}
+
+impl NodeClient {
+    /// Makes a burst of proposals, and waits for all of them. Without a session, every second one
+    /// goes to another member. `number` is the request's position in the client's schedule.
+    pub(in crate::node_sim) async fn propose_many(&self, number: u64, call: Call) {
+        let operation = self.trace_call(call);
+        let session = self.member(call.at).running().map(|node| Arc::new(node.client()));
+        let duration = Duration::from_millis(call.key);
+        let mut tasks = Vec::new();
+        for position in 0..call.value {
+            let offset = if position % 2 == 0 { 0 } else { position.div_ceil(2) };
+            let proposer = match call.kind {
+                CallKind::Pipeline => session.clone().map(Proposer::Session),
+                _ => self.member_after(call.at, offset).running().map(Proposer::Node),
+            };
+            let limit = match (call.kind, position % 3) {
+                (CallKind::ProposeAndDrop, _) | (CallKind::Pipeline, 1) => {
+                    Limit::DropAfter(duration)
+                }
+                (CallKind::ProposeMany, _) | (CallKind::Pipeline, 2) if call.key > 0 => {
+                    Limit::Timeout(duration)
+                }
+                _ => Limit::Default,
+            };
+            let command = Command {
+                client: self.id(),
+                number: number * REPETITIONS_MAX + position,
+                register: REGISTER,
+                change: Change::Mark(
+                    (self.next_random() % (2 * KEY_RANGE)).wrapping_sub(KEY_RANGE),
+                ),
+                padding: Vec::new(),
+            };
+            let proposal = proposer.map(|proposer| proposer.propose(command, limit));
+            tasks.extend(proposal.map(madsim::task::spawn_local));
+            sleep(INTERVAL).await;
+        }
+        let mut acknowledged = 0;
+        for task in tasks {
+            acknowledged += u64::from(task.await.expect("the task runs outside the members"));
+        }
+        self.trace_response(operation, acknowledged);
+    }
+}
+
+impl Proposer {
+    /// Proposes a command once, and returns whether it was acknowledged.
+    async fn propose(self, command: Command, limit: Limit) -> bool {
+        let (member, event) = match &self {
+            Self::Node(node) => (node.id(), "plain proposals"),
+            Self::Session(session) => (session.node().id(), "overlapping commands in sessions"),
+        };
+        let id @ (client, _) = command.id();
+        let proposal = track(member, id, async {
+            match (&self, limit) {
+                (Self::Node(node), Limit::Timeout(duration)) => {
+                    node.with_request_timeout(duration).propose(command).await
+                }
+                (Self::Node(node), _) => node.propose(command).await,
+                (Self::Session(session), Limit::Timeout(duration)) => {
+                    session.propose_within(duration, command).await
+                }
+                (Self::Session(session), _) => session.propose(command).await,
+            }
+        });
+        let result = match limit {
+            Limit::DropAfter(duration) => timeout(duration, proposal).await.ok(),
+            Limit::Default | Limit::Timeout(_) => Some(proposal.await),
+        };
+        match &result {
+            Some(Ok(_)) => count_event(event),
+            Some(Err(error)) => check_error(client, member, error),
+            None => count_event("proposals whose future was dropped"),
+        }
+        matches!(result, Some(Ok(_)))
+    }
+}
+
+/// Checks that no member counts a proposal as pending after all clients have finished.
+pub(super) async fn check_at_end(members: &[Member]) {
+    for member in members {
+        let Some(node) = member.running() else { continue };
+        if node.metrics().proposals_pending > 0 {
+            // The member's own proposals end within the timeout.
+            sleep(member.request_timeout()).await;
+            let pending = node.metrics().proposals_pending;
+            ensure(pending == 0, "ended proposals are not pending", || {
+                format!("member {} has {pending} pending proposals, but no caller", member.node)
+            });
+        }
+    }
+}

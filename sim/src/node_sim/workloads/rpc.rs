@@ -1,0 +1,89 @@
+//! The workload for remote procedure calls between members.
+//!
+//! Invariants:
+//! - A call is delivered at most once, to its recipient, and with the id of its caller.
+//! - A refused call is never delivered.
+//! - The caller gets the response to its own call.
+
+use crate::node_sim::call::Call;
+use crate::node_sim::clients::{NodeClient, ensure};
+use crate::node_sim::findings::{count_event, report_violation};
+use crate::node_sim::register::Register;
+use bytes::Bytes;
+use holm::Node;
+use holm::rpc::RpcError;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const NAME: &str = "a call is delivered at most once";
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+std::thread_local! {
+    /// The calls that have been delivered or refused, each with that word.
+    static SETTLED: RefCell<BTreeMap<String, &'static str>> = RefCell::default();
+}
+
+/// Records that a call was delivered or refused, and checks that neither has happened before.
+fn settle(request: &str, outcome: &'static str) {
+    let earlier = SETTLED.with_borrow_mut(|settled| settled.insert(request.to_owned(), outcome));
+    if let Some(earlier) = earlier {
+        report_violation(NAME, format!("{request} was {earlier}, and then {outcome}"));
+    }
+}
+
+fn response(request: &str, from: u64, to: u64) -> String {
+    format!("member {to} got {request} from member {from}")
+}
+
+impl NodeClient {
+    /// Starts a new server on one member, and sends it overlapping calls from another member.
+    /// `number` is the request's position in the client's schedule.
+    pub(in crate::node_sim) async fn call_member(&self, number: u64, call: Call) {
+        let recipient = self.member_after(call.at, call.key);
+        let (Some(node), Some(server)) = (self.member(call.at).running(), recipient.running())
+        else {
+            return;
+        };
+        let operation = self.trace_call(call);
+        recipient.host.spawn(serve(server));
+        sleep(Duration::from_millis(1)).await;
+        let spawn_call = |position| {
+            let request = format!("call {number}.{position} of client {}", self.id());
+            madsim::task::spawn_local(send(node.clone(), recipient.node, request))
+        };
+        for task in (0..call.value).map(spawn_call).collect::<Vec<_>>() {
+            task.await.expect("the task runs outside the members");
+        }
+        self.trace_response(operation, 0);
+    }
+}
+
+async fn send(node: Node<Register>, to: u64, request: String) {
+    match node.call(to, Bytes::from(request.clone()), TIMEOUT).await {
+        Ok(actual) => {
+            count_event("calls between members");
+            let expected = response(&request, node.id(), to);
+            ensure(actual == expected, NAME, || {
+                format!("the response is \"{}\" instead of \"{expected}\"", actual.escape_ascii())
+            });
+        }
+        Err(RpcError::Refused(_)) => {
+            count_event("calls refused");
+            settle(&request, "refused");
+        }
+        Err(_) => {}
+    }
+}
+
+/// Responds to calls until another server replaces this one, or the member stops.
+async fn serve(node: Node<Register>) {
+    let mut calls = node.serve_calls().await;
+    while let Some(call) = calls.recv().await {
+        let request = String::from_utf8_lossy(&call.request);
+        settle(&request, "delivered");
+        let response = response(&request, call.id.caller(), node.id());
+        node.respond_to_call(call.id, response.into()).await;
+    }
+}

@@ -1,0 +1,435 @@
+//! The workload of the runs whose members replicate the built-in [`Store`], as the binary does.
+//!
+//! The members trace each entry that reaches their store, which feeds a [`Model`]. This module
+//! sends the writes; `reads` and `pages` compare what readers see.
+//!
+//! Invariants:
+//! - All members apply the same commands at the same log indexes and log times.
+//! - A write is applied at most once, and never after an error that rules out an effect.
+//! - A reply equals the model's reply at its index, which lies after all earlier commits.
+//! - A write under a released claim is rejected, and so is a new key beyond the size limit.
+//! - A key expires in an idle cluster, and not before its TTL.
+
+mod generate;
+mod model;
+mod pages;
+mod reads;
+mod write;
+
+pub(super) use reads::check_restored;
+
+use crate::core_sim::random::Random;
+use crate::node_sim::call::{Call, CallKind};
+use crate::node_sim::clients::{NodeClient, ensure};
+use crate::node_sim::configurations;
+use crate::node_sim::findings::{count_event, has_violation, report_violation, with_findings};
+use crate::node_sim::limits;
+use crate::node_sim::member::Member;
+use crate::node_sim::outcomes::{NO_EFFECT, ProposalError, REPLY_MATCHES};
+use crate::node_sim::plan::Plan;
+use holm::rendezvous::Fence;
+use holm::store::{Command, Put, Store, Transaction};
+use holm::{Applied, Error, Node, ProposeOptions};
+use model::{Model, Point};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tracing::field::{Field, Visit};
+use write::{Quoted, Response, Write};
+
+const SAME_ENTRIES: &str = "state machine safety";
+const SIZE_LIMIT: &str = "the store's size limit holds";
+const EXPIRY: &str = "store keys expire on time";
+
+/// The number of attempts of a write with an idempotency key.
+const ATTEMPTS_MAX: u32 = 4;
+/// The TTL of the key in the final check, and the time within which that key must expire.
+const PROBE_TTL: Duration = Duration::from_millis(200);
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The checker's state in a run that uses the store.
+#[derive(Default)]
+struct Checker {
+    model: Model,
+    /// The history of each distinct write, by its encoding.
+    writes: BTreeMap<Vec<u8>, WriteCounts>,
+    /// The number of requests, and the number of requests that got a response.
+    requests: (u64, u64),
+}
+
+/// The history of equal writes, which several clients may have sent.
+#[derive(Default)]
+struct WriteCounts {
+    /// The number of requests that may take effect.
+    allowed: usize,
+    /// The log index and the log time of each effect.
+    effects: Vec<(u64, u64)>,
+    has_idempotency_key: bool,
+}
+
+std::thread_local! {
+    static CHECKER: RefCell<Option<Checker>> = RefCell::default();
+}
+
+/// Decides whether the members of the run on this thread replicate the store.
+pub(in crate::node_sim) fn choose_for_run(plan: &Plan) {
+    CHECKER.set(plan.uses_store().then(Checker::default));
+}
+
+pub(in crate::node_sim) fn is_enabled() -> bool {
+    CHECKER.with_borrow(Option::is_some)
+}
+
+/// Returns a member's limit on the store's size. A third of the runs have limits.
+pub(in crate::node_sim) fn bytes_max(seed: u64, member: u64) -> Option<u64> {
+    let mut random = Random::new(seed, 62);
+    random.one_in(3).then(|| random.pick(&[1_500, 4_000]) + 100 * ((random.below(8) + member) % 8))
+}
+
+fn with_checker<T>(access: impl FnOnce(&mut Checker) -> T) -> T {
+    CHECKER.with_borrow_mut(|checker| access(checker.as_mut().expect("the run uses the store")))
+}
+
+fn with_model<T>(read: impl FnOnce(&Model) -> T) -> T {
+    with_checker(|checker| read(&checker.model))
+}
+
+/// The fields of a `holm::apply` trace event.
+#[derive(Default)]
+struct AppliedEntry {
+    is_other_cluster: bool,
+    index: u64,
+    time_ms: u64,
+    floor: u64,
+    command: Vec<u8>,
+}
+
+impl Visit for AppliedEntry {
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        match field.name() {
+            "index" => self.index = value,
+            "time_ms" => self.time_ms = value,
+            _ => self.floor = value,
+        }
+    }
+
+    fn record_str(&mut self, _: &Field, cluster: &str) {
+        self.is_other_cluster = cluster != "simulated";
+    }
+
+    fn record_bytes(&mut self, _: &Field, command: &[u8]) {
+        self.command = command.to_vec();
+    }
+
+    fn record_debug(&mut self, _: &Field, _: &dyn std::fmt::Debug) {}
+}
+
+/// Passes an entry that a member is about to apply to the model, or compares it with the entry that
+/// another member has applied.
+pub(in crate::node_sim) fn record_entry(event: &tracing::Event<'_>) {
+    if !is_enabled() {
+        return;
+    }
+    let mut entry = AppliedEntry::default();
+    event.record(&mut entry);
+    let AppliedEntry { index, time_ms, floor, .. } = entry;
+    with_checker(|checker| match Write::decode(&entry.command) {
+        _ if entry.is_other_cluster => {}
+        _ if floor > 0 => checker.model.start_epoch(floor),
+        Ok(write) if index > checker.model.last_index() => {
+            if let Some(write) = &write {
+                checker.update(write, |counts| counts.effects.push((index, time_ms)));
+            }
+            checker.model.apply(index, time_ms, write);
+        }
+        Ok(write) => checker.check_repeated_entry(index, time_ms, write.as_ref()),
+        Err(error) => report_violation(SAME_ENTRIES, format!("entry {index} is corrupt: {error}")),
+    });
+}
+
+impl Checker {
+    /// Changes the counts of a write, and checks that it has no more effects than requests.
+    fn update(&mut self, write: &Write, change: impl FnOnce(&mut WriteCounts)) {
+        let encoded = postcard::to_stdvec(write).expect("commands are serializable");
+        let counts = self.writes.entry(encoded).or_default();
+        change(counts);
+        let (Some(first), Some(last)) = (counts.effects.first(), counts.effects.last()) else {
+            return;
+        };
+        // Holm guarantees nothing for a retry after the retention.
+        let is_late = Duration::from_millis(last.1 - first.1) >= limits::retention();
+        let may_repeat = counts.has_idempotency_key && is_late;
+        let (effects, allowed) = (counts.effects.len(), counts.allowed);
+        let checker = if allowed == 0 { NO_EFFECT } else { "exactly once" };
+        ensure(effects <= allowed || may_repeat, checker, || {
+            format!(
+                "{write} has {effects} effects, the last at index {}, but only {allowed} such \
+                 requests may take effect",
+                last.0
+            )
+        });
+    }
+
+    fn check_repeated_entry(&self, index: u64, time_ms: u64, write: Option<&Write>) {
+        let first = self.model.entries.get(&index);
+        let first =
+            first.map(|entry| (entry.time_ms, entry.write.as_ref().map(|(write, _)| write)));
+        let describe = |(time_ms, write): (u64, Option<&Write>)| {
+            let write = write.map_or("no command".to_owned(), Write::to_string);
+            format!("{write} at log time {time_ms} ms")
+        };
+        ensure(first == Some((time_ms, write)), SAME_ENTRIES, || {
+            let (this, first) = (describe((time_ms, write)), first.map(describe));
+            let first = first.unwrap_or_else(|| "skipped it".to_owned());
+            format!("a member applies entry {index} as {this}; the first member: {first}")
+        });
+    }
+}
+
+/// Checks a reply against the model. `min_index` is the latest commit before the request.
+fn check_reply(member: u64, write: &Write, applied: &Applied<Response>, min_index: u64) {
+    let Applied { reply, index } = applied;
+    let problem =
+        with_model(|model| match model.entries.get(&index.0).and_then(|it| it.write.as_ref()) {
+            _ if index.0 <= min_index => Some(format!("entry {min_index} preceded the request")),
+            None => Some("that entry is no command".to_owned()),
+            Some((other, _)) if other != write => Some(format!("that entry is {other}")),
+            Some((_, expected)) => (expected != reply).then(|| format!("expected \"{expected}\"")),
+        });
+    if let Some(problem) = problem {
+        let message = format!("member {member} answered {write} with \"{reply}\" at index {index}");
+        report_violation(REPLY_MATCHES, format!("{message}, but {problem}"));
+    }
+}
+
+/// The way in which a write is proposed.
+#[derive(Clone, Default)]
+struct Method {
+    options: ProposeOptions,
+    fence: Option<Fence>,
+    /// Selects `Client::propose` or `Node::change_keys`, where the write allows it.
+    is_alternative: bool,
+}
+
+/// Proposes a write once.
+async fn propose(
+    node: &Node<Store>,
+    write: &Write,
+    method: Method,
+) -> Result<Applied<Response>, Error> {
+    fn convert(Applied { reply, index }: Applied<impl Into<Response>>) -> Applied<Response> {
+        Applied { reply: reply.into(), index }
+    }
+    let Method { options, fence, is_alternative } = method;
+    match write {
+        Write::Command(command) if is_alternative && options.key.is_none() => {
+            let session = node.client();
+            session.propose(command.clone()).await.map(convert)
+        }
+        Write::Command(command) => node.propose_with(command.clone(), options).await.map(convert),
+        Write::Transaction(Transaction { change, delete_prefixes, keep_ttl, .. })
+            if is_alternative && delete_prefixes.is_empty() && keep_ttl.is_empty() =>
+        {
+            match fence {
+                None => node.change_keys(change, options).await.map(convert),
+                fence => node.change_keys_fenced(fence, change, options).await.map(convert),
+            }
+        }
+        Write::Transaction(transaction) => {
+            node.transact(transaction, fence, options).await.map(convert)
+        }
+        Write::Renewal(renewal) => node.renew_key(renewal, fence, options).await.map(convert),
+    }
+}
+
+impl NodeClient {
+    /// Performs a request to the store. `number` is its position in the client's schedule.
+    pub(in crate::node_sim) async fn use_store(&self, number: u64, call: Call) {
+        if self.member(call.at).running_store().is_none() {
+            return;
+        }
+        let (operation, mut random) = (self.trace_call(call), generate::random_of(call));
+        with_checker(|checker| checker.requests.0 += 1);
+        // The trace shows the log index of a write or a read, and the revision of a listing.
+        let response = match call.kind {
+            CallKind::StoreRead => self.read_store(call, &mut random).await,
+            CallKind::StoreList | CallKind::StoreWatch => self.read_pages(call, &mut random).await,
+            CallKind::StoreFenced => self.write_under_claim(call, &mut random).await,
+            _ => {
+                let write = with_model(|model| generate::write(call, model, &mut random));
+                let key =
+                    random.one_in(2).then(|| format!("client {} command {number}", self.id()));
+                let options = ProposeOptions { key: key.map(Into::into), timeout: None };
+                let method = Method { options, fence: None, is_alternative: random.one_in(3) };
+                // The future of one write in ten is dropped after a few milliseconds.
+                let limit = if random.one_in(10) { random.between(1, 10) } else { 3_600_000 };
+                let proposal = self.write_to_store(call.at, &write, method);
+                timeout(Duration::from_millis(limit), proposal).await.ok().flatten()
+            }
+        };
+        if let Some(response) = response {
+            with_checker(|checker| checker.requests.1 += 1);
+            self.trace_response(operation, response);
+        }
+    }
+
+    /// Proposes a write, retries it if it has an idempotency key, and checks the result. Returns
+    /// the log index if the write was acknowledged.
+    async fn write_to_store(
+        &self,
+        mut member_id: u64,
+        write: &Write,
+        method: Method,
+    ) -> Option<u64> {
+        let has_key = method.options.key.is_some();
+        let min_index = with_checker(|checker| {
+            checker.update(write, |counts| {
+                counts.allowed += 1;
+                counts.has_idempotency_key |= has_key;
+            });
+            checker.model.last_index()
+        });
+        let mut is_uncertain = false;
+        for attempt in 0..if has_key { ATTEMPTS_MAX } else { 1 } {
+            if attempt > 0 {
+                member_id = self.back_off_and_pick_member().await;
+            }
+            let Some(node) = self.member(member_id).running_store() else { continue };
+            let applied_before = self.applied_if_limited(&node).await;
+            match propose(&node, write, method.clone()).await {
+                Ok(applied) => {
+                    count_event("store writes");
+                    check_reply(node.id(), write, &applied, min_index);
+                    if let Some(from) = applied_before.filter(|_| !is_uncertain) {
+                        self.check_admission(node.id(), write, from..applied.index.0);
+                    }
+                    return Some(applied.index.0);
+                }
+                Err(error) => {
+                    is_uncertain |= error.is_uncertain() || error == Error::ReplyLost;
+                    if !self.may_retry_write(node.id(), write, &method, &error) {
+                        break;
+                    }
+                }
+            }
+        }
+        with_checker(|checker| {
+            checker.update(write, |it| it.allowed -= usize::from(!is_uncertain))
+        });
+        None
+    }
+
+    /// Checks that a write may fail with this error. Returns whether a retry might succeed.
+    fn may_retry_write(&self, member: u64, write: &Write, method: &Method, error: &Error) -> bool {
+        match *error {
+            Error::StoreFull { bytes, growth, limit, node, .. } => {
+                count_event("store writes over the limit");
+                let cannot_grow =
+                    matches!(write, Write::Command(Command::Delete { .. }) | Write::Renewal(_));
+                let is_limit = bytes_max(self.plan().settings.seed, node) == Some(limit);
+                ensure(is_limit && bytes + growth > limit && !cannot_grow, SIZE_LIMIT, || {
+                    format!("member {member} wrongly rejected {write} with \"{error}\"")
+                });
+            }
+            Error::TooLarge { bytes, limit, .. } if bytes > limit => {}
+            Error::ClaimOver if method.fence.is_some() => count_event("store writes fenced off"),
+            // The first command of an extension needs a response from every member.
+            Error::OldMember { .. } => return self.should_continue(),
+            _ => {
+                self.check_error(member, error);
+                return self.should_continue();
+            }
+        }
+        false
+    }
+
+    /// Returns a member's applied index, if the member limits the store's size.
+    async fn applied_if_limited(&self, node: &Node<Store>) -> Option<u64> {
+        bytes_max(self.plan().settings.seed, node.id())?;
+        Some(node.read_local(|_| ()).await.ok()?.index.0)
+    }
+
+    /// Checks that an acknowledged write of a new key fitted into the store at one of the
+    /// `indexes`, which include the state in which the member admitted the write.
+    fn check_admission(&self, member: u64, write: &Write, indexes: std::ops::Range<u64>) {
+        let Write::Command(Command::Put { key, value, expect: None }) = write else { return };
+        let Some(limit) = bytes_max(self.plan().settings.seed, member) else { return };
+        let smallest = with_model(|model| {
+            let mut earlier_keys = model.keys_at(Point::Index(indexes.end - 1));
+            let is_new = earlier_keys.all(|(other, _)| other != key);
+            indexes.filter(|_| is_new).map(|index| model.bytes_at(index)).min()
+        });
+        let Some(size) = smallest.map(|bytes| bytes + model::key_bytes(key, value)) else { return };
+        ensure(size <= limit, SIZE_LIMIT, || {
+            format!("member {member} admitted {write}, for {size} bytes with a limit of {limit}")
+        });
+    }
+
+    /// Claims a key, writes under the claim, releases it, and checks that a second write fails.
+    async fn write_under_claim(&self, call: Call, random: &mut Random) -> Option<u64> {
+        let node = self.member(call.at).running_store()?;
+        let name = format!("client {}", self.id());
+        let claim = node.claim(name, Duration::from_millis(300)).await.ok()?;
+        let fence = Some(claim.fence().clone());
+        let mut draw = || {
+            let kind = random.pick(&[CallKind::StoreTransact, CallKind::StoreRenew]);
+            let write = with_model(|model| generate::write(Call { kind, ..call }, model, random));
+            let options = ProposeOptions::default();
+            (write, Method { options, fence: fence.clone(), is_alternative: random.one_in(2) })
+        };
+        let (write, method) = draw();
+        let index = self.write_to_store(call.at, &write, method).await;
+        claim.release().await.ok()?;
+        let (write, method) = draw();
+        if let Some(index) = self.write_to_store(call.at, &write, method).await {
+            let message = format!("{write} was applied at index {index}, under a released claim");
+            report_violation("stale fencing tokens are rejected", message);
+        }
+        index
+    }
+}
+
+/// Checks at the end of a run that a key expires in the idle cluster, and that every member then
+/// has the model's state.
+pub(super) async fn check_at_end(members: &[Member]) {
+    with_findings(|findings| findings.operations = with_checker(|checker| checker.requests));
+    let configuration = configurations::latest_committed();
+    let members = members.iter().filter(|member| configuration.member(member.node).is_some());
+    let nodes: Vec<Node<Store>> = members.filter_map(Member::running_store).collect();
+    if let (Some(writer), Some(watcher)) = (nodes.first(), nodes.last()) {
+        check_idle_expiry(writer, watcher).await;
+    }
+    for node in nodes.iter().take_while(|_| !has_violation()) {
+        reads::check_final_state(node).await;
+    }
+}
+
+/// Writes a key with a TTL, and waits for its removal without sending any further command.
+async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
+    let mut transaction = Transaction::default();
+    let put = Put { ttl_ms: u64::try_from(PROBE_TTL.as_millis()).ok(), ..Put::default() };
+    transaction.change.put.insert(generate::PROBE_KEY.to_owned(), put);
+    let (write, started_at) = (Write::Transaction(transaction), Instant::now());
+    with_checker(|checker| checker.update(&write, |counts| counts.allowed += 1));
+    // A full store rejects the key.
+    let Ok(applied) = propose(writer, &write, Method::default()).await else { return };
+    let Response::Applied { revision, .. } = applied.reply else { return };
+    let is_gone = move |store: &Store| {
+        (store.revision() >= revision && store.get(generate::PROBE_KEY).is_none()).then_some(())
+    };
+    let Ok(mut watch) = node.watch(is_gone) else { return };
+    let result = timeout(EXPIRY_TIMEOUT, watch.next()).await;
+    let (key, age) = (Quoted(generate::PROBE_KEY), started_at.elapsed());
+    let state = match result {
+        // A clock runs at most 10% fast, and log time has whole milliseconds.
+        Ok(Some(())) if age * 12 / 10 < PROBE_TTL => "has removed",
+        Ok(_) => return count_event("store keys that expired while idle"),
+        Err(_) => "still has",
+    };
+    let member = node.id();
+    report_violation(
+        EXPIRY,
+        format!("member {member} {state} {key} after {age:?} of {PROBE_TTL:?}"),
+    );
+}
