@@ -202,7 +202,8 @@ impl Nemesis {
                 Route::Via(first_hops) => {
                     first_hops.iter().any(|next| reported == format!("via {next}"))
                 }
-                Route::None => reported == "not connected",
+                // A member that stays isolated never learns of members that join later.
+                Route::None => peer.is_none() || reported == "not connected",
             };
             (!is_correct).then(|| {
                 let route = match route {
