@@ -27,7 +27,7 @@ const KEY_RANGE: u64 = 40;
 
 /// The API through which a command is proposed.
 enum Proposer {
-    Node(Node<Register>),
+    Node(Box<Node<Register>>),
     Session(Arc<Client<Register>>),
 }
 
@@ -51,7 +51,7 @@ impl NodeClient {
             let offset = if position % 2 == 0 { 0 } else { position.div_ceil(2) };
             let proposer = match call.kind {
                 CallKind::Pipeline => session.clone().map(Proposer::Session),
-                _ => self.member_after(call.at, offset).running().map(Proposer::Node),
+                _ => self.member_after(call.at, offset).running().map(Box::new).map(Proposer::Node),
             };
             let limit = match (call.kind, position % 3) {
                 (CallKind::ProposeAndDrop, _) | (CallKind::Pipeline, 1) => {
