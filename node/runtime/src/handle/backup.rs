@@ -9,6 +9,7 @@ use crate::driver::memory_budget::{MemoryBudget, Reservation};
 use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Node};
 use crate::state::applier::StateCopy;
+use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::Encoded;
 use crate::storage::backup::{Backup, BackupWriter};
 use bytes::Bytes;
@@ -55,14 +56,15 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// As for [`read`](Self::read). Also [`Error::Busy`] (`backups_max`) while another backup is in
-    /// progress, and [`Error::Encode`] if the state cannot be encoded.
+    /// progress, [`Error::Encode`] if the state cannot be encoded, and [`Error::Write`] if a
+    /// database cannot be saved to temporary files.
     pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
         let (StateCopy { meta, encode }, _reservation) = self.copy_state(options).await?;
         let backups = Arc::clone(&self.backups);
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
         let encoded = tokio::task::spawn_blocking(move || {
             // `u64::MAX` lets the encoder buffer a state of any size in memory.
-            let data = encode(u64::MAX).map_err(|error| Error::Encode(error.to_string()))?;
+            let data = encode(u64::MAX).map_err(|error| encode_error(&error))?;
             Ok(Backup::new(backups.cluster.clone(), backups.member, meta, &data.into_bytes()))
         });
         encoded.await.map_err(|_| panic_error())?
@@ -86,7 +88,7 @@ impl<S: StateMachine> Node<S> {
         let backups = Arc::clone(&self.backups);
         let write = move || {
             let _reservation = reservation;
-            let data = encode(BUFFERED_BYTES_MAX).map_err(|it| Error::Encode(it.to_string()))?;
+            let data = encode(BUFFERED_BYTES_MAX).map_err(|error| encode_error(&error))?;
             let file = BackupWriter::new(&backups.cluster, backups.member, &meta, data.len());
             let result = file.write(&mut writer, |writer| data.write(writer));
             result.and_then(|()| writer.flush()).map_err(|it| Error::Write(it.to_string()))?;
@@ -107,7 +109,7 @@ impl<S: StateMachine> Node<S> {
         tokio::task::spawn_blocking(move || {
             let data = match encode(BUFFERED_BYTES_MAX) {
                 Ok(data) => data,
-                Err(error) => return drop(reply.send(Err(Error::Encode(error.to_string())))),
+                Err(error) => return drop(reply.send(Err(encode_error(&error)))),
             };
             // The next backup may start as soon as the copy of the state is freed.
             let reservation = (!matches!(data, Encoded::InMemory(_))).then_some(reservation);
@@ -138,6 +140,13 @@ impl<S: StateMachine> Node<S> {
             Some(Ok(None)) | None => Err(deadline.unavailable()),
             Some(Err(_)) => Err(self.stopped_error()),
         }
+    }
+}
+
+fn encode_error(error: &ReplicaError) -> Error {
+    match error {
+        ReplicaError::Export { .. } => Error::Write(error.to_string()),
+        _ => Error::Encode(error.to_string()),
     }
 }
 

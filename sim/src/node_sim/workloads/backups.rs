@@ -91,8 +91,9 @@ impl NodeClient {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
-            // A database is first saved to temporary files, for which the disk may be too full.
-            Err(Error::Encode(reason)) if reason.contains("no storage space") => {}
+            // A database is first saved to temporary files, on a disk that may be full or stopped.
+            Err(Error::Write(reason))
+                if reason.contains("no storage space") || reason.contains("disk has stopped") => {}
             Err(error) => self.check_error(member.node, &error),
         }
     }

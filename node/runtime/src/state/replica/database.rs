@@ -226,7 +226,7 @@ impl<S: StateMachine> Replica<S> {
                 let image = image.map_err(|error| error.to_string())?;
                 Ok([vec![encode_checkpoint(&own)?], image].concat())
             });
-            parts.map(Encoded::Spooled).map_err(|reason| ReplicaError::Encode { reason })
+            parts.map(Encoded::Spooled).map_err(|reason| ReplicaError::Export { reason })
         })
     }
 

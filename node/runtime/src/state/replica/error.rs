@@ -19,6 +19,9 @@ pub(crate) enum ReplicaError {
     Snapshot { reason: String },
     #[error("cannot create a snapshot of the state: {reason}")]
     Encode { reason: String },
+    /// A database could not be copied to temporary files.
+    #[error("cannot create a snapshot of the database: {reason}")]
+    Export { reason: String },
     #[error(
         "the cluster's state has version {cluster}, but this build supports only version {build}; \
          upgrade this member"
