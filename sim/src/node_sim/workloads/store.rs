@@ -358,6 +358,9 @@ impl NodeClient {
         let smallest = with_model(|model| {
             let mut earlier_keys = model.keys_at(Point::Index(indexes.end - 1));
             let is_new = earlier_keys.all(|(other, _)| other != key);
+            // The size changes only at entries, and an old cluster's indexes begin with a jump.
+            let entries = model.entries.range(indexes.clone()).map(|(index, _)| *index);
+            let indexes = entries.chain([indexes.start]);
             indexes.filter(|_| is_new).map(|index| model.bytes_at(index)).min()
         });
         let Some(size) = smallest.map(|bytes| bytes + model::key_bytes(key, value)) else { return };
