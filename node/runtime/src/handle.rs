@@ -402,7 +402,7 @@ impl<S: StateMachine> Node<S> {
     /// Replaces this member's cluster secrets, the shared secrets that authenticate connections
     /// between members. New connections use the first secret of `ring`, and all secrets of `ring`
     /// are accepted. Existing connections stay open. When this method returns, [`Status::secrets`]
-    /// lists the new secrets.
+    /// lists the new secrets, if links are encrypted.
     ///
     /// To rotate a secret without downtime, complete each of three steps on all members before the
     /// next step: append the new secret, move the new secret to the front, and remove the old

@@ -380,10 +380,11 @@ impl Shared {
 impl MemberState {
     /// Creates the environment for a new process. An in-memory member gets a fresh, empty disk.
     pub(super) fn env(&self) -> Environment {
-        match self.storage {
+        let env = match self.storage {
             StorageKind::Disk => self.host.env(),
             StorageKind::Memory => self.host.env_with_disk(Arc::new(MemoryDisk::new())),
-        }
+        };
+        super::network::proxy::configure(env, self.shared.plan.settings.seed, self.node)
     }
 
     /// Returns the configuration with which the machine joins: its topology contains only the

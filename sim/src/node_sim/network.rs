@@ -7,6 +7,7 @@
 //! succeed.
 
 mod pipe;
+pub(super) mod proxy;
 mod relays;
 
 use super::findings::count_event;

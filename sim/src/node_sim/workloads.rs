@@ -9,6 +9,7 @@ mod leaders;
 pub(super) mod operations;
 mod proposals;
 mod rpc;
+mod server_calls;
 pub(super) mod snapshots;
 pub(super) mod store;
 pub(super) mod tickets;

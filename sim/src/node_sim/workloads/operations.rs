@@ -7,6 +7,7 @@
 //! - A member reports the secrets that it was given.
 //! - A member that was shut down says so, and accepts no further request.
 
+use super::server_calls::{check_record, check_remote_calls};
 use crate::core_sim::random::Random;
 use crate::node_sim::action::Class;
 use crate::node_sim::any_node::with_node;
@@ -17,6 +18,7 @@ use crate::node_sim::findings::{action_count, count_event, event_count, report_v
 use crate::node_sim::register::Register;
 use holm::config::{KeyRing, Secret, Security};
 use holm::members::{Change, ChangeOptions, Members};
+use holm::rendezvous::Affinity;
 use holm::{Consistency, Error, Index, Node, ReadOptions, StateMachine, Stop};
 use std::fmt::Display;
 
@@ -61,9 +63,11 @@ impl NodeClient {
                 check_equal(id, &format!("the number of corrupt {file} files"), count, 0);
             }
         }
-        let result = inspect_cluster(&node).await;
+        let mut result = inspect_cluster(&node).await;
         if result.is_ok() {
             check_stale_change(&node).await;
+            check_remote_calls(&node, self.member_after(call.at, 1).node).await;
+            result = check_record(&node, operation).await;
         }
         self.trace_response(operation, u64::from(result.is_ok()));
         match result {
@@ -86,7 +90,7 @@ impl NodeClient {
         };
         let ring: KeyRing =
             format!("{current}\n{}", *added.reveal()).parse().expect("valid secrets");
-        let expected = join(ring.ids());
+        let expected = join(ring.ids().filter(|_| is_encrypted));
         let result = node.change_secrets(ring).await;
         self.trace_response(operation, u64::from(result.is_ok()));
         match result {
@@ -137,7 +141,11 @@ async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
     check_members("members_local", node.members_local().await?);
     let (placement, committed) = (node.placement(), configurations::latest_committed());
     if placement.index().0 == committed.index {
-        let owner = placement.owner(&node.random().to_le_bytes()).unwrap_or(0);
+        let key = node.random().to_le_bytes();
+        let owner = placement.owner(&key).unwrap_or(0);
+        let owners = placement.order(&key, Affinity::None);
+        check_equal(id, "a key's first member", owners.owner().unwrap_or(0), owner);
+        check_equal(id, "the number of owners", owners.order.len(), placement.members().len());
         ensure(committed.member(owner).is_some(), NAME, || {
             format!(
                 "member {id} places a key on {owner}, outside configuration {}",

@@ -1,0 +1,50 @@
+//! The workload for the internal calls that only the server's HTTP routes make.
+//!
+//! Invariants:
+//! - A remote status comes from the member that was asked.
+//! - A record keeps its first value, which only the key that encrypted it can decrypt.
+
+use crate::node_sim::clients::ensure;
+use crate::node_sim::findings::count_event;
+use crate::node_sim::limits;
+use crate::node_sim::register::Register;
+use holm::{Error, Node};
+use holm_runtime::handle::NodeInternals;
+use std::time::Duration;
+
+const REMOTE: &str = "remote calls reach their member";
+const RECORDS: &str = "records are written once";
+
+/// Requests the status and a snapshot of the member `other`. Any fault may make the request fail.
+pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
+    let id = node.id();
+    let Ok((status, _)) = node.remote_status(other, Duration::from_secs(1)).await else { return };
+    ensure(status.node == other, REMOTE, || {
+        format!("member {id} asked member {other}, but got the status of member {}", status.node)
+    });
+    count_event("remote statuses");
+    // The checkers of restarts and transfers cover the snapshot's content.
+    if node.snapshot_on(other).await.is_ok() {
+        count_event("remote snapshots");
+    }
+}
+
+/// Writes two values to the record of this operation.
+pub(super) async fn check_record(node: &Node<Register>, operation: u64) -> Result<(), Error> {
+    let (id, name) = (node.id(), operation.to_le_bytes());
+    let first = node.encrypt_record(&name, b"first");
+    let plaintexts = [&name[..], b"another key"].map(|key| node.decrypt_record(key, &first));
+    ensure(plaintexts == [Some(b"first".to_vec()), None], RECORDS, || {
+        format!("member {id} does not decrypt record {operation} with exactly its own key")
+    });
+    for value in [&first[..], b"second"] {
+        let stored = node.put_record_if_absent(&[&name], value).await?;
+        let is_first = stored == first && node.record(&[&name]).is_none_or(|it| it == first);
+        // A record expires after the retention, which some seeds shorten to seconds.
+        ensure(is_first || limits::retention() < Duration::from_secs(60), RECORDS, || {
+            format!("member {id} has replaced the value of record {operation}")
+        });
+    }
+    count_event("records written");
+    Ok(())
+}
