@@ -1,6 +1,7 @@
 //! The fuzz target `node_store`: the encodings of the store, of its commands, and of tables.
 
 use super::split_parts;
+use crate::cluster::status::Extension;
 use crate::collections::table::{Table, TableView};
 use crate::kv::couriers::Couriers;
 use crate::kv::store::page::KeyFilter;
@@ -80,7 +81,10 @@ fn apply(store: &mut Store, command: &[u8], index: Index) -> bool {
 
 /// Asserts the invariants of a store, and runs its queries.
 pub(super) fn check_store(store: &Store) {
-    check_round_trip(store);
+    // A snapshot omits the couriers until one was added. Only a forged state has any before then.
+    if store.extension() >= Extension::Couriers || *store.couriers() == Couriers::default() {
+        check_round_trip(store);
+    }
     if store.couriers().bytes() == store.couriers().count_bytes() {
         assert_eq!(store.bytes(), store.count_bytes(), "the tracked size is correct");
     }

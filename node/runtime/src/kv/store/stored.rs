@@ -63,7 +63,7 @@ impl Serialize for Store {
         // The field `more` holds the format version and the trailer. The trailer's own
         // serialization skips the couriers and the extension (the level of store features), so
         // newer versions append them.
-        if self.extension() < Extension::Couriers {
+        if upgraded_to == Extension::None && self.extension() < Extension::Couriers {
             // No courier (state for a remote cluster) was ever added, and the store was not
             // upgraded.
             store.serialize_field("more", &(VERSION_WITHOUT_COURIERS, trailer))?;
