@@ -420,9 +420,7 @@ impl<S: StateMachine> Node<S> {
     /// Waits until the member has stopped, and returns the reason. A member also stops when its
     /// tokio runtime is dropped.
     pub async fn stopped(&self) -> Stop {
-        let mut stopped = self.stopped.clone();
-        let stop = stopped.wait_for(Option::is_some).await.ok().and_then(|stop| stop.clone());
-        stop.expect("the driver's task always reports why it stopped")
+        self.wait_for_status(|_| self.stopped.borrow().clone()).await
     }
 
     /// Shuts the member down gracefully, and returns when the member has stopped.

@@ -328,9 +328,9 @@ impl Drop for StopGuard {
                 (status.role, status.leader) = ("stopped".into(), None);
                 status.stopped.get_or_insert_with(|| reason.into());
             });
-            self.leader_changed.notify_waiters();
             stop
         });
         self.stopped.send_replace(Some(stop));
+        self.leader_changed.notify_waiters();
     }
 }

@@ -72,7 +72,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Waits until `condition` returns a value. Only changes of leadership cause a new check.
-    async fn wait_for_status<T>(&self, condition: impl Fn(&Status) -> Option<T>) -> T {
+    pub(super) async fn wait_for_status<T>(&self, condition: impl Fn(&Status) -> Option<T>) -> T {
         loop {
             // A notification is received from the moment at which this future is created.
             let changed = self.leader_changed.notified();
