@@ -11,6 +11,7 @@ use super::findings::{count_event, has_violation, report_violation};
 use super::member::Member;
 use super::plan::Plan;
 use super::register::{Change, Command};
+use super::witness::is_witness;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -63,7 +64,7 @@ pub(super) async fn check(plan: &Plan, members: &[Member]) {
 
 /// Waits until a voter with the highest priority leads.
 async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
-    let voters = || members.iter().filter(|member| is_voter(member.node));
+    let voters = || members.iter().filter(|member| is_data_voter(member.node));
     let highest = voters().map(|voter| plan.priority(voter.node)).max();
     let is_preferred_leader = |voter: &Member| {
         Some(plan.priority(voter.node)) == highest
@@ -80,8 +81,9 @@ async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
     }
 }
 
-fn is_voter(node: u64) -> bool {
-    configurations::latest_committed().member(node).is_some_and(|member| member.role == "Voter")
+fn is_data_voter(node: u64) -> bool {
+    let configuration = configurations::latest_committed();
+    !is_witness(node) && configuration.member(node).is_some_and(|member| member.role == "Voter")
 }
 
 /// Returns the time in which the large command must commit, if its copies for all followers share

@@ -48,6 +48,10 @@ impl Plan {
                     window: BUFFER_BYTES,
                     ..Quality::PLAIN
                 };
+            } else {
+                // One retransmission outlasts the election timeout of a fast link, but these runs
+                // must end without an election.
+                link.quality.lost = 0;
             }
         }
         self.stretch_schedule();

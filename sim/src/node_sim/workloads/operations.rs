@@ -84,10 +84,10 @@ impl NodeClient {
         let mut random = Random::new(call.value, 61);
         let added =
             Secret::generate(&mut |bytes| bytes.fill_with(|| random.next().to_le_bytes()[0]));
-        let (current, is_encrypted) = match member.founding_config().security {
-            Security::Sealed { ring, .. } => (ring.first().reveal().to_string(), true),
-            Security::Insecure => (String::new(), false),
-        };
+        let config = member.founding_config();
+        let is_encrypted = matches!(config.security, Security::Sealed { .. });
+        let secrets = config.session_secrets.expect("every member has the cluster secret");
+        let current = secrets.first().reveal().to_string();
         let ring: KeyRing =
             format!("{current}\n{}", *added.reveal()).parse().expect("valid secrets");
         let expected = join(ring.ids().filter(|_| is_encrypted));
@@ -99,7 +99,6 @@ impl NodeClient {
                 let actual = join(node.status_now().secrets.iter());
                 check_equal(member.node, "its secrets", actual, expected);
             }
-            Err(Error::Insecure) if !is_encrypted => {}
             Err(error) => self.check_error(member.node, &error),
         }
     }
