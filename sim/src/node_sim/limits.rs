@@ -32,7 +32,8 @@ const LIMITS: &[(&str, When, &[u64])] = &[
     // The transport.
     ("frame_bytes_max", When::Near, &[1_024]),
     ("inbound_frames_max", When::Near, &[8, 16]),
-    ("queue_frames_max", When::Near, &[8, 16]),
+    // A shorter queue would drop most chunks of every snapshot, which Holm sends at once.
+    ("queue_frames_max", When::Near, &[24, 48]),
     ("write_batch_bytes_max", When::Near, &[1, 300]),
     // The log and the snapshots.
     ("coalesced_bytes_max", When::Always, &[0, 300]),
@@ -41,6 +42,7 @@ const LIMITS: &[(&str, When, &[u64])] = &[
     ("snapshot_log_bytes_max", When::Always, &[1, 600]),
     // The driver and the applier.
     ("applier_bytes_max", When::Always, &[1, 500]),
+    ("applier_delay_ms", When::Always, &[2, 8]),
     ("apply_batch_bytes_max", When::Always, &[1, 400]),
     ("batch_proposals_max", When::Always, &[1, 2]),
     ("cache_bytes_max", When::Always, &[0, 400]),
@@ -49,7 +51,7 @@ const LIMITS: &[(&str, When, &[u64])] = &[
     ("iteration_inputs_max", When::Always, &[1, 2]),
     ("prefetch_commands_max", When::Always, &[1, 3]),
     ("quick_work_ms_max", When::Always, &[0]),
-    ("waiting_bytes_max", When::Near, &[1_024]),
+    ("waiting_bytes_max", When::Near, &[512]),
     ("waiting_requests_max", When::Near, &[6, 12]),
     // The replicated tables. Retention is in milliseconds, and applies to sessions too.
     ("claims_max", When::Always, &[1]),

@@ -505,6 +505,7 @@ pub(super) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl
         random.pick(&[config.heartbeat_ticks, config.heartbeat_ticks.div_ceil(2)]);
     config.idempotency_retention *= random.pick(&[1, 3]);
     config.command_bytes_max *= random.pick(&[1, 2]);
+    config.waiting_bytes_max = config.waiting_bytes_max.max(config.command_bytes_max);
     config.segment_bytes += random.pick(&[512, 1_024, 4_096]);
     config.snapshot_entries *= random.pick(&[1, 3]);
     config.snapshot_chunk_bytes *= random.pick(&[1, 3]);

@@ -184,6 +184,12 @@ impl<S: StateMachine> Applier<S> {
         let mut pace = Pace::Quick;
         let mut next = self.channels.work.recv().await;
         while let Some(work) = next.take() {
+            // Simulated computation takes no time, so an applier would never fall behind.
+            #[cfg(madsim)]
+            if let (Work::Apply(_), delay @ 1..) = (&work, limit::value("applier_delay_ms", 0)) {
+                limit::record_hit("applier_delay_ms");
+                tokio::time::sleep(std::time::Duration::from_millis(delay)).await;
+            }
             if pace == Pace::Slow || self.may_block(&work) {
                 #[allow(
                     deprecated,

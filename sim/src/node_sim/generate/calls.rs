@@ -37,6 +37,7 @@ impl Plan {
         } else {
             generator.use_plain_proposals(self);
             generator.use_other_calls(self);
+            generator.revoke_before_power_cuts(self);
         }
         if generator.random.one_in(3) {
             generator.repeat(CallKind::ShutDown, 3, |_| (0, 0));
@@ -131,6 +132,21 @@ impl Generator {
                     let repetitions = random.between(1, if kind == Watch { 30 } else { 4 });
                     (random.between(1, members - 1), repetitions)
                 });
+            }
+        }
+    }
+
+    /// In plans with session tokens, revokes a session just before each power cut, and presents the
+    /// token to the restarted member, which may not know yet that the revocation was committed.
+    fn revoke_before_power_cuts(&mut self, plan: &Plan) {
+        for (time, action) in plan.happenings.iter().filter(|_| plan.uses_session_tokens()) {
+            let Action::PowerCut { member: at, lasting } = *action else { continue };
+            let client = self.new_client();
+            let revocation = time.saturating_sub(self.random.between(20_000, 150_000));
+            self.added.push((revocation.saturating_sub(100_000), Action::Browse { client, at }));
+            self.added.push((revocation, Action::LogOut { client, at }));
+            for delay in [2_000, 10_000, 30_000] {
+                self.added.push((time + lasting + delay, Action::Browse { client, at }));
             }
         }
     }
