@@ -291,6 +291,7 @@ impl Weights {
 
     /// Records the size of the entry appended at `index`.
     pub(crate) fn append(&mut self, index: Index, weight: u64) {
+        debug_assert!(self.samples.last().is_none_or(|last| last.index < index), "samples ascend");
         // Each sample holds the cumulative size up to an index. Bound the number of samples, and
         // start an empty list with a baseline of 0 bytes.
         if self.samples.len() >= 2 * self.retained_count

@@ -5,7 +5,7 @@
 
 use crate::configuration::Configuration;
 use crate::interface::LogStart;
-use crate::log::Log;
+use crate::log::{Log, Weights};
 use crate::membership::Membership;
 use crate::progress::Progress;
 use crate::raft::{Core, Raft, Role};
@@ -207,6 +207,7 @@ impl Core {
         let start = snapshot.log_start();
         self.log = Log::default();
         self.log.reset(start.id, start.time);
+        self.weights = Weights::default();
         self.membership = Membership::restore(snapshot, Vec::new());
         // `None`: the snapshot is already installed on disk, so only the log's new start is
         // written.
@@ -324,6 +325,28 @@ mod tests {
         deliver(&mut raft, 3, Body::Appended { matched: Index(12) });
         raft.handle(Event::Tick { now: 3 });
         assert_eq!(log_start(&raft), 10);
+    }
+
+    #[test]
+    fn restored_snapshot_discards_sizes_of_replaced_log() {
+        let snapshot = SnapshotMeta {
+            last: EntryId::new(Term(2), Index(3)),
+            configuration: Configuration::new([Member { id: id(1), info: Bytes::new() }]),
+            configuration_index: Index(1),
+            ..SnapshotMeta::default()
+        };
+        let restored = Restored {
+            hard_state: crate::HardState { term: Term(2), vote: None },
+            terms: alloc::vec![EntryId::new(Term(1), Index(1))],
+            last: Index(5),
+            weights: (1..=5).map(|index| (Index(index), 100 * index)).collect(),
+            snapshot: Some(snapshot),
+            ..Restored::default()
+        };
+        let mut raft = Raft::new(Config::new(id(1), Boot(1), 1), restored).unwrap();
+        assert_eq!(raft.core.log.last().index, Index(3));
+        raft.core.weights.append(Index(4), 40);
+        assert_eq!(raft.core.weights.between(Index(3), Index(4)), 40);
     }
 
     #[test]
