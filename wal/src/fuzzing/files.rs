@@ -53,17 +53,22 @@ pub fn fuzz_files(mut data: &[u8]) -> bool {
             correct_checksums(name, bytes);
         }
     }
+    let disk = create_disk(&files);
+    check_log(&disk, &files) & check_snapshots(&disk)
+}
+
+fn create_disk(files: &Files) -> Arc<dyn Disk> {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    for (name, bytes) in &files {
+    for (name, bytes) in files {
         // An edit may have produced an invalid or duplicate name.
         if let Ok(file) = disk.create(name, bytes.len() as u64) {
             file.write(0, &[bytes]).expect("the bytes fit");
         }
     }
-    check_log(&disk) & check_snapshots(&disk)
+    disk
 }
 
-fn check_log(disk: &Arc<dyn Disk>) -> bool {
+fn check_log(disk: &Arc<dyn Disk>, files: &Files) -> bool {
     let Ok((wal, first)) = Wal::open_fast(Arc::clone(disk), OPTIONS) else {
         if let Ok(salvage) = Salvage::plan(disk, OPTIONS, None) {
             let entries = salvage.entries().expect("the entries to keep are readable");
@@ -78,7 +83,11 @@ fn check_log(disk: &Arc<dyn Disk>) -> bool {
     let hint = CommitHint::open(Arc::clone(disk), first.identity);
     assert!(hint.committed_entries().is_sorted_by(|a, b| a >= b));
     drop(wal);
-    let (_, mut second) = Wal::open_fast(Arc::clone(disk), OPTIONS).expect("the log was opened");
+    let Ok((_, mut second)) = Wal::open_fast(Arc::clone(disk), OPTIONS) else {
+        // A footer hides corruption until its segment becomes the last one, which is scanned.
+        assert!(Wal::open(create_disk(files), OPTIONS).is_err(), "an intact log opens again");
+        return false;
+    };
     // Only the first recovery can find a torn tail.
     second.torn.clone_from(&first.torn);
     assert_eq!(first, second, "recovery is idempotent");
