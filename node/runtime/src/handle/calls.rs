@@ -25,7 +25,8 @@ impl<S: StateMachine> Node<S> {
     /// Sends `request` to the application on the other member `to`, which must
     /// [serve calls](Self::serve_calls), and waits for the response. The call uses the cluster's
     /// own links, so it needs no further port and crosses relays. It is delivered at most once, is
-    /// never retried, and does not enter the log. A witness neither makes nor serves calls.
+    /// never retried, and does not enter the log. A witness neither makes nor serves calls. Only
+    /// encrypted links protect against a faulty relay that duplicates the call.
     ///
     /// A request or a response may have about
     /// [`command_bytes_max`](crate::Config::command_bytes_max) bytes. If the future is dropped, the

@@ -12,7 +12,7 @@ use crate::node_sim::register::Register;
 use bytes::Bytes;
 use holm::Node;
 use holm::rpc::RpcError;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -23,12 +23,14 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 std::thread_local! {
     /// The calls that have been delivered or refused, each with that word.
     static SETTLED: RefCell<BTreeMap<String, &'static str>> = RefCell::default();
+    /// Whether relays duplicate frames on insecure links, which have no protection against replays.
+    static MAY_REPEAT: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Records that a call was delivered or refused, and checks that neither has happened before.
 fn settle(request: &str, outcome: &'static str) {
     let earlier = SETTLED.with_borrow_mut(|settled| settled.insert(request.to_owned(), outcome));
-    if let Some(earlier) = earlier {
+    if let Some(earlier) = earlier.filter(|_| !MAY_REPEAT.get()) {
         report_violation(NAME, format!("{request} was {earlier}, and then {outcome}"));
     }
 }
@@ -47,6 +49,8 @@ impl NodeClient {
             return;
         };
         let operation = self.trace_call(call);
+        let settings = &self.plan().settings;
+        MAY_REPEAT.set(settings.sealed == 0 && settings.relays_repeat > 0);
         recipient.host.spawn(serve(server));
         sleep(Duration::from_millis(1)).await;
         let spawn_call = |position| {
