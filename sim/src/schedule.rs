@@ -77,7 +77,10 @@ pub(crate) const MEMBER_KEYS: [&str; 7] = ["member", "from", "to", "a", "b", "le
 /// Defines a simulator's action enum and its text form from a list of classes, keywords, variant
 /// names and keys.
 macro_rules! actions {
-    ($(#![$attribute:meta])* $($(#[$doc:meta])* $class:ident $word:literal $name:ident { $($field:ident),* })*) => {
+    (
+        $(#![$attribute:meta])*
+        $($(#[$doc:meta])* $class:ident $word:literal $name:ident { $($field:ident),* })*
+    ) => {
         /// A scheduled fault, operator action or client request. Members are numbered from 1; times
         /// and durations are in simulated microseconds.
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -207,7 +210,10 @@ pub(crate) use actions;
 /// Defines a simulator's numeric settings and their text form from a list of keys, defaults and
 /// bounds.
 macro_rules! settings {
-    ($(#![$attribute:meta])* $($(#[$doc:meta])* $key:ident = $default:literal in $low:literal ..= $high:expr;)*) => {
+    (
+        $(#![$attribute:meta])*
+        $($(#[$doc:meta])* $key:ident = $default:literal in $low:literal ..= $high:expr;)*
+    ) => {
         /// The numeric settings of a run.
         #[derive(Clone, Debug, PartialEq, Eq)]
         $(#[$attribute])*

@@ -1,5 +1,6 @@
 //! `cargo xtask sim-coverage`: measures which lines of the core, the log, the transport and the
-//! runtime the simulators execute. No test runs, so a line counts only if a simulated run reaches it.
+//! runtime the simulators execute. No test runs, so a line counts only if a simulated run reaches
+//! it.
 
 use crate::{cargo, output, root, run, run_accepting, target};
 use std::collections::BTreeMap;

@@ -17,7 +17,8 @@ const CRATES: [(&str, &[&str]); 9] = [
     ("node/runtime", &["holm-raft-core", "holm-transport", "holm-wal"]),
     ("node/version", &[]),
     ("node", &["holm-raft-core", "holm-runtime", "holm-transport", "holm-version", "holm-wal"]),
-    ("sim", &["holm", "holm-raft-core", "holm-transport", "holm-wal"]),
+    // The node simulator also makes the internal calls of the server.
+    ("sim", &["holm", "holm-raft-core", "holm-runtime", "holm-transport", "holm-wal"]),
     ("benches", &["holm", "holm-raft-core", "holm-transport", "holm-wal"]),
     ("xtask", &[]),
 ];

@@ -136,9 +136,12 @@ impl History {
     pub fn check(&self) -> Check {
         for (key, operations) in &self.keys {
             if let Verdict::Impossible { longest } = search(operations, STEPS_MAX) {
-                let says = explain::explain(*key, operations, &self.details[key]).unwrap_or_else(|| {
+                let explanation = explain::explain(*key, operations, &self.details[key]);
+                let says = explanation.unwrap_or_else(|| {
                     let count = operations.len();
-                    format!("of the {count} operations on key {key}, at most {longest} can be ordered")
+                    format!(
+                        "of the {count} operations on key {key}, at most {longest} can be ordered"
+                    )
                 });
                 return Err(Violation { checker: Self::NAME, says });
             }

@@ -11,8 +11,8 @@
 //! ```
 //!
 //! Faults of machines start at their times. One operator performs all other actions in order, each
-//! at its time or after the previous one has finished. An action whose precondition does not hold is
-//! skipped, so a schedule stays valid when lines are removed.
+//! at its time or after the previous one has finished. An action whose precondition does not hold
+//! is skipped, so a schedule stays valid when lines are removed.
 
 mod generate;
 
@@ -59,8 +59,8 @@ actions! {
 
     /// Exports an incremental or a full bundle under a number that no other export uses.
     Operator "export" Export { cluster, bundle, full, seed }
-    /// Imports a bundle into the other cluster, with the flags `--reset` and `--force` as far as they
-    /// are safe. The cluster loses power before chunk `cut_at`, unless that is 0.
+    /// Imports a bundle into the other cluster, with the flags `--reset` and `--force` as far as
+    /// they are safe. The cluster loses power before chunk `cut_at`, unless that is 0.
     Operator "import" Import { bundle, reset, force, cut_at }
     /// Imports a truncated, forged, incomplete or altered copy of a bundle.
     Link "corrupt" Corrupt { bundle, seed }

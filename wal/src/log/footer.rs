@@ -110,8 +110,8 @@ impl Footer {
         out
     }
 
-    /// Returns whether the footer can describe a segment of `segment_bytes`. A highest index that is
-    /// too low would let the log remove a segment whose entries are still in use.
+    /// Returns whether the footer can describe a segment of `segment_bytes`. A highest index that
+    /// is too low would let the log remove a segment whose entries are still in use.
     pub(crate) fn is_plausible(&self, segment_bytes: usize) -> bool {
         (PREAMBLE_BYTES..=segment_bytes).contains(&self.used)
             && (self.locations.is_empty() || self.highest_index >= self.state.last)

@@ -69,8 +69,8 @@ fn possible_responses(operations: &[Operation], position: usize) -> Vec<u64> {
 }
 
 /// Returns the positions of the operations that bear on the response of the operation at
-/// `position`: the write of the returned value, the last write and the last operation that completed
-/// before the invocation, and the latest concurrent writes.
+/// `position`: the write of the returned value, the last write and the last operation that
+/// completed before the invocation, and the latest concurrent writes.
 fn relevant(operations: &[Operation], position: usize) -> BTreeSet<usize> {
     let Operation { begun, ended, .. } = operations[position];
     let others = || (0..operations.len()).filter(move |other| *other != position);

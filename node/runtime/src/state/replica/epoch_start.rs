@@ -134,7 +134,8 @@ impl<S: StateMachine> Replica<S> {
         epochs.into_iter().rev().try_for_each(|epoch| self.enter_epoch(epoch))
     }
 
-    /// Replays the command records in `epoch`, and raises revisions and fencing tokens to its index.
+    /// Replays the command records in `epoch`, and raises revisions and fencing tokens to its
+    /// index.
     fn enter_epoch(&mut self, epoch: Record<&[u8]>) -> Result<(), ReplicaError> {
         let Record { index, time, data: mut rest } = epoch;
         while !rest.is_empty() {
