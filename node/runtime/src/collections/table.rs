@@ -132,7 +132,8 @@ impl<K: Ord, V> Table<K, V> {
         let is_known = (self.tombstones.evicted_up_to()..=self.revision).contains(&since);
         // `None` sorts before every key, so the range starts at the first key of revision
         // `since + 1`.
-        let changes = is_known.then(|| self.changes.range(Excluded(&(since + 1, None))))?;
+        let next = (since.saturating_add(1), None);
+        let changes = is_known.then(|| self.changes.range(Excluded(&next)))?;
         let changes = changes.filter_map(|((revision, key), ())| Some((*revision, key.as_ref()?)));
         Some(changes.map(|(revision, key)| TableEntry { key, revision, value: self.get(key) }))
     }

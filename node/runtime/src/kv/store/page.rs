@@ -182,8 +182,9 @@ impl dyn TableView<Versioned> {
             Some(start_cursor @ Cursor::Seen { revision, key }) => {
                 // Resume after `key` within the cursor's revision, or else at the first change of
                 // the next revision.
-                let mut after =
-                    key.as_deref().map_or((revision + 1, None), |key| (*revision, Some(key)));
+                let mut after = key
+                    .as_deref()
+                    .map_or((revision.saturating_add(1), None), |key| (*revision, Some(key)));
                 bug!(StoreCursorSkipsRevision => after = (revision + 1, None));
                 bug!(StoreWatcherMissesChange => after.0 += u64::from(key.is_none()));
                 self.list_changes(filters, after, PageBuilder::default(), start_cursor.clone())
@@ -220,7 +221,7 @@ impl dyn TableView<Versioned> {
                 revision,
             };
         }
-        self.list_changes(filters, (since + 1, None), page, listed_cursor)
+        self.list_changes(filters, (since.saturating_add(1), None), page, listed_cursor)
     }
 
     /// Adds the selected changes after the position `after` (a revision and a key) to `page`, until
@@ -268,7 +269,7 @@ impl Store {
         if !self.keys.knows_changes_after(since) {
             return ChangedKeys::TooMany;
         }
-        let changes = self.keys.changes_after(since + 1, None);
+        let changes = self.keys.changes_after(since.saturating_add(1), None);
         let names: Vec<_> = changes.take(CHANGES_MAX + 1).map(|(_, key)| key.into()).collect();
         if limit::is_exceeded("changes_max", names.len(), CHANGES_MAX) {
             ChangedKeys::TooMany
