@@ -13,6 +13,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::io::Read;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 use tempfile::TempDir;
@@ -249,9 +251,15 @@ fn mentions_limit(body: &[u8], limit: &str) -> bool {
     String::from_utf8_lossy(body).contains(limit)
 }
 
-/// Sends writes that cannot be committed, until the member accepts one. Returns the bodies of the
-/// rejections.
-async fn write(endpoint: Endpoint, number: u64, value: Bytes) -> Vec<String> {
+/// Sends writes that cannot be committed, until the member accepts one and some client has found
+/// the member busy. On a slow machine, the first writes end before the others arrive. Returns the
+/// bodies of the rejections.
+async fn write(
+    endpoint: Endpoint,
+    number: u64,
+    value: Bytes,
+    was_busy: Arc<AtomicBool>,
+) -> Vec<String> {
     let client = Client::new();
     let mut refusals = Vec::new();
     for write in 0..WRITES {
@@ -267,16 +275,18 @@ async fn write(endpoint: Endpoint, number: u64, value: Bytes) -> Vec<String> {
                 response => break response,
             }
         };
-        let Ok(response) = response else { break };
-        assert!(
-            response.is_retryable(),
-            "the write cannot have been committed: {}",
-            response.status
-        );
-        if response.status != StatusCode::SERVICE_UNAVAILABLE {
+        if let Ok(response) = response {
+            let status = response.status;
+            assert!(response.is_retryable(), "the write cannot have been committed: {status}");
+            if status == StatusCode::SERVICE_UNAVAILABLE {
+                was_busy.fetch_or(mentions_limit(&response.body, "waiting_bytes_max"), Relaxed);
+                refusals.push(String::from_utf8_lossy(&response.body).into_owned());
+                continue;
+            }
+        }
+        if was_busy.load(Relaxed) {
             break;
         }
-        refusals.push(String::from_utf8_lossy(&response.body).into_owned());
     }
     refusals
 }
@@ -296,9 +306,9 @@ async fn overload_is_rejected_with_limit_name() {
         cluster.pause(*id).unwrap();
     }
     let value = Bytes::from(vec![7; VALUE_BYTES]);
-    let mut clients = JoinSet::new();
+    let (mut clients, was_busy) = (JoinSet::new(), Arc::default());
     for number in 0..CLIENTS {
-        clients.spawn(write(endpoint[0].clone(), number, value.clone()));
+        clients.spawn(write(endpoint[0].clone(), number, value.clone(), Arc::clone(&was_busy)));
     }
     let (mut refusals, mut peak_bytes) = (Vec::new(), 0);
     while let Some(rejection) = clients.join_next().await {
