@@ -61,6 +61,12 @@ fn parse_with_default_unit(text: &str, default_unit: &str) -> Result<Duration, S
     if text.split(|character: char| !character.is_alphabetic()).any(|unit| unit == "M") {
         return Err("the unit M is ambiguous; write m for minutes, or d for days".to_owned());
     }
+    // humantime ignores spaces between digits, and would read `1 30m` as 130 minutes.
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let is_digit = |character: char| character.is_ascii_digit() || character == '.';
+    if words.windows(2).any(|pair| pair[0].ends_with(is_digit) && pair[1].starts_with(is_digit)) {
+        return Err("a number has no unit; write one for each number, such as 1h 30m".to_owned());
+    }
     let unit = if text.contains(char::is_alphabetic) { "" } else { default_unit };
     let duration = humantime::parse_duration(&(text.to_lowercase() + unit));
     duration.map_err(|_| "expected a duration, such as 500ms, 10s, 5m, 2h or 7d".to_owned())
@@ -142,6 +148,7 @@ mod tests {
             ("-1s", "such as"),
             ("1,5s", "such as"),
             ("1m30", "such as"),
+            ("1 30m", "has no unit"),
             ("99999999999999999999d", "such as"),
         ] {
             let error = parse_timeout(text).expect_err(text);
