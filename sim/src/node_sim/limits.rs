@@ -73,9 +73,12 @@ const LIMITS: &[(&str, When, &[u64])] = &[
     ("page_keys_max", When::Always, &[1, 3]),
 ];
 
-/// Returns the names of the limits, which a sweep must hit.
+/// A limit that applies only while the disk is full, and that about one seed in 500 hits.
+const RARE: &str = "waiting_messages_max";
+
+/// Returns the names of the limits that a sweep of 300 seeds must hit.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    LIMITS.iter().map(|(name, ..)| *name)
+    LIMITS.iter().map(|(name, ..)| *name).filter(|name| *name != RARE)
 }
 
 #[cfg(madsim)]
