@@ -83,14 +83,15 @@ fn check_log(disk: &Arc<dyn Disk>, files: &Files) -> bool {
     let hint = CommitHint::open(Arc::clone(disk), first.identity);
     assert!(hint.committed_entries().is_sorted_by(|a, b| a >= b));
     drop(wal);
-    let Ok((_, mut second)) = Wal::open_fast(Arc::clone(disk), OPTIONS) else {
-        // A footer hides corruption until its segment becomes the last one, which is scanned.
-        assert!(Wal::open(create_disk(files), OPTIONS).is_err(), "an intact log opens again");
-        return false;
-    };
+    let mut second = Wal::open_fast(Arc::clone(disk), OPTIONS).ok().map(|(_, second)| second);
     // Only the first recovery can find a torn tail.
-    second.torn.clone_from(&first.torn);
-    assert_eq!(first, second, "recovery is idempotent");
+    second.iter_mut().for_each(|second| second.torn.clone_from(&first.torn));
+    if second.as_ref() != Some(&first) {
+        // A footer that contradicts its segment is trusted until that segment becomes the last one.
+        let scanned = Wal::open(create_disk(files), OPTIONS).ok().map(|(_, scanned)| scanned);
+        assert_ne!(scanned, Some(first), "recovery is idempotent, but then finds {second:?}");
+        return false;
+    }
     count as u64 == ENTRY_COUNT && !hint.committed_entries().is_empty()
 }
 
