@@ -391,7 +391,7 @@ impl Driver {
                 if let Some(meta) = persist.snapshot.take() {
                     self.install_snapshot(&meta).await?;
                 }
-                self.log.append(&mut self.cx, persist)?;
+                self.log.append(&mut self.cx, persist).await?;
             }
             self.snapshots.store_chunks(&self.cx, std::mem::take(&mut ready.chunks));
             for outbound in ready.send.drain(..) {

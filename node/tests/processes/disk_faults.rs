@@ -190,7 +190,7 @@ async fn put_small(cluster: &Cluster, number: u64) -> ClientResponse {
     cluster.send(1, &request, ATTEMPT_TIMEOUT).await.expect("an answer")
 }
 
-/// Writes 40 MiB concurrently, which is more than half a log segment. Returns the responses.
+/// Writes 40 MiB concurrently, which is more than a segment and its spare file hold. Returns the responses.
 async fn put_large_batch(cluster: &Cluster, timeout_after: Duration) -> Vec<ClientResponse> {
     let make_request = |number| {
         let path = format!("/v1/kv/large-{number}");
@@ -223,7 +223,8 @@ async fn wait_for_disk_state(cluster: &Cluster, state: DiskState) {
 
 async fn hang_and_recover(mounted: &Path) {
     let program = Path::new(env!("CARGO_BIN_EXE_holm"));
-    let mut cluster = Cluster::start(program, 1, "", WAIT_TIMEOUT).await.expect("started");
+    let settings = "segment_bytes = 8388608";
+    let mut cluster = Cluster::start(program, 1, settings, WAIT_TIMEOUT).await.expect("started");
     cluster.kill(1).expect("killed");
     // The process's log output goes to another disk, which does not hang.
     let data = cluster.data_of(1);
@@ -240,7 +241,7 @@ async fn hang_and_recover(mounted: &Path) {
     );
 
     let frozen = Frozen::new(mounted);
-    // These writes fill the segment, and the driver thread must not block on starting the next one.
+    // These writes need new segment files, and the driver must not block on creating them.
     let during_freeze = put_large_batch(&cluster, ATTEMPT_TIMEOUT).await;
     assert!(during_freeze.iter().any(ClientResponse::is_retryable), "{during_freeze:?}");
     wait_for_disk_state(&cluster, DiskState::Stalled).await;

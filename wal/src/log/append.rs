@@ -93,6 +93,10 @@ impl Wal {
         // Only the record's size matters here, and that does not depend on `retention`.
         let compact =
             batch.compact.map(|start| Record::Compact { start, retention: Retention::Nothing });
+        let size_bytes: usize = batch.records(compact).map(|record| record.size_bytes()).sum();
+        if size_bytes + self.reserved_bytes_for(batch) <= self.active().free_bytes() {
+            return true;
+        }
         let records: Vec<_> = batch.records(compact).collect();
         if self.needs_larger_spares(&records) {
             return false;

@@ -18,7 +18,9 @@ use holm_wal::{Batch, CommitHint, Job, Wal};
 use std::collections::VecDeque;
 use std::io;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 
 /// The maximum number of times between two ticks that the commit index is saved to disk (the commit
 /// hint). Each hint costs a system call and may wake a thread, so a hint after every log write
@@ -40,6 +42,8 @@ pub(super) struct LogWriter {
     /// The last log write that was reported to the core as durable.
     durable_write: WriteNumber,
     disk_health: DiskHealth,
+    /// Held by the job of the fsync in flight.
+    sync_lock: Arc<Mutex<()>>,
 }
 
 impl LogWriter {
@@ -59,6 +63,7 @@ impl LogWriter {
             held_messages: VecDeque::new(),
             durable_write: WriteNumber(0),
             disk_health: DiskHealth::default(),
+            sync_lock: Arc::default(),
         }
     }
 
@@ -149,15 +154,15 @@ impl LogWriter {
     /// Appends a write of the Raft core to the log, and holds back the write's messages until the
     /// write is durable. If the disk is full, returns the write to the core, which retries it
     /// later.
-    pub(super) fn append(&mut self, cx: &mut Context, mut persist: Persist) -> Result<(), Stop> {
+    pub(super) async fn append(
+        &mut self,
+        cx: &mut Context,
+        mut persist: Persist,
+    ) -> Result<(), Stop> {
         let batch = Batch::from(&persist);
-        // If this batch needs a new segment and no spare file is ready, the log creates the file on
-        // this thread, which blocks the driver while the disk is stalled. To avoid that, treat the
-        // disk as full. Do so only after four election timeouts (`stalled_write_ticks`), when a
-        // leader gives up its role anyway, because a full disk also makes a leader step down and a
-        // merely slow disk must not.
-        let stall_limit = cx.config.tick * cx.config.election_ticks * LONG_STALL_TIMEOUTS;
-        if self.disk_health.has_stalled_for(stall_limit) && !self.wal.has_capacity_for(&batch) {
+        // Creating a segment file on a stalled disk would block the driver, so treat the disk as
+        // full instead.
+        if !self.wal.has_capacity_for(&batch) && !self.is_disk_responsive(cx).await {
             cx.raft.handle(Event::Full(persist));
             return Ok(());
         }
@@ -181,6 +186,20 @@ impl LogWriter {
         Ok(())
     }
 
+    /// Waits for the fsync in flight, if there is one. Returns `false` after a long stall, when a
+    /// leader gives up its role anyway. A merely slow disk must not count as full, because that
+    /// makes a leader step down too.
+    async fn is_disk_responsive(&mut self, cx: &mut Context) -> bool {
+        let long_stall = cx.config.tick * cx.config.election_ticks * LONG_STALL_TIMEOUTS;
+        // A write that the core retries has already waited.
+        let timeout = if cx.raft.is_full() {
+            Duration::ZERO
+        } else {
+            long_stall.saturating_sub(Duration::from_millis(self.disk_health.stalled_ms))
+        };
+        tokio::time::timeout(timeout, self.sync_lock.lock()).await.is_ok()
+    }
+
     /// Starts an fsync in the background if the log has unsynced writes and no fsync is in flight.
     /// The same job saves `committed` as the commit hint, from which a restart learns the commit
     /// index. Sharing the job avoids waking a second thread.
@@ -188,10 +207,12 @@ impl LogWriter {
         // `begin_sync` returns the log's fsync job, if one is needed.
         if let Some(job) = self.commit_hints.hint.begin_sync(&mut self.wal) {
             let sync = cx.metrics.timed(MetricsRecorder::syncs, job);
-            let job = match self.commit_hint_job(committed) {
-                Some(write_hint) => Box::new(move || write_hint().and_then(|()| sync())),
-                None => sync,
-            };
+            let write_hint = self.commit_hint_job(committed);
+            let guard = Arc::clone(&self.sync_lock).try_lock_owned();
+            let job = Box::new(move || {
+                let _guard = guard;
+                write_hint.map_or(Ok(()), |write_hint| write_hint()).and_then(|()| sync())
+            });
             cx.env.disk.run(job, cx.disk_callback(DiskEvent::Synced));
         }
     }
@@ -460,7 +481,6 @@ mod tests {
     use super::*;
     use holm_raft_core::Term;
     use holm_wal::{Identity, MemoryDisk};
-    use std::sync::Arc;
 
     #[test]
     fn commit_hints_are_rate_limited_per_tick() {
