@@ -25,7 +25,9 @@ use crate::log::segment::{Segment, create_segment_file, entry_record_bytes, segm
 use crate::log::spares::Spares;
 use crate::log::sync::{DirectoryState, SyncTarget, UnsyncedSince};
 use crate::log::table::{EntryTable, Location};
-use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart, LogTime, Term, WriteNumber, bug};
+use holm_raft_core::{
+    Entry, EntryId, HardState, Index, LogStart, LogTime, Term, WriteNumber, bug, limit,
+};
 use std::collections::VecDeque;
 use std::io;
 use std::ops::RangeInclusive;
@@ -432,7 +434,12 @@ impl Wal {
             weight = weight.saturating_add(Entry::OVERHEAD + u64::from(location.length));
             let is_adjacent = location.segment == first.segment
                 && offset_of(location) == offset_of(first) + size_bytes;
-            let fits = count == 0 || size_bytes + record_bytes <= READ_BYTES_MAX;
+            let fits = count == 0
+                || !limit::is_exceeded(
+                    "log_read_bytes_max",
+                    size_bytes + record_bytes,
+                    READ_BYTES_MAX,
+                );
             if !is_adjacent || !fits || weight > budget_bytes {
                 return Ok((count, if count == 0 { record_bytes } else { size_bytes }));
             }

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::log::segment::{Segment, is_disk_full};
 use crate::log::spares::{MaintenanceTasks, PREALLOCATED_MAX, PendingRenames, Spare};
 use crate::log::{DiskSpace, Health, Wal};
-use holm_raft_core::{Index, WriteNumber, bug};
+use holm_raft_core::{Index, WriteNumber, bug, limit};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -276,7 +276,13 @@ impl Wal {
             timestamps.pop_front();
         }
         let last_tracked = timestamps.back().map_or(self.durable, |(number, _)| *number);
-        if self.written > last_tracked && timestamps.len() < UnsyncedSince::TIMESTAMPS_MAX {
+        if self.written > last_tracked
+            && !limit::is_reached(
+                "stall_timestamps_max",
+                timestamps.len(),
+                UnsyncedSince::TIMESTAMPS_MAX,
+            )
+        {
             timestamps.push_back((self.written, now));
         }
         timestamps.front().map_or(0, |(_, since)| now.saturating_sub(*since))

@@ -9,7 +9,7 @@ use crate::disk::{Disk, File, SYNC_STEP_BYTES};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 use holm_raft_core::{
-    Chunk, Configuration, EntryId, Index, LogTime, SnapshotId, SnapshotMeta, Term,
+    Chunk, Configuration, EntryId, Index, LogTime, SnapshotId, SnapshotMeta, Term, limit,
 };
 use std::io::{self, ErrorKind, Write};
 
@@ -222,8 +222,10 @@ pub(super) fn checksum(file: &dyn File, offset: u64, length: u64) -> io::Result<
     let mut hasher = Hasher::new();
     let mut hashed_bytes = 0;
     while hashed_bytes < length {
+        limit::is_hit("snapshot_read_bytes_max", hashed_bytes > 0);
         let bytes =
-            usize::try_from(READ_BYTES_MAX.min(length - hashed_bytes)).expect("a MiB at most");
+            limit::value("snapshot_read_bytes_max", READ_BYTES_MAX).min(length - hashed_bytes);
+        let bytes = usize::try_from(bytes).expect("a MiB at most");
         hasher.update(&file.copy(offset + hashed_bytes, bytes)?);
         hashed_bytes += bytes as u64;
     }
@@ -283,7 +285,9 @@ impl SnapshotWriter<'_> {
         self.file.write(self.offset, &[bytes])?;
         self.hasher.update(bytes);
         let start = std::mem::replace(&mut self.offset, end);
-        if start / SYNC_STEP_BYTES == end / SYNC_STEP_BYTES { Ok(()) } else { self.file.sync() }
+        let step = limit::value("unsynced_snapshot_bytes_max", SYNC_STEP_BYTES);
+        let is_due = limit::is_hit("unsynced_snapshot_bytes_max", start / step != end / step);
+        if is_due { self.file.sync() } else { Ok(()) }
     }
 }
 

@@ -399,7 +399,7 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
         self.bytes += encoded_size(&key);
         self.keys.insert(key, revision);
         while limit::is_exceeded("tombstones_max", self.keys.len(), TOMBSTONES_MAX)
-            || self.bytes > TOMBSTONE_BYTES_MAX
+            || limit::is_exceeded("tombstone_bytes_max", self.bytes, TOMBSTONE_BYTES_MAX)
         {
             let (revision, key) =
                 self.keys.pop_first().expect("a limit is exceeded, so a tombstone exists");

@@ -2,6 +2,7 @@
 //! shared node is copied before it is modified. Freezing the state for a snapshot therefore takes
 //! constant time, regardless of the state's size.
 
+use holm_raft_core::limit;
 use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -18,6 +19,14 @@ const LEAF_ROWS_MAX: usize = 16;
 const BRANCH_CHILDREN_MAX: usize = 64;
 /// A search within a node first skips this many items at a time.
 const STRIDE: usize = 8;
+
+fn leaf_rows_max() -> usize {
+    limit::value("leaf_rows_max", LEAF_ROWS_MAX)
+}
+
+fn branch_children_max() -> usize {
+    limit::value("branch_children_max", BRANCH_CHILDREN_MAX)
+}
 
 /// A sorted map that is cheap to clone.
 pub(crate) struct Tree<K, V> {
@@ -194,7 +203,8 @@ impl<K: Ord + Clone, V: Clone> Subtree<K, V> {
             Self::Leaf(rows) => match find(rows, &key) {
                 Ok(position) => (Some(std::mem::replace(&mut rows[position].1, value)), None),
                 Err(position) => {
-                    let right = insert_or_split(rows, position, (key, value), LEAF_ROWS_MAX);
+                    let right = insert_or_split(rows, position, (key, value), leaf_rows_max());
+                    limit::is_hit("leaf_rows_max", right.is_some());
                     (None, right.map(|right| (right[0].0.clone(), Arc::new(Self::Leaf(right)))))
                 }
             },
@@ -202,8 +212,9 @@ impl<K: Ord + Clone, V: Clone> Subtree<K, V> {
                 let position = child_position(children, &key);
                 let (previous, split) = Self::insert(&mut children[position].1, key, value);
                 let right = split.and_then(|new| {
-                    insert_or_split(children, position + 1, new, BRANCH_CHILDREN_MAX)
+                    insert_or_split(children, position + 1, new, branch_children_max())
                 });
+                limit::is_hit("branch_children_max", right.is_some());
                 (previous, right.map(|right| (right[0].0.clone(), Arc::new(Self::Branch(right)))))
             }
         }
@@ -262,10 +273,10 @@ impl<K, V> Subtree<K, V> {
     }
 
     /// Returns the maximum number of rows or children of this node.
-    const fn len_max(&self) -> usize {
+    fn len_max(&self) -> usize {
         match self {
-            Self::Leaf(_) => LEAF_ROWS_MAX,
-            Self::Branch(_) => BRANCH_CHILDREN_MAX,
+            Self::Leaf(_) => leaf_rows_max(),
+            Self::Branch(_) => branch_children_max(),
         }
     }
 
@@ -403,7 +414,7 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Tree<K, V> {
                 unsorted.push((key, value));
                 continue;
             }
-            if leaf.len() == LEAF_ROWS_MAX {
+            if leaf.len() == leaf_rows_max() {
                 leaves.push(std::mem::replace(&mut leaf, Vec::with_capacity(LEAF_ROWS_MAX)));
             }
             leaf.push((key, value));
@@ -419,7 +430,7 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Tree<K, V> {
         while nodes.len() > 1 {
             let mut remaining = nodes.into_iter();
             let branches = std::iter::from_fn(|| {
-                let children: Vec<_> = remaining.by_ref().take(BRANCH_CHILDREN_MAX).collect();
+                let children: Vec<_> = remaining.by_ref().take(branch_children_max()).collect();
                 let first = children.first()?.0.clone();
                 Some((first, Arc::new(Subtree::Branch(children))))
             });

@@ -8,7 +8,7 @@ use super::context::Context;
 use crate::cluster::control::{Call, CallError, CallNumber, ControlMessage, RpcResponse};
 use crate::cluster::members::LeaderResponse;
 use bytes::Bytes;
-use holm_raft_core::{MemberId, NodeId};
+use holm_raft_core::{MemberId, NodeId, limit};
 use holm_transport::Transport;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -155,10 +155,11 @@ impl Rpc {
             return Err(CallError::TooLong);
         }
         let calls = &mut self.calls;
-        if is_bounded && calls.len() >= OUTGOING_CALLS_MAX {
+        let calls_max = limit::value("outgoing_calls_max", OUTGOING_CALLS_MAX);
+        if is_bounded && calls.len() >= calls_max {
             // Free capacity by dropping the calls whose callers no longer wait.
             calls.retain(|_, call| !call.caller.is_abandoned());
-            if calls.len() >= OUTGOING_CALLS_MAX {
+            if limit::is_hit("outgoing_calls_max", calls.len() >= calls_max) {
                 return Err(CallError::Busy);
             }
         }
@@ -183,7 +184,10 @@ impl Rpc {
                 self.serving.insert(id, cancel_sender);
                 return;
             }
-            Some(Err(mpsc::error::TrySendError::Full(_))) => CallError::Busy,
+            Some(Err(mpsc::error::TrySendError::Full(_))) => {
+                limit::record_hit("incoming_calls_max");
+                CallError::Busy
+            }
             Some(Err(mpsc::error::TrySendError::Closed(_))) | None => CallError::Unserved,
         };
         respond_to_call(cx, id, RpcResponse::Service(Err(failure)));

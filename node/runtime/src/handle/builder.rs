@@ -233,7 +233,10 @@ impl<S: StateMachine> NodeBuilder<S> {
             system,
             command_budget,
             backups,
-            watch_budget: MemoryBudget::new(WATCHES_MAX),
+            watch_budget: MemoryBudget::new(holm_raft_core::limit::value(
+                "watches_max",
+                WATCHES_MAX,
+            )),
             settings,
             metrics,
             state_machine: PhantomData,

@@ -384,8 +384,9 @@ impl<S: StateMachine> Node<S> {
         select: impl FnMut(&S) -> Option<R> + Send + 'static,
     ) -> Result<Watch<S, R>, Error> {
         self.require_data()?;
-        let reservation =
-            self.watch_budget.reserve(1).ok_or(Error::Busy { limit: "watches_max" })?;
+        let reservation = self.watch_budget.reserve(1);
+        holm_raft_core::limit::is_hit("watches_max", reservation.is_none());
+        let reservation = reservation.ok_or(Error::Busy { limit: "watches_max" })?;
         let closure = Some(Closure { select: Box::new(select), last_index: None });
         let requests = self.requests.downgrade();
         Ok(Watch { requests, closure, in_flight: None, _reservation: reservation })

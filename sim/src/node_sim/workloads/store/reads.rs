@@ -128,7 +128,8 @@ fn compare_state(store: &Store, model: &Model, index: u64, key: &str) -> Result<
     // The store may have forgotten the oldest removals, and says so.
     let table = store.keys_of(None).expect("the store's own keys");
     let since = table.evicted_up_to();
-    if since > model.epoch_start && !limits::is_lowered("tombstones_max") {
+    let may_forget = ["tombstones_max", "tombstone_bytes_max"].into_iter().any(limits::is_lowered);
+    if since > model.epoch_start && !may_forget {
         return Err(format!("the changes up to revision {since} are forgotten without need"));
     }
     rows.retain(|row| row.revision > since);
