@@ -91,6 +91,8 @@ pub(crate) const EXPECTED: &[&str] = &[
     "TTLs that spanned leaders",
     "answers in a claim's name",
     "backups taken",
+    "batches",
+    "batches retried",
     "bits that flipped on a link",
     "calls between members",
     "calls refused",

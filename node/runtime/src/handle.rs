@@ -6,6 +6,7 @@
 
 mod admission;
 mod backup;
+mod batch;
 mod builder;
 mod calls;
 pub mod client;
@@ -76,7 +77,7 @@ use tokio::time::Instant;
 /// [`Client`].
 ///
 /// - Write: [`propose`](Self::propose), [`propose_with`](Self::propose_with),
-///   [`client`](Self::client), [`lead`](Self::lead).
+///   [`propose_batch`](Self::propose_batch), [`client`](Self::client), [`lead`](Self::lead).
 /// - Read: [`read`](Self::read), [`read_lease`](Self::read_lease), [`read_from`](Self::read_from),
 ///   [`read_local`](Self::read_local), [`watch`](Self::watch).
 /// - Membership: [`members`](Self::members), [`change_members`](Self::change_members),
@@ -240,7 +241,7 @@ impl<S: StateMachine> Node<S> {
         let reservation = reservation.ok_or(Error::Busy { limit: "waiting_bytes_max" })?;
         let charge = match self.admit_quickly(&body) {
             Some(charge) => charge,
-            None => Box::pin(self.admit_exactly(body.bytes(), &dedup, deadline)).await?,
+            None => Box::pin(self.admit_exactly(&body, &dedup, deadline)).await?,
         };
         let extended_until = deadline.extended_for(body.bytes().len());
         let command = Arc::new((body, reservation));

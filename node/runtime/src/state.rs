@@ -5,6 +5,7 @@
 pub(crate) mod applier;
 pub(crate) mod capacity;
 pub mod codec;
+pub(crate) mod command_list;
 pub(crate) mod compression;
 pub mod durable;
 pub(crate) mod envelope;

@@ -97,6 +97,22 @@ async fn restart_applies_only_missing_commands() {
 }
 
 #[tokio::test]
+async fn batch_is_one_transaction_and_survives_restart() {
+    let (site, calls) = (Site::new(1).await, Calls::default());
+    let options = || ProposeOptions { key: Some("batch".into()), timeout: None };
+    let member = calls.open(&site, 1).await;
+    deposit(&member, 1, "first").await;
+    let commits = calls.count("commit");
+    let first = member.propose_batch_with([(1, 10); 100], options()).await.unwrap();
+    assert_eq!((first.reply.last(), calls.count("commit") - commits), (Some(&1_001), 1));
+    member.shutdown().await;
+
+    let member = calls.open(&site, 1).await;
+    assert_eq!(member.propose_batch_with([(1, 10); 100], options()).await, Ok(first));
+    assert_eq!((balance(&member).await, calls.count("apply")), (1_001, 101));
+}
+
+#[tokio::test]
 async fn wiped_member_loads_database_on_demand() {
     let (site, calls) = (Site::new(3).await, Calls::default());
     let [first, second, third] = calls.open_three(&site).await;

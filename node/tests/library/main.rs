@@ -5,6 +5,7 @@
 mod addresses;
 mod applying;
 mod bank;
+mod batches;
 mod calls;
 mod claims;
 mod clients;

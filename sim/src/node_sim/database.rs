@@ -114,6 +114,7 @@ impl DurableStateMachine for Register {
     }
 
     fn commit(&mut self, key: u32, receipt: &[u8]) -> StateResult<()> {
+        super::outcomes::check_batches(self);
         self.database().receipts.insert(key, receipt.to_vec());
         if self.database().files.happens(3) {
             self.write_back();

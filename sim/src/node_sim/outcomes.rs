@@ -3,9 +3,10 @@
 //! Invariants:
 //! - A successful proposal returns the log index and the reply of its own command.
 //! - After an error other than `Unknown` and `Stopped`, the command never takes effect.
+//! - A state has all commands of a batch or none.
 
 use super::findings::{count_event, report_violation};
-use super::register::Command;
+use super::register::{Command, Register};
 use holm::rendezvous::ClaimError;
 use holm::{Applied, Error};
 use std::cell::RefCell;
@@ -23,6 +24,8 @@ struct Outcomes {
     applied: BTreeMap<CommandId, Applied<u64>>,
     /// The commands that must never be applied, each with a description of its error.
     failed: BTreeMap<CommandId, String>,
+    /// The first and the last command of each batch.
+    batches: Vec<[CommandId; 2]>,
     /// The number of tracked commands that were acknowledged.
     acknowledged_count: u64,
     /// The number of tracked commands whose outcome is unknown.
@@ -100,15 +103,59 @@ pub(super) async fn track<E: ProposalError>(
     id: CommandId,
     proposal: impl Future<Output = Result<Applied<u64>, E>>,
 ) -> Result<Applied<u64>, E> {
-    // Count the outcome as unknown first, because this future may be dropped while it waits.
-    OUTCOMES.with_borrow_mut(|outcomes| outcomes.uncertain_count += 1);
-    let result = proposal.await;
-    OUTCOMES.with_borrow_mut(|outcomes| {
-        outcomes.uncertain_count -= u64::from(!result.as_ref().is_err_and(E::is_uncertain));
-        outcomes.acknowledged_count += u64::from(result.is_ok());
-    });
+    let result = count_outcome(1, proposal).await;
     check_result(member, id, &result);
     result
+}
+
+/// Like [`track`], for a batch.
+pub(super) async fn track_batch(
+    member: u64,
+    commands: &[Command],
+    proposal: impl Future<Output = Result<Applied<Vec<u64>>, Error>>,
+) -> Result<Applied<Vec<u64>>, Error> {
+    if let [first, .., last] = commands {
+        OUTCOMES.with_borrow_mut(|outcomes| outcomes.batches.push([first.id(), last.id()]));
+    }
+    let result = count_outcome(commands.len() as u64, proposal).await;
+    for (position, command) in commands.iter().enumerate() {
+        // A missing reply is reported as a wrong one.
+        let single = |batch: Applied<Vec<u64>>| {
+            let reply = batch.reply.get(position).copied().unwrap_or(u64::MAX);
+            Applied { reply, index: batch.index }
+        };
+        if !command.was_retried_late() {
+            check_result(member, command.id(), &result.clone().map(single));
+        }
+    }
+    result
+}
+
+/// Awaits a proposal of `count` commands, and counts them by its outcome.
+async fn count_outcome<R, E: ProposalError>(
+    count: u64,
+    proposal: impl Future<Output = Result<R, E>>,
+) -> Result<R, E> {
+    // Count the outcome as unknown first, because this future may be dropped while it waits.
+    OUTCOMES.with_borrow_mut(|outcomes| outcomes.uncertain_count += count);
+    let result = proposal.await;
+    OUTCOMES.with_borrow_mut(|outcomes| {
+        outcomes.uncertain_count -= count * u64::from(!result.as_ref().is_err_and(E::is_uncertain));
+        outcomes.acknowledged_count += count * u64::from(result.is_ok());
+    });
+    result
+}
+
+/// Checks that a state between two entries or transactions contains no part of a batch.
+pub(super) fn check_batches(state: &Register) {
+    let has_applied = |(client, number): CommandId| state.has_applied(client, number);
+    let is_partial = |[first, last]: &[CommandId; 2]| has_applied(*first) != has_applied(*last);
+    let partial =
+        OUTCOMES.with_borrow(|outcomes| outcomes.batches.iter().copied().find(is_partial));
+    if let Some([(client, first), (_, last)]) = partial {
+        let message = format!("a state has a part of client {client}'s commands {first} to {last}");
+        report_violation("a batch is atomic", message);
+    }
 }
 
 /// Returns the number of tracked commands that were acknowledged, and the number whose outcome is

@@ -257,6 +257,7 @@ impl StateMachine for Register {
     /// Expires the table's entries up to the new log time, and checks that exactly the entries
     /// within their TTL remain.
     fn advance(&mut self, position: Position) {
+        outcomes::check_batches(self);
         let is_live = |row: &holm::TableEntry<'_, u64, Latest>| {
             row.value.is_some_and(|(_, applied_at)| position.time < *applied_at + LATEST_TTL)
         };

@@ -4,6 +4,7 @@
 //! them, and runs their final checks.
 
 pub(super) mod backups;
+mod batches;
 pub(super) mod claims;
 mod leaders;
 pub(super) mod operations;
@@ -53,6 +54,7 @@ pub(super) async fn dispatch_call(client: &NodeClient, number: u64, call: Call) 
         CallKind::ProposeMany | CallKind::ProposeAndDrop | CallKind::Pipeline => {
             client.propose_many(number, call).await;
         }
+        CallKind::ProposeBatch => client.propose_batch(number, call).await,
         CallKind::Watch => client.watch_with_cancellation(call).await,
         CallKind::Inspect => client.inspect(call).await,
         CallKind::Rpc => client.call_member(number, call).await,

@@ -14,6 +14,8 @@ holm_raft_core::mutations! {
     ForwardedProposalRefused,
     /// A proposal that times out is reported as having had no effect.
     TimeoutMeansNoEffect,
+    /// Only the first command of a batch is applied.
+    BatchAppliedInPart,
     /// An fsync error is ignored.
     SyncErrorSwallowed,
     /// A follower serves a linearizable read at its own commit index, without ReadIndex.

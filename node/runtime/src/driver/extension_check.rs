@@ -40,13 +40,16 @@ impl ExtensionCheck {
             Outbound::Message(message) => (message.to, false),
             Outbound::Entries { to, .. } | Outbound::Snapshot { to, .. } => (*to, true),
         };
+        let role = cx.raft.configuration().role(to);
+        if !matches!(role, Some(MemberRole::Learner | MemberRole::Joining)) {
+            return true;
+        }
         let mut required = cx.system.extension.load(Ordering::Relaxed);
-        // Older versions can't decode a configuration with a witness.
-        if cx.raft.configuration().witness().is_some() {
+        // Older versions can't decode a configuration with a witness, or a batch.
+        if cx.raft.configuration().witness().is_some() || cx.system.has_batches() {
             required = required.max(Extension::NEWEST as u8);
         }
-        let role = || cx.raft.configuration().role(to);
-        if required == 0 || !matches!(role(), Some(MemberRole::Learner | MemberRole::Joining)) {
+        if required == 0 {
             return true;
         }
         if let Some(supported) = self.poll(to.node) {

@@ -16,7 +16,6 @@ use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
 use crate::kv::store::Store;
 use crate::state::capacity::{Capacity, Charge, StoreUsage};
 use crate::state::envelope::{Body, Dedup};
-use bytes::Bytes;
 use std::any::Any;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -40,12 +39,8 @@ impl<S: StateMachine> Node<S> {
     /// Admits a command without reading the store. Returns `None` if the command may not fit.
     pub(super) fn admit_quickly(&self, body: &Body) -> Option<Charge<'_>> {
         let capacity = &self.system.capacity;
-        let growth_max = match body {
-            Body::Command(command) | Body::Fenced(_, command) if capacity.has_limit() => {
-                Store::growth_max(command)
-            }
-            _ => 0,
-        };
+        let growth_max =
+            if capacity.has_limit() { body.commands().map(Store::growth_max).sum() } else { 0 };
         match growth_max {
             0 => Some(capacity.no_charge()),
             _ if !capacity.is_current.load(Relaxed) => None,
@@ -57,7 +52,7 @@ impl<S: StateMachine> Node<S> {
     /// Waits if the answer depends on other writes in flight.
     pub(super) async fn admit_exactly(
         &self,
-        command: &Bytes,
+        body: &Body,
         dedup: &Dedup,
         deadline: &Deadline,
     ) -> Result<Charge<'_>, Error> {
@@ -69,7 +64,7 @@ impl<S: StateMachine> Node<S> {
             if self.system.retries().has_reply(dedup) {
                 return Ok(capacity.no_charge());
             }
-            let (bytes, growth) = (store.bytes(), measure(capacity, store, command.clone()).await);
+            let (bytes, growth) = (store.bytes(), measure(capacity, store, body.clone()).await);
             let usage = StoreUsage { bytes, ..capacity.usage() };
             let (Some(limit), Some(node), 1..) = (usage.limit_bytes, usage.limit_node, growth)
             else {
@@ -104,10 +99,10 @@ impl<S: StateMachine> Node<S> {
 }
 
 /// Measures a command's growth on a blocking thread, because a command may change many keys.
-async fn measure(capacity: &Capacity, store: Store, command: Bytes) -> u64 {
+async fn measure(capacity: &Capacity, store: Store, body: Body) -> u64 {
     let _exclusive = capacity.trial_lock.lock().await;
     #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
-    let growth = tokio::task::spawn_blocking(move || store.growth(&command));
+    let growth = tokio::task::spawn_blocking(move || store.growth(body.commands()));
     // The task fails only if the runtime is shutting down, or if `apply` would panic too.
     growth.await.unwrap_or(0)
 }

@@ -125,12 +125,37 @@ impl<S: StateMachine> Client<S> {
         self.propose_until(Deadline::new(timeout), command).await
     }
 
+    /// Like [`Node::propose_batch`], and the batch takes effect at most once despite retries.
+    ///
+    /// # Errors
+    /// As for [`Node::propose_batch`].
+    pub async fn propose_batch(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+    ) -> Result<Applied<Vec<S::Reply>>, Error> {
+        let (body, version) = self.node.encode_batch(commands)?;
+        let deadline = self.node.proposal_deadline(None);
+        self.node.require_batches(&deadline).await?;
+        self.propose_in_session(deadline, body, version).await.map(ProposalOutput::into_batch)
+    }
+
     async fn propose_until(
         &self,
         deadline: Deadline,
         command: S::Command,
     ) -> Result<Applied<S::Reply>, Error> {
         let (version, command) = (S::required_version(&command), self.node.encode(&command)?);
+        let output = self.propose_in_session(deadline, Body::Command(command), version).await;
+        output.map(ProposalOutput::into_applied)
+    }
+
+    /// Proposes `body`, which needs this `version` of the state, under the next sequence number.
+    async fn propose_in_session(
+        &self,
+        deadline: Deadline,
+        body: Body,
+        version: u32,
+    ) -> Result<ProposalOutput<S::Reply>, Error> {
         self.node.require_version(version, &deadline).await?;
         loop {
             let session = self.ensure_session(&deadline).await?;
@@ -138,13 +163,9 @@ impl<S: StateMachine> Client<S> {
             // retries.
             let Some(in_flight) = self.reserve_number(session, &deadline).await? else { continue };
             let dedup = Dedup::InSession(in_flight.position);
-            match self
-                .node
-                .propose_with_retries(Body::Command(command.clone()), dedup, &deadline)
-                .await
-            {
+            match self.node.propose_with_retries(body.clone(), dedup, &deadline).await {
                 Err(Error::SessionExpired) => self.forget_session(session),
-                other => return other.map(ProposalOutput::into_applied),
+                other => return other,
             }
         }
     }

@@ -123,6 +123,29 @@ impl<S: StateMachine> Leadership<S> {
     ) -> Result<Applied<S::Reply>, Error> {
         self.node.propose_with(command, options).await
     }
+
+    /// Like [`Node::propose_batch`], with the restrictions of [`propose`](Self::propose).
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`], or as for [`Node::propose_batch`].
+    pub async fn propose_batch(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+    ) -> Result<Applied<Vec<S::Reply>>, Error> {
+        self.node.propose_batch(commands).await
+    }
+
+    /// Like [`propose_batch`](Self::propose_batch), with an idempotency key or a custom timeout.
+    ///
+    /// # Errors
+    /// As for [`propose_batch`](Self::propose_batch).
+    pub async fn propose_batch_with(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+        options: ProposeOptions,
+    ) -> Result<Applied<Vec<S::Reply>>, Error> {
+        self.node.propose_batch_with(commands, options).await
+    }
 }
 
 impl<S: StateMachine> Clone for Leadership<S> {

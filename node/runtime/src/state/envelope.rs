@@ -5,7 +5,7 @@
 //!  0         1         2         3           11           19
 //! ┌─────────┬─────────┬─────────┬───────────┬────────────┬────────────────────────────┬─────────┐
 //! │ version │ body    │ dedup   │ boot      │ number     │ 0 none: nothing            │ command │
-//! │ u8 = 2  │ u8 0–2  │ u8 0–4  │ u64       │ u64        │ 1 key: retention in ms     │ bytes   │
+//! │ u8 = 2  │ u8 0–3  │ u8 0–4  │ u64       │ u64        │ 1 key: retention in ms     │ bytes   │
 //! │         │         │         │           │            │   u64, fingerprint         │         │
 //! │         │         │         │           │            │   [u8; 16], key length     │         │
 //! │         │         │         │           │            │   u8, key                  │         │
@@ -21,12 +21,14 @@
 //! The `body` byte is 0 for a state machine command, 1 for a system command (`system.rs`), and 2
 //! for a fenced state machine command, which is applied only while a claim (a lease on a key) is
 //! valid. The fence precedes the command: the length of the claim's key (u16), the key, and the
-//! claim's fencing token (u64).
+//! claim's fencing token (u64). 3 is a batch of state machine commands (`command_list.rs`), at which
+//! versions 0.1.0 and 0.1.1 stop.
 //!
 //! Envelopes of format version 1 can still be read. That format had only state machine commands, so
 //! it has no `body` byte and no `dedup` mode 4 (idempotent).
 
 use crate::cluster::placement::Placement;
+use crate::state::command_list::CommandList;
 use crate::state::system::claims::Fence;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{Boot, Index, RequestNumber};
@@ -56,13 +58,26 @@ pub(crate) enum Body {
     System(Bytes),
     /// A state machine command that is applied only if the claim in the fence is still valid.
     Fenced(Fence, Bytes),
+    /// State machine commands that are applied together.
+    Batch(CommandList),
 }
 
 impl Body {
     pub(crate) const fn bytes(&self) -> &Bytes {
         match self {
             Self::Command(bytes) | Self::System(bytes) | Self::Fenced(_, bytes) => bytes,
+            Self::Batch(commands) => commands.bytes(),
         }
+    }
+
+    /// Returns the encoded commands for the state machine.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &[u8]> {
+        let (single, batch) = match self {
+            Self::Command(command) | Self::Fenced(_, command) => (Some(&command[..]), None),
+            Self::Batch(commands) => (None, Some(commands)),
+            Self::System(_) => (None, None),
+        };
+        single.into_iter().chain(batch.into_iter().flat_map(CommandList::iter))
     }
 
     /// Appends the fence, if any, and the command to `bytes`.
@@ -160,6 +175,7 @@ impl<B: Borrow<Body>> Envelope<B> {
             Body::Command(_) => 0,
             Body::System(_) => 1,
             Body::Fenced(..) => 2,
+            Body::Batch(_) => 3,
         });
         bytes.put_u8(match self.dedup {
             Dedup::None => 0,
@@ -234,6 +250,7 @@ impl Envelope {
             0 => Body::Command(bytes),
             1 => Body::System(bytes),
             2 => Body::decode_fenced(bytes)?,
+            3 => Body::Batch(CommandList::decode(bytes)?),
             _ => return None,
         };
         // An entry that opens a client session must carry no command.
@@ -305,7 +322,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert_eq!(Envelope::decode(bytes.slice(..length)), None, "{length} bytes");
         }
-        for (offset, value) in [(0, 0), (0, 3), (1, 3), (2, 5)] {
+        for (offset, value) in [(0, 0), (0, 3), (1, 4), (2, 5)] {
             let mut changed = bytes.to_vec();
             changed[offset] = value;
             assert_eq!(Envelope::decode(changed.into()), None, "byte {offset} is {value}");
@@ -348,5 +365,10 @@ mod tests {
         let second = [&[2, 1, 4][..], &boot_and_number, b"own"].concat();
         assert_eq!(system.encode(), second);
         assert_eq!(golden(&second), Some(system));
+        let batch = [&[2, 3, 0][..], &boot_and_number, b"\x01a\x02bc"].concat();
+        let decoded = golden(&batch).unwrap();
+        assert_eq!(decoded.body.commands().collect::<Vec<_>>(), [&b"a"[..], b"bc"]);
+        assert_eq!(decoded.encode(), batch);
+        assert_eq!(golden(&batch[..batch.len() - 1]), None);
     }
 }

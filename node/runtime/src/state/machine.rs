@@ -140,6 +140,8 @@ pub trait StateMachine: Send + 'static {
     /// [`due`](Self::due) is reached. Every member receives the same calls in the same order, and
     /// receives them again when it replays the log after a restart.
     ///
+    /// The commands of one [batch](crate::Node::propose_batch) share one call and one position.
+    ///
     /// Use this method to remove expired data, or to store the log time or index for `apply`. The
     /// default does nothing.
     #[allow(unused_variables, reason = "the name documents the parameter for implementors")]

@@ -15,6 +15,7 @@ mod tests;
 pub(crate) use error::ReplicaError;
 
 use crate::cluster::digest::digest;
+use crate::state::command_list::CommandList;
 use crate::state::durable::{AnyView, ViewUse};
 use crate::state::envelope::{Body, Dedup, Envelope, IdempotencyKey};
 use crate::state::hash::{StateHash, StateHasher};
@@ -111,7 +112,7 @@ impl<S: StateMachine> Replica<S> {
     pub(crate) fn is_slow(envelope: &Envelope) -> bool {
         match &envelope.body {
             Body::Command(command) | Body::Fenced(_, command) => (S::HOLM_HOOKS.is_slow)(command),
-            Body::System(_) => false,
+            Body::System(_) | Body::Batch(_) => false,
         }
     }
 
@@ -125,7 +126,7 @@ impl<S: StateMachine> Replica<S> {
     pub(crate) fn prefetch<'a>(&self, envelopes: impl Iterator<Item = &'a Envelope>) {
         let mut commands = envelopes.filter_map(|envelope| match &envelope.body {
             Body::Command(command) | Body::Fenced(_, command) => Some(&command[..]),
-            Body::System(_) => None,
+            Body::System(_) | Body::Batch(_) => None,
         });
         (S::HOLM_HOOKS.prefetch_encoded)(&self.state, &mut commands);
     }
@@ -140,6 +141,9 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         now: LogTime,
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
+        if let Body::Batch(_) = envelope.body {
+            self.system.record_batch();
+        }
         // The cache lookups below remove expired entries under a lock. Remove a large backlog
         // first, without holding that lock.
         if self.expires_many_replies(&envelope.dedup, now) {
@@ -177,7 +181,7 @@ impl<S: StateMachine> Replica<S> {
                 self.cache_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::Extension(Applied { reply, index })))
             }
-            Body::Command(_) | Body::Fenced(..) if self.is_stored(index) => {
+            Body::Command(_) | Body::Fenced(..) | Body::Batch(_) if self.is_stored(index) => {
                 self.recall_reply(&envelope.dedup, now, index)?;
                 // The caller belonged to an earlier run of the process.
                 Ok(Err(RequestError::ReplyLost))
@@ -186,11 +190,13 @@ impl<S: StateMachine> Replica<S> {
                 self.trace_entry(index, now, command);
                 self.advance(Position::of(index, now))?;
                 let reply = self.apply_command(command, index)?;
-                if let Some(encoded) = self.encode_for_retries(&envelope.dedup, index, &reply) {
-                    self.record_reply(index, &encoded);
-                    self.store_reply(&envelope.dedup, now, index, encoded);
-                }
+                self.keep_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::Applied(Applied { reply, index })))
+            }
+            Body::Batch(commands) => {
+                let reply = self.apply_batch(commands, index, now)?;
+                self.keep_reply(&envelope.dedup, now, index, &reply);
+                Ok(Ok(ProposalOutput::Batch(Applied { reply, index })))
             }
             Body::System(command) => {
                 let reply = self.apply_system(command, index, now)?;
@@ -198,6 +204,22 @@ impl<S: StateMachine> Replica<S> {
                 Ok(Ok(ProposalOutput::System(Applied { reply, index })))
             }
         }
+    }
+
+    /// Applies the commands of one entry in order, and returns their replies.
+    fn apply_batch(
+        &mut self,
+        commands: &CommandList,
+        index: Index,
+        now: LogTime,
+    ) -> Result<Vec<S::Reply>, ReplicaError> {
+        self.advance(Position::of(index, now))?;
+        let mut replies = Vec::with_capacity(commands.iter().count());
+        for command in commands.iter() {
+            replies.push(self.apply_command(command, index)?);
+            bug!(BatchAppliedInPart => break);
+        }
+        Ok(replies)
     }
 
     /// Traces an entry that is about to reach the state machine, for the simulator's model of the
@@ -359,6 +381,20 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
+    /// Like [`cache_reply`](Self::cache_reply), and also adds the reply to a database's receipt.
+    fn keep_reply<R: Serialize + DeserializeOwned>(
+        &mut self,
+        dedup: &Dedup,
+        now: LogTime,
+        index: Index,
+        reply: &R,
+    ) {
+        if let Some(encoded) = self.encode_for_retries(dedup, index, reply) {
+            self.record_reply(index, &encoded);
+            self.store_reply(dedup, now, index, encoded);
+        }
+    }
+
     fn store_reply(&self, dedup: &Dedup, now: LogTime, index: Index, reply: Vec<u8>) {
         match dedup {
             Dedup::Keyed(key) => self.system.retries().insert(key, now, reply, index),
@@ -407,6 +443,8 @@ fn replay_reply<S: StateMachine>(body: &Body, first: &CachedReply) -> ProposalRe
         }
         Body::Command(_) | Body::Fenced(..) => postcard::from_bytes(&first.reply)
             .map(|reply| ProposalOutput::Applied(Applied { reply, index })),
+        Body::Batch(_) => postcard::from_bytes(&first.reply)
+            .map(|reply| ProposalOutput::Batch(Applied { reply, index })),
         Body::System(_) => postcard::from_bytes(&first.reply)
             .map(|reply| ProposalOutput::System(Applied { reply, index })),
     };

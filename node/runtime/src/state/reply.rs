@@ -56,6 +56,8 @@ pub(crate) type ProposalResult<R> = Result<ProposalOutput<R>, RequestError>;
 pub(crate) enum ProposalOutput<R> {
     /// The state machine applied a command.
     Applied(Applied<R>),
+    /// The state machine applied a batch of commands.
+    Batch(Applied<Vec<R>>),
     /// The state machine applied an extension command. The reply is still encoded.
     Extension(Applied<Vec<u8>>),
     /// A system command was applied.
@@ -70,6 +72,14 @@ impl<R> ProposalOutput<R> {
         match self {
             Self::Applied(applied) => applied,
             _ => unreachable!("expected a state machine command"),
+        }
+    }
+
+    /// Unwraps the result of a batch. Panics for any other kind of proposal.
+    pub(crate) fn into_batch(self) -> Applied<Vec<R>> {
+        match self {
+            Self::Batch(applied) => applied,
+            _ => unreachable!("expected a batch"),
         }
     }
 

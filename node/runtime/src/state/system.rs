@@ -92,6 +92,8 @@ pub struct State {
     pub(crate) claims: ClaimTable,
     /// The version of the application's state.
     pub(crate) version: u32,
+    /// Whether the log has had a batch of commands, which rules out older binaries.
+    pub(crate) has_batches: bool,
 }
 
 /// The snapshot format of the system state: the number and the encoded bytes of each non-empty
@@ -103,6 +105,8 @@ const KEYS: u8 = 2;
 const EPOCHS: u8 = 3;
 const CLAIMS: u8 = 4;
 const STATE_VERSION: u8 = 5;
+/// A part without bytes, whose presence is the information.
+const HAS_BATCHES: u8 = 6;
 
 impl State {
     /// Applies the system command of the log entry at `index`, whose timestamp is `now`. Each
@@ -156,7 +160,7 @@ impl State {
 impl From<State> for Parts {
     /// Encodes each non-empty part of the system state, tagged with its part number.
     fn from(state: State) -> Self {
-        let State { tickets, keys, mut epochs, claims, version } = state;
+        let State { tickets, keys, mut epochs, claims, version, has_batches } = state;
         // Mutation testing only: omits the session revocations, which `epochs` holds.
         bug!(SnapshotWithoutRevocations => epochs = EpochTable::default());
         let mut parts = Self::new();
@@ -174,6 +178,9 @@ impl From<State> for Parts {
         }
         if claims != ClaimTable::default() {
             add(CLAIMS, postcard::to_stdvec(&claims));
+        }
+        if has_batches {
+            add(HAS_BATCHES, Ok(Vec::new()));
         }
         bug!(SnapshotWithoutVersion => return parts);
         if version > 0 {
@@ -196,6 +203,7 @@ impl TryFrom<Parts> for State {
                 EPOCHS => postcard::from_bytes(&bytes).map(|epochs| state.epochs = epochs),
                 CLAIMS => postcard::from_bytes(&bytes).map(|claims| state.claims = claims),
                 STATE_VERSION => postcard::from_bytes(&bytes).map(|it| state.version = it),
+                HAS_BATCHES => postcard::from_bytes(&bytes).map(|()| state.has_batches = true),
                 other => return Err(format!("unknown part {other} of the system state")),
             };
             result.map_err(|error| format!("part {number} of the system state: {error}"))?;

@@ -32,7 +32,8 @@ impl Plan {
             added: Actions::new(),
         };
         // The closing scenario of a wide-area plan needs registers.
-        if generator.random.one_in(STORE_SHARE) && !self.is_wide_area() {
+        let uses_store = generator.random.one_in(STORE_SHARE) && !self.is_wide_area();
+        if uses_store {
             generator.use_store(self);
         } else {
             generator.use_plain_proposals(self);
@@ -41,6 +42,14 @@ impl Plan {
         }
         if generator.random.one_in(3) {
             generator.repeat(CallKind::ShutDown, 3, |_| (0, 0));
+        }
+        if !uses_store && generator.random.one_in(3) {
+            let arguments = |random: &mut Random| (random.below(5), random.pick(&[0, 1, 2, 3, 9]));
+            generator.repeat(CallKind::ProposeBatch, 8, arguments);
+            generator.accompany_faults(self, |random| {
+                let (variant, count) = arguments(random);
+                (CallKind::ProposeBatch, variant, count)
+            });
         }
         self.happenings.extend(generator.added);
     }

@@ -274,7 +274,7 @@ pub(crate) async fn check_extension<S: StateMachine>(
         return Ok(());
     }
     match node.read(S::HOLM_HOOKS.required_extension).await {
-        Ok(required) if required <= supported => Ok(()),
+        Ok(required) if required <= supported && !node.system.has_batches() => Ok(()),
         Ok(_) => Err(JoinResponse::Refused(format!(
             "its binary is too old for the cluster's state; upgrade it to holm {}, and join with \
              the same ticket",

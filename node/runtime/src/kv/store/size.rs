@@ -58,14 +58,16 @@ impl Store {
         }
     }
 
-    /// Returns the bytes that an encoded command adds to this store, by applying the command.
-    pub(crate) fn growth(mut self, command: &[u8]) -> u64 {
+    /// Returns the bytes that encoded commands add to this store, by applying the commands.
+    pub(crate) fn growth<'a>(mut self, commands: impl IntoIterator<Item = &'a [u8]>) -> u64 {
         let bytes_before = self.bytes();
-        // The reply is irrelevant, and so is the log index that a reply may contain.
-        if Self::is_extension(command) {
-            drop(self.apply_extension(command, Index(0)));
-        } else {
-            drop(self.apply_encoded(command));
+        for command in commands {
+            // The reply is irrelevant, and so is the log index that a reply may contain.
+            if Self::is_extension(command) {
+                drop(self.apply_extension(command, Index(0)));
+            } else {
+                drop(self.apply_encoded(command));
+            }
         }
         self.bytes().saturating_sub(bytes_before)
     }
@@ -152,7 +154,7 @@ mod tests {
             assert_eq!(store.bytes(), store.count_bytes(), "at {index}");
             let growth = store.bytes().saturating_sub(before.bytes());
             assert!(growth <= Store::growth_max(&command), "at {index}");
-            assert_eq!(before.growth(&command), growth, "at {index}");
+            assert_eq!(before.growth([&command[..]]), growth, "at {index}");
             if index % 100 == 0 {
                 let restored: Store = decode(&encode(&store, Vec::new()).unwrap()).unwrap();
                 assert_eq!(restored.bytes(), store.bytes(), "at {index}");

@@ -176,6 +176,17 @@ impl SharedState {
         self.read().state.version
     }
 
+    /// Returns whether this member has applied a batch of commands, or a snapshot after one.
+    pub(crate) fn has_batches(&self) -> bool {
+        self.read().state.has_batches
+    }
+
+    pub(crate) fn record_batch(&self) {
+        if !self.has_batches() {
+            self.write().state.has_batches = true;
+        }
+    }
+
     /// Returns the cluster's name.
     pub(crate) fn name(&self) -> &str {
         &self.name

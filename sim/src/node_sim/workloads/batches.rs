@@ -1,0 +1,90 @@
+//! The workload for `propose_batch`, through a node, a client session or a leadership.
+//!
+//! Invariants:
+//! - Between two entries, and in each transaction of a database, the state has all commands of a
+//!   batch or none. (`outcomes` checks this, and that the replies are true and in order.)
+//! - A retry under the batch's idempotency key gets the same replies.
+
+use crate::node_sim::call::{Call, REPETITIONS_MAX};
+use crate::node_sim::clients::{NodeClient, ensure};
+use crate::node_sim::findings::count_event;
+use crate::node_sim::outcomes::{REPLY_MATCHES, track_batch};
+use crate::node_sim::register::{Change, Command, Register};
+use holm::{Applied, Error, Node, ProposeOptions};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The register to which only this workload writes.
+const REGISTER: u64 = 996;
+/// The time for which a member may take to confirm that it leads.
+const LEAD_TIMEOUT: Duration = Duration::from_millis(20);
+
+impl NodeClient {
+    /// Proposes one batch. `number` is the request's position in the client's schedule.
+    pub(in crate::node_sim) async fn propose_batch(&self, number: u64, call: Call) {
+        let Some(node) = self.member(call.at).running() else { return };
+        let command = |position| Command {
+            client: self.id(),
+            number: number * REPETITIONS_MAX + position,
+            register: REGISTER,
+            change: Change::Add(position + 1),
+            padding: Vec::new(),
+        };
+        let commands: Vec<Command> = (0..call.value).map(command).collect();
+        let key = (call.key % 3 == 1).then(|| format!("batch {} {number}", self.id()).into());
+        let options = ProposeOptions { key, timeout: None };
+        let operation = self.trace_call(call);
+        let proposal = propose(&node, commands.clone(), call.key, options.clone());
+        match track_batch(node.id(), &commands, proposal).await {
+            Ok(applied) => {
+                count_event("batches");
+                self.trace_response(operation, call.value);
+                if options.key.is_some() {
+                    self.retry_batch(call.at, commands, options, &applied).await;
+                }
+            }
+            // The first batch needs all voters, and a leadership may end.
+            Err(Error::OldMember { .. } | Error::NotLeader { .. }) => {}
+            Err(error) => self.check_error(node.id(), &error),
+        }
+    }
+
+    /// Repeats an acknowledged batch at the next member.
+    async fn retry_batch(
+        &self,
+        member_id: u64,
+        commands: Vec<Command>,
+        options: ProposeOptions,
+        first: &Applied<Vec<u64>>,
+    ) {
+        let Some(node) = self.member_after(member_id, 1).running() else { return };
+        let Ok(retry) = node.propose_batch_with(commands.clone(), options).await else { return };
+        count_event("batches retried");
+        let is_late = commands.is_empty() || commands.iter().any(Command::was_retried_late);
+        ensure(retry == *first || is_late, REPLY_MATCHES, || {
+            let (member, index) = (node.id(), first.index);
+            format!("member {member} answered a retry of the batch at index {index} differently")
+        });
+    }
+}
+
+/// Proposes the commands through the API that `variant` selects.
+async fn propose(
+    node: &Node<Register>,
+    commands: Vec<Command>,
+    variant: u64,
+    options: ProposeOptions,
+) -> Result<Applied<Vec<u64>>, Error> {
+    let leadership = match variant {
+        3 | 4 => timeout(LEAD_TIMEOUT, node.lead()).await.ok().and_then(Result::ok),
+        _ => None,
+    };
+    let session = node.client();
+    match (leadership, options.key.is_some()) {
+        (Some(leadership), true) => leadership.propose_batch_with(commands, options).await,
+        (Some(leadership), false) => leadership.propose_batch(commands).await,
+        (None, true) => node.propose_batch_with(commands, options).await,
+        (None, false) if variant == 2 => session.propose_batch(commands).await,
+        (None, false) => node.propose_batch(commands).await,
+    }
+}
