@@ -92,6 +92,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "answers in a claim's name",
     "backups taken",
     "batches",
+    "batches of forwarded messages",
     "batches retried",
     "bits that flipped on a link",
     "calls between members",

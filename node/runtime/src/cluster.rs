@@ -8,6 +8,7 @@ pub mod error;
 pub(crate) mod join_protocol;
 pub(crate) mod member_info;
 pub mod members;
+pub(crate) mod message_batch;
 pub(crate) mod placement;
 pub mod status;
 pub mod timeouts;

@@ -22,6 +22,7 @@ mod entry_cache;
 mod export;
 mod extension_check;
 mod formation;
+mod forwarding;
 mod health_log;
 mod link_monitor;
 mod log_writer;
@@ -51,6 +52,7 @@ pub(crate) use rpc::{INCOMING_CALLS_MAX, Service};
 
 use crate::cluster::control::{Call, ControlMessage, RpcResponse};
 use crate::cluster::error::Error;
+use crate::cluster::message_batch::MessageBatch;
 use crate::config::stop::Stop;
 use crate::state::applier::Report;
 use crate::state::reply::RequestError;
@@ -62,6 +64,7 @@ use context::{Context, ContextParts, DiskEvent, SecretsUse};
 use export::Exporter;
 use extension_check::ExtensionCheck;
 use formation::Formation;
+use forwarding::Forwarder;
 use holm_raft_core::{Body, Event, MemberId, Message, Outbound, Ready, SnapshotMeta, bug, limit};
 use holm_transport::{Inbound, KeyRing};
 use link_monitor::LinkMonitor;
@@ -103,6 +106,7 @@ struct Driver {
     disk_events: mpsc::UnboundedReceiver<DiskEvent>,
     pending: PendingRequests,
     batcher: Batcher,
+    forwarder: Forwarder,
     links: LinkMonitor,
     rpc: Rpc,
     formation: Formation,
@@ -160,6 +164,7 @@ impl Driver {
             disk_events,
             pending: PendingRequests::default(),
             batcher: Batcher::default(),
+            forwarder: Forwarder::default(),
             links: LinkMonitor::default(),
             rpc: Rpc::default(),
             membership: PendingChanges::default(),
@@ -330,6 +335,13 @@ impl Driver {
         Ok(())
     }
 
+    /// Handles the messages of a batch as if each had arrived alone.
+    fn on_batch(&mut self, from: MemberId, batch: MessageBatch) -> Result<(), Stop> {
+        let (to, term) = (MemberId::new(self.cx.me.node, batch.recipient), batch.term);
+        let mut messages = batch.bodies.into_iter().map(|body| Message { from, to, term, body });
+        messages.try_for_each(|message| self.on_message(message))
+    }
+
     /// Advances the Raft core's timers by one tick, and runs the periodic work of the driver's
     /// components.
     fn tick(&mut self) -> Result<(), Stop> {
@@ -397,6 +409,7 @@ impl Driver {
             for outbound in ready.send.drain(..) {
                 self.send_outbound(outbound)?;
             }
+            self.forwarder.flush(&mut self.cx);
             if let Some(range) = ready.committed.take() {
                 self.applier.on_committed(
                     &self.cx,
@@ -448,10 +461,13 @@ impl Driver {
             return Ok(());
         }
         match outbound {
-            Outbound::Message(message) if matches!(message.body, Body::Committed { .. }) => {
-                self.batcher.queue_commit(message);
-            }
-            Outbound::Message(message) => self.cx.send_message(message),
+            Outbound::Message(message) => match message.body {
+                Body::Committed { .. } => self.batcher.queue_commit(message),
+                Body::Propose { .. } | Body::Proposed { .. } => {
+                    self.forwarder.push(&mut self.cx, message);
+                }
+                _ => self.cx.send_message(message),
+            },
             Outbound::Entries { to, term, prev, last, commit } => {
                 self.batcher.cancel_commit(to.node);
                 return self.log.send_entries(&mut self.cx, to, term, prev, last, commit);
@@ -644,6 +660,7 @@ impl Driver {
             // Only a member that repairs its log during startup handles repair offers.
             Ok(ControlMessage::RepairOffer(_)) => {}
             Ok(ControlMessage::Version(version)) => StateVersion::check(version, &self.applier)?,
+            Ok(ControlMessage::Batch(batch)) => self.on_batch(from, batch)?,
             Ok(ControlMessage::Call(number, call)) => self.on_call(call_id(number), call),
             Ok(ControlMessage::Response(number, response)) => {
                 self.rpc.on_call_response(&self.cx, call_id(number), response)

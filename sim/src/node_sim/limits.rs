@@ -23,6 +23,7 @@ const LIMITS: &[(&str, When, &[u64])] = &[
     // Replication.
     ("append_bytes_max", When::Near, &[1, 400]),
     ("append_entries_max", When::Near, &[1, 2, 5]),
+    ("forwarded_bytes_max", When::Always, &[1, 150]),
     ("forwarded_requests_max", When::Near, &[1, 3]),
     ("inflight_appends_max", When::Near, &[1, 2]),
     ("inflight_bytes_max", When::Near, &[1, 600]),

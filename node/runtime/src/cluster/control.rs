@@ -24,11 +24,13 @@
 //! 32  chain request        │ the recipients' ids (postcard)
 //! 33  chain                │ Chain (postcard)
 //! 34  version              │ the version of the application's state u32
+//! 35  batch                │ forwarded proposals or their responses (`message_batch.rs`)
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
 use crate::cluster::endorsement::Chain;
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
+use crate::cluster::message_batch::MessageBatch;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
     Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Term, bug,
@@ -69,6 +71,8 @@ pub(crate) enum ControlMessage {
     Chain(Chain),
     /// The version of the application's state that the sender has applied.
     Version(u32),
+    /// Forwarded proposals, or the responses to them.
+    Batch(MessageBatch),
     /// A remote procedure call.
     Call(CallNumber, Call),
     Response(CallNumber, RpcResponse),
@@ -219,6 +223,10 @@ impl ControlMessage {
                 buffer.put_u8(34);
                 buffer.put_u32_le(*version);
             }
+            Self::Batch(batch) => {
+                buffer.put_u8(35);
+                batch.encode_into(&mut buffer);
+            }
             Self::Chain(chain) => return encode_with_kind(33, chain),
             Self::Call(number, Call::Leader(request)) => {
                 return encode_leader_call(8, *number, request);
@@ -299,6 +307,7 @@ impl ControlMessage {
             32 => postcard::from_bytes(&buffer).ok().map(Self::ChainRequest),
             33 => postcard::from_bytes(&buffer).ok().map(Self::Chain),
             34 => buffer.try_get_u32_le().ok().map(Self::Version),
+            35 => MessageBatch::decode(buffer).map(Self::Batch),
             _ => return Err(ControlMessageError::Unknown),
         };
         decoded.ok_or(ControlMessageError::Malformed)

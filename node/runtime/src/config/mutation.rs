@@ -12,6 +12,8 @@ holm_raft_core::mutations! {
     PlainProposalRetried,
     /// A forwarded proposal counts as refused when its leader is lost, and is sent again.
     ForwardedProposalRefused,
+    /// A batch of forwarded proposals counts as refused although it was sent.
+    SentProposalsRefused,
     /// A proposal that times out is reported as having had no effect.
     TimeoutMeansNoEffect,
     /// Only the first command of a batch is applied.

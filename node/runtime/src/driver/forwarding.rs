@@ -1,0 +1,88 @@
+//! `Forwarder` sends the proposals that a follower forwards in one iteration of the event loop as
+//! one message, and likewise the leader's responses. The core on either side still sees single
+//! messages, so a batch that is lost, repeated or late is no new case for the protocol.
+//!
+//! Versions 0.1.0 and 0.1.1 ignore a batch. They send no announcement either, so only a peer with
+//! an announcement gets batches.
+
+use super::context::Context;
+use super::trace;
+use crate::cluster::control::ControlMessage;
+use crate::cluster::message_batch::MessageBatch;
+use holm_raft_core::{Body, Event, Message, NodeId, bug, limit};
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+
+/// The maximum size of a batch, which is below every limit on control messages. A larger proposal
+/// is sent alone.
+const BATCH_BYTES_MAX: usize = 32 << 10;
+
+/// The `Propose` and `Proposed` messages that wait for the end of the core's output, by recipient.
+#[derive(Default)]
+pub(super) struct Forwarder {
+    queues: BTreeMap<NodeId, Queue>,
+}
+
+/// Messages of the same kind, recipient and term, in the order in which the core has sent them.
+#[derive(Default)]
+struct Queue {
+    messages: Vec<Message>,
+    bytes: usize,
+}
+
+impl Forwarder {
+    /// Queues a `Propose` or a `Proposed` message until [`flush`](Self::flush).
+    pub(super) fn push(&mut self, cx: &mut Context, message: Message) {
+        let queue = self.queues.entry(message.to.node).or_default();
+        let bytes = MessageBatch::bytes_max_of(&message.body);
+        let header = |message: &Message| (message.to, message.term, discriminant(&message.body));
+        if let Some(first) = queue.messages.first()
+            && (header(first) != header(&message)
+                || limit::is_exceeded("forwarded_bytes_max", queue.bytes + bytes, BATCH_BYTES_MAX))
+        {
+            std::mem::take(queue).send(cx);
+        }
+        queue.bytes += bytes;
+        queue.messages.push(message);
+    }
+
+    /// Sends all queued messages.
+    pub(super) fn flush(&mut self, cx: &mut Context) {
+        while let Some((_, queue)) = self.queues.pop_first() {
+            queue.send(cx);
+        }
+    }
+}
+
+impl Queue {
+    fn send(self, cx: &mut Context) {
+        let Message { to, term, .. } = self.messages[0];
+        if self.messages.len() == 1 || cx.raft.announcement_of(to.node).is_none() {
+            return self.messages.into_iter().for_each(|message| cx.send_message(message));
+        }
+        limit::record_hit("batches of forwarded messages");
+        let mut proposals = Vec::new();
+        let into_body = |message: Message| {
+            trace::message("leaves", &message);
+            if let Body::Propose { number, .. } = message.body {
+                proposals.push(number);
+            }
+            message.body
+        };
+        let bodies = self.messages.into_iter().map(into_body).collect();
+        let batch = MessageBatch { recipient: to.incarnation, term, bodies };
+        let encoded = ControlMessage::Batch(batch).encode();
+        // A batch has the priority of its messages. Proposals must stay in order, because the leader
+        // treats an overtaken one as a duplicate.
+        let mut is_sent = if proposals.is_empty() {
+            cx.transport.send_urgent_control(to.node, encoded).is_ok()
+        } else {
+            cx.transport.send_control(to.node, encoded).is_ok()
+        };
+        bug!(SentProposalsRefused => is_sent = false);
+        // Proposals that never left this member can safely be retried at once.
+        for number in proposals.into_iter().filter(|_| !is_sent) {
+            cx.raft.handle(Event::Unsent { number });
+        }
+    }
+}
