@@ -11,15 +11,12 @@
 //! if its own snapshot has identical bytes.
 
 use crate::interface::Outbound;
-use crate::log::Weights;
-use crate::membership::Membership;
 use crate::message::Body;
 use crate::mutation::bug;
 use crate::raft::{Core, Raft, Role};
 use crate::snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};
 use crate::types::{Index, MemberId, Term};
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 
 /// The maximum retransmission backoff, as a multiple of the election timeout.
 const BACKOFF_FACTOR_MAX: u32 = 16;
@@ -447,12 +444,7 @@ impl Core {
 
     /// Replaces the log and the membership with the snapshot, and queues the corresponding write.
     fn install(&mut self, meta: SnapshotMeta) {
-        let start = meta.log_start();
-        self.log.reset(start.id, start.time);
-        let mut membership = Membership::restore(&meta, Vec::new());
-        bug!(SnapshotLosesConfiguration => membership = self.membership.clone());
-        self.membership = membership;
-        self.weights = Weights::default();
+        let start = self.reset_to(&meta);
         self.writes.install(start, Some(meta));
     }
 }

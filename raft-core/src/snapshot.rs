@@ -7,6 +7,7 @@ use crate::configuration::Configuration;
 use crate::interface::LogStart;
 use crate::log::{Log, Weights};
 use crate::membership::Membership;
+use crate::mutation::bug;
 use crate::progress::Progress;
 use crate::raft::{Core, Raft, Role};
 use crate::types::{EntryId, Index, LogTime, MemberId, NodeId};
@@ -204,15 +205,24 @@ impl Core {
         if self.log.contains(snapshot.last) || snapshot.last.index <= self.log.start().index {
             return;
         }
-        let start = snapshot.log_start();
         self.log = Log::default();
-        self.log.reset(start.id, start.time);
-        self.weights = Weights::default();
-        self.membership = Membership::restore(snapshot, Vec::new());
+        let start = self.reset_to(snapshot);
         // `None`: the snapshot is already installed on disk, so only the log's new start is
         // written.
         self.writes.install(start, None);
         self.advance_term(self.term.max(snapshot.last.term));
+    }
+
+    /// Replaces the log and everything derived from it with a snapshot. Returns the log's new
+    /// start, which the caller must write.
+    pub(crate) fn reset_to(&mut self, snapshot: &SnapshotMeta) -> LogStart {
+        let start = snapshot.log_start();
+        self.log.reset(start.id, start.time);
+        self.weights = Weights::default();
+        let mut membership = Membership::restore(snapshot, Vec::new());
+        bug!(SnapshotLosesConfiguration => membership = self.membership.clone());
+        self.membership = membership;
+        start
     }
 }
 
