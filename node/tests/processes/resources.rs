@@ -13,8 +13,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::io::Read;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 use tempfile::TempDir;
@@ -235,8 +233,6 @@ async fn leader_stops_without_successor() {
     assert!(status.success(), "{status}");
 }
 
-/// The timeout for one write.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of concurrent clients. Each sends up to [`WRITES`] writes while it is being rejected.
 const CLIENTS: u64 = 256;
 const WRITES: u64 = 8;
@@ -251,41 +247,24 @@ fn mentions_limit(body: &[u8], limit: &str) -> bool {
     String::from_utf8_lossy(body).contains(limit)
 }
 
-/// Sends writes that cannot be committed, until the member accepts one and some client has found
-/// the member busy. On a slow machine, the first writes end before the others arrive. Returns the
-/// bodies of the rejections.
-async fn write(
-    endpoint: Endpoint,
-    number: u64,
-    value: Bytes,
-    was_busy: Arc<AtomicBool>,
-) -> Vec<String> {
-    let client = Client::new();
-    let mut refusals = Vec::new();
-    for write in 0..WRITES {
-        let path = format!("/v1/kv/key-{number}-{write}");
+/// Sends writes that cannot be committed, and returns the bodies of their rejections. A write that
+/// the member accepts waits for a minute, so the outcome does not depend on the machine's speed.
+async fn write(endpoint: Endpoint, number: u64, value: Bytes) -> Vec<String> {
+    let (client, mut refusals) = (Client::new(), Vec::new());
+    while (refusals.len() as u64) < WRITES {
+        let path = format!("/v1/kv/key-{number}?timeout_ms=60000");
         let request = ClientRequest { method: Method::PUT, path, key: None, body: value.clone() };
-        let response = loop {
-            let response = client.send(&endpoint, &request, WRITE_TIMEOUT).await;
-            // On a slow machine too many bodies arrive at once, which hits a different limit.
-            match response {
-                Ok(response) if mentions_limit(&response.body, "http_bodies_bytes_max") => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                response => break response,
-            }
-        };
-        if let Ok(response) = response {
-            let status = response.status;
-            assert!(response.is_retryable(), "the write cannot have been committed: {status}");
-            if status == StatusCode::SERVICE_UNAVAILABLE {
-                was_busy.fetch_or(mentions_limit(&response.body, "waiting_bytes_max"), Relaxed);
+        match client.send(&endpoint, &request, Duration::from_secs(90)).await {
+            // The bodies of all clients together just reach another limit.
+            Ok(response) if !mentions_limit(&response.body, "http_bodies_bytes_max") => {
+                assert!(
+                    response.is_retryable(),
+                    "the write can't be committed: {}",
+                    response.status
+                );
                 refusals.push(String::from_utf8_lossy(&response.body).into_owned());
-                continue;
             }
-        }
-        if was_busy.load(Relaxed) {
-            break;
+            _ => tokio::time::sleep(PAUSE).await,
         }
     }
     refusals
@@ -306,15 +285,16 @@ async fn overload_is_rejected_with_limit_name() {
         cluster.pause(*id).unwrap();
     }
     let value = Bytes::from(vec![7; VALUE_BYTES]);
-    let (mut clients, was_busy) = (JoinSet::new(), Arc::default());
+    let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        clients.spawn(write(endpoint[0].clone(), number, value.clone(), Arc::clone(&was_busy)));
+        clients.spawn(write(endpoint[0].clone(), number, value.clone()));
     }
     let (mut refusals, mut peak_bytes) = (Vec::new(), 0);
-    while let Some(rejection) = clients.join_next().await {
-        refusals.extend(rejection.unwrap());
+    for _ in 0..CLIENTS / 2 {
+        refusals.extend(clients.join_next().await.unwrap().unwrap());
         peak_bytes = peak_bytes.max(cluster.own_memory_of(leader).unwrap());
     }
+    clients.shutdown().await;
     let busy = refusals
         .iter()
         .filter(|rejection| rejection.contains("busy: waiting_bytes_max is reached"));
