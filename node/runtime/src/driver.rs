@@ -455,13 +455,19 @@ impl Driver {
 
     /// Sends a message, a range of entries or a snapshot chunk, as the Raft core has requested. A
     /// message that only announces a new commit index is queued instead, because entries that
-    /// follow soon may make it unnecessary.
+    /// follow soon may make it unnecessary, unless the follower's callers are waiting for it.
     fn send_outbound(&mut self, outbound: Outbound) -> Result<(), Stop> {
         if !self.extension_check.allows(&mut self.cx, &mut self.rpc, &outbound) {
             return Ok(());
         }
         match outbound {
             Outbound::Message(message) => match message.body {
+                // Sent before the applier is woken, so that it does not wait for this member's
+                // state machine.
+                Body::Committed { commit } if self.forwarder.on_commit(message.to.node, commit) => {
+                    self.batcher.cancel_commit(message.to.node);
+                    self.cx.send_message(message);
+                }
                 Body::Committed { .. } => self.batcher.queue_commit(message),
                 Body::Propose { .. } | Body::Proposed { .. } => {
                     self.forwarder.push(&mut self.cx, message);

@@ -9,18 +9,20 @@ use super::context::Context;
 use super::trace;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::message_batch::MessageBatch;
-use holm_raft_core::{Body, Event, Message, NodeId, bug, limit};
+use holm_raft_core::{Body, Event, Index, Message, NodeId, bug, limit};
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 
 /// The maximum size of a batch, which is below every limit on control messages. A larger proposal
 /// is sent alone.
-const BATCH_BYTES_MAX: usize = 32 << 10;
+const BATCH_BYTES_MAX: usize = 63 << 10;
 
 /// The `Propose` and `Proposed` messages that wait for the end of the core's output, by recipient.
 #[derive(Default)]
 pub(super) struct Forwarder {
     queues: BTreeMap<NodeId, Queue>,
+    /// For each follower, the index of its latest proposal, until it has learned of the commit.
+    awaited: BTreeMap<NodeId, Index>,
 }
 
 /// Messages of the same kind, recipient and term, in the order in which the core has sent them.
@@ -33,6 +35,9 @@ struct Queue {
 impl Forwarder {
     /// Queues a `Propose` or a `Proposed` message until [`flush`](Self::flush).
     pub(super) fn push(&mut self, cx: &mut Context, message: Message) {
+        if let Body::Proposed { appended: Some(id), .. } = message.body {
+            self.awaited.insert(message.to.node, id.index);
+        }
         let queue = self.queues.entry(message.to.node).or_default();
         let bytes = MessageBatch::bytes_max_of(&message.body);
         let header = |message: &Message| (message.to, message.term, discriminant(&message.body));
@@ -44,6 +49,16 @@ impl Forwarder {
         }
         queue.bytes += bytes;
         queue.messages.push(message);
+    }
+
+    /// Records that `follower` is told the index `commit`. Returns whether its callers may be waiting
+    /// for that.
+    pub(super) fn on_commit(&mut self, follower: NodeId, commit: Index) -> bool {
+        let Some(awaited) = self.awaited.get(&follower) else { return false };
+        if *awaited <= commit {
+            self.awaited.remove(&follower);
+        }
+        true
     }
 
     /// Sends all queued messages.
