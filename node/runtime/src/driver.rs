@@ -88,6 +88,9 @@ use witness::WitnessMonitor;
 const ITERATION_INPUTS_MAX: usize = 1024;
 /// The number of ticks between two scans for expired requests, calls and snapshot transfers.
 const EXPIRY_TICKS: u64 = 64;
+/// The status grows with the cluster, so each this many members add a tick between its updates. A
+/// new leader is published at once.
+const MEMBERS_PER_STATUS_TICK: u64 = 10;
 
 /// The event loop that runs one member, and the components to which it dispatches.
 struct Driver {
@@ -292,7 +295,7 @@ impl Driver {
             Input::Inbound(Inbound::Up { peer }) => {
                 tracing::debug!(node = self.cx.config.node, %peer, "connected");
                 StateVersion::on_connect(&self.cx, peer.node);
-                self.access.send_confirmed_configuration(&self.cx, peer.node);
+                self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
                 self.status.on_connect(&self.cx, peer.node);
                 self.rollbacks.on_reconnect(&self.cx, &mut self.rpc, peer);
                 Ok(())
@@ -384,7 +387,10 @@ impl Driver {
         self.removal_check.advance(&self.cx, &self.access)?;
         readmit_restarted_members(&mut self.cx);
         self.witness.advance(&self.cx, &self.status)?;
-        self.publish_status(None);
+        let members = self.cx.raft.configuration().members().count() as u64;
+        if self.cx.ticks.is_multiple_of(1 + members / MEMBERS_PER_STATUS_TICK) {
+            self.publish_status(None);
+        }
         Ok(())
     }
 

@@ -25,8 +25,8 @@ use crate::config::stop::Stop;
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::configured_peers;
 use endorsing::Endorsements;
-use holm_raft_core::{Configuration, Index, MemberId, Message, NodeId, bug};
-use holm_transport::{Peer, PublicKey};
+use holm_raft_core::{Configuration, Index, MemberId, MemberRole, Message, NodeId, bug};
+use holm_transport::{Peer, PublicKey, Reachability};
 use introductions::Introductions;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -226,9 +226,7 @@ impl PeerAccess {
         if is_newly_confirmed {
             // Some peers may have no other connection through which they could learn of the
             // configuration.
-            for peer in cx.transport.peers() {
-                self.send_confirmed_configuration(cx, peer.node);
-            }
+            self.send_confirmed_configuration(cx, |_| true);
         }
         self.retire_file_only_keys(cx);
         self.advance_introductions(cx, formation);
@@ -304,11 +302,29 @@ impl PeerAccess {
         }
     }
 
-    /// Sends a peer the newest configuration that is known to be committed.
-    pub(super) fn send_confirmed_configuration(&self, cx: &Context, peer: NodeId) {
+    /// Sends the selected peers the newest configuration that is known to be committed.
+    ///
+    /// Learners do not vouch to each other through relays, because the relays vouch themselves. With
+    /// 60 learners, each change would otherwise send 3,500 copies through the voters.
+    pub(super) fn send_confirmed_configuration(
+        &self,
+        cx: &Context,
+        is_selected: impl Fn(NodeId) -> bool,
+    ) {
         let (index, configuration) = &self.confirmed;
-        if !configuration.is_empty() {
-            cx.send_control(peer, &ControlMessage::Members(*index, configuration.clone()));
+        if configuration.is_empty() {
+            return;
+        }
+        let is_learner = |node| {
+            let mut members = configuration.members();
+            members.any(|(member, role)| member.id.node == node && *role == MemberRole::Learner)
+        };
+        let message = ControlMessage::Members(*index, configuration.clone());
+        for peer in cx.transport.peers().into_iter().filter(|peer| is_selected(peer.node)) {
+            let is_relayed = matches!(peer.reached, Reachability::Via(_));
+            if !(is_relayed && is_learner(cx.me.node) && is_learner(peer.node)) {
+                cx.send_control(peer.node, &message);
+            }
         }
     }
 

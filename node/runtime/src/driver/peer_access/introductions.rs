@@ -119,9 +119,7 @@ impl PeerAccess {
             // Resend the committed configuration to the connected peers. A peer with an older log
             // needs the configuration to accept the other members, and a relay may have dropped the
             // first copy.
-            connected_nodes
-                .into_iter()
-                .for_each(|node| self.send_confirmed_configuration(cx, node));
+            self.send_confirmed_configuration(cx, |node| connected_nodes.contains(&node));
         }
         let (sender, responses) = mpsc::channel(targets.len().max(1));
         self.introductions.responses = Some(responses);
