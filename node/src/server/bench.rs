@@ -45,6 +45,9 @@ pub(super) struct BenchArgs {
         value_parser = parse_round_s
     )]
     seconds: u64,
+    /// Print CSV instead of a table
+    #[arg(long)]
+    csv: bool,
 }
 
 fn parse_round_s(text: &str) -> Result<u64, String> {
@@ -90,13 +93,16 @@ async fn run_rounds(args: &BenchArgs) -> Result<(), Failure> {
         "p99 ms",
         "failed"
     );
-    print(header.as_bytes())?;
+    let csv_header = "clients,increments_per_second,p50_ms,p99_ms,failed\n";
+    print(if args.csv { csv_header } else { &header }.as_bytes())?;
     for clients in &args.clients {
         let leader = cluster.leader(STARTUP_TIMEOUT).await?;
         let endpoint = cluster.endpoint(leader).clone();
         measure(&endpoint, *clients, WARM_UP).await?;
         let round = measure(&endpoint, *clients, Duration::from_secs(args.seconds)).await?;
-        print(format!("{}\n", format_row(&round)).as_bytes())?;
+        let row = format_row(&round);
+        let row = if args.csv { row.split_whitespace().collect::<Vec<_>>().join(",") } else { row };
+        print(format!("{row}\n").as_bytes())?;
     }
     Ok(())
 }

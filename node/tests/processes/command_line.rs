@@ -583,3 +583,11 @@ fn progress_bar_appears_only_on_terminal() {
     assert!(out.contains("p50"), "{out}");
     assert!(!out.contains(ESCAPE) && error.is_empty(), "{out} {error}");
 }
+
+#[test]
+fn bench_prints_csv() {
+    let (out, _) = piped(&["bench", "--clients", "1", "--seconds", "1", "--csv"]);
+    let row = out.strip_prefix("clients,increments_per_second,p50_ms,p99_ms,failed\n1,");
+    let numbers = row.expect(&out).trim_end().split(',').flat_map(str::parse::<f64>);
+    assert_eq!(numbers.count(), 4, "{out}");
+}
