@@ -1,14 +1,37 @@
-//! Shared helpers for Holm's benchmarks. Each target in `benches/` is a program that prints a
-//! table; run one with `cargo bench -p holm-benches --bench NAME`.
+//! Shared helpers for Holm's benchmarks, which `README.md` describes.
 #![forbid(unsafe_code)]
 
 pub mod baseline;
+pub mod csv;
+#[cfg(feature = "harness")]
+pub mod harness;
 pub mod memory;
 pub mod plot;
 pub mod records;
 
+use std::path::PathBuf;
+
 /// The result of a benchmark.
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// Returns the directory for results, `target/bench` in the repository, after creating it.
+///
+/// # Errors
+/// If the directory can't be created.
+pub fn output_directory() -> Result<PathBuf> {
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("no repository")?;
+    let directory = root.join("target/bench");
+    std::fs::create_dir_all(&directory)?;
+    Ok(directory)
+}
+
+/// Returns the directory whose disk is measured: `BENCH_DIR`, or else the directory for results.
+///
+/// # Errors
+/// As for [`output_directory`].
+pub fn data_directory() -> Result<PathBuf> {
+    std::env::var_os("BENCH_DIR").map_or_else(output_directory, |path| Ok(path.into()))
+}
 
 /// Sorts the values and returns their median.
 #[must_use]

@@ -1,19 +1,15 @@
 //! Benchmarks the memory of a simulated cluster in a separate process: the benchmark runs itself
-//! with `--memory MEMBERS`.
+//! with the number of members in an environment variable.
 
-use crate::{Result, to_f64};
+use crate::{Result, csv, to_f64};
 use std::process::Command;
 
-/// Returns the value of `--memory`, if this process was started to measure memory.
-///
-/// # Errors
-/// If the value is not a number.
-pub fn requested() -> Result<Option<u64>> {
-    let mut arguments = std::env::args().skip_while(|argument| argument != "--memory");
-    if arguments.next().is_none() {
-        return Ok(None);
-    }
-    Ok(Some(arguments.next().ok_or("--memory MEMBERS")?.parse()?))
+const VARIABLE: &str = "BENCH_MEMORY_OF_MEMBERS";
+
+/// Returns the number of members, if this process was started to measure memory.
+#[must_use]
+pub fn requested() -> Option<u64> {
+    std::env::var(VARIABLE).ok()?.parse().ok()
 }
 
 /// Prints the number of bytes by which `run` increases the peak memory of this process.
@@ -32,13 +28,15 @@ pub fn print_growth<T>(run: impl FnOnce() -> Result<T>) -> Result<()> {
     Ok(())
 }
 
-/// The memory per member of a cluster of this size, in bytes.
+/// Measures and reports the memory per member of a cluster of this size.
 ///
 /// # Errors
 /// If the other process fails.
-pub fn bytes_per_member(members: u64) -> Result<f64> {
-    let mut command = Command::new(std::env::current_exe()?);
-    let output = command.args(["--memory", &members.to_string()]).output()?;
-    let printed = String::from_utf8(output.stdout)?;
-    Ok(printed.trim().parse::<f64>()? / to_f64(members))
+pub fn report(members: u64) -> Result<()> {
+    let output =
+        Command::new(std::env::current_exe()?).env(VARIABLE, members.to_string()).output()?;
+    let bytes = String::from_utf8(output.stdout)?.trim().parse::<f64>()? / to_f64(members);
+    println!("  {bytes:.0} bytes per member");
+    csv::record(&format!("members/{members}"), "memory", "bytes per member", &[bytes]);
+    Ok(())
 }

@@ -69,7 +69,7 @@ enum Task {
     /// Count flushes, writes and bytes of durable appends at the block device (exit code 3 where
     /// it can't be counted).
     WalDevice {
-        /// The device under this directory; by default the target folder.
+        /// The device under this directory; by default target/bench.
         directory: Option<PathBuf>,
     },
     /// Run the log's format and simulated disk under Miri (exit code 3 where it is not installed).
@@ -120,7 +120,7 @@ enum Task {
         /// A short run of half a minute.
         #[arg(long)]
         quick: bool,
-        /// The directory for the logs, whose disk is measured; by default the target folder.
+        /// The directory for the logs, whose disk is measured; by default target/bench.
         directory: Option<PathBuf>,
     },
 }
@@ -128,8 +128,6 @@ enum Task {
 /// The manifest of the comparisons with other crates. They are a separate workspace, so that
 /// ordinary builds don't compile those crates.
 const PEERS: &str = "benches/peers/Cargo.toml";
-/// The manifest of the cluster benchmark, also a separate workspace.
-const CLUSTER: &str = "benches/cluster/Cargo.toml";
 
 fn main() -> ExitCode {
     let result = match Cli::parse().task {
@@ -236,8 +234,18 @@ fn campaign(core: u64, node: u64) -> Result<(), String> {
 fn cluster(arguments: &[OsString]) -> Result<(), String> {
     run(cargo(&["build", "--release", "--locked", "-p", "holm"]))?;
     let target = target();
-    let cargo_run = ["run", "--release", "--manifest-path", CLUSTER, "--", "run"];
-    let mut command = cargo(&cargo_run);
+    let package = "holm-cluster-bench";
+    let mut command =
+        cargo(&["run", "--release", "--manifest-path", PEERS, "-p", package, "--", "run"]);
+    // The benchmark reports the subject as missing if Go or Debian's packages are not installed.
+    let (member, mut go) = (target.join("hashicorp-member"), Command::new("go"));
+    go.args(["build", "-o"])
+        .arg(&member)
+        .current_dir(root().join("benches/peers/cluster/hashicorp"));
+    go.env("GO111MODULE", "off").env("GOPATH", "/usr/share/gocode");
+    if go.status().is_ok_and(|status| status.success()) {
+        command.arg("--hashicorp").arg(member);
+    }
     command.arg("--directory").arg(&target).arg("--holm").arg(target.join("release/holm"));
     command.args(arguments);
     run(command)

@@ -9,9 +9,9 @@ use std::process::{Command, ExitCode, Stdio};
 /// The exit code of a check that could not be run.
 const NOT_RUN: u8 = 3;
 
-/// Counts what durable appends cost on the device under this directory (`benches/wal_device.rs`).
+/// Counts what durable appends cost on the device under this directory (`benches/log`).
 pub(crate) fn device(directory: Option<&Path>) -> Result<ExitCode, String> {
-    let mut command = cargo(&["bench", "-p", "holm-benches", "--bench", "wal_device", "--"]);
+    let mut command = cargo(&["bench", "-p", "holm-log-benches", "--bench", "wal_device", "--"]);
     // The benchmark runs in another directory.
     let directory = directory.map(std::path::absolute).transpose();
     command.args(directory.map_err(|error| format!("the directory: {error}"))?);

@@ -1,6 +1,6 @@
 //! Throughput of the Raft core alone: proposals that three cores commit and apply per CPU second,
 //! singly and in batches, and ticks per CPU second of an idle five-member cluster. Uses one thread,
-//! in-memory logs and no encoding, and reports medians of several rounds.
+//! in-memory logs and no encoding.
 //!
 //! Run with `cargo bench -p holm-benches --bench core_proposals`. `cargo xtask peers` compares the
 //! core with other crates in one run.
@@ -10,23 +10,23 @@ mod cluster;
 mod stopwatch;
 
 use cluster::Cluster;
-use holm_benches::median;
+use holm_benches::Result;
+use holm_benches::harness::Harness;
 use stopwatch::Stopwatch;
 
-const ROUNDS: usize = 5;
 const BATCHES: [u32; 2] = [1, 64];
 const PROPOSALS: u32 = 128_000;
 const PAYLOAD_BYTES: usize = 128;
 const TICKS: u32 = 200_000;
 
-fn main() {
-    println!("one thread, CPU time, in-memory logs, medians of {ROUNDS} rounds\n");
+fn main() -> Result<()> {
+    let mut harness = Harness::new("core_proposals");
     for batch in BATCHES {
-        let rate = median([(); ROUNDS].map(|()| proposals_per_second(batch)));
-        println!("3 members, {PAYLOAD_BYTES} B, batches of {batch:>2}  {rate:>12.0} proposals/s");
+        let run = || Ok(proposals_per_second(batch));
+        harness.compare(&format!("batch/{batch}"), "proposals per CPU second", [("holm", &run)])?;
     }
-    let rate = median([(); ROUNDS].map(|()| ticks_per_second()));
-    println!("5 members, idle                {rate:>12.0} cluster ticks/s");
+    let run = || Ok(ticks_per_second());
+    harness.compare("idle", "cluster ticks per CPU second", [("holm", &run)]).map(drop)
 }
 
 /// Returns the proposals per second that three members commit and apply, in batches of `batch`.

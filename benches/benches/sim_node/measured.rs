@@ -1,22 +1,21 @@
 //! The measurements, which only a build with `--cfg madsim` can run.
 
-use holm_benches::plot::{Titles, line};
-use holm_benches::{Result, median, memory, to_f64};
+use holm_benches::harness::Harness;
+use holm_benches::plot::{self, Axis};
+use holm_benches::{Result, memory, to_f64};
 use holm_sim::node_sim::action::Action;
 use holm_sim::node_sim::plan::{Place, Plan, Settings};
 use holm_sim::node_sim::{replay, run};
 use holm_sim::{Mode, Random, Tracing};
 use rustix::time::{ClockId, clock_gettime};
-use std::path::Path;
 
 const MEMBERS: [u64; 7] = [3, 5, 7, 11, 15, 31, 51];
-const ROUNDS: usize = 3;
 /// The length of the phase with clients and faults, in simulated microseconds, for up to
 /// `SMALL_CLUSTER_MAX` members. Larger clusters run a shorter phase, because they are slower.
 const PHASE_MICROS: u64 = 10_000_000;
 const SMALL_CLUSTER_MAX: u64 = 15;
 /// The number of seeds per round of the sweep.
-const SEEDS: u32 = 60;
+const SEEDS: u32 = 20;
 
 /// The workload: client load only, or load with faults.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,49 +24,29 @@ enum Workload {
     Faults,
 }
 
-/// Measures the node simulator for each cluster size, and on generated seeds. Numeric arguments
-/// select only those sizes, and the argument `seeds` skips the sizes.
 pub(crate) fn main() -> Result<()> {
-    if let Some(members) = memory::requested()? {
+    if let Some(members) = memory::requested() {
         return memory::print_growth(|| simulation_speed(members, Workload::Load));
     }
-    let arguments: Vec<String> = std::env::args().collect();
-    let sizes: Vec<u64> = arguments.iter().filter_map(|argument| argument.parse().ok()).collect();
-    let is_sweep_only = arguments.iter().any(|argument| argument == "seeds");
-    println!("node simulator, one run at a time, all checkers on; medians of {ROUNDS} rounds\n");
-    if !is_sweep_only {
-        measure_sizes(if sizes.is_empty() { &MEMBERS } else { &sizes })?;
-    }
-    if sizes.is_empty() {
-        let rates = (0..ROUNDS).map(|_| sweep()).collect::<Result<Vec<f64>>>()?;
-        println!("seeds 0..{SEEDS}, generated: {:.0} seeds/minute", median(rates));
-    }
-    Ok(())
-}
-
-/// Benchmarks and prints the simulation speed and memory for each cluster size, and plots the
-/// speed.
-fn measure_sizes(sizes: &[u64]) -> Result<()> {
-    let mut rates = vec![(Vec::new(), Vec::new()); sizes.len()];
-    for _ in 0..ROUNDS {
-        for (members, (load, faults)) in sizes.iter().zip(&mut rates) {
-            load.push(simulation_speed(*members, Workload::Load)?);
-            faults.push(simulation_speed(*members, Workload::Faults)?);
+    let mut harness = Harness::new("sim_node");
+    let mut lines = [("with faults", Vec::new()), ("without faults", Vec::new())];
+    let unit = "simulated seconds per CPU second";
+    for members in MEMBERS {
+        let [faults, load] = [Workload::Faults, Workload::Load]
+            .map(|workload| move || simulation_speed(members, workload));
+        let case = format!("members/{members}");
+        let rates = harness.compare(&case, unit, [(lines[0].0, &faults), (lines[1].0, &load)])?;
+        if let Some(rates) = rates {
+            memory::report(members)?;
+            for ((_, points), rate) in lines.iter_mut().zip(rates) {
+                points.push((to_f64(members), rate));
+            }
         }
     }
-    println!("{:>8} {:>12} {:>12} {:>16}", "members", "load: s/s", "faults: s/s", "bytes/member");
-    let mut points = Vec::new();
-    for (members, (load, faults)) in sizes.iter().zip(rates) {
-        let (load, faults) = (median(load), median(faults));
-        let bytes = memory::bytes_per_member(*members)?;
-        println!("{members:>8} {load:>12.1} {faults:>12.1} {bytes:>16.0}");
-        points.push((to_f64(*members), faults));
+    harness.compare("sweep", "seeds per CPU second", [("node", &sweep)])?;
+    if lines[0].1.len() > 1 {
+        plot::write("sim_node", [Axis::Linear("members"), Axis::Linear(unit)], &lines)?;
     }
-    let titles =
-        Titles { y_title: "simulated seconds per CPU second, with faults", x_title: "members" };
-    let plot = Path::new(env!("CARGO_TARGET_TMPDIR")).join("sim_node.svg");
-    std::fs::write(&plot, line(titles, &points))?;
-    println!("\nplot: {}\n", plot.display());
     Ok(())
 }
 
@@ -131,7 +110,7 @@ fn simulation_speed(members: u64, workload: Workload) -> Result<f64> {
     }
 }
 
-/// Runs a sweep of generated schedules, and returns seeds per CPU minute.
+/// Runs a sweep of generated schedules, and returns seeds per CPU second.
 fn sweep() -> Result<f64> {
     let before = process_cpu_seconds();
     for seed in 0..u64::from(SEEDS) {
@@ -139,7 +118,7 @@ fn sweep() -> Result<f64> {
             return Err(format!("seed {seed}: {violation}").into());
         }
     }
-    Ok(f64::from(SEEDS) * 60.0 / (process_cpu_seconds() - before))
+    Ok(f64::from(SEEDS) / (process_cpu_seconds() - before))
 }
 
 /// The CPU time of all threads of this process, in seconds.

@@ -1,9 +1,7 @@
-//! Throughput in frames per second. [`measure`] interleaves the subjects, which all carry messages
-//! of one size.
+//! Throughput in frames per second, for messages of one size.
 
 use crate::members::{self, Links};
 use bytes::Bytes;
-use holm_benches::median;
 use holm_raft_core::NodeId;
 use holm_transport::Relaying;
 use std::io;
@@ -14,9 +12,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 
-const ROUNDS: usize = 7;
 /// The maximum number of bytes per round.
-pub(crate) const ROUND_BYTES: usize = 1 << 30;
+const ROUND_BYTES: usize = 1 << 30;
 /// The maximum number of frames per round.
 const ROUND_FRAMES: usize = 400_000;
 /// The warm-up is a round's length divided by this number. It is needed because a new connection is
@@ -34,49 +31,9 @@ pub(crate) enum Subject {
     Members(Links),
 }
 
-impl Subject {
-    pub(crate) const ALL: [Self; 3] =
-        [Self::Tokio, Self::Members(Links::Insecure), Self::Members(Links::Sealed)];
-
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Tokio => "tokio",
-            Self::Members(links) => links.name(),
-        }
-    }
-}
-
-/// The results of a subject.
-#[derive(Clone, Copy)]
-pub(crate) struct Rate {
-    /// The median number of frames per second.
-    pub(crate) frames: f64,
-    /// The median ratio to the `tokio` baseline of the same round.
-    pub(crate) baseline_ratio: f64,
-}
-
-/// Returns the throughput of each subject for messages of `bytes` bytes.
-pub(crate) fn measure(runtime: &Runtime, bytes: usize) -> [Rate; 3] {
-    let mut rounds = [[0.0; 3]; ROUNDS];
-    for rates in &mut rounds {
-        for (subject, rate) in Subject::ALL.into_iter().zip(rates) {
-            *rate = run_round(runtime, subject, bytes, ROUND_BYTES);
-        }
-    }
-    [0, 1, 2].map(|subject| Rate {
-        frames: median(rounds.map(|rates| rates[subject])),
-        baseline_ratio: median(rounds.map(|rates| rates[subject] / rates[0])),
-    })
-}
-
-/// Runs one round of at most `bytes_max` bytes, and returns frames per second.
-pub(crate) fn run_round(
-    runtime: &Runtime,
-    subject: Subject,
-    bytes: usize,
-    bytes_max: usize,
-) -> f64 {
-    let frames = (bytes_max / bytes).min(bytes_max / ROUND_BYTES * ROUND_FRAMES);
+/// Runs one round with messages of `bytes` bytes, and returns frames per second.
+pub(crate) fn run_round(runtime: &Runtime, subject: Subject, bytes: usize) -> f64 {
+    let frames = (ROUND_BYTES / bytes).min(ROUND_FRAMES);
     let warmup_frames = frames / WARMUP_DIVISOR;
     let work = async move {
         match subject {

@@ -9,6 +9,8 @@
 #[path = "../../benches/core_proposals/stopwatch.rs"]
 mod stopwatch;
 
+use clap::Parser;
+use holm_benches::{csv, median};
 use holm_peers::{Subject, subjects};
 use stopwatch::Stopwatch;
 
@@ -18,13 +20,21 @@ const PROPOSALS: u32 = 128_000;
 const PAYLOAD_BYTES: usize = 128;
 const TICKS: u32 = 100_000;
 
-/// Prints a table that compares the consensus crates by proposals and by idle ticks per second.
-/// With arguments, runs a single measurement for profiling instead.
-fn main() {
-    let mut arguments = std::env::args().skip(1).filter(|argument| !argument.starts_with('-'));
-    if let Some(name) = arguments.next() {
-        return profile(&name, arguments.next().as_deref());
+/// Compares the speed of Holm's Raft core with other consensus crates.
+#[derive(Parser)]
+struct Arguments {
+    /// Run only this crate, once, for profiling
+    name: Option<String>,
+    /// The batch size, or `ticks`
+    case: Option<String>,
+}
+
+fn main() -> holm_benches::Result<()> {
+    if let Arguments { name: Some(name), case } = Arguments::parse() {
+        profile(&name, case.as_deref());
+        return Ok(());
     }
+    csv::create("peers")?;
     let subjects = subjects();
     println!("one thread, CPU time, in-memory logs; medians of {ROUNDS} interleaved rounds");
     println!("load average at the start: {}\n", load_average());
@@ -34,24 +44,30 @@ fn main() {
     }
     println!();
     for batch in BATCHES {
-        let rates = measure(&subjects, |subject| proposals(subject, batch));
-        row(&format!("proposals/s, 3 members, by {batch}"), &rates);
+        let case = format!("proposals/s, 3 members, by {batch}");
+        row(&case, &subjects, |subject| proposals(subject, batch));
     }
     // Idle ticks are measured only for the first two crates, Holm's core and `raft`.
-    row("cluster ticks/s, 5 members", &measure(&subjects[..2], ticks));
+    row("cluster ticks/s, 5 members", &subjects[..2], ticks);
     println!("\nload average at the end: {}", load_average());
+    Ok(())
 }
 
-/// Returns the median rate of each subject. Rounds are interleaved, so that background load affects
+/// Prints the median rate of each subject. Rounds are interleaved, so that background load affects
 /// all subjects equally.
-fn measure(subjects: &[Subject], run: impl Fn(&Subject) -> f64) -> Vec<f64> {
+fn row(case: &str, subjects: &[Subject], run: impl Fn(&Subject) -> f64) {
     let mut rates = vec![Vec::new(); subjects.len()];
     for _ in 0..ROUNDS {
         for (subject, rates) in subjects.iter().zip(&mut rates) {
             rates.push(run(subject));
         }
     }
-    rates.into_iter().map(median).collect()
+    print!("{case:<34}");
+    for (subject, rates) in subjects.iter().zip(rates) {
+        csv::record(case, subject.name, "per CPU second", &rates);
+        print!("{:>16.0}", median(rates));
+    }
+    println!();
 }
 
 /// Returns the proposals per second that a three-member cluster commits and applies, in batches of
@@ -98,19 +114,6 @@ fn profile(name: &str, label: Option<&str>) {
     }
     let batch = label.and_then(|batch| batch.parse().ok()).filter(|batch| *batch > 0).unwrap_or(1);
     println!("{}: {:.0} proposals/s by {batch}", subject.name, proposals(subject, batch));
-}
-
-fn row(label: &str, rates: &[f64]) {
-    print!("{label:<34}");
-    for rate in rates {
-        print!("{rate:>16.0}");
-    }
-    println!();
-}
-
-fn median(mut rates: Vec<f64>) -> f64 {
-    rates.sort_by(f64::total_cmp);
-    rates[rates.len() / 2]
 }
 
 /// Returns the one-minute load average, or `unknown`.

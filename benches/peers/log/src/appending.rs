@@ -3,9 +3,9 @@
 
 use crate::subjects::{BASELINES, Durability, Result, SUBJECTS, Subject, Syncs};
 use crate::{Effort, clear};
-use holm_benches::Summary;
+use holm_benches::plot::{self, Axis};
 use holm_benches::records::Records;
-use std::fmt::Write;
+use holm_benches::{Summary, csv, to_f64};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -100,6 +100,14 @@ fn table(root: &Path, effort: Effort, method: Method, size: usize) -> Result<Tab
             }
         }
     }
+    for (subject, rates) in SUBJECTS.iter().zip(&rates) {
+        csv::record(
+            &format!("{}, {size} B", method.name),
+            subject.name,
+            "records per second",
+            rates,
+        );
+    }
     Ok(Table { method, size, rates: rates.into_iter().map(Summary::of).collect() })
 }
 
@@ -137,60 +145,26 @@ fn run(
     Ok(f64::from(u32::try_from(written)?) / seconds)
 }
 
-/// The height of one row of the plot, in pixels.
-const BAR: usize = 14;
-/// The width of the label column, in pixels.
-const LABEL: usize = 150;
-/// The length of the longest possible bar, in pixels.
-const WIDTH: usize = 560;
-/// The rate at the left end of the scale. The right end is a million times higher.
-const RATE_MIN: f64 = 100.0;
-const DECADES: f64 = 6.0;
-
-/// Renders the append results as an SVG bar chart with a logarithmic scale. The baselines are grey,
-/// Holm's log (the first subject after the baselines) is blue, and the other logs are brown.
-pub(crate) fn plot(tables: &[Table]) -> String {
-    let group = BAR * (SUBJECTS.len() + 2);
-    let (width, height) = (LABEL + WIDTH + 100, group * tables.len());
-    let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
-         font-family=\"sans-serif\" font-size=\"11\">\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n"
-    );
-    let mut top = 0;
-    for table in tables {
-        top += BAR;
-        let title = format!("{}, {} B: records/s, logarithmic", table.method.name, table.size);
-        text(&mut svg, LABEL, top, "font-weight=\"bold\"", &title);
-        for (position, rate) in table.rates.iter().enumerate() {
-            top += BAR;
-            text(&mut svg, 4, top, "", SUBJECTS[position].name);
-            let Some(rate) = rate.map(|rate| rate.median) else { continue };
-            #[expect(clippy::cast_precision_loss, reason = "pixels")]
-            let length = ((rate / RATE_MIN).log10() / DECADES).clamp(0.0, 1.0) * WIDTH as f64;
-            let fill = if position < BASELINES {
-                "#999"
-            } else if position == BASELINES {
-                "#06c"
-            } else {
-                "#c96"
-            };
-            let (y, bar_height) = (top - BAR + 4, BAR - 2);
-            let _ = writeln!(
-                svg,
-                "<rect x=\"{LABEL}\" y=\"{y}\" width=\"{length:.0}\" height=\"{bar_height}\" \
-                 fill=\"{fill}\"/>"
-            );
-            // Place the rate 4 pixels to the right of the bar, which starts at x = 150 (`LABEL`).
-            let position = format!("x=\"{:.0}\" y=\"{top}\"", 4.0 + length + 150.0);
-            let _ = writeln!(svg, "<text {position}>{rate:.0}</text>");
-        }
-        top += BAR;
-    }
-    svg.push_str("</svg>\n");
-    svg
-}
-
-fn text(svg: &mut String, x: usize, y: usize, style: &str, words: &str) {
-    let _ = writeln!(svg, "<text x=\"{x}\" y=\"{y}\" {style}>{words}</text>");
+/// Plots the durable appends of each log relative to the baseline, by the bytes per sync.
+pub(crate) fn plot(tables: &[Table]) -> Result<()> {
+    let bytes = |table: &Table| (table.size * table.method.batch) as u64;
+    let mut durable: Vec<_> =
+        tables.iter().filter(|table| table.method.durability == Durability::Durable).collect();
+    durable.sort_by_key(|table| bytes(table));
+    let line = |position: usize| {
+        let point = |table: &&Table| {
+            Some((to_f64(bytes(table)), table.rates[position]?.median / table.baseline_rate()))
+        };
+        let points: Vec<_> = durable.iter().filter_map(point).collect();
+        (!points.is_empty()).then_some((SUBJECTS[position].name, points))
+    };
+    let axes = [
+        Axis::Logarithmic("bytes per sync: 1 or 64 records of 128 B, 1 KiB or 16 KiB"),
+        Axis::Linear("durable appends per second, relative to plain writes and fdatasync"),
+    ];
+    plot::write(
+        "log-peers",
+        axes,
+        &(BASELINES..SUBJECTS.len()).filter_map(line).collect::<Vec<_>>(),
+    )
 }

@@ -1,7 +1,7 @@
 //! Compares Holm's log with other logs on the same disk: append throughput by record size and sync
 //! frequency, and then the time to open, replay and randomly read a large log. The results are
-//! medians of interleaved rounds, also shown relative to the faster baseline. Plots are written to
-//! the target directory.
+//! medians of interleaved rounds, also shown relative to the faster baseline. The results are
+//! also written to `target/bench`, as CSV and as a chart.
 //!
 //! `cargo xtask log-peers [--quick] [DIRECTORY]` tests the disk that holds the directory, which
 //! defaults to the target directory.
@@ -11,6 +11,8 @@ mod appending;
 mod opening;
 mod subjects;
 
+use clap::Parser;
+use holm_benches::{csv, data_directory};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -52,21 +54,20 @@ const FULL: Effort = Effort {
 /// The environment variable that sets walrus-rust's data directory, which has no other setting.
 const WALRUS: &str = "WALRUS_DATA_DIR";
 
-/// Runs the append benchmark and the open benchmark for all logs, in the directory that the command
-/// line names, and writes the plot.
+/// Compares Holm's log with other logs on the same disk.
+#[derive(Parser)]
+struct Arguments {
+    /// A short run of half a minute
+    #[arg(long)]
+    quick: bool,
+    /// The directory whose disk is measured [default: `BENCH_DIR`, or target/bench]
+    directory: Option<PathBuf>,
+}
+
 fn main() -> Result<()> {
-    let mut effort = FULL;
-    let target = PathBuf::from(env!("HOLM_TARGET"));
-    let mut directory = target.clone();
-    for argument in std::env::args().skip(1) {
-        match argument.as_str() {
-            "--quick" => effort = QUICK,
-            option if option.starts_with('-') => {
-                return Err(format!("no option {option}; there is --quick").into());
-            }
-            path => directory = path.into(),
-        }
-    }
+    let Arguments { quick, directory } = Arguments::parse();
+    let effort = if quick { QUICK } else { FULL };
+    let directory = directory.map_or_else(data_directory, Ok)?;
     let root = std::path::absolute(directory)?.join("log-peers.data");
     // walrus-rust, one of the logs, reads its directory from an environment variable. If that is
     // not set yet, restart this program with it.
@@ -78,12 +79,11 @@ fn main() -> Result<()> {
         "medians and interquartile ranges of {} rounds, one thread that waits for each sync",
         effort.rounds
     );
-    let appended = appending::measure(&root, effort)?;
-    let plot = target.join("log-peers-append.svg");
-    fs::write(&plot, appending::plot(&appended))?;
+    csv::create("log-peers")?;
+    appending::plot(&appending::measure(&root, effort)?)?;
     opening::measure(&root, effort)?;
     clear(&root)?;
-    println!("\nload average at the end {}; plot: {}", load_average(), plot.display());
+    println!("\nload average at the end {}", load_average());
     Ok(())
 }
 

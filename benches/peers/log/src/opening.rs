@@ -49,6 +49,9 @@ pub(crate) fn measure(root: &Path, effort: Effort) -> Result<()> {
     #[expect(clippy::cast_precision_loss, reason = "figures for people")]
     let (bytes, reads) = (effort.log_bytes as f64, effort.random_reads as f64);
     for Subject { opening: (name, _), open, replay, random, .. } in subjects {
+        for (case, seconds) in [("open", &open), ("replay", &replay), ("random reads", &random)] {
+            holm_benches::csv::record(case, name, "seconds", seconds);
+        }
         let (replay, random) = (bytes / 1e9 / median(replay), reads / median(random));
         println!("{name:<22}{:>10.3}{replay:>16.2}{random:>18.0}", median(open));
     }

@@ -8,10 +8,12 @@
 
 mod tickets;
 
+use clap::Parser;
 use cookie::{Cookie, CookieJar, Key};
 use holm::Node;
 use holm::session::SessionOptions;
 use holm::store::Store;
+use holm_benches::{csv, to_f64};
 use pasetors::Local;
 use pasetors::keys::{Generate, SymmetricKey};
 use pasetors::token::UntrustedToken;
@@ -36,10 +38,16 @@ struct Measurement {
     length: usize,
 }
 
+/// Compares Holm's sealed sessions with other encrypted tokens, and measures tickets.
+#[derive(Parser)]
+struct Arguments {}
+
 /// Prints the cost of sealing (encrypting) and opening a session token with each library, and
 /// Holm's throughput of single-use tickets. Fails if Holm exceeds its limits for a 512-byte state.
 #[tokio::main]
 async fn main() -> ExitCode {
+    Arguments::parse();
+    csv::create("session-peers").expect("the results can be written");
     let nodes = tickets::open().await;
     let subjects = subjects(&nodes[0]).await;
     let mut holm_result = Measurement::default();
@@ -51,6 +59,11 @@ async fn main() -> ExitCode {
         for (position, measured) in measure(&subjects, size).into_iter().enumerate() {
             let Measurement { seal, open, length } = measured;
             println!("{:20} {size:6} {seal:9} {open:9} {length:11}", subjects[position].name);
+            for (unit, value) in
+                [("ns to seal", seal), ("ns to open", open), ("characters", length as u64)]
+            {
+                csv::record(&format!("{size} B"), subjects[position].name, unit, &[to_f64(value)]);
+            }
             // Holm is the first library in `subjects`.
             if position == 0 && size == 512 {
                 holm_result = measured;
@@ -59,6 +72,9 @@ async fn main() -> ExitCode {
     }
     let (issued, consumed) = tickets::measure(&nodes).await;
     println!("tickets per second on three members: {issued} issued, {consumed} consumed");
+    for (case, rate) in [("tickets issued", issued), ("tickets consumed", consumed)] {
+        csv::record(case, "holm", "per second", &[to_f64(rate)]);
+    }
     if holm_result.seal > NANOS_MAX
         || holm_result.open > NANOS_MAX
         || holm_result.length > LENGTH_MAX

@@ -1,0 +1,197 @@
+//! Append throughput of the log, compared with two baselines: copying the same bytes into a mapped
+//! file, and writing them with `pwrite` into a pre-written file. Every subject passes each batch to
+//! the kernel within the measured time, and each round verifies that. One thread appends and waits
+//! for each sync.
+#![forbid(unsafe_code)]
+
+#[path = "../../../wal/tests/disks/inline_jobs.rs"]
+mod inline_jobs;
+
+use bytes::Bytes;
+use holm_benches::harness::Harness;
+use holm_benches::records::Records;
+use holm_benches::{Result, data_directory, to_f64};
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogStart, LogTime, Term};
+use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
+use inline_jobs::InlineJobDisk;
+use std::cell::{LazyCell, RefCell};
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+const SIZES: [usize; 3] = [128, 1 << 10, 16 << 10];
+/// The maximum amount of data that a round writes, in bytes.
+const ROUND_BYTES: usize = 48 << 20;
+/// An upper bound for the overhead of a record, in bytes.
+const RECORD_OVERHEAD_BYTES: usize = 64;
+/// The size of the header that the log writes before each record.
+const HEADER_BYTES: usize = 40;
+const UNIT: &str = "records per second";
+
+/// The batch size and durability of a case.
+#[derive(Clone, Copy)]
+struct Method {
+    name: &'static str,
+    /// The number of records that are passed to the kernel together.
+    batch: usize,
+    is_synced: bool,
+    batches_max: usize,
+}
+
+const METHODS: [Method; 4] = [
+    Method { name: "no_sync/1", batch: 1, is_synced: false, batches_max: usize::MAX },
+    Method { name: "no_sync/64", batch: 64, is_synced: false, batches_max: usize::MAX },
+    Method { name: "sync/1", batch: 1, is_synced: true, batches_max: 400 },
+    Method { name: "sync/64", batch: 64, is_synced: true, batches_max: 100 },
+];
+
+type Subject = fn(&Path, &Records, Method) -> Result<f64>;
+
+fn main() -> Result<()> {
+    let mut harness = Harness::new("wal_append");
+    for method in METHODS {
+        for size in SIZES {
+            let batches = ROUND_BYTES / (size + RECORD_OVERHEAD_BYTES) / method.batch;
+            let count = batches.min(method.batches_max) * method.batch;
+            let records = &LazyCell::new(|| Records::new(0, count, size));
+            let padded = &LazyCell::new(|| Records::new(0, count, size + HEADER_BYTES));
+            let run = |subject: Subject, records| {
+                subject(tempfile::tempdir_in(data_directory()?)?.path(), records, method)
+            };
+            harness.compare(
+                &format!("{}/{size}", method.name),
+                UNIT,
+                [
+                    ("holm-wal", &|| run(wal, records)),
+                    ("mapped", &|| run(mapped, records)),
+                    ("pwrite", &|| run(pwrite, records)),
+                    ("pwrite, with the headers' bytes", &|| run(pwrite, padded)),
+                ],
+            )?;
+        }
+    }
+    long_run(&mut harness)
+}
+
+/// A file size that fits the round, so that no segment is created during the measurement.
+fn file_bytes(records: &Records) -> u64 {
+    ((records.len() + 64) * (records[0].len() + RECORD_OVERHEAD_BYTES)).next_multiple_of(4096)
+        as u64
+}
+
+/// Times `write`, which receives the number of each batch's first record. Then checks that the
+/// files in `path` contain all records, and returns the records per second.
+fn measure(
+    path: &Path,
+    records: &Records,
+    method: Method,
+    write: impl FnMut(usize) -> Result<()>,
+) -> Result<f64> {
+    let start = Instant::now();
+    (0..records.len()).step_by(method.batch).try_for_each(write)?;
+    let rate = to_f64(records.len() as u64) / start.elapsed().as_secs_f64();
+    records.check_written(records.len(), path)?;
+    Ok(rate)
+}
+
+/// Appends the records as one batch, as a member does, and passes them to the kernel.
+fn append(wal: &mut Wal, records: &[Bytes], method: Method) -> Result<()> {
+    let entry = |(index, data): (u64, &Bytes)| {
+        let id = EntryId::new(Term(1), Index(index));
+        Entry { id, time: LogTime(0), kind: EntryKind::Command, data: data.clone() }
+    };
+    let entries: Vec<Entry> = (wal.last().index.0 + 1..).zip(records).map(entry).collect();
+    wal.append(&Batch { entries: &entries, ..Batch::default() })?;
+    if method.is_synced {
+        wal.sync().map(drop)?
+    } else {
+        wal.flush()?
+    }
+    Ok(())
+}
+
+/// Measures appending `records` to Holm's log, in a single segment.
+fn wal(path: &Path, records: &Records, method: Method) -> Result<f64> {
+    let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(path)?));
+    let options = Options { segment_bytes: file_bytes(records) };
+    let mut wal = Wal::create(disk, options, Identity::default())?;
+    measure(path, records, method, |first| {
+        append(&mut wal, &records[first..][..method.batch], method)
+    })
+}
+
+/// Measures the baseline that copies `records` into a memory-mapped file.
+fn mapped(path: &Path, records: &Records, method: Method) -> Result<f64> {
+    let disk = RealDisk::open(path)?.with_mmap_writes();
+    let file = disk.create("floor", file_bytes(records))?;
+    let size = records[0].len();
+    measure(path, records, method, |first| {
+        file.write((first * size) as u64, &[records.joined(first, method.batch)])?;
+        if method.is_synced { Ok(file.sync()?) } else { Ok(()) }
+    })
+}
+
+/// Measures the baseline that writes each batch of `records` with one `pwrite`.
+fn pwrite(path: &Path, records: &Records, method: Method) -> Result<f64> {
+    let file = prewritten_file(path, file_bytes(records))?;
+    pwrite_at(path, &file, 0, records, method)
+}
+
+/// Creates a file that is written in small pages, like the log's files.
+fn prewritten_file(path: &Path, bytes: u64) -> Result<File> {
+    drop(RealDisk::open(path)?.create("floor", bytes)?);
+    Ok(OpenOptions::new().write(true).open(path.join("floor"))?)
+}
+
+fn pwrite_at(
+    path: &Path,
+    file: &File,
+    start: u64,
+    records: &Records,
+    method: Method,
+) -> Result<f64> {
+    let size = records[0].len();
+    measure(path, records, method, |first| {
+        file.write_all_at(records.joined(first, method.batch), start + (first * size) as u64)?;
+        if method.is_synced { Ok(file.sync_data()?) } else { Ok(()) }
+    })
+}
+
+/// Measures a log with default options as a loaded member uses it: synced batches of 64 records of
+/// 1 KiB. Each round fills more than a segment, and then compacts the previous round, as a snapshot
+/// does. Background jobs create and recycle the segments. The baseline reuses one file.
+fn long_run(harness: &mut Harness) -> Result<()> {
+    const RECORDS: usize = 64 << 10;
+    const SIZE: usize = 1 << 10;
+    let method = Method { name: "long_run", batch: 64, is_synced: true, batches_max: usize::MAX };
+    let open = || -> Result<_> {
+        let directories = [(); 2].map(|()| Ok(tempfile::tempdir_in(data_directory()?)?));
+        let [log, baseline]: [Result<_>; 2] = directories;
+        let (log, baseline) = (log?, baseline?);
+        let disk = Arc::new(RealDisk::open(log.path())?);
+        let wal = Wal::create(disk, Options::default(), Identity::default())?;
+        let file = prewritten_file(baseline.path(), 2 * (RECORDS * SIZE) as u64)?;
+        Ok((RefCell::new(wal), file, log, baseline))
+    };
+    let state = LazyCell::new(|| open().expect("the files can be created"));
+    // Each round has other records, so that those of an earlier round can't pass its check.
+    let round = || state.0.borrow().last().index.0 / RECORDS as u64;
+    let wal = || {
+        let records = Records::new(round(), RECORDS, SIZE);
+        let mut wal = state.0.borrow_mut();
+        let compact = Some(LogStart { id: wal.last(), time: LogTime(0) });
+        measure(state.2.path(), &records, method, |first| {
+            if first + method.batch == RECORDS {
+                wal.append(&Batch { compact, ..Batch::default() })?;
+            }
+            append(&mut wal, &records[first..][..method.batch], method)
+        })
+    };
+    let pwrite = || {
+        let (records, half) = (Records::new(round(), RECORDS, SIZE), round() % 2);
+        pwrite_at(state.3.path(), &state.1, half * (RECORDS * SIZE) as u64, &records, method)
+    };
+    harness.compare(method.name, UNIT, [("holm-wal", &wal), ("pwrite", &pwrite)]).map(drop)
+}

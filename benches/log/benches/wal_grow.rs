@@ -1,0 +1,85 @@
+//! The cost of an append as the log grows, in nanoseconds for each GiB written, as a table and a
+//! plot. Each append is flushed to the kernel. Nothing is compacted, so the index and all segments
+//! are retained.
+#![forbid(unsafe_code)]
+
+use clap::Parser;
+use holm_benches::plot::{self, Axis};
+use holm_benches::records::Records;
+use holm_benches::{Result, csv, data_directory, median, to_f64};
+use holm_raft_core::{Entry, EntryId, EntryKind, LogTime, Term};
+use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The payload size of a record, in bytes.
+const DATA_BYTES: usize = 1 << 10;
+/// The payload bytes written between two points of the plot.
+const STEP_BYTES: u64 = 1 << 30;
+/// The log is synced after this many appends, outside the measured time. Otherwise the kernel would
+/// throttle appends because of too much dirty data.
+const SYNC_APPENDS: usize = 4096;
+
+/// Measures the cost of an append while a log grows. `BENCH_DIR` selects the disk.
+#[derive(Parser)]
+struct Arguments {
+    /// The final size of the log, in GiB
+    #[arg(long, default_value_t = 5)]
+    gib: u32,
+    /// Cargo passes this flag
+    #[arg(long, hide = true)]
+    bench: bool,
+}
+
+/// Appends the payload, and prints the cost of an append for each step: the median
+/// over groups of [`SYNC_APPENDS`], and the mean. The mean includes waiting for new segments,
+/// because this log is written faster than the disk can create them.
+fn main() -> Result<()> {
+    let bytes = u64::from(Arguments::parse().gib) << 30;
+    csv::create("wal_grow")?;
+    let directory = tempfile::tempdir_in(data_directory()?)?;
+    let path = directory.path();
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
+    let mut wal = Wal::create(disk, Options::default(), Identity::default())?;
+    let mut points = Vec::new();
+    println!("append by the log's length: records of {DATA_BYTES} bytes, syncs not counted\n");
+    println!("{:>10} {:>12} {:>12} {:>12}", "GiB", "ns/append", "mean", "sync, ms");
+    let mut written = 0;
+    while written < bytes {
+        let step = STEP_BYTES.min(bytes - written);
+        let appends = step.div_ceil(DATA_BYTES as u64);
+        let (mut costs, mut append_time, mut sync_time) =
+            (Vec::new(), Duration::ZERO, Duration::ZERO);
+        let records = Records::new(written, SYNC_APPENDS, DATA_BYTES);
+        let mut remaining = usize::try_from(appends)?;
+        while remaining > 0 {
+            let count = remaining.min(SYNC_APPENDS);
+            let start = Instant::now();
+            for record in &records[..count] {
+                let id = EntryId::new(Term(1), wal.last().index.next());
+                let (kind, data) = (EntryKind::Command, record.clone());
+                let entries = [Entry { id, time: LogTime(0), kind, data }];
+                wal.append(&Batch { entries: &entries, ..Batch::default() })?;
+                wal.flush()?;
+            }
+            append_time += start.elapsed();
+            costs.push(start.elapsed().as_secs_f64() * 1e9 / to_f64(count as u64));
+            // The later groups of this step repeat the same records.
+            if costs.len() == 1 {
+                records.check_written(count, path)?;
+            }
+            let start = Instant::now();
+            wal.sync()?;
+            sync_time += start.elapsed();
+            remaining -= count;
+        }
+        written += step;
+        let (cost, mean) = (median(&mut costs), append_time.as_secs_f64() * 1e9 / to_f64(appends));
+        let gib = to_f64(written >> 20) / 1024.0;
+        println!("{gib:>10.2} {cost:>12.0} {mean:>12.0} {:>12}", sync_time.as_millis());
+        csv::record(&format!("{gib} GiB"), "holm-wal", "ns per append", &costs);
+        points.push((gib, cost));
+    }
+    let axes = [Axis::Linear("GiB"), Axis::Linear("ns per append of 1 KiB")];
+    plot::write("wal_grow", axes, &[("holm-wal", points)])
+}

@@ -1,0 +1,82 @@
+//! Benchmarks the time and memory of exporting and importing courier bundles (files that carry keys
+//! from one cluster to another) of increasing size, between two clusters of three members.
+
+use crate::cluster::Cluster;
+use crate::cluster::memory;
+use crate::load::count;
+use crate::outside::HttpConnection;
+use crate::subject::{Executables, Subject};
+use holm_benches::csv;
+use std::error::Error;
+use std::io::{self, Read};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+const VALUE_BYTES: usize = 16 << 10;
+
+/// Exports 16, 64 and 256 MiB of random values from one cluster into files (`holm courier pack`),
+/// imports the files into another cluster (`holm courier take`), and prints the time and memory of
+/// each step.
+pub(crate) fn run(executables: &Executables, directory: &Path) -> Result<(), Box<dyn Error>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    println!("\nseconds, and peak memory of the command; then a member's memory before and after");
+    println!("  MiB   pack s    MB   take s    MB    source MB  target MB");
+    for mebibytes in [16, 64, 256] {
+        let start = || Cluster::start(Subject::HolmHttp, executables, directory, false);
+        let (source, target) = (start()?, start()?);
+        let medium = tempfile::tempdir_in(directory.canonicalize()?)?;
+        // Register each cluster's public key with the other cluster. `--gives k` selects the keys
+        // that start with `k` for export.
+        for (one, other) in [(&source, &target), (&target, &source)] {
+            let key = String::from_utf8(other.holm("keygen --out courier.key").output()?.stdout)?;
+            measure(one.holm("courier add other --gives k --key").arg(key.trim()))?;
+        }
+        runtime.block_on(fill(source.port(1), (mebibytes << 20) / VALUE_BYTES))?;
+        let megabytes = || [&source, &target].map(|cluster| cluster.anonymous_bytes() / 1_000_000);
+        let before = megabytes();
+        let pack = measure(source.holm("courier pack other").arg(medium.path()))?;
+        let take = measure(target.holm("courier take").arg(medium.path()))?;
+        let after = megabytes();
+        let [source, target] =
+            [0, 1].map(|position| format!("{}, {}", before[position], after[position]));
+        let [pack, take] = [("export", pack), ("import", take)].map(|(step, (seconds, peak))| {
+            let case = format!("courier {step}, {mebibytes} MiB");
+            csv::record(&case, "holm", "seconds", &[seconds]);
+            csv::record(&case, "holm", "peak memory, MB", &[peak]);
+            format!("{seconds:>8.1} {peak:>5.0}")
+        });
+        println!("{mebibytes:>5} {pack} {take} {source:>11} {target:>10}");
+    }
+    Ok(())
+}
+
+/// Writes `keys` keys with random values through the HTTP API at `port`.
+async fn fill(port: u16, keys: usize) -> io::Result<()> {
+    let mut connection = HttpConnection::open(port).await?;
+    let mut random = std::fs::File::open("/dev/urandom")?;
+    for key in 0..keys {
+        let path = format!("/v1/kv/k{key}");
+        // Encode the request with a placeholder body, then overwrite the body with random bytes.
+        let mut request = crate::data::request("PUT", &path, &" ".repeat(VALUE_BYTES));
+        let body_start = request.len() - VALUE_BYTES;
+        random.read_exact(&mut request[body_start..])?;
+        connection.round_trip(&request).await?;
+    }
+    Ok(())
+}
+
+/// Runs a command, and returns its run time in seconds and its peak memory in MB.
+fn measure(command: &mut Command) -> Result<(f64, f64), Box<dyn Error>> {
+    let (started_at, mut child, mut peak) =
+        (Instant::now(), command.stdout(Stdio::null()).spawn()?, 0);
+    while child.try_wait()?.is_none() {
+        std::thread::sleep(Duration::from_millis(5));
+        // `VmHWM` is the peak resident memory of the process.
+        peak = peak.max(memory(child.id(), "VmHWM:"));
+    }
+    if !child.wait()?.success() {
+        return Err(format!("{command:?} failed").into());
+    }
+    Ok((started_at.elapsed().as_secs_f64(), count(peak) / 1e6))
+}

@@ -1,0 +1,73 @@
+//! Benchmarks the time that a cluster with default settings is without a leader after its leader is
+//! killed.
+
+use crate::cluster::Cluster;
+use crate::load::count;
+use crate::load::median;
+use crate::member::clock;
+use crate::subject::{Executables, Subject};
+use holm_benches::csv;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// The time that a restarted member gets to catch up before the next kill.
+const SETTLE: Duration = Duration::from_millis(700);
+/// The maximum time to wait for a new leader.
+const LEADERLESS_MAX: Duration = Duration::from_secs(30);
+
+/// For each subject (system under benchmark), kills the leader `kills` times, and prints the median
+/// and maximum time without a leader.
+pub(crate) fn run(
+    subjects: &[Subject],
+    executables: &Executables,
+    directory: &Path,
+    kills: usize,
+) -> Result<(), String> {
+    println!("\ntime without a leader after SIGKILL, in milliseconds, of {kills} kills");
+    for subject in subjects {
+        let mut times = Vec::new();
+        let mut cluster = Cluster::start(*subject, executables, directory, false)?;
+        for _ in 0..kills {
+            let leader = cluster.leader()?;
+            std::thread::sleep(SETTLE);
+            times.push(kill(&mut cluster, *subject, leader)?);
+            if *subject == Subject::Openraft {
+                // The openraft subject cannot reopen its log, so start a new cluster.
+                cluster = Cluster::start(*subject, executables, directory, false)?;
+            } else {
+                cluster.restart(leader)?;
+            }
+        }
+        csv::record("failover", subject.name(), "ms", &times);
+        let max = times.iter().copied().fold(0.0, f64::max);
+        println!("{:<26} median {:>6.0}  max {max:>6.0}", subject.name(), median(times));
+    }
+    Ok(())
+}
+
+/// Kills the leader, and returns the milliseconds until a surviving member knows a new leader.
+fn kill(cluster: &mut Cluster, subject: Subject, leader: u64) -> Result<f64, String> {
+    let killed_at = clock();
+    cluster.kill(leader)?;
+    let started_at = Instant::now();
+    let elected_at = loop {
+        // Holm and openraft members print each new leader with a timestamp, whereas etcd must be
+        // polled.
+        let others = cluster.ids().filter(|id| *id != leader);
+        let view: Vec<_> = others.filter_map(|id| Some(cluster.process(id)?.leader())).collect();
+        // A report with leader 0 means that the member knows no leader. `since` is the time of the
+        // report, in nanoseconds.
+        let successors = view.iter().filter(|view| view.leader > 0 && view.leader != leader);
+        if let Some(since) = successors.map(|view| view.since).min() {
+            break since;
+        }
+        if subject == Subject::Etcd && cluster.agreed_leader().is_some_and(|new| new != leader) {
+            break clock();
+        }
+        if started_at.elapsed() > LEADERLESS_MAX {
+            return Err(format!("{}: no leader after {LEADERLESS_MAX:?}", subject.name()));
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    };
+    Ok(count(elected_at.saturating_sub(killed_at)) / 1e6)
+}

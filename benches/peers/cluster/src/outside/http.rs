@@ -1,0 +1,128 @@
+//! A minimal client for Holm's HTTP API. It sends each request in one write, and parses only the
+//! status and the length of the response.
+
+use crate::load::{Client, VALUE_BYTES, Workload, key};
+use std::io::{self, Read, Write as _};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// A persistent connection.
+pub(crate) struct Connection {
+    stream: TcpStream,
+    work: Workload,
+    client: usize,
+    request: Vec<u8>,
+    response: Vec<u8>,
+}
+
+impl Connection {
+    pub(super) fn new(stream: TcpStream, work: Workload, client: usize) -> io::Result<Self> {
+        stream.set_nodelay(true)?;
+        Ok(Self { stream, work, client, request: Vec::new(), response: Vec::new() })
+    }
+
+    /// Opens a connection that is not part of a load.
+    pub(crate) async fn open(port: u16) -> io::Result<Self> {
+        Self::new(TcpStream::connect(("127.0.0.1", port)).await?, Workload::Read, 0)
+    }
+
+    /// Sends a request and returns the body of the response. Fails unless the status is 200.
+    pub(crate) async fn round_trip(&mut self, request: &[u8]) -> io::Result<&[u8]> {
+        request.clone_into(&mut self.request);
+        let status = self.exchange().await?;
+        // The body starts after the four bytes of the blank line that ends the headers.
+        let end = self.response.windows(4).position(|window| window == b"\r\n\r\n").unwrap_or(0);
+        if status != 200 {
+            return Err(io::Error::other(String::from_utf8_lossy(&self.response).into_owned()));
+        }
+        Ok(&self.response[end + 4..])
+    }
+
+    /// Sends a request without waiting for the response.
+    pub(crate) async fn send(&mut self, request: &[u8]) -> io::Result<()> {
+        self.stream.write_all(request).await
+    }
+
+    /// Encodes the load's request with sequence number `number` into the request buffer.
+    fn write_request(&mut self, number: u64) {
+        let request = &mut self.request;
+        request.clear();
+        match self.work {
+            Workload::Add => request.extend(
+                b"POST /v1/counters/bench?add=1 HTTP/1.1\r\nHost: b\r\nContent-Length: 0\r\n\r\n",
+            ),
+            Workload::Put => {
+                request.extend(b"PUT /v1/kv/");
+                request.extend(key(self.client, number).as_bytes());
+                request.extend(b" HTTP/1.1\r\nHost: b\r\nContent-Length: 128\r\n\r\n");
+                request.extend([7; VALUE_BYTES]);
+            }
+            Workload::Read => {
+                request.extend(b"GET /v1/kv/");
+                request.extend(key(self.client, number).as_bytes());
+                request.extend(b" HTTP/1.1\r\nHost: b\r\n\r\n");
+            }
+            Workload::Put16 | Workload::Batch16 | Workload::Batch128 | Workload::Change128 => {
+                let text = "v".repeat(self.work.value().len());
+                let put = |key| format!("\"{key}\":{{\"text\":\"{text}\"}}");
+                let puts: Vec<_> = self.work.keys(self.client, number).map(put).collect();
+                let body = format!("{{\"put\":{{{}}}}}", puts.join(","));
+                *request = crate::data::request("POST", "/v1/kv", &body);
+            }
+        }
+    }
+
+    /// Sends the buffered request, reads the whole response, and returns its status code.
+    async fn exchange(&mut self) -> io::Result<u16> {
+        self.stream.write_all(&self.request).await?;
+        self.response.clear();
+        loop {
+            if self.stream.read_buf(&mut self.response).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            if let Some(status) = complete_status(&self.response) {
+                return Ok(status);
+            }
+        }
+    }
+}
+
+impl Client for Connection {
+    async fn send_request(&mut self, number: u64) -> bool {
+        self.write_request(number);
+        // A 404 is the correct response for a key that was never written.
+        self.exchange().await.is_ok_and(|it| it == 200 || (it, self.work) == (404, Workload::Read))
+    }
+}
+
+/// Returns the status code of a response, or `None` if the response is still incomplete.
+fn complete_status(response: &[u8]) -> Option<u16> {
+    let end = response.windows(4).position(|window| window == b"\r\n\r\n")?;
+    let head = std::str::from_utf8(&response[..end]).ok()?;
+    let length = head.lines().find_map(|line| {
+        let (name, value) = line.split_once(':')?;
+        name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse().ok())?
+    });
+    let body = response.len() - end - 4;
+    // The status code is bytes 9 to 11 of the status line, as in `HTTP/1.1 200 OK`.
+    (body >= length.unwrap_or(0_usize)).then(|| head.get(9..12)?.parse().ok())?
+}
+
+/// Sends one GET request on a new connection, and returns the whole response.
+fn get_once(port: u16, path: &str) -> io::Result<String> {
+    let mut stream = std::net::TcpStream::connect(("127.0.0.1", port))?;
+    stream.set_read_timeout(Some(Duration::from_millis(500)))?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
+}
+
+/// Fetches a numeric field, such as `leader`, from the status of the member at this port.
+pub(crate) fn status(port: u16, field: &str) -> Option<u64> {
+    let response = get_once(port, "/v1/status").ok()?;
+    let (_, rest) = response.split_once(&format!("\"{field}\":"))?;
+    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+}
