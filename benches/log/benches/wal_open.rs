@@ -1,7 +1,7 @@
 //! The time to open and read a log: opening with full checksum verification, opening by footers,
 //! sequential replay, and random reads. The baselines only checksum the same bytes. All are
-//! measured with a warm page cache, and the first also with a cold one. The log has 1 GiB of data in
-//! records of 1 KiB.
+//! measured with a warm page cache, and the first also with a cold one. The log has 1 GiB of data
+//! in records of 1 KiB.
 #![forbid(unsafe_code)]
 
 use bytes::Bytes;

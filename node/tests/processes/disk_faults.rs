@@ -190,7 +190,8 @@ async fn put_small(cluster: &Cluster, number: u64) -> ClientResponse {
     cluster.send(1, &request, ATTEMPT_TIMEOUT).await.expect("an answer")
 }
 
-/// Writes 40 MiB concurrently, which is more than a segment and its spare file hold. Returns the responses.
+/// Writes 40 MiB concurrently, which is more than a segment and its spare file hold. Returns the
+/// responses.
 async fn put_large_batch(cluster: &Cluster, timeout_after: Duration) -> Vec<ClientResponse> {
     let make_request = |number| {
         let path = format!("/v1/kv/large-{number}");

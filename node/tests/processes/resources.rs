@@ -252,17 +252,14 @@ fn mentions_limit(body: &[u8], limit: &str) -> bool {
 async fn write(endpoint: Endpoint, number: u64, value: Bytes) -> Vec<String> {
     let (client, mut refusals) = (Client::new(), Vec::new());
     while (refusals.len() as u64) < WRITES {
-        let path = format!("/v1/kv/key-{number}?timeout_ms=60000");
+        let path = format!("/v1/kv/key-{number}");
         let request = ClientRequest { method: Method::PUT, path, key: None, body: value.clone() };
         match client.send(&endpoint, &request, Duration::from_secs(90)).await {
             // The bodies of all clients together just reach another limit.
             Ok(response) if !mentions_limit(&response.body, "http_bodies_bytes_max") => {
-                assert!(
-                    response.is_retryable(),
-                    "the write can't be committed: {}",
-                    response.status
-                );
-                refusals.push(String::from_utf8_lossy(&response.body).into_owned());
+                let body = String::from_utf8_lossy(&response.body).into_owned();
+                assert!(response.is_retryable(), "the write can't be committed: {body}");
+                refusals.push(body);
             }
             _ => tokio::time::sleep(PAUSE).await,
         }

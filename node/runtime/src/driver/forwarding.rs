@@ -51,8 +51,8 @@ impl Forwarder {
         queue.messages.push(message);
     }
 
-    /// Records that `follower` is told the index `commit`. Returns whether its callers may be waiting
-    /// for that.
+    /// Records that `follower` is told the index `commit`. Returns whether its callers may be
+    /// waiting for that.
     pub(super) fn on_commit(&mut self, follower: NodeId, commit: Index) -> bool {
         let Some(awaited) = self.awaited.get(&follower) else { return false };
         if *awaited <= commit {
@@ -87,8 +87,8 @@ impl Queue {
         let bodies = self.messages.into_iter().map(into_body).collect();
         let batch = MessageBatch { recipient: to.incarnation, term, bodies };
         let encoded = ControlMessage::Batch(batch).encode();
-        // A batch has the priority of its messages. Proposals must stay in order, because the leader
-        // treats an overtaken one as a duplicate.
+        // A batch has the priority of its messages. Proposals must stay in order, because the
+        // leader treats an overtaken one as a duplicate.
         let mut is_sent = if proposals.is_empty() {
             cx.transport.send_urgent_control(to.node, encoded).is_ok()
         } else {

@@ -304,8 +304,8 @@ impl PeerAccess {
 
     /// Sends the selected peers the newest configuration that is known to be committed.
     ///
-    /// Learners do not vouch to each other through relays, because the relays vouch themselves. With
-    /// 60 learners, each change would otherwise send 3,500 copies through the voters.
+    /// Learners do not vouch to each other through relays, because the relays vouch themselves.
+    /// With 60 learners, each change would otherwise send 3,500 copies through the voters.
     pub(super) fn send_confirmed_configuration(
         &self,
         cx: &Context,

@@ -1,8 +1,8 @@
 //! `Node::propose_batch`: many commands in one log entry.
 //!
-//! Versions 0.1.0 and 0.1.1 stop at such an entry, so a cluster's first batch is proposed only after
-//! the members have reported a newer version. The system state then records that batches are in
-//! use, which keeps older binaries from joining and from receiving the log as learners.
+//! Versions 0.1.0 and 0.1.1 stop at such an entry, so a cluster's first batch is proposed only
+//! after the members have reported a newer version. The system state then records that batches are
+//! in use, which keeps older binaries from joining and from receiving the log as learners.
 
 use crate::StateMachine;
 use crate::cluster::error::Error;

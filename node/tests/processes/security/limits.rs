@@ -189,12 +189,18 @@ async fn last_connection_refuses_watcher() {
     let since = list.split("\"since\":\"").nth(1).and_then(|rest| rest.split('"').next());
     let since = since.expect(&list);
     let poll = format!("GET /v1/kv?since={since}&timeout_ms=60000 HTTP/1.1\r\nhost: a\r\n\r\n");
-    let watch = || member.exchange(poll.as_bytes());
+    // The member may still count the closed connection, so wait until it accepts all four.
+    let watch = async || loop {
+        let response = member.exchange(poll.as_bytes()).await;
+        if !response.is_empty() && !response.contains("the connection limit") {
+            return response;
+        }
+    };
     let refused = tokio::select! {
-            response = watch() => response,
-            response = watch() => response,
-            response = watch() => response,
-            response = watch() => response,
+        response = watch() => response,
+        response = watch() => response,
+        response = watch() => response,
+        response = watch() => response,
     };
     assert_refused(&refused, "503", "http_waiting_requests_max");
     assert!(refused.contains("\r\nconnection: close\r\n"), "{refused}");
