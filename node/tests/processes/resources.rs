@@ -6,7 +6,7 @@
 
 use axum::body::Bytes;
 use axum::http::{Method, StatusCode};
-use holm::server::client::{Client, ClientRequest, Endpoint};
+use holm::server::client::{Client, ClientRequest, ClientResponse, Endpoint};
 use holm::server::cluster::{Cluster, free_ports};
 use holm::status::Status;
 use rustix::process::{Pid, Signal, kill_process};
@@ -18,6 +18,7 @@ use std::{fs, thread};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// The timeout for an event that must eventually happen.
@@ -233,38 +234,33 @@ async fn leader_stops_without_successor() {
     assert!(status.success(), "{status}");
 }
 
-/// The number of concurrent clients. Each sends up to [`WRITES`] writes while it is being rejected.
-const CLIENTS: u64 = 256;
-const WRITES: u64 = 8;
+/// The number of clients whose bodies just fit into `http_bodies_bytes_max`. Their commands are
+/// slightly larger, and exceed `waiting_bytes_max`.
+const CLIENTS: u64 = 128;
 const VALUE_BYTES: usize = 512 << 10;
+/// The number of further writes that must be rejected. Together they have 512 MiB.
+const REJECTIONS: usize = 1024;
 /// The allowed growth of the member's memory. Waiting commands take up to 64 MiB
-/// (`waiting_bytes_max`), which covers half of the clients; the other half offers 512 MiB. The
-/// log's tail takes up to 64 MiB too, and up to 128 MiB are in flight from the clients. The rest is
-/// allocator overhead.
+/// (`waiting_bytes_max`). The log's tail takes up to 64 MiB too, and up to 128 MiB are in flight
+/// from the clients. The rest is allocator overhead.
 const GROWTH_BYTES_MAX: u64 = 320 << 20;
 
-fn mentions_limit(body: &[u8], limit: &str) -> bool {
-    String::from_utf8_lossy(body).contains(limit)
-}
-
-/// Sends writes that cannot be committed, and returns the bodies of their rejections. A write that
-/// the member accepts waits for a minute, so the outcome does not depend on the machine's speed.
-async fn write(endpoint: Endpoint, number: u64, value: Bytes) -> Vec<String> {
-    let (client, mut refusals) = (Client::new(), Vec::new());
-    while (refusals.len() as u64) < WRITES {
-        let path = format!("/v1/kv/key-{number}");
-        let request = ClientRequest { method: Method::PUT, path, key: None, body: value.clone() };
-        match client.send(&endpoint, &request, Duration::from_secs(90)).await {
-            // The bodies of all clients together just reach another limit.
-            Ok(response) if !mentions_limit(&response.body, "http_bodies_bytes_max") => {
-                let body = String::from_utf8_lossy(&response.body).into_owned();
-                assert!(response.is_retryable(), "the write can't be committed: {body}");
-                refusals.push(body);
-            }
-            _ => tokio::time::sleep(PAUSE).await,
+/// Sends writes that cannot be committed, and reports each response. A write that the member
+/// accepts waits for a minute, so the outcome does not depend on the machine's speed.
+async fn write(
+    endpoint: Endpoint,
+    number: u64,
+    value: Bytes,
+    responses: mpsc::Sender<ClientResponse>,
+) {
+    let (client, path) = (Client::new(), format!("/v1/kv/key-{number}"));
+    let request = ClientRequest { method: Method::PUT, path, key: None, body: value };
+    loop {
+        if let Ok(response) = client.send(&endpoint, &request, Duration::from_secs(90)).await {
+            responses.send(response).await.expect("the test outlives its clients");
         }
+        tokio::time::sleep(PAUSE).await;
     }
-    refusals
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -282,23 +278,24 @@ async fn overload_is_rejected_with_limit_name() {
         cluster.pause(*id).unwrap();
     }
     let value = Bytes::from(vec![7; VALUE_BYTES]);
+    let (sender, mut responses) = mpsc::channel(1);
     let mut clients = JoinSet::new();
-    for number in 0..CLIENTS {
-        clients.spawn(write(endpoint[0].clone(), number, value.clone()));
-    }
-    let (mut refusals, mut peak_bytes) = (Vec::new(), 0);
-    for _ in 0..CLIENTS / 2 {
-        refusals.extend(clients.join_next().await.unwrap().unwrap());
-        peak_bytes = peak_bytes.max(cluster.own_memory_of(leader).unwrap());
+    for (limit, rejections) in [("waiting_bytes_max", 8), ("http_bodies_bytes_max", REJECTIONS)] {
+        for number in 0..CLIENTS {
+            clients.spawn(write(endpoint[0].clone(), number, value.clone(), sender.clone()));
+        }
+        let (mut count, start) = (0, Instant::now());
+        while count < rejections {
+            let response = responses.recv().await.unwrap();
+            let body = String::from_utf8_lossy(&response.body);
+            assert!(response.is_retryable(), "the write can't be committed: {body}");
+            assert!(start.elapsed() < WAIT_TIMEOUT, "{count} responses named {limit}: {body}");
+            count += usize::from(body.contains(limit));
+            let grown = cluster.own_memory_of(leader).unwrap().saturating_sub(before);
+            assert!(grown <= GROWTH_BYTES_MAX, "{grown} bytes more after {count} rejections");
+        }
     }
     clients.shutdown().await;
-    let busy = refusals
-        .iter()
-        .filter(|rejection| rejection.contains("busy: waiting_bytes_max is reached"));
-    let busy = busy.count();
-    assert!(busy > 0, "{refusals:#?}");
-    let grown = peak_bytes.saturating_sub(before);
-    assert!(grown <= GROWTH_BYTES_MAX, "{grown} bytes more; {busy} were refused as busy");
 
     for id in &others {
         cluster.resume(*id).unwrap();
