@@ -74,15 +74,20 @@ async fn witness_serves_only_monitoring() {
         assert_eq!((response.status.as_u16(), &body["error"]), (503, &json!("witness")), "{path}");
     }
     for path in ["/health/ready", "/metrics", "/v1/members?consistency=local"] {
-        let response = cluster.send(3, &ClientRequest::get(path), WAIT_TIMEOUT).await.unwrap();
-        assert_eq!(response.status, 200, "{path}");
+        // During an election, no member is ready.
+        let (witness, request) = ([cluster.endpoint(3).clone()], ClientRequest::get(path));
+        let response = cluster.client().send_with_retries(&witness, &request, WAIT_TIMEOUT).await;
+        assert_eq!(response.unwrap().status, 200, "{path}");
     }
     for id in [1, 3] {
-        let text = run(&cluster, id, "status");
-        assert!(
-            text.contains(" healthy: ") && text.contains("witness, and is on standby"),
-            "{text}"
-        );
+        let start = Instant::now();
+        loop {
+            let text = run(&cluster, id, "status");
+            if text.contains(" healthy: ") && text.contains("witness, and is on standby") {
+                break;
+            }
+            assert!(start.elapsed() < WAIT_TIMEOUT, "{text}");
+        }
     }
     assert!(run(&cluster, 1, "members list").contains("voter (witness)"));
     assert!(run(&cluster, 1, "verify").contains("all members have the same state"));

@@ -56,7 +56,11 @@ pub(super) fn is_unsettled(survey: &Survey) -> bool {
     let (_, problems) = cluster.diagnose();
     // Only a rising count shows that a second process still runs.
     let has_seen_clone = |status: &&Status| status.refused.contains_key(RUNS_TWICE);
+    // A new leader has not announced the witness's state yet.
+    let awaits_witness = cluster.latest.leader.is_some()
+        && cluster.witness().is_some_and(|witness| witness.state == WitnessState::Unknown);
     problems.iter().any(|problem| problem.severity == Severity::Transient)
+        || awaits_witness
         || (cluster.statuses.values().any(has_seen_clone) && cluster.find_clone().is_none())
 }
 

@@ -403,7 +403,8 @@ fn active_witness_degrades_and_warns() {
     assert!(text.contains("north   witness ") && !text.contains("warning"), "{text}");
     let catching_up = Survey::healthy().witness("active", Some(false));
     catching_up.assert("degraded", &["too few data voters"]);
-    assert!(is_unsettled(&catching_up));
+    assert!(is_unsettled(&catching_up) && !is_unsettled(&standby));
+    assert!(is_unsettled(&Survey::healthy().witness("unknown", None)));
     assert!(catching_up.summary().contains("warning: recent writes exist at one site only"));
 }
 
