@@ -71,9 +71,9 @@ async fn main() -> ExitCode {
         }
     }
     let (issued, consumed) = tickets::measure(&nodes).await;
-    println!("tickets per second on three members: {issued} issued, {consumed} consumed");
+    println!("tickets per second on three members: {issued:.0} issued, {consumed:.0} consumed");
     for (case, rate) in [("tickets issued", issued), ("tickets consumed", consumed)] {
-        csv::record(case, "holm", "per second", &[to_f64(rate)]);
+        csv::record(case, "holm", "per second", &[rate]);
     }
     if holm_result.seal > NANOS_MAX
         || holm_result.open > NANOS_MAX

@@ -24,7 +24,7 @@ pub(crate) async fn open() -> Vec<Node<Store>> {
 
 /// Issues tickets (single-use tokens) from concurrent clients, then consumes all the tickets.
 /// Returns the number issued per second, and the number consumed per second.
-pub(crate) async fn measure(nodes: &[Node<Store>]) -> (u128, u128) {
+pub(crate) async fn measure(nodes: &[Node<Store>]) -> (f64, f64) {
     let started_at = Instant::now();
     let issue = |client: usize| {
         let tickets = nodes[client % nodes.len()].tickets("bench");
@@ -63,6 +63,6 @@ pub(crate) async fn measure(nodes: &[Node<Store>]) -> (u128, u128) {
 
 /// Returns the tickets per second since `started_at`. The ticket count is rounded down to a
 /// multiple of `CLIENTS`, because all clients handle equally many.
-fn rate(started_at: &Instant) -> u128 {
-    (TICKETS / CLIENTS * CLIENTS) as u128 * 1_000_000 / started_at.elapsed().as_micros().max(1)
+fn rate(started_at: &Instant) -> f64 {
+    holm_benches::to_f64((TICKETS / CLIENTS * CLIENTS) as u64) / started_at.elapsed().as_secs_f64()
 }
