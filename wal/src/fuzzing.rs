@@ -63,6 +63,8 @@ pub fn fuzz_recovery(data: &[u8]) -> usize {
     let entry = Entry { id, time: first.last_time, kind: EntryKind::Noop, data: "new".into() };
     wal.append(&Batch { entries: std::slice::from_ref(&entry), ..Batch::default() })
         .expect("the entry fits");
+    // An append that starts a new segment survives a restart only after a sync.
+    wal.sync().expect("the disk does not fail");
     drop(wal);
     let (wal, third) = Wal::open(disk, options).expect("the log is intact");
     assert_eq!((third.last, third.torn), (id, None));

@@ -26,7 +26,8 @@ fn recovery_corpus_keeps_invariants() {
         .filter(|(_, data)| holm_wal::fuzz_recovery(data) > 0)
         .map(|(name, _)| name.as_str())
         .collect();
-    let valid_names = ["configuration", "entries", "replaced", "torn", "vote", "witness_below"];
+    let valid_names =
+        ["configuration", "entries", "full_segment", "replaced", "torn", "vote", "witness_below"];
     for name in valid_names {
         assert!(accepted.contains(&name), "{name} was rejected: {accepted:?}");
     }
