@@ -132,6 +132,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "effects despite a timeout",
     "effects in a claim's name",
     "effects of late owners refused",
+    "late renewals refused",
     "frames passed on for others",
     "frames that a relay altered",
     "frames that a relay held back",

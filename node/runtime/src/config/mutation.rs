@@ -59,6 +59,10 @@ holm_raft_core::mutations! {
     SnapshotWithoutOwn,
     /// A claim never expires, so no other client can ever claim the key.
     ClaimNeverEnds,
+    /// A renewal with a stale token extends the claim of the key's current holder.
+    StaleTokenRenews,
+    /// A release with a stale token ends the claim of the key's current holder.
+    StaleTokenReleases,
     /// A claim's holder never checks its clock for expiry.
     ClaimHeldForEver,
     /// A claim's lifetime is counted from the response instead of from before the request.

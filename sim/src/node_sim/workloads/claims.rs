@@ -6,6 +6,7 @@
 //! Invariants:
 //! - Two members never serve the same key at the same time.
 //! - A fenced command from a former owner is rejected. (`Register` compares the fencing tokens.)
+//! - A former owner cannot renew its claim once another holder has the key.
 //! - `Claim::keep_alive` returns before another member holds the key.
 //! - Every claim eventually ends.
 
@@ -110,7 +111,8 @@ struct Holder {
 impl Holder {
     /// Acquires a claim (exclusive ownership of the key for a TTL), and works as the owner until
     /// the deadline or until the claim is lost. Then either releases the claim, or lets it expire
-    /// and proposes a late command with its fencing token.
+    /// and proposes a late command with its fencing token. Finally uses the claim once more, if
+    /// another holder has the key.
     async fn run(mut self) {
         let Some(claim) = self.acquire().await else { return };
         count_event("claims granted");
@@ -137,7 +139,7 @@ impl Holder {
             }
         }
         if self.random.one_in(2) {
-            self.release(claim).await;
+            self.release(claim.clone()).await;
         } else {
             let expiry = now() + self.ttl_millis * 1_000;
             while claim.is_held() && now() < expiry && !has_violation() {
@@ -145,6 +147,44 @@ impl Holder {
             }
             // The claim has expired locally, but its expiry may not be committed yet.
             self.run_fenced(claim.fence(), None).await;
+        }
+        if let Some(successor) = self.wait_for_successor(&claim).await {
+            self.use_superseded(claim, successor).await;
+        }
+    }
+
+    /// Returns the token of a later claim on the key, if the member applies one within a TTL.
+    async fn wait_for_successor(&self, claim: &Claim<Register>) -> Option<u64> {
+        let deadline = Instant::now() + claim.duration();
+        loop {
+            let token = self.node.holder(claim.key()).map(|holder| holder.token);
+            if token > Some(claim.token()) {
+                return token;
+            }
+            if Instant::now() >= deadline {
+                return None;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Renews and releases a claim that `successor` has replaced. The renewal must be refused. If
+    /// the release freed the key, `check_sole_owner` would find two owners.
+    async fn use_superseded(&self, claim: Claim<Register>, successor: u64) {
+        match claim.renew().await {
+            Ok(()) => {
+                let (member, key, token) = (self.member, self.key, claim.token());
+                let message = format!(
+                    "member {member} renewed claim {token} on key {key}, although claim \
+                     {successor} had replaced it"
+                );
+                report_violation(FENCING, message);
+            }
+            Err(ClaimError::Lost) => count_event("late renewals refused"),
+            Err(error) => self.check_error(error),
+        }
+        if let Err(error) = claim.release().await {
+            self.check_error(error);
         }
     }
 

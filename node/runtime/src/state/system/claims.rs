@@ -114,14 +114,16 @@ impl ClaimTable {
                 let requested = Grant { member, holder, token: index.0, expires: 0 };
                 self.claim(key, requested, now, duration_ms)
             }
-            Command::Renew { key, token, duration_ms } => match self.claims.get(&key) {
-                Some(grant) if grant.token == token => {
-                    let grant = grant.clone();
-                    self.extend(key, grant, now, duration_ms)
+            Command::Renew { key, mut token, duration_ms } => {
+                let Some(grant) = self.claims.get(&key).cloned() else { return Reply::NotHeld };
+                bug!(StaleTokenRenews => token = grant.token);
+                if grant.token != token {
+                    return Reply::NotHeld;
                 }
-                _ => Reply::NotHeld,
-            },
+                self.extend(key, grant, now, duration_ms)
+            }
             Command::Release { key, token } => {
+                bug!(StaleTokenReleases => self.claims.remove(&key););
                 if self.claims.get(&key).is_some_and(|grant| grant.token == token) {
                     self.claims.remove(&key);
                 }
