@@ -706,6 +706,8 @@ impl Driver {
                 self.rpc.serve_call(&self.cx, Service::Maintenance, id, request)
             }
             Call::Status => {
+                // The caller may compare logs, and the last tick's status lacks newer entries.
+                self.publish_status(None);
                 let status = self.status.encode_for_peer(&self.cx);
                 respond_urgently(&self.cx, id, RpcResponse::Service(Ok(status)));
             }

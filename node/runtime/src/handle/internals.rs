@@ -301,15 +301,32 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::driver::OUTGOING_CALLS_MAX;
-    use crate::kv::store::Store;
+    use crate::kv::store::{Command, Store};
 
-    #[tokio::test]
-    async fn abandoned_calls_free_their_slots() {
+    async fn two_members() -> Vec<Node<Store>> {
         let mut nodes = Vec::new();
         for config in Config::local_cluster(2).await.unwrap() {
             nodes.push(Node::open(config, Store::default()).await.unwrap());
         }
         nodes[0].members().await.unwrap();
+        nodes
+    }
+
+    /// A recovery compares logs by the last index in the status.
+    #[tokio::test]
+    async fn remote_status_includes_acknowledged_entries() {
+        let nodes = two_members().await;
+        for _ in 0..20 {
+            let delete = Command::Delete { key: "key".into(), expect: None };
+            let index = nodes[0].propose(delete).await.unwrap().index.0;
+            let (status, _) = nodes[0].remote_status(2, Duration::from_secs(60)).await.unwrap();
+            assert!(status.last >= index, "the log ends at {}, before {index}", status.last);
+        }
+    }
+
+    #[tokio::test]
+    async fn abandoned_calls_free_their_slots() {
+        let nodes = two_members().await;
         let (call, long_timeout) =
             (|timeout| nodes[0].call(2, Bytes::new(), timeout), Duration::from_secs(60));
         let mut incoming = nodes[1].serve_calls().await;
