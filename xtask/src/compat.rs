@@ -142,6 +142,9 @@ fn documented_api(source: &Path, rustdoc_flags: &str) -> Result<BTreeSet<String>
 
 /// Copies the source tree without its `doc(hidden)` attributes, so that rustdoc shows the aliases
 /// of renamed items. Returns the copy's directory.
+///
+/// Unchanged files keep their modification time. The copy shares its build artifacts with the
+/// original, so cargo would otherwise rebuild the macro crate, and then all that depends on it.
 fn unhidden_copy() -> Result<PathBuf, String> {
     let copy = target().join("unhidden");
     remove_directory(&copy)?;
@@ -150,11 +153,13 @@ fn unhidden_copy() -> Result<PathBuf, String> {
     let copy_file = |name: &str| {
         let (from, to) = (root().join(name), copy.join(name));
         std::fs::create_dir_all(to.parent().unwrap_or(&copy))?;
-        if !name.ends_with(".rs") {
-            return std::fs::copy(from, to).map(drop);
+        let source =
+            if name.ends_with(".rs") { std::fs::read_to_string(&from)? } else { String::new() };
+        if source.contains("[doc(hidden)]") {
+            return std::fs::write(to, source.replace("[doc(hidden)]", "[allow(missing_docs)]"));
         }
-        let source = std::fs::read_to_string(from)?;
-        std::fs::write(to, source.replace("[doc(hidden)]", "[allow(missing_docs)]"))
+        std::fs::copy(&from, &to)?;
+        std::fs::File::options().write(true).open(to)?.set_modified(from.metadata()?.modified()?)
     };
     for name in output("git", &list)?.split('\0').filter(|name| root().join(name).is_file()) {
         copy_file(name).map_err(|error| format!("copying {name}: {error}"))?;
