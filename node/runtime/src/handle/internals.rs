@@ -349,11 +349,7 @@ mod tests {
 
     #[tokio::test]
     async fn callee_learns_of_abandoned_call() {
-        let mut nodes = Vec::new();
-        for config in Config::local_cluster(2).await.unwrap() {
-            nodes.push(Node::open(config, Store::default()).await.unwrap());
-        }
-        nodes[0].members().await.unwrap();
+        let nodes = two_members().await;
         let mut incoming = nodes[1].serve_calls().await;
         let request = tokio::select! {
             _ = nodes[0].call(2, Bytes::new(), Duration::from_secs(60)) => unreachable!("no answer"),
