@@ -10,6 +10,8 @@
 
 pub mod action;
 #[cfg(madsim)]
+mod address_change;
+#[cfg(madsim)]
 mod any_node;
 mod call;
 #[cfg(madsim)]
@@ -98,6 +100,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "calls between members",
     "calls refused",
     "changes followed",
+    "changes of address",
     "changes of the members",
     "claims granted",
     "claims kept until they ended",

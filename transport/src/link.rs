@@ -56,6 +56,7 @@ pub(crate) async fn run_link(
         current: None,
         draining: None,
         redial_at: None,
+        is_address_unconfirmed: false,
         replacement_deadline: None,
         peer_process: None,
         start_history: StartHistory::default(),
@@ -78,6 +79,9 @@ struct Link {
     draining: Option<ActiveConnection>,
     dials: Dials,
     redial_at: Option<Instant>,
+    /// Whether no dial has reached the peer since its address changed. Dialling continues even if a
+    /// connection is open, because another process may have taken over at the new address.
+    is_address_unconfirmed: bool,
     /// Set when the peer has closed the current connection as a duplicate. Until this deadline, the
     /// task waits for the replacement connection and the peer still counts as reachable.
     replacement_deadline: Option<Instant>,
@@ -104,8 +108,8 @@ enum LinkEvent {
     Dialled(Result<Connection, DialError>),
     Redial,
     ReplacementTimedOut,
-    /// The peer's address or key has changed.
-    ConfigChanged,
+    AddressChanged,
+    RestartRequested,
 }
 
 impl Link {
@@ -127,7 +131,8 @@ impl Link {
             attempt = self.dials.next() => LinkEvent::Dialled(attempt),
             () = sleep_until_optional(self.redial_at) => LinkEvent::Redial,
             () = sleep_until_optional(self.replacement_deadline) => LinkEvent::ReplacementTimedOut,
-            () = self.peer.config_changed() => LinkEvent::ConfigChanged,
+            () = self.peer.restart_requested.notified() => LinkEvent::RestartRequested,
+            () = self.peer.address_changed.notified() => LinkEvent::AddressChanged,
         }
     }
 
@@ -149,22 +154,28 @@ impl Link {
                 self.schedule_redial();
             }
             LinkEvent::Drained => self.draining = None,
-            LinkEvent::Dialled(Ok(connection)) => self.on_connection(connection).await,
+            LinkEvent::Dialled(Ok(connection)) => {
+                self.is_address_unconfirmed = false;
+                self.on_connection(connection).await;
+            }
             LinkEvent::Dialled(Err(error)) => {
                 self.record_dial_failure(&error);
-                if self.current.is_none() {
+                self.is_address_unconfirmed &= !matches!(error, DialError::Duplicate);
+                if self.current.is_none() || self.is_address_unconfirmed {
                     self.schedule_redial();
                 } else {
                     self.dials.cancel_overdue();
                 }
             }
             LinkEvent::Redial => self.start_dialling(),
-            LinkEvent::ConfigChanged => {
-                (self.current, self.replacement_deadline) = (None, None);
-                self.dials = Dials::new(Arc::clone(&self.shared), Arc::clone(&self.peer));
+            LinkEvent::AddressChanged => {
+                self.is_address_unconfirmed = true;
+                self.restart_dialling();
+            }
+            LinkEvent::RestartRequested => {
+                (self.current, self.draining, self.replacement_deadline) = (None, None, None);
                 self.mark_down("the member's address or key has changed").await;
-                self.backoff.reset();
-                self.start_dialling();
+                self.restart_dialling();
             }
             LinkEvent::ReplacementTimedOut => {
                 self.replacement_deadline = None;
@@ -249,7 +260,7 @@ impl Link {
         // Also when a connection is replaced, because that connection may have lost records.
         self.shared.link_up(process);
         self.current = Some(self.activate(new, Mode::Live));
-        self.redial_at = None;
+        (self.redial_at, self.is_address_unconfirmed) = (None, false);
         self.replacement_deadline = None;
         self.backoff.reset();
     }
@@ -304,6 +315,13 @@ impl Link {
             let timing = self.dials.backoff_timing();
             self.redial_at = Some(Instant::now() + self.backoff.next_delay(&timing));
         }
+    }
+
+    /// Abandons the dials in progress, and dials without delay.
+    fn restart_dialling(&mut self) {
+        self.dials = Dials::new(Arc::clone(&self.shared), Arc::clone(&self.peer));
+        self.backoff.reset();
+        self.start_dialling();
     }
 
     fn start_dialling(&mut self) {

@@ -12,4 +12,6 @@ holm_raft_core::mutations! {
     OldSessionAccepted,
     /// A relay session is still used for encryption after the peer has restarted.
     SessionKeptOverARestart,
+    /// A change of a peer's address closes the open connection, with the messages in flight.
+    NewAddressClosesLink,
 }

@@ -10,7 +10,7 @@ use crate::relay::session::{PeerSessions, RelayChannel};
 use crate::status::{Counts, DropReason, PeerStatus, Reachability, Traffic};
 use crate::transport::Inbound;
 use crate::wire::frame::FrameKind;
-use holm_raft_core::{MemberId, NodeId, limit};
+use holm_raft_core::{MemberId, NodeId, bug, limit};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
@@ -51,8 +51,10 @@ pub(crate) struct PeerHandle {
     inbound: mpsc::Sender<Inbound>,
     /// Passes accepted connections to the peer's link task.
     accepted: mpsc::Sender<Connection>,
-    /// Wakes the peer's link task when the peer's address or key has changed.
-    config_changed: Notify,
+    /// Tells the peer's link task to dial again, because the peer's address has changed.
+    pub(crate) address_changed: Notify,
+    /// Tells the peer's link task to close its connections, and to dial again.
+    pub(crate) restart_requested: Notify,
 }
 
 /// The current routes to a peer.
@@ -127,7 +129,8 @@ impl PeerHandle {
             stats: Mutex::new(stats),
             inbound,
             accepted,
-            config_changed: Notify::new(),
+            address_changed: Notify::new(),
+            restart_requested: Notify::new(),
         };
         (peer, receiver)
     }
@@ -138,25 +141,21 @@ impl PeerHandle {
         self.accepted.try_send(connection).map_err(|_| ())
     }
 
-    /// Waits until the peer's configuration has changed.
-    pub(crate) async fn config_changed(&self) {
-        self.config_changed.notified().await;
-    }
-
     /// Returns the peer's configuration: its address, its key, and whether this member dials it.
     pub(crate) fn config(&self) -> Peer {
         lock(&self.config).clone()
     }
 
-    /// Replaces the peer's configuration. Any change restarts the direct link, and a new key also
-    /// discards the relay sessions.
+    /// Replaces the peer's configuration. A new key restarts the direct link and discards the relay
+    /// sessions. A new address is dialled while the connection stays open.
     pub(crate) fn set_config(&self, config: Peer) {
         let previous = std::mem::replace(&mut *lock(&self.config), config.clone());
         if previous.key != config.key {
             self.relay_channel.with_sessions(|sessions| *sessions = PeerSessions::default());
-        }
-        if previous != config {
-            self.config_changed.notify_one();
+            self.restart_requested.notify_one();
+        } else if previous != config {
+            bug!(NewAddressClosesLink => return self.restart_requested.notify_one());
+            self.address_changed.notify_one();
         }
     }
 

@@ -55,9 +55,14 @@ impl RelayedFrame {
 }
 
 impl Transport {
+    /// Unlike `set_peers`, also restarts the link to a peer with a new address, as released.
     #[doc(hidden)]
     pub fn know(&self, peers: Vec<Peer>) -> Result<(), Error> {
-        self.set_peers(peers)
+        let mut changed = self.shared.peers();
+        changed.retain(|peer| !peers.contains(&peer.config()));
+        self.set_peers(peers)?;
+        changed.iter().for_each(|peer| peer.restart_requested.notify_one());
+        Ok(())
     }
 
     #[doc(hidden)]

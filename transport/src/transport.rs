@@ -32,7 +32,7 @@ use tokio::task::JoinHandle;
 /// sockets are closed.
 #[derive(Debug)]
 pub struct Transport {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     /// This member's public key, or `None` if links are insecure.
     own_key: Option<PublicKey>,
     inbound: mpsc::Sender<Inbound>,
@@ -119,8 +119,9 @@ impl Transport {
         Ok((transport, receiver))
     }
 
-    /// Replaces the set of peers. Links to new peers are started, links to peers with a changed
-    /// configuration are restarted, and links to removed peers are closed.
+    /// Replaces the set of peers. Links to new peers are started, links to peers with a new key
+    /// are restarted, and links to removed peers are closed. A peer's new address is dialled at
+    /// once, and an open connection stays in use until the new connection replaces it.
     ///
     /// # Errors
     /// If the peers are invalid: for example, an id or key is listed twice, or a key is missing

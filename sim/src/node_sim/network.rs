@@ -164,12 +164,11 @@ impl Net {
         Ok(make_stream(0, to))
     }
 
+    /// Returns the host with the IP address in `address`. A host is reachable on every port.
     fn host_at(&self, address: &str) -> Option<u64> {
-        let members = &self.0.topology.members;
-        members
-            .iter()
-            .find(|member| member.address.as_deref() == Some(address))
-            .map(|member| member.id)
+        let (target, _port) = address.split_once(':')?;
+        let listening = self.0.topology.members.iter().filter(|member| member.address.is_some());
+        listening.map(|member| member.id).find(|id| ip(*id) == target)
     }
 }
 

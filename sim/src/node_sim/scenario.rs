@@ -13,8 +13,8 @@ use super::plan::Plan;
 use super::topologies::Shape;
 use super::workloads::{claims, store, watches};
 use super::{
-    configurations, divergence, findings, idle_expiry, old_cluster, sites, stability, trace,
-    witness, workloads,
+    address_change, configurations, divergence, findings, idle_expiry, old_cluster, sites,
+    stability, trace, witness, workloads,
 };
 use crate::checkers::{Violation, describe};
 use crate::core_sim::random::Random;
@@ -236,6 +236,9 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
             nemesis.run_sleeper_scenario().await;
         }
         return;
+    }
+    if is_selected(4, 2) {
+        address_change::check(plan, members).await;
     }
     if is_selected(4, 0) {
         idle_expiry::check(members).await;

@@ -342,6 +342,52 @@ async fn dial_skips_address_of_other_member() {
 }
 
 #[tokio::test]
+async fn unreachable_new_address_keeps_connection() {
+    let (mut dialler, mut acceptor, _) = linked().await;
+    let (listener, address) = bind_port().await;
+    dialler.transport.set_peers(vec![dialled_peer(2, &address)]).expect("valid peers");
+    // Each dial fails, because the connection is closed at once.
+    for _ in 0..2 {
+        with_timeout(listener.accept()).await.expect("a dial");
+    }
+    dialler.exchange_messages(&mut acceptor).await;
+}
+
+#[tokio::test]
+async fn other_process_at_new_address_takes_over() {
+    let (mut dialler, old, _) = linked().await;
+    let (listener, address) = bind_port().await;
+    let replacement = MemberId::new(NodeId(2), Incarnation(7));
+    let mut new = Endpoint::start(config(replacement, Some(listener), vec![awaited_peer(1)]));
+    dialler.transport.set_peers(vec![dialled_peer(2, &address)]).expect("valid peers");
+    dialler.expect_down(old.me).await;
+    dialler.expect_up(new.me).await;
+    new.expect_up(dialler.me).await;
+    dialler.exchange_messages(&mut new).await;
+}
+
+#[tokio::test]
+async fn new_key_closes_connection() {
+    let (listener, address) = bind_port().await;
+    let acceptor =
+        Endpoint::start(encrypted_config(member(2), Some(listener), vec![awaited_peer(1)]));
+    let peer = dialled_peer(2, &address);
+    let mut dialler = Endpoint::start(encrypted_config(member(1), None, vec![peer.clone()]));
+    dialler.expect_up(acceptor.me).await;
+    let key = Some(key_pair(9).public());
+    dialler.transport.set_peers(vec![Peer { key, ..peer }]).expect("valid peers");
+    dialler.expect_down(acceptor.me).await;
+}
+
+#[tokio::test]
+async fn released_method_closes_connection_on_new_address() {
+    let (mut dialler, acceptor, _) = linked().await;
+    let (_listener, address) = bind_port().await;
+    dialler.transport.know(vec![dialled_peer(2, &address)]).expect("valid peers");
+    dialler.expect_down(acceptor.me).await;
+}
+
+#[tokio::test]
 async fn removed_peer_goes_down_and_can_return() {
     let (listener, address) = bind_port().await;
     let mut acceptor = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
