@@ -45,6 +45,16 @@ async fn members_with_secret_and_keys_connect() {
 }
 
 #[tokio::test]
+async fn new_key_closes_connection() {
+    let (two, address) = listening(&[1]).await;
+    let mut one = Endpoint::start(dialling(&address, &[1]));
+    one.expect_up(two.me).await;
+    let peer = Peer { key: Some(key_pair(9).public()), ..dialled_peer(2, &address) };
+    one.transport.set_peers(vec![peer]).expect("valid peers");
+    one.expect_down(two.me).await;
+}
+
+#[tokio::test]
 async fn adjacent_rotation_steps_connect() {
     // Each pair is one step of a rotation: the new secret is added, moved to the front, and left
     // alone in the ring.

@@ -367,19 +367,6 @@ async fn other_process_at_new_address_takes_over() {
 }
 
 #[tokio::test]
-async fn new_key_closes_connection() {
-    let (listener, address) = bind_port().await;
-    let acceptor =
-        Endpoint::start(encrypted_config(member(2), Some(listener), vec![awaited_peer(1)]));
-    let peer = dialled_peer(2, &address);
-    let mut dialler = Endpoint::start(encrypted_config(member(1), None, vec![peer.clone()]));
-    dialler.expect_up(acceptor.me).await;
-    let key = Some(key_pair(9).public());
-    dialler.transport.set_peers(vec![Peer { key, ..peer }]).expect("valid peers");
-    dialler.expect_down(acceptor.me).await;
-}
-
-#[tokio::test]
 async fn released_method_closes_connection_on_new_address() {
     let (mut dialler, acceptor, _) = linked().await;
     let (_listener, address) = bind_port().await;

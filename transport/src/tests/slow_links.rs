@@ -234,6 +234,28 @@ async fn slow_lookup_connects_unless_disabled() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_address_loses_no_message_on_long_link() {
+    let mut star = Star::connected(&[SATELLITE]).await;
+    star.ends[&2].transport.set_peers(vec![dialled_peer(1, "moved")]).expect("valid peers");
+    // Messages are in flight in both directions during the whole change of connections.
+    let (rounds, directions) = (0..100, [(1, 2), (2, 1)]);
+    for round in rounds.clone() {
+        for (from, to) in directions {
+            let sender = &star.ends[&from];
+            sender.transport.send(sender.message(member(to), round)).expect("a link");
+        }
+        sleep(50 * MILLI).await;
+    }
+    for (from, to) in directions {
+        for round in rounds.clone() {
+            let message = Inbound::Message(star.ends[&from].message(member(to), round));
+            assert_eq!(star.end(to).next().await, message);
+        }
+    }
+    assert_eq!(star.ends[&1].peer(2).duplicates, 1, "the connection was replaced");
+}
+
+#[tokio::test(start_paused = true)]
 async fn end_of_partition_is_noticed_quickly() {
     let mut star = Star::start(&[Shape { lookup: SECOND * 3_600, ..LAN }], config);
     sleep(SECOND * 100).await;
