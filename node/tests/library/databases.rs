@@ -117,6 +117,8 @@ async fn wiped_member_loads_database_on_demand() {
     let (site, calls) = (Site::new(3).await, Calls::default());
     let [first, second, third] = calls.open_three(&site).await;
     let applied = deposit(&first, 5, "key").await;
+    // A database has no owner until its first commit.
+    assert_eq!(balance(&third).await, 5);
     third.shutdown().await;
     for member in [&first, &second] {
         member.snapshot().await.unwrap();
