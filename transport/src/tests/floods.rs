@@ -1,131 +1,17 @@
 //! Connection floods and slow handshakes from unknown peers. They must stay within the resource
 //! limits, and must not affect the links between members.
 
+use super::memory_network::{MemoryNetwork, stream};
 use super::*;
 use crate::RefusalReason;
 use crate::config::TIMEOUT_FACTOR_MAX;
-use crate::network::{Accept, BoxFuture, Listener, Network};
-use std::collections::VecDeque;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
-use tokio::sync::Notify;
+use crate::network::{BoxFuture, Listener, Network};
+use std::sync::atomic::Ordering;
+use tokio::io::{AsyncWrite, duplex};
 use tokio::time::Instant;
 
 /// The total number of idle connections in a flood.
 const FLOOD_CONNECTIONS: usize = 10_000;
-
-/// An in-memory listener, for the test's members and for a flood of idle connections.
-#[derive(Debug, Default)]
-struct MemoryListener {
-    dialled: Mutex<VecDeque<Stream>>,
-    /// The number of idle connections that wait to be accepted, and the number accepted so far.
-    waiting: AtomicUsize,
-    accepted: AtomicUsize,
-    /// The number of idle connections that are still open.
-    live: Arc<AtomicUsize>,
-    notify: Notify,
-}
-
-impl MemoryListener {
-    /// Connects from the address `from`, and returns the dialler's end.
-    fn dial(&self, from: &str) -> DuplexStream {
-        let (local, remote) = duplex(64 << 10);
-        self.dialled.lock().expect("whole").push_back(stream(remote, from));
-        self.notify.notify_one();
-        local
-    }
-
-    /// Returns the next connection to accept: a dialled one if any is waiting, and otherwise an
-    /// idle one.
-    fn next_connection(&self) -> Option<Stream> {
-        if let Some(stream) = self.dialled.lock().expect("whole").pop_front() {
-            return Some(stream);
-        }
-        let one = self
-            .waiting
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |waiting| waiting.checked_sub(1));
-        one.ok()?;
-        let number = self.accepted.fetch_add(1, Ordering::SeqCst);
-        // Every second connection has its own address, and the others share one.
-        let from =
-            if number.is_multiple_of(2) { format!("10.{number}") } else { "192.0.2.1".to_owned() };
-        let live = Arc::clone(&self.live);
-        live.fetch_add(1, Ordering::SeqCst);
-        let silent = Silent { live };
-        Some(Stream { reader: Box::new(silent), writer: Box::new(tokio::io::sink()), from })
-    }
-
-    /// Opens `count` idle connections, and waits until all have been accepted.
-    async fn flood(&self, count: usize) {
-        let accepted = self.accepted.load(Ordering::SeqCst) + count;
-        self.waiting.fetch_add(count, Ordering::SeqCst);
-        self.notify.notify_one();
-        let all = async {
-            while self.accepted.load(Ordering::SeqCst) < accepted {
-                tokio::task::yield_now().await;
-            }
-        };
-        with_timeout(all).await;
-    }
-}
-
-fn stream(both: DuplexStream, from: &str) -> Stream {
-    let (reader, writer) = tokio::io::split(both);
-    Stream { reader: Box::new(reader), writer: Box::new(writer), from: from.to_owned() }
-}
-
-/// The read half of a connection that never sends anything.
-#[derive(Debug)]
-struct Silent {
-    live: Arc<AtomicUsize>,
-}
-
-impl AsyncRead for Silent {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-        _: &mut ReadBuf<'_>,
-    ) -> Poll<std::io::Result<()>> {
-        Poll::Pending
-    }
-}
-
-impl Drop for Silent {
-    fn drop(&mut self) {
-        self.live.fetch_sub(1, Ordering::SeqCst);
-    }
-}
-
-/// A shared handle to the in-memory listener, which implements `Accept` and `Network`.
-#[derive(Clone, Debug, Default)]
-struct MemoryNetwork(Arc<MemoryListener>);
-
-impl Accept for MemoryNetwork {
-    fn accept(&mut self) -> BoxFuture<'_, Stream> {
-        Box::pin(async move {
-            loop {
-                if let Some(stream) = self.0.next_connection() {
-                    return Ok(stream);
-                }
-                self.0.notify.notified().await;
-            }
-        })
-    }
-}
-
-impl Network for MemoryNetwork {
-    fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
-        let local = stream(self.0.dial("198.51.100.1"), address);
-        Box::pin(async move { Ok(local) })
-    }
-
-    fn listen(&self, _: &str) -> BoxFuture<'_, Listener> {
-        let listener: Listener = Box::new(self.clone());
-        Box::pin(async move { Ok(listener) })
-    }
-}
 
 /// Starts members 1 and 2 with an encrypted link over the in-memory listener of member 2.
 async fn connected_pair() -> (Endpoint, Endpoint, MemoryNetwork) {
@@ -264,8 +150,7 @@ enum SlowAt {
 async fn slow_handshake(network: &MemoryNetwork, slow_at: SlowAt, number: u64) -> Duration {
     let three = member(3);
     let started_at = Instant::now();
-    let both = stream(network.0.dial(&format!("203.0.113.{number}")), "the door");
-    let mut raw = RawPeer::from_stream(both);
+    let mut raw = network.connect(&format!("203.0.113.{number}"));
     let opening = raw.next().await.expect("an opening");
     let opening = Opening::decode(&opening.body).expect("Holm's");
     let (channel, mut random) =

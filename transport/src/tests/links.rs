@@ -1,6 +1,7 @@
 //! Direct links: how they are established, deduplicated, replaced, detected as dead and closed, and
 //! how they follow peers that move, restart, run twice or are removed.
 
+use super::memory_network::MemoryNetwork;
 use super::*;
 use crate::link::connection::CLOSE_DUPLICATE;
 use crate::network::connect_to;
@@ -155,19 +156,21 @@ async fn new_incarnation_is_reconnected() {
     dialler.exchange_messages(&mut back).await;
 }
 
-/// Starts a member with a keepalive timeout of 100 ms, and connects a silent peer to it.
+/// Starts a member with a keepalive timeout of 100 ms, and connects a silent peer to it. The
+/// timeout grows with the handshake's round trip, so the caller must run in virtual time.
 async fn start_with_short_timeout() -> (Endpoint, RawPeer) {
-    let (listener, address) = bind_port().await;
-    let mut config = config(member(2), Some(listener), vec![awaited_peer(1)]);
+    let network = MemoryNetwork::default();
+    let mut config = config(member(2), None, vec![awaited_peer(1)]);
+    config.listener = Some(Box::new(network.clone()));
     config.timing.keepalive_interval = Duration::from_millis(10);
     config.timing.keepalive_timeout = Duration::from_millis(100);
     let mut acceptor = Endpoint::start(config);
-    let raw = RawPeer::connect_insecure(&address, member(1), 7, acceptor.me).await;
+    let raw = network.connect("198.51.100.1").insecure_handshake(member(1), 7, acceptor.me).await;
     acceptor.expect_up(member(1)).await;
     (acceptor, raw)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_link_times_out() {
     let (mut acceptor, mut silent) = start_with_short_timeout().await;
     acceptor.expect_down(member(1)).await;
@@ -177,7 +180,7 @@ async fn silent_link_times_out() {
     while silent.next().await.is_some() {}
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn trickling_frame_times_out() {
     let (mut acceptor, mut raw) = start_with_short_timeout().await;
     // Act as if the length field was corrupted in transit, so that all following bytes count as

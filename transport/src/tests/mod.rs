@@ -9,6 +9,7 @@ mod hostile;
 mod hostile_relay;
 mod islands;
 mod links;
+mod memory_network;
 mod non_members;
 mod slow_links;
 
@@ -248,21 +249,33 @@ impl RawPeer {
     /// Connects to `address`, and receives the acceptor's opening.
     async fn connect_and_open(address: &str) -> (Self, Opening) {
         let mut raw = Self::connect(address).await;
-        let frame = raw.next().await.expect("an opening");
-        assert_eq!(frame.header.kind, FrameKind::Hello);
-        let opening = Opening::decode(&frame.body).expect("Holm's");
+        let opening = raw.opening().await;
         (raw, opening)
+    }
+
+    async fn opening(&mut self) -> Opening {
+        let frame = self.next().await.expect("an opening");
+        assert_eq!(frame.header.kind, FrameKind::Hello);
+        Opening::decode(&frame.body).expect("Holm's")
     }
 
     /// Connects to `address`, and completes an insecure handshake as `from` with `to`.
     async fn connect_insecure(address: &str, from: MemberId, start_id: u64, to: MemberId) -> Self {
-        let (mut raw, opening) = Self::connect_and_open(address).await;
-        assert_eq!(opening.security, LinkSecurity::Insecure);
-        raw.send(from.node, to.node, FrameKind::Hello, &hello(CLUSTER, from.incarnation, start_id))
-            .await;
-        let frame = raw.next().await.expect("a welcome");
+        Self::connect(address).await.insecure_handshake(from, start_id, to).await
+    }
+
+    async fn insecure_handshake(mut self, from: MemberId, start_id: u64, to: MemberId) -> Self {
+        assert_eq!(self.opening().await.security, LinkSecurity::Insecure);
+        self.send(
+            from.node,
+            to.node,
+            FrameKind::Hello,
+            &hello(CLUSTER, from.incarnation, start_id),
+        )
+        .await;
+        let frame = self.next().await.expect("a welcome");
         assert_eq!(frame.header, Header::new(FrameKind::Welcome, to.node, from.node));
-        raw
+        self
     }
 
     /// Connects to `address`, and completes a Noise handshake as `from` with `to`.
