@@ -695,7 +695,7 @@ impl Driver {
     }
 
     /// Dispatches a call from another member: a request to the leader, a call for the application,
-    /// a maintenance request or a status request.
+    /// a maintenance request, or a request for the status or for the last entry.
     fn on_call(&mut self, id: CallId, call: Call) {
         match call {
             Call::Leader(request) => self.membership.on_leader_call(&mut self.cx, id, request),
@@ -710,6 +710,10 @@ impl Driver {
                 self.publish_status(None);
                 let status = self.status.encode_for_peer(&self.cx);
                 respond_urgently(&self.cx, id, RpcResponse::Service(Ok(status)));
+            }
+            Call::LastEntry => {
+                let last = self.cx.raft.status_summary().last;
+                respond_urgently(&self.cx, id, RpcResponse::last_entry(last));
             }
         }
     }

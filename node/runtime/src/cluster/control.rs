@@ -25,6 +25,7 @@
 //! 33  chain                │ Chain (postcard)
 //! 34  version              │ the version of the application's state u32
 //! 35  batch                │ forwarded proposals or their responses (`message_batch.rs`)
+//! 36  last entry call      │ boot │ number; the response is the entry's term │ index
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
@@ -131,6 +132,9 @@ pub(crate) enum Call {
     /// A non-empty request for the called member's maintenance task. It has the kind byte of
     /// `Status`, so that versions 0.1.0 and 0.1.1 respond with their status instead of ignoring it.
     Maintenance(Bytes),
+    /// A request for the id of the last entry in the called member's log. Versions 0.1.0 and 0.1.1
+    /// do not respond.
+    LastEntry,
 }
 
 /// The response to a remote procedure call.
@@ -139,6 +143,21 @@ pub(crate) enum RpcResponse {
     Leader(LeaderResponse),
     /// The response to any other call.
     Service(Result<Bytes, CallError>),
+}
+
+impl RpcResponse {
+    /// Returns the response to `Call::LastEntry`.
+    pub(crate) fn last_entry(last: EntryId) -> Self {
+        let mut buffer = BytesMut::new();
+        encode_entry_id(last, &mut buffer);
+        Self::Service(Ok(buffer.freeze()))
+    }
+
+    /// Decodes the response to `Call::LastEntry`.
+    pub(crate) fn into_last_entry(self) -> Option<EntryId> {
+        let Self::Service(Ok(mut buffer)) = self else { return None };
+        decode_entry_id(&mut buffer)
+    }
 }
 
 /// The reason why a remote procedure call has no response.
@@ -258,6 +277,7 @@ impl ControlMessage {
                 number.encode_into(18, &mut buffer);
                 buffer.put_slice(request);
             }
+            Self::Call(number, Call::LastEntry) => number.encode_into(36, &mut buffer),
             Self::CallCancelled(number) => number.encode_into(19, &mut buffer),
         }
         buffer.freeze()
@@ -308,6 +328,7 @@ impl ControlMessage {
             33 => postcard::from_bytes(&buffer).ok().map(Self::Chain),
             34 => buffer.try_get_u32_le().ok().map(Self::Version),
             35 => MessageBatch::decode(buffer).map(Self::Batch),
+            36 => CallNumber::decode(&mut buffer).map(|call| Self::Call(call, Call::LastEntry)),
             _ => return Err(ControlMessageError::Unknown),
         };
         decoded.ok_or(ControlMessageError::Malformed)
@@ -484,7 +505,7 @@ mod tests {
         [&[first][..], &numbers, rest].concat()
     }
 
-    /// One message of each kind, with its encoding in version 0.1.0.
+    /// Messages with their encodings, which must never change.
     fn golden() -> Vec<(ControlMessage, Vec<u8>)> {
         let (disk, memory) = (StorageKind::Disk, StorageKind::Memory);
         let members = configuration().encode();
@@ -524,6 +545,11 @@ mod tests {
             (call(Call::Status), bytes(18, &[300, 1], b"")),
             (call(Call::Maintenance(Bytes::from_static(b"?"))), bytes(18, &[300, 1], b"?")),
             (ControlMessage::CallCancelled(number), bytes(19, &[300, 1], b"")),
+            (call(Call::LastEntry), bytes(36, &[300, 1], b"")),
+            (
+                ControlMessage::Response(number, RpcResponse::last_entry(id(3))),
+                bytes(17, &[300, 1], &bytes(0, &[2, 3], b"")),
+            ),
         ]
     }
 

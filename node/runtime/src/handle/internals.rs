@@ -312,7 +312,7 @@ mod tests {
         nodes
     }
 
-    /// A recovery compares logs by the last index in the status.
+    /// A stale last index in the status would look like a reverted disk.
     #[tokio::test]
     async fn remote_status_includes_acknowledged_entries() {
         let nodes = two_members().await;

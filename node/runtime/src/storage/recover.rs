@@ -204,7 +204,7 @@ impl Recovery {
         }
         // Check whether a quorum is still available. This member does not count towards it if it
         // has lost entries to corruption, because it may then be unable to help elect a leader.
-        let own_last = lost.is_none().then_some(end.id.index);
+        let own_last = lost.is_none().then_some(end.id);
         let available =
             find_available_members(&mut config, &env, (me, own_last), &configuration, timeout)
                 .await?;

@@ -14,7 +14,9 @@ use crate::handle::RpcError;
 use crate::kv::store::{Command, Store};
 use crate::{Environment, Error, Node, ProposeOptions, ReadOptions, RecoverError, Recovery};
 use crate::{Stop, WitnessState, restore};
+use holm_raft_core::{Entry, EntryId, EntryKind, Index};
 use holm_transport::{KeyPair, KeyRing, Secret};
+use holm_wal::{Batch, Options, Wal};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -84,6 +86,12 @@ impl Sites {
 
     async fn open_all(&mut self) -> [Node<Store>; 3] {
         [self.open(1).await, self.open(2).await, self.open(WITNESS).await]
+    }
+
+    /// Opens the log of a stopped member.
+    fn open_log(&self, node: u64) -> Wal {
+        let disk = Environment::in_directory(&self.path(node)).unwrap().disk;
+        Wal::open(disk, Options { segment_bytes: SEGMENT_BYTES }).unwrap().0
     }
 
     async fn plan_recovery(
@@ -301,6 +309,37 @@ async fn recovery_is_possible_only_behind_witness() {
     let south = sites.open(2).await;
     assert_eq!((has_key(&south, 1).await, has_key(&south, 2).await), (true, false));
     assert_eq!(south.witness().map(|status| status.node), Some(WITNESS));
+}
+
+#[tokio::test]
+async fn longer_log_of_earlier_term_is_behind_witness() {
+    let mut sites = Sites::new().await;
+    let [north, south, witness] = sites.open_all().await;
+    write(&north, 1).await;
+    assert!(has_key(&south, 1).await);
+    north.shutdown().await;
+    // The restart begins a term that north has not seen.
+    south.shutdown().await;
+    let south = sites.open(2).await;
+    write(&south, 2).await;
+    south.shutdown().await;
+
+    // An isolated leader appends such entries.
+    let mut wal = sites.open_log(1);
+    let Entry { id: last, time, .. } = wal.entry(wal.last().index).unwrap();
+    let noop = |offset| {
+        let id = EntryId::new(last.term, Index(last.index.0 + offset));
+        Entry { id, time, kind: EntryKind::Noop, data: <_>::default() }
+    };
+    let entries: Vec<_> = (1..=1_000).map(noop).collect();
+    wal.append(&Batch { entries: &entries, ..Batch::default() }).unwrap();
+    wal.sync().unwrap();
+    let end = wal.last().index;
+    drop(wal);
+
+    let recovery = sites.plan_recovery(1, Duration::from_millis(500)).await.unwrap();
+    assert_eq!(recovery.summary().last, end);
+    assert!(witness.status_now().last < end.0);
 }
 
 #[tokio::test]

@@ -1,8 +1,7 @@
 //! Checks before a disaster recovery whether the cluster could still elect a leader.
 
-use crate::cluster::control::{Call, CallNumber, ControlMessage, RpcResponse};
+use crate::cluster::control::{Call, CallNumber, ControlMessage};
 use crate::cluster::member_info::epoch_of;
-use crate::cluster::status::Status;
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
@@ -11,14 +10,14 @@ use crate::storage::links::{addresses_from_file, configured_peers, transport_con
 use crate::storage::open::OpenError;
 use bytes::Bytes;
 use holm_raft_core::quorum::{Tally, tally};
-use holm_raft_core::{Configuration, Index, MemberId};
+use holm_raft_core::{Configuration, EntryId, MemberId};
 use holm_transport::{Inbound, Transport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::sleep_until;
 
-/// The reachable members, each with the last index of its log once that is known.
-type Reached = BTreeMap<MemberId, Option<Index>>;
+/// The reachable members, each with the last entry of its log once that is known.
+type Reached = BTreeMap<MemberId, Option<EntryId>>;
 
 /// Whether the `available` members form a quorum of the configuration.
 pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<MemberId>) -> bool {
@@ -27,12 +26,12 @@ pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<Memb
 }
 
 /// Connects to the other members without sending Raft messages, and returns the members that could
-/// help to elect a leader. `own_last` is the last index of this member, or `None` if this member
+/// help to elect a leader. `own_last` is the last entry of this member, or `None` if this member
 /// has lost entries. Returns as soon as the members form a quorum, or after `timeout`.
 pub(super) async fn find_available_members(
     config: &mut Config,
     env: &Environment,
-    (me, own_last): (MemberId, Option<Index>),
+    (me, own_last): (MemberId, Option<EntryId>),
     configuration: &Configuration,
     timeout: Duration,
 ) -> Result<BTreeSet<MemberId>, OpenError> {
@@ -59,14 +58,14 @@ pub(super) async fn find_available_members(
             Some(Inbound::Up { peer }) => {
                 reached.insert(peer, None);
                 if configuration.witness().is_some() {
-                    let request = ControlMessage::Call(CallNumber::default(), Call::Status);
+                    let request = ControlMessage::Call(CallNumber::default(), Call::LastEntry);
                     // Without a response, the witness does not count.
                     let _ = transport.send_control(peer.node, request.encode());
                 }
             }
             Some(Inbound::Down { peer }) => drop(reached.remove(&peer)),
             Some(Inbound::Note { from, note }) => {
-                reached.entry(from).and_modify(|last| *last = last_index(note).or(*last));
+                reached.entry(from).and_modify(|last| *last = last_entry(note).or(*last));
             }
             Some(Inbound::Message(_)) => {}
             None => break,
@@ -76,24 +75,22 @@ pub(super) async fn find_available_members(
     Ok(available(configuration, &reached))
 }
 
-/// Returns the `reached` members, with the witness only if a data voter's log is as long as its
-/// own.
+/// Returns the `reached` members, with the witness only if a data voter's log is at least as
+/// up to date as the witness's log. Entry ids are ordered by term first, as in an election.
 fn available(configuration: &Configuration, reached: &Reached) -> BTreeSet<MemberId> {
     let is_data_voter = |id: MemberId| configuration.is_voter(id) && !configuration.is_witness(id);
     let data_voters = reached.iter().filter(|(id, _)| is_data_voter(**id));
-    let longest = data_voters.filter_map(|(_, last)| *last).max();
-    let would_vote = |(id, last): &(&MemberId, &Option<Index>)| {
-        !configuration.is_witness(**id) || (last.is_some() && **last <= longest)
+    let latest = data_voters.filter_map(|(_, last)| *last).max();
+    let would_vote = |(id, last): &(&MemberId, &Option<EntryId>)| {
+        !configuration.is_witness(**id) || (last.is_some() && **last <= latest)
     };
     reached.iter().filter(would_vote).map(|(id, _)| *id).collect()
 }
 
-/// Returns the sender's last index if `message` is the response to a status call.
-fn last_index(message: Bytes) -> Option<Index> {
-    let Ok(ControlMessage::Response(_, RpcResponse::Service(Ok(status)))) =
-        ControlMessage::decode(message)
-    else {
+/// Returns the sender's last entry if `message` is a response.
+fn last_entry(message: Bytes) -> Option<EntryId> {
+    let Ok(ControlMessage::Response(_, response)) = ControlMessage::decode(message) else {
         return None;
     };
-    postcard::take_from_bytes::<Status>(&status).ok().map(|(status, _)| Index(status.last))
+    response.into_last_entry()
 }

@@ -1,9 +1,6 @@
 //! Tests with a scripted witness, which records all that it receives and sends what it likes.
 
-use super::{
-    MARKER, SEGMENT_BYTES, Sites, TEST_TIMEOUT, WITNESS, files, find, has_key, key, pair, until,
-    write,
-};
+use super::{MARKER, Sites, TEST_TIMEOUT, WITNESS, files, find, has_key, key, pair, until, write};
 use crate::cluster::control::{Call, CallNumber, ControlMessage, RepairOffer};
 use crate::cluster::endorsement::{Chain, Credential, Party};
 use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
@@ -20,7 +17,6 @@ use holm_raft_core::{
 };
 use holm_raft_core::{Index, MemberId, Message, NodeId, RequestNumber, Term};
 use holm_transport::{Epoch, Inbound, Tcp, Timing, Transport, request_as_non_member};
-use holm_wal::{Options, Wal};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -277,8 +273,7 @@ async fn endorsement_by_witness_is_ignored() {
 /// Returns an offer of member 1's entry at `index` with another key. The size stays the same, so
 /// the entry fits into the log.
 fn forged_offer(sites: &Sites, index: Index) -> RepairOffer {
-    let disk = Environment::in_directory(&sites.path(1)).unwrap().disk;
-    let (wal, _) = Wal::open(disk, Options { segment_bytes: SEGMENT_BYTES }).unwrap();
+    let wal = sites.open_log(1);
     let mut entry = wal.entry(index).unwrap();
     let mut data = entry.data.to_vec();
     data[find(&entry.data, MARKER).unwrap()] ^= 1;
