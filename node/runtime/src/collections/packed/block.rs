@@ -167,6 +167,14 @@ impl Block {
     /// that gap.
     pub(super) fn replace(&mut self, span: &Span, row: Option<Pair<'_>>) {
         let value = row.map_or(&[][..], |(_, value)| value);
+        // An overwrite with a value of the same length changes neither the header nor the layout.
+        if row.is_some()
+            && !span.header.is_empty()
+            && span.value.len() == value.len()
+            && let Some(buffer) = Arc::get_mut(&mut self.bytes)
+        {
+            return buffer[span.value.clone()].copy_from_slice(value);
+        }
         let added = row.map_or(0, row_bytes);
         let used = self.used() + added - span.header.len() - span.value.len();
         // The old ranges of the rows after `span`.
@@ -242,8 +250,17 @@ fn prefix(bytes: &[u8], len: usize) -> u128 {
         }
         masks
     };
-    let padded = || std::array::from_fn(|offset| bytes.get(offset).copied().unwrap_or(0));
-    u128::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(padded)) & MASKS[len.min(16)]
+    let head = bytes.first_chunk().map_or_else(|| padded(bytes), |head| u128::from_be_bytes(*head));
+    head & MASKS[len.min(16)]
+}
+
+/// Returns fewer than 16 `bytes` as a zero-padded big-endian integer. If this function were
+/// inlined, `prefix` would load every key byte by byte.
+#[inline(never)]
+fn padded(bytes: &[u8]) -> u128 {
+    let mut head = [0; 16];
+    head[..bytes.len()].copy_from_slice(bytes);
+    u128::from_be_bytes(head)
 }
 
 /// Returns the bytes that a row occupies in a block: the key, the value, and their varint lengths.

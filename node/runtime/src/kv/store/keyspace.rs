@@ -334,7 +334,8 @@ impl Stamp {
     }
 
     fn expiry_of(row: &[u8]) -> u64 {
-        Self::split(row).0.expiry_ms.unwrap_or(NEVER)
+        // A varint starts with its lowest bits, so the first byte says whether the value expires.
+        if row[0].is_multiple_of(2) { NEVER } else { Self::split(row).0.expiry_ms.unwrap_or(NEVER) }
     }
 }
 
