@@ -151,8 +151,7 @@ async fn slow_handshake(network: &MemoryNetwork, slow_at: SlowAt, number: u64) -
     let three = member(3);
     let started_at = Instant::now();
     let mut raw = network.connect(&format!("203.0.113.{number}"));
-    let opening = raw.next().await.expect("an opening");
-    let opening = Opening::decode(&opening.body).expect("Holm's");
+    let opening = raw.opening().await;
     let (channel, mut random) =
         (Channel::Direct(opening.challenge), SecureRng::new([5; 32].into()));
     let introduction = Introduction {

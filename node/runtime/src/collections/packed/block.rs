@@ -199,7 +199,7 @@ impl Block {
             buffer[header_end..keys_end].copy_from_slice(&old_buffer[later_headers]);
             buffer[values_start..value_start].copy_from_slice(&old_buffer[later_values]);
             buffer[value_end..].copy_from_slice(&old_buffer[span.value.end..]);
-        } else if added != span.header.len() + span.value.len() {
+        } else {
             // Keys and values grow or shrink together, so neither move overwrites the other.
             buffer.copy_within(later_headers, header_end);
             buffer.copy_within(later_values, values_start);
