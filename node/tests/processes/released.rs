@@ -22,7 +22,7 @@ const CURRENT_BUILD: &str = env!("CARGO_BIN_EXE_holm");
 struct Release(&'static str);
 
 /// Oldest first, as in `xtask/src/compat.rs`.
-const RELEASES: [Release; 2] = [Release("0.1.0"), Release("0.1.1")];
+const RELEASES: [Release; 3] = [Release("0.1.0"), Release("0.1.1"), Release("0.1.2")];
 
 impl Release {
     /// Returns whether the release has the features that [`extended`] uses.
