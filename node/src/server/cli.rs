@@ -428,7 +428,7 @@ mod tests {
         let Ok(Cli { command: Command::Counter { client_args, .. } }) = parse(line) else {
             panic!("{line} does not parse");
         };
-        let endpoints: Vec<_> = client_args.endpoint.iter().map(ToString::to_string).collect();
+        let endpoints: Vec<_> = client_args.endpoints().iter().map(ToString::to_string).collect();
         assert_eq!(endpoints, ["a:7680", "b:7680", "c:1"]);
         let body = vec![0; 320_000].into();
         let large = ClientRequest { body, ..ClientRequest::get("/") };
@@ -439,6 +439,21 @@ mod tests {
             panic!("the command does not parse");
         };
         assert_eq!(defaults.timeout_for(&large), Duration::from_secs(30));
+    }
+
+    #[test]
+    fn tls_flags_change_only_default_scheme() {
+        for (flags, expected) in [
+            ("--ca c", "https://127.0.0.1:7680"),
+            ("--cert c --endpoint a/holm", "https://a:443/holm"),
+            ("--ca c --endpoint http://a", "a:7680"),
+        ] {
+            let line = format!("holm counter get n {flags}");
+            let Ok(Cli { command: Command::Counter { client_args, .. } }) = parse(&line) else {
+                panic!("{line} does not parse");
+            };
+            assert_eq!(client_args.endpoints()[0].to_string(), expected);
+        }
     }
 
     #[test]

@@ -214,10 +214,13 @@ pub(super) struct ClientArgs {
         env = "HOLM_ENDPOINT",
         value_name = "URL|HOST:PORT",
         value_delimiter = ',',
-        value_parser = Endpoint::parse,
-        default_value = "http://127.0.0.1:7680"
+        value_parser = |text: &str| Endpoint::parse(text).map(|_| text.trim().to_owned()),
+        default_value = "127.0.0.1:7680"
     )]
-    pub(super) endpoint: Vec<Endpoint>,
+    endpoint: Vec<String>,
+    /// The parsed endpoints, whose default scheme depends on the TLS flags.
+    #[arg(skip)]
+    endpoints: OnceLock<Vec<Endpoint>>,
     // This field must precede `timeout`, which removes its value from the parsed arguments.
     #[command(flatten)]
     timeout_source: TimeoutSource,
@@ -236,7 +239,7 @@ pub(super) struct ClientArgs {
     /// File containing the access token; must be readable only by its owner
     #[arg(long, global = true, env = "HOLM_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// CA certificates to trust for https:// endpoints (PEM)
+    /// CA certificates to trust (PEM); makes https:// the default scheme
     #[arg(long, global = true, env = "HOLM_CA", value_name = "FILE")]
     ca: Option<PathBuf>,
     /// Client certificate file (PEM); requires --cert-key and --ca
@@ -295,6 +298,16 @@ const TLS_FLAGS: tls::FileLabels =
     tls::FileLabels { cert: "--cert", key: "--cert-key", ca: "--ca" };
 
 impl ClientArgs {
+    /// Returns the endpoints. With `--ca` or `--cert`, an endpoint without a scheme uses TLS.
+    pub(super) fn endpoints(&self) -> &[Endpoint] {
+        let has_tls = self.ca.is_some() || self.cert.is_some();
+        let parse = |text: &String| {
+            let scheme = if has_tls && !text.contains("://") { "https://" } else { "" };
+            Endpoint::parse(&format!("{scheme}{text}")).expect("clap has validated the endpoint")
+        };
+        self.endpoints.get_or_init(|| self.endpoint.iter().map(parse).collect())
+    }
+
     /// Sends a request with retries, and returns the final response, whatever its status. Fails if
     /// the time runs out, or if the outcome of a write is unknown.
     ///
@@ -320,7 +333,7 @@ impl ClientArgs {
 
     fn retry<'a>(&'a self, request: &'a ClientRequest, mode: Mode) -> Result<Retry<'a>, Failure> {
         let timeout = self.timeout_for(request);
-        let retry = Retry::new(self.client()?, &self.endpoint, request, mode, timeout);
+        let retry = Retry::new(self.client()?, self.endpoints(), request, mode, timeout);
         Ok(retry.starting_at(self.preferred_endpoint.load(Relaxed)))
     }
 
@@ -342,7 +355,7 @@ impl ClientArgs {
         // The longest such request, an invitation through a follower, takes twelve round trips.
         const ROUND_TRIPS: u64 = 16;
         let is_default = self.timeout_source == TimeoutSource::Default;
-        let Some(endpoint) = self.endpoint.first().filter(|_| is_default) else { return Ok(()) };
+        let Some(endpoint) = self.endpoints().first().filter(|_| is_default) else { return Ok(()) };
         let request = ClientRequest::get("/v1/status");
         let response = self.client()?.probe(endpoint, &request, self.timeout / 5).await;
         let status = response.ok().and_then(|response| response.json::<serde_json::Value>());
@@ -371,7 +384,7 @@ impl ClientArgs {
             Ok(response) if response.problem().is_some() => describe(&response),
             Ok(response) => {
                 let (problem, hint) = describe(&response);
-                (format!("{}: {problem}", self.endpoint[index]), hint)
+                (format!("{}: {problem}", self.endpoints()[index]), hint)
             }
             Err(error) => {
                 let hint = "is a member running there? Specify other members with --endpoint";

@@ -52,6 +52,17 @@ async fn tls_client_must_trust_certificate() {
 }
 
 #[tokio::test]
+async fn ca_selects_tls_without_scheme() {
+    let (dir, settings) = files();
+    let member = Member::start_in(dir, "https", &settings).await;
+    let flags = ["--endpoint", &member.address, "--ca", &member.file("authority.pem")];
+    for command in [&["status"][..], &["kv", "list"]] {
+        let (code, _, error) = member.holm(&[command, &flags].concat());
+        assert_eq!(code, 0, "{command:?}: {error}");
+    }
+}
+
+#[tokio::test]
 async fn client_cert_from_other_ca_is_rejected() {
     let (dir, settings) = files();
     let settings = settings + "tls_client_ca = \"authority.pem\"\n";

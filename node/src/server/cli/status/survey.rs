@@ -96,7 +96,7 @@ impl Survey {
     pub(super) async fn of_endpoints(client_args: &ClientArgs) -> Result<Self, Failure> {
         // An unusable token or certificate is an error of the command, not of an endpoint.
         client_args.client()?;
-        let endpoints = &client_args.endpoint;
+        let endpoints = client_args.endpoints();
         let requests = endpoints.iter().map(|endpoint| get(client_args, endpoint, "/v1/status"));
         let mut survey = Self::default();
         for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
