@@ -45,6 +45,9 @@ enum Task {
         /// Seeds for the node simulator; 0 skips it.
         #[arg(long, default_value_t = 1_000)]
         node: u64,
+        /// The first seed, to repeat a campaign; by default a new one.
+        #[arg(long)]
+        first_seed: Option<u64>,
     },
     /// Measure which lines the simulators execute (needs `rustup component add llvm-tools`, or
     /// llvm-cov and llvm-profdata of rustc's LLVM version).
@@ -133,7 +136,7 @@ fn main() -> ExitCode {
     let result = match Cli::parse().task {
         Task::Ignored { filters } => return exit_code(ignored::run(&filters)),
         Task::Fuzz { target, seconds } => fuzz::fuzz(target.as_deref(), seconds),
-        Task::Campaign { core, node } => campaign(core, node),
+        Task::Campaign { core, node, first_seed } => campaign(core, node, first_seed),
         Task::SimCoverage { seeds } => sim_coverage::measure(seeds),
         Task::Exhaustive => exhaustive(),
         Task::Mutants => mutants(),
@@ -216,15 +219,20 @@ fn install(name: &str) -> Result<(), String> {
 
 /// Runs `core` seeds in the core simulator and `node` seeds in the node simulator, on all processor
 /// cores.
-fn campaign(core: u64, node: u64) -> Result<(), String> {
+fn campaign(core: u64, node: u64, first_seed: Option<u64>) -> Result<(), String> {
+    // A seed takes far longer than a microsecond, so successive campaigns never overlap.
+    let now = std::time::UNIX_EPOCH.elapsed().map_err(|error| error.to_string())?;
+    let first = first_seed.unwrap_or(now.as_secs() * 1_000_000 + u64::from(now.subsec_micros()));
+    first.checked_add(core.max(node)).ok_or("the last seed is too large; lower --first-seed")?;
+    println!("to repeat: cargo xtask campaign --first-seed {first} --core {core} --node {node}");
     let jobs = std::thread::available_parallelism().map_or(1, usize::from).to_string();
     if core > 0 {
         let sweep = ["run", "--release", "-p", "holm-sim", "--", "sweep", "--world", "core"];
-        let seeds = format!("0..{core}");
+        let seeds = format!("{first}..{}", first + core);
         run(cargo(&[&sweep[..], &["--seeds", &seeds, "--jobs", &jobs]].concat()))?;
     }
     if node > 0 {
-        let seeds = format!("0..{node}");
+        let seeds = format!("{first}..{}", first + node);
         run(cargo(&["sim", "sweep", "--seeds", &seeds, "--jobs", &jobs]))?;
     }
     Ok(())
