@@ -20,9 +20,14 @@ struct Release {
 }
 
 /// Oldest first, as in `node/tests/processes/released.rs`.
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release { version: "0.1.0", commit: "e27af1ab7619", programs: &["embed"] },
     Release { version: "0.1.1", commit: "e0dda0f833f6", programs: &["embed", "guests"] },
+    Release {
+        version: "0.1.2",
+        commit: "488f3ea58cee",
+        programs: &["embed", "guests", "sqlite", "tutorial"],
+    },
 ];
 
 #[derive(clap::Args)]
@@ -70,7 +75,7 @@ pub(super) fn compat(args: &CompatArgs) -> Result<(), String> {
     }
     check_api()?;
     run(tests)?;
-    let versions = RELEASES.map(|release| release.version).join(" and ");
+    let versions = RELEASES.map(|release| release.version).join(", ");
     println!("the API, scripts and stored data of {versions} work with this build");
     Ok(())
 }
@@ -210,7 +215,7 @@ fn check_programs(release: &Release, source: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Builds the binary of the release in `source`, in a target directory of its own. The releases
+/// Builds the binary of the release in `source`, in a target directory of its own. Some releases
 /// have the same version number in their manifests, so in a shared directory cargo would mistake
 /// the build of one release for another.
 fn build(source: &Path) -> Result<PathBuf, String> {
