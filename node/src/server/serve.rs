@@ -500,9 +500,9 @@ impl Reload<'_> {
         }
     }
 
-    /// Replaces the tokens and certificates together, or neither if the TLS mode has changed. Open
-    /// connections stay open: new tokens apply from the next request, and new certificates from the
-    /// next handshake.
+    /// Replaces the tokens and certificates together, or neither if the TLS mode has changed or a
+    /// removal would widen permissions. Open connections stay open: new tokens apply from the next
+    /// request, and new certificates from the next handshake.
     fn apply(&self, Serving { tokens, tls, guarded, .. }: Serving) -> Result<(), String> {
         if guarded != self.guarded || tls.is_some() != self.tls.is_some() {
             return Err(
@@ -511,10 +511,10 @@ impl Reload<'_> {
                     .into(),
             );
         }
+        self.gate.reload_tokens(tokens)?;
         if let (Some(current), Some(tls)) = (&self.tls, tls) {
             current.send_replace(tls);
         }
-        self.gate.change_tokens(tokens);
         Ok(())
     }
 }

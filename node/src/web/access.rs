@@ -228,6 +228,30 @@ impl Tokens {
         self.0.is_empty()
     }
 
+    /// Checks that replacing this list by `new` grants nothing through an omission: an empty list
+    /// admits every client, and a token without prefixes or couriers may use all of them.
+    pub(crate) fn check_reload(&self, new: &Self) -> Result<(), String> {
+        if new.is_empty() && !self.is_empty() {
+            return Err(
+                "removing the last token would give every client the admin role; to revoke \
+                        the token, add another one (`holm token new`) and reload again"
+                    .into(),
+            );
+        }
+        let is_limited = |grant: &Grant| grant.prefixes().or(grant.couriers()).is_some();
+        for TokenEntry { name, grant, hash } in &new.0 {
+            let was_limited = self.0.iter().any(|old| old.hash == *hash && is_limited(&old.grant));
+            // The admin role can't have limits, so a change to that role is explicit.
+            if was_limited && !is_limited(grant) && grant.role() != TokenRole::Admin {
+                return Err(format!(
+                    "removing the prefixes or couriers of the token `{name}` would allow all of \
+                     them; remove the whole entry, or replace it with a new token"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the permissions of the token in an `Authorization` header, or the admin role if no
     /// tokens are configured. The lookup takes the same time for known and unknown tokens.
     pub(crate) fn grant(&self, authorization: Option<&[u8]>) -> Result<Grant, Denied> {

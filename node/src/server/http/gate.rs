@@ -103,9 +103,16 @@ impl Gate {
     }
 
     /// Replaces the accepted tokens. The change applies to all later requests, including those on
-    /// open connections.
+    /// open connections. If `tokens` is empty, requests no longer need a token.
     pub fn change_tokens(&self, tokens: Tokens) {
         *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = tokens;
+    }
+
+    /// Like [`Self::change_tokens`], but fails if a removal would widen any client's permissions.
+    pub(in crate::server) fn reload_tokens(&self, tokens: Tokens) -> Result<(), String> {
+        self.tokens.read().unwrap_or_else(PoisonError::into_inner).check_reload(&tokens)?;
+        self.change_tokens(tokens);
+        Ok(())
     }
 
     pub(in crate::server) const fn limits(&self) -> &Limits {

@@ -73,6 +73,28 @@ async fn sighup_reloads_tokens_on_open_streams() {
 }
 
 #[tokio::test]
+async fn sighup_after_removal_grants_nothing() {
+    for (role, limit) in [("read", "prefixes = ['a/']\n"), ("courier", "couriers = ['a']\n")] {
+        let token = new_token();
+        let limited = entry("app", role, &token) + limit;
+        let member = Member::start(&limited).await;
+        let mut stream = TcpStream::connect(&member.address).await.expect("connected");
+        let original = member.config();
+        for config in [
+            original.replace(&limited, ""),
+            format!("auth = 'off'\n{}", original.replace(&limited, "")),
+            original.replace(limit, ""),
+            original.replace(&limited, &entry("renamed", role, &token)),
+        ] {
+            member.configure(&config);
+            reload(&member, "tokens and certificates for HTTP were").await;
+            assert_eq!(status(&mut stream, &token).await, 403, "{config}");
+            assert!(!member.log().contains(RELOADED), "{config}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn sighup_reloads_certificates_not_mode() {
     let (dir, settings) = files();
     write_file(&dir, "trusted.pem", &certificate("authority.pem"), 0o644);
