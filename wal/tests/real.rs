@@ -345,3 +345,18 @@ fn log_survives_descriptor_exhaustion() {
     wal.append(&Batch { entries: &[entry(index + 1, 1000)], ..Batch::default() }).expect("written");
     sync(&*disk, &mut wal);
 }
+
+#[cfg(unix)]
+#[test]
+fn only_new_directories_and_files_are_private() {
+    let existing = directory("private");
+    fs::create_dir(&existing).expect("created");
+    let shared = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    fs::set_permissions(&existing, shared).expect("changed");
+    for path in [&existing, &existing.join("a/b")] {
+        disk(path).create("file", 4096).expect("created");
+    }
+    let mode = |name| fs::metadata(existing.join(name)).expect("exists").mode() & 0o777;
+    assert_eq!(["", "a", "a/b"].map(mode), [0o755, 0o700, 0o700]);
+    assert_eq!(["file", "lock", "a/b/file"].map(mode), [0o600; 3]);
+}

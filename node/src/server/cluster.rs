@@ -130,7 +130,10 @@ impl Cluster {
         plan: Plan,
         timeout: Duration,
     ) -> Result<Self, ClusterError> {
-        let directory = tempfile::Builder::new().prefix("holm-").tempdir();
+        let mut builder = tempfile::Builder::new();
+        #[cfg(unix)]
+        builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+        let directory = builder.prefix("holm-").tempdir();
         let directory = directory.map_err(system_error("can't create a temporary directory"))?;
         let members = plan.topology.members.len();
         let http_ports = free_http_ports(&plan).map_err(system_error("there are no free ports"))?;

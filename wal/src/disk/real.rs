@@ -5,7 +5,9 @@
 use crate::disk::jobs::JobPool;
 use crate::disk::map::Map;
 use crate::disk::mappings::Registration;
-use crate::disk::space::{Allocation, create_directory, sync_directory, write_zeroes};
+use crate::disk::space::{
+    Allocation, create_directory, private_file_options, sync_directory, write_zeroes,
+};
 use crate::disk::system::{
     FileExt, Platform, file_id, is_out_of_descriptors, open_directory, sync_open_directory,
 };
@@ -83,7 +85,8 @@ impl RealDisk {
     /// that a sync never waits for another job.
     const THREADS: usize = 5;
 
-    /// Opens and locks the directory, creating it if necessary.
+    /// Opens and locks the directory, creating it if necessary. On Unix, new directories get the
+    /// mode 700 and new files 600. Existing ones keep their permissions.
     ///
     /// # Errors
     /// [`Error::Locked`] if this or another process already has the directory open. [`Error::Io`]
@@ -184,8 +187,8 @@ impl RealDisk {
         bytes: u64,
     ) -> io::Result<Arc<dyn File>> {
         let path = self.path_of(name)?;
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create_new(true);
+        let mut options = private_file_options();
+        options.read(true).create_new(true);
         let file = self.descriptors.open(|| options.open(&path))?;
         let allocation_result = self.allocate_and_map(name, file, write_mode, bytes);
         if allocation_result.is_err() {
@@ -467,10 +470,9 @@ impl DirectoryLock {
     /// Locks the directory without blocking. Returns [`Error::Locked`] if the lock is already held.
     fn acquire(directory: &Path) -> Result<Self, Error> {
         let name = directory.display().to_string();
-        let file = OpenOptions::new()
+        let file = private_file_options()
             .create(true)
             .truncate(false)
-            .write(true)
             .open(directory.join(Self::NAME))
             .map_err(Error::io("opening the lock file in", &name))?;
         match file.try_lock() {

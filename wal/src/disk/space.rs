@@ -57,19 +57,31 @@ pub(super) fn write_zeroes(
     }
 }
 
-/// Creates a directory and its missing ancestors. Calls `sync` on the parent of each new directory,
-/// to make the new name durable.
+/// Creates a directory and its missing ancestors, private to their owner. Calls `sync` on the
+/// parent of each new directory, to make the new name durable.
 pub(super) fn create_directory(
     path: &Path,
     mut sync: impl FnMut(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let created: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
-    fs::create_dir_all(path)?;
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(path)?;
     for parent in created.into_iter().filter_map(Path::parent) {
         sync(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })?;
     }
     Ok(())
+}
+
+/// Returns options that open a file for writing, and make a new file private to its owner.
+pub(super) fn private_file_options() -> fs::OpenOptions {
+    let mut options = fs::OpenOptions::new();
+    options.write(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options
 }
 
 /// Syncs a directory, which makes its file names durable.

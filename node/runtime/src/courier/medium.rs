@@ -113,6 +113,7 @@ impl Medium for Directory {
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let path = self.path(name);
+        // The umask applies: bundles are encrypted, and other users carry and import them.
         let mut file = File::options().write(true).create(true).truncate(false).open(path)?;
         file.seek(SeekFrom::Start(offset))?;
         file.write_all(bytes)
