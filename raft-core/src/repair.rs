@@ -228,6 +228,16 @@ mod tests {
     }
 
     #[test]
+    fn transfer_after_loss_requires_the_lost_entries() {
+        for (lost, campaigns) in [(id(2, 6), false), (id(2, 5), true)] {
+            let mut raft = member();
+            raft.recall_loss(lost);
+            receive(&mut raft, 2, Body::Heartbeat { round: 1, commit: Index(0) });
+            assert_eq!(!receive(&mut raft, 2, Body::TimeoutNow).is_empty(), campaigns, "{lost}");
+        }
+    }
+
+    #[test]
     fn repair_commits_only_verified_entries() {
         let mut raft = member();
         raft.recall_loss(id(2, 6));

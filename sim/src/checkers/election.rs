@@ -168,10 +168,11 @@ pub fn check_new_leader(term: Term, me: MemberId, log: &LogModel, committed: &Co
 /// log.
 ///
 /// # Errors
-/// Fails if the target's log is behind the leader's log.
+/// Fails if the target never had the leader's whole log. Entries that the target has since lost to
+/// corruption count, because the leader may not know of the loss yet.
 pub fn check_transfer(me: MemberId, log: &LogModel, target: (MemberId, &LogModel)) -> Check {
     let last = log.end().0;
-    ensure((target.1.last() >= last).into(), TRANSFER, || {
+    ensure((target.1.last_acknowledged() >= last).into(), TRANSFER, || {
         format!(
             "member {me}, whose log ends with {last}, transfers leadership to member {}, whose \
              log ends with {}",
