@@ -18,6 +18,8 @@ struct Promises {
     vote: (u64, u64),
     /// The term and the highest index that the member acknowledged in the current driver iteration.
     matched: (u64, u64),
+    /// The log's last index after the latest durable write.
+    synced: u64,
 }
 
 std::thread_local! {
@@ -58,11 +60,21 @@ pub(super) fn check_message(node: u64, kind: &str, (to, term): (u64, u64), conte
     }
 }
 
+/// Records that a write has become durable, after which the member's log ended at `last`.
+pub(super) fn record_synced(node: u64, last: u64) {
+    PROMISES.with_borrow_mut(|by_member| by_member.entry(node).or_default().synced = last);
+}
+
 /// Checks at the end of a driver iteration that the member acknowledged no entry beyond `durable`,
 /// the last index of its durable log.
-pub(super) fn check_iteration(node: u64, term: u64, durable: u64) {
+pub(super) fn check_iteration(node: u64, term: u64, mut durable: u64) {
     let premature = PROMISES.with_borrow_mut(|by_member| {
-        let (acknowledged_term, matched) = std::mem::take(&mut by_member.get_mut(&node)?.matched);
+        let promises = by_member.get_mut(&node)?;
+        let (acknowledged_term, matched) = std::mem::take(&mut promises.matched);
+        // The core reports 0 while a snapshot replaces its log, but the old log is still on disk.
+        if durable == 0 {
+            durable = promises.synced;
+        }
         // A later leader may have overwritten the entries that were acknowledged to the previous
         // leader.
         (acknowledged_term == term && matched > durable).then_some(matched)

@@ -51,9 +51,10 @@ pub(super) fn on_event(node: u64, event: &Event<'_>, line: &mut LogLine) {
     match target {
         "holm::message" => record_message(line),
         // Ignore the separate clusters that backups are restored into.
-        "holm::turn" | "holm::members" | "holm::entry" if is_restored() => {}
+        "holm::turn" | "holm::members" | "holm::entry" | "holm::synced" if is_restored() => {}
         // A turn is one iteration of a node's driver loop.
         "holm::turn" => record_iteration(line),
+        "holm::synced" => promises::record_synced(node, line.number("last").unwrap_or(0)),
         "holm::entry" => {
             let [node, index, term] =
                 ["node", "index", "term"].map(|name| line.number(name).unwrap_or(0));

@@ -6,6 +6,7 @@
 
 use super::context::{Context, DiskEvent};
 use super::entry_cache::EntryCache;
+use super::trace;
 use crate::cluster::control::{ControlMessage, RepairOffer};
 use crate::cluster::status::{DiskState, DiskStatus};
 use crate::config::metrics::MetricsRecorder;
@@ -182,7 +183,8 @@ impl LogWriter {
             cx.send_message(message)
         });
         self.entry_cache.record_write(persist.truncate, persist.entries);
-        self.held_messages.push_back(HeldMessages { write: number, messages: persist.then });
+        let last = self.wal.last().index;
+        self.held_messages.push_back(HeldMessages { write: number, last, messages: persist.then });
         Ok(())
     }
 
@@ -242,6 +244,7 @@ impl LogWriter {
         self.durable_write = durable;
         while self.held_messages.front().is_some_and(|held| held.write <= durable) {
             let held = self.held_messages.pop_front().expect("the queue is not empty");
+            trace::synced(cx, held.last);
             for message in held.messages {
                 cx.send_message(message);
             }
@@ -407,6 +410,8 @@ impl LogWriter {
 /// Outgoing messages that must not be sent until the given log write is durable.
 struct HeldMessages {
     write: WriteNumber,
+    /// The log's last index after the write.
+    last: Index,
     messages: Vec<Message>,
 }
 

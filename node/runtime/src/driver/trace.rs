@@ -4,6 +4,7 @@
 //! - `holm::message`: each Raft message that is sent or received.
 //! - `holm::turn`: the member's state after each iteration of the event loop.
 //! - `holm::entry`: each committed entry that is passed to the applier.
+//! - `holm::synced`: each log write that has become durable.
 //! - `holm::inbox`: each payload that a witness receives.
 //! - `holm::members`: the newest configuration in the log, whenever it changes.
 
@@ -53,6 +54,11 @@ pub(super) fn entry(cx: &Context, entry: &Entry) {
         let (index, term, data) = (entry.id.index.0, entry.id.term.0, &entry.data[..]);
         tracing::trace!(target: "holm::entry", node = cx.config.node, index, term, data);
     }
+}
+
+/// Traces a durable write, after which the log ended at the index `last`.
+pub(super) fn synced(cx: &Context, last: Index) {
+    tracing::trace!(target: "holm::synced", node = cx.config.node, last = last.0);
 }
 
 /// On a witness, traces the decrypted payloads of a message. Each field is named after the kind of
