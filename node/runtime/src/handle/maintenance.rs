@@ -14,9 +14,12 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
-/// The longest wait for another member's snapshot. The wait ends earlier if the link fails.
+/// The longest wait for another member's snapshot. The wait ends earlier if the call is lost.
 const REMOTE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The interval at which a caller checks that the other member is still serving its call.
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// The first byte of a response. Older versions respond with their status, which begins with the
 /// length of the cluster's name.
 const RESPONSE_TAG: u8 = u8::MAX;
@@ -51,6 +54,8 @@ pub(super) enum Request {
     PrepareHash(u64),
     /// The response is the `Result<(u64, StateHash), String>` for this marker.
     Hash(u64),
+    /// The response is the number of the caller's other calls that the member is serving.
+    CallsInFlight,
 }
 
 impl<S: StateMachine> Node<S> {
@@ -101,6 +106,32 @@ impl<S: StateMachine> Node<S> {
         request: Request,
         timeout: Duration,
     ) -> MemberResponse<T> {
+        tokio::select! {
+            biased;
+            response = self.send_maintenance_call(to, request, timeout) => response,
+            () = self.wait_until_call_lost(to) => Err(RpcError::Unknown),
+        }
+    }
+
+    /// Waits until the member `to` reports that it serves no call of this member. A request or a
+    /// response can be lost while that member stays reachable, for example if the route changes.
+    async fn wait_until_call_lost(&self, to: u64) {
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            let timeout = Duration::from_millis(self.timeouts.borrow().request_timeout_ms);
+            let probe = self.send_maintenance_call::<usize>(to, Request::CallsInFlight, timeout);
+            if probe.await == Ok(Some(0)) {
+                return;
+            }
+        }
+    }
+
+    async fn send_maintenance_call<T: DeserializeOwned>(
+        &self,
+        to: u64,
+        request: Request,
+        timeout: Duration,
+    ) -> MemberResponse<T> {
         let request = postcard::to_stdvec(&request).expect("a request is always serializable");
         let response = self.send_call(Call::Maintenance(request.into()), to, timeout).await?;
         Ok(response.strip_prefix(&[RESPONSE_TAG]).and_then(|body| postcard::from_bytes(body).ok()))
@@ -122,6 +153,7 @@ impl<S: StateMachine> Node<S> {
     async fn serve_maintenance_call(
         self,
         IncomingCall { request, id, cancellation }: IncomingCall,
+        calls_in_flight: usize,
     ) {
         let respond = async {
             let response = match postcard::from_bytes(&request) {
@@ -135,6 +167,7 @@ impl<S: StateMachine> Node<S> {
                     encode_response(&())
                 }
                 Ok(Request::Hash(marker)) => encode_response(&self.collect_hash(marker).await),
+                Ok(Request::CallsInFlight) => encode_response(&calls_in_flight),
                 // The request comes from a later version.
                 Err(_) => Bytes::new(),
             };
@@ -175,10 +208,14 @@ pub(super) async fn spawn_maintenance<S: StateMachine>(node: &Node<S>) {
     let mut calls = node.serve(Service::Maintenance).await;
     let weak = WeakNode::downgrade(node);
     tokio::task::spawn(async move {
+        let mut tasks: Vec<(u64, JoinHandle<()>)> = Vec::new();
         while let Some(call) = calls.recv().await
             && let Some(node) = weak.upgrade()
         {
-            tokio::task::spawn(node.serve_maintenance_call(call));
+            tasks.retain(|(_, task)| !task.is_finished());
+            let caller = call.id.caller();
+            let in_flight = tasks.iter().filter(|(other, _)| *other == caller).count();
+            tasks.push((caller, tokio::task::spawn(node.serve_maintenance_call(call, in_flight))));
         }
     });
 }
