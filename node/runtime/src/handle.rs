@@ -28,7 +28,7 @@ mod versions;
 pub use backup::BackupStream;
 pub use builder::NodeBuilder;
 pub use calls::RpcError;
-pub(crate) use deadline::Deadline;
+pub(crate) use deadline::{Deadline, Effect};
 pub use internals::NodeInternals;
 pub use leadership::Leadership;
 pub use maintenance::SnapshotReport;
@@ -44,7 +44,7 @@ use crate::config::environment::{Clock, Entropy};
 use crate::config::metrics::{Metrics, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::config::time::millis;
-use crate::driver::memory_budget::MemoryBudget;
+use crate::driver::memory_budget::{MemoryBudget, Reservation};
 use crate::driver::{DriverRequest, Proposal};
 use crate::handle::client::Client;
 use crate::handle::deadline::Settings;
@@ -232,7 +232,7 @@ impl<S: StateMachine> Node<S> {
     pub(crate) async fn propose_with_retries(
         &self,
         body: Body,
-        mut dedup: Dedup,
+        dedup: Dedup,
         deadline: &Deadline,
     ) -> Result<ProposalOutput<S::Reply>, Error> {
         let pending = self.metrics.start_proposal(deadline.started_at);
@@ -243,10 +243,23 @@ impl<S: StateMachine> Node<S> {
             Some(charge) => charge,
             None => Box::pin(self.admit_exactly(&body, &dedup, deadline)).await?,
         };
-        let extended_until = deadline.extended_for(body.bytes().len());
-        let command = Arc::new((body, reservation));
-        // True once an earlier attempt may have taken effect.
-        let mut maybe_applied = false;
+        let (command, mut effect) = (Arc::new((body, reservation)), Effect::None);
+        let result = self.attempt_proposal(command, dedup, deadline, &mut effect).await;
+        let output = result.map_err(|error| deadline.final_error(effect, error))?;
+        charge.settle();
+        Ok(pending.succeed(output))
+    }
+
+    /// Makes the attempts of a proposal, and returns the result of the last one. `effect` describes
+    /// the earlier ones.
+    async fn attempt_proposal(
+        &self,
+        command: Arc<(Body, Reservation)>,
+        mut dedup: Dedup,
+        deadline: &Deadline,
+        effect: &mut Effect,
+    ) -> Result<ProposalOutput<S::Reply>, Error> {
+        let extended_until = deadline.extended_for(command.0.bytes().len());
         loop {
             let (reply, response) = oneshot::channel();
             let mut can_retry = dedup.is_retryable();
@@ -262,10 +275,7 @@ impl<S: StateMachine> Node<S> {
             let is_transmitting = || self.timeouts.borrow().is_transmitting;
             let failure =
                 match deadline.run_extended(response, extended_until, is_transmitting).await {
-                    Some(Ok(Ok(outcome))) => {
-                        charge.settle();
-                        return Ok(pending.succeed(outcome));
-                    }
+                    Some(Ok(Ok(output))) => return Ok(output),
                     Some(Ok(Err(failure))) => failure,
                     // The driver has stopped and dropped the reply channel.
                     Some(Err(_)) => return Err(self.stopped_error()),
@@ -278,17 +288,11 @@ impl<S: StateMachine> Node<S> {
                 // This attempt had no effect, for example because there was no leader.
                 RequestError::Refused => {}
                 // The command is deduplicated, so proposing it again is safe.
-                RequestError::Unknown if can_retry => maybe_applied = true,
-                // Whatever made this attempt fail, an earlier attempt may have taken effect.
-                _ if maybe_applied => return Err(deadline.error(RequestError::Unknown)),
+                RequestError::Unknown if can_retry => *effect = Effect::Possible,
                 other => return Err(deadline.error(other)),
             }
             if !self.pause_before_retry(deadline).await {
-                return Err(deadline.error(if maybe_applied {
-                    RequestError::Unknown
-                } else {
-                    failure
-                }));
+                return Err(deadline.error(failure));
             }
             // Mutation testing only: retry without deduplication.
             bug!(RetryWithoutItsKey => if can_retry { dedup = Dedup::None });
@@ -570,13 +574,90 @@ impl<S: StateMachine> WeakNode<S> {
 
 #[cfg(test)]
 mod tests {
+    use super::NodeInternals;
     use crate::cluster::error::Error;
-    use crate::cluster::members::{LeaderResponse, MembershipError, Refusal};
+    use crate::cluster::members::{Change, LeaderResponse, MembershipError, Refusal};
     use crate::cluster::status::Status;
     use crate::driver::DriverRequest;
     use crate::kv::store::Store;
+    use crate::state::reply::RequestError;
     use crate::{Config, Node};
+    use holm_raft_core::Index;
+    use std::time::Duration;
     use tokio::sync::{mpsc, watch};
+
+    /// Runs `call` against a mock driver that passes each request to `respond`. After `count`
+    /// requests, the driver's inbox is full.
+    async fn with_mock_driver<T>(
+        count: usize,
+        mut respond: impl FnMut(DriverRequest),
+        call: impl AsyncFnOnce(Node<Store>) -> T,
+    ) -> T {
+        let config = Config::local_cluster(1).await.unwrap().remove(0);
+        let node = Node::open(config, Store::default()).await.unwrap();
+        let (requests, mut received) = mpsc::channel(1);
+        let handle = Node { requests: requests.clone(), ..node.clone() };
+        let driver = async {
+            for _ in 0..count {
+                respond(received.recv().await.unwrap());
+            }
+            assert!(requests.try_send(DriverRequest::Shutdown).is_ok());
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            never = driver => never,
+            result = call(handle) => result,
+        }
+    }
+
+    #[tokio::test]
+    async fn full_inbox_after_unknown_outcome_is_not_busy() {
+        for failure in [RequestError::Refused, RequestError::Unknown] {
+            let respond = |request| {
+                let DriverRequest::Propose(proposal) = request else { panic!() };
+                proposal.reply.fail(failure);
+            };
+            let result = with_mock_driver(1, respond, async |node| node.propose_no_op().await);
+            match (failure, result.await.unwrap_err()) {
+                (RequestError::Refused, Error::Busy { .. })
+                | (RequestError::Unknown, Error::Unknown { .. }) => {}
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn change_after_unknown_outcome_reports_no_false_failure() {
+        use LeaderResponse::{Changed, OutcomeUnknown, Refused};
+        for (retries, expected) in [
+            (vec![], "Failed(Unknown"),
+            (vec![Refused(Refusal::Moved { now: 9 })], "Failed(Unknown"),
+            (vec![Refused(Refusal::Behind { node: 2 })], "Failed(Unknown"),
+            (vec![Refused(Refusal::Pending), Changed { index: 9 }], "Ok"),
+            (vec![Refused(Refusal::Unknown { node: 2 })], "Refused"),
+        ] {
+            let count = 1 + retries.len();
+            let mut responses = [OutcomeUnknown].into_iter().chain(retries);
+            let respond = |request| {
+                let DriverRequest::Membership { reply, .. } = request else { panic!() };
+                reply.send(responses.next().unwrap()).unwrap();
+            };
+            let result = with_mock_driver(count, respond, async |node| {
+                node.change_members(Change::Promote { node: 2 }, Some(Index(1))).await
+            });
+            let result = format!("{:?}", result.await);
+            assert!(result.contains(expected), "{result} instead of {expected}");
+        }
+    }
+
+    #[tokio::test]
+    async fn transfer_in_progress_at_timeout_is_not_refused() {
+        let result = with_mock_driver(2, std::mem::forget, async |node| {
+            node.with_request_timeout(Duration::ZERO).transfer(Some(2)).await
+        });
+        assert_eq!(result.await, Err(Error::Unknown { waited: Duration::ZERO }.into()));
+    }
 
     #[tokio::test]
     async fn single_member_election_notifies_waiters() {

@@ -41,6 +41,8 @@ call_kinds! {
     "propose-and-drop" ProposeAndDrop,
     /// Makes `value` overlapping proposals in one client session. Some end after `key` ms.
     "pipeline" Pipeline,
+    /// Makes `value` overlapping proposals with idempotency keys, whose retries find a full inbox.
+    "propose-overloaded" ProposeOverloaded,
     /// Proposes a batch of `value` commands. `key` selects the API: 0 plain, 1 with an idempotency
     /// key, 2 in a session, 3 and 4 like 0 and 1 through a leadership.
     "propose-batch" ProposeBatch,
@@ -166,7 +168,8 @@ impl Plan {
 
     /// Checks the calls' values, and that all requests can run on the same cluster.
     pub(super) fn validate_calls(&self) -> Result<(), String> {
-        use CallKind::{Pipeline, ProposeAndDrop, ProposeBatch, ProposeMany, Rpc, Watch};
+        use CallKind::{Pipeline, ProposeAndDrop, ProposeBatch, ProposeMany};
+        use CallKind::{ProposeOverloaded, Rpc, Watch};
         let uses_store = self.uses_store();
         for (time, action) in &self.happenings {
             let call = Call::from_action(action);
@@ -181,7 +184,9 @@ impl Plan {
                     "would end the sessions of `browse`; remove one of them"
                 }
                 Some(Call {
-                    kind: ProposeMany | ProposeAndDrop | ProposeBatch | Pipeline | Watch | Rpc,
+                    kind:
+                        ProposeMany | ProposeAndDrop | ProposeBatch | ProposeOverloaded | Pipeline
+                        | Watch | Rpc,
                     value,
                     ..
                 }) if value > REPETITIONS_MAX => "repeats too often; write `value=1000` at most",

@@ -68,6 +68,11 @@ pub(super) fn record_applied(id: CommandId, applied: Applied<u64>) {
     });
 }
 
+/// Returns whether any replica has applied a command.
+pub(super) fn is_applied(id: CommandId) -> bool {
+    OUTCOMES.with_borrow(|outcomes| outcomes.applied.contains_key(&id))
+}
+
 /// Checks the result of a command's only proposal.
 pub(super) fn check_result(
     member: u64,

@@ -51,7 +51,10 @@ pub(super) async fn dispatch(client: &NodeClient, number: u64, action: &Action) 
 /// Performs a call. `number` is the request's position in the client's schedule.
 pub(super) async fn dispatch_call(client: &NodeClient, number: u64, call: Call) {
     match call.kind {
-        CallKind::ProposeMany | CallKind::ProposeAndDrop | CallKind::Pipeline => {
+        CallKind::ProposeMany
+        | CallKind::ProposeAndDrop
+        | CallKind::Pipeline
+        | CallKind::ProposeOverloaded => {
             client.propose_many(number, call).await;
         }
         CallKind::ProposeBatch => client.propose_batch(number, call).await,

@@ -16,6 +16,8 @@ holm_raft_core::mutations! {
     SentProposalsRefused,
     /// A proposal that times out is reported as having had no effect.
     TimeoutMeansNoEffect,
+    /// A retry that finds a full queue is reported as `Busy`, despite an earlier unknown outcome.
+    BusyAfterUnknownOutcome,
     /// Only the first command of a batch is applied.
     BatchAppliedInPart,
     /// An fsync error is ignored.

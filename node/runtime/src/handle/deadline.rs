@@ -8,7 +8,7 @@ use crate::cluster::timeouts::Timeouts;
 use crate::config::Config;
 use crate::config::time::{millis, saturating_add};
 use crate::state::reply::RequestError;
-use holm_raft_core::Term;
+use holm_raft_core::{Term, bug};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -26,6 +26,14 @@ pub(crate) struct Deadline {
     timeout: Duration,
     /// Whether a large command gets more time while the links are transmitting.
     is_extensible: bool,
+}
+
+/// Whether a request may have taken effect so far. A request with several attempts or steps records
+/// this, and passes every error through [`Deadline::final_error`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    None,
+    Possible,
 }
 
 /// The settings from the [`Config`] that a handle needs.
@@ -157,6 +165,16 @@ impl Deadline {
         let overdue = Instant::now().saturating_duration_since(self.expires_at);
         let extension = Duration::from_secs(if self.is_extensible { overdue.as_secs() } else { 0 });
         Error::Unknown { waited: self.timeout + extension }
+    }
+
+    /// Converts the error of a request's last attempt or step to the error of the whole request.
+    /// If an earlier one may have taken effect, the outcome is unknown, whatever the last error.
+    pub(crate) fn final_error(&self, effect: Effect, error: Error) -> Error {
+        bug!(BusyAfterUnknownOutcome => if let Error::Busy { .. } = error { return error });
+        match (effect, &error) {
+            (Effect::None, _) | (_, Error::Unknown { .. } | Error::Stopped { .. }) => error,
+            (Effect::Possible, _) => self.unknown(),
+        }
     }
 
     /// Converts the error of a preparatory step, such as opening a client session, to the error of

@@ -13,7 +13,7 @@ use crate::cluster::members::{
 use crate::cluster::status::Extension;
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
-use crate::handle::{Deadline, Node};
+use crate::handle::{Deadline, Effect, Node};
 use holm_raft_core::Index;
 use tokio::sync::oneshot;
 
@@ -60,8 +60,8 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// [`MembershipError::Refused`] if the leader refused the change; nothing was changed. After
-    /// [`Error::Unknown`], the change may or may not take effect. After any other error, the change
-    /// never takes effect.
+    /// [`Error::Unknown`] or [`Error::Stopped`], the change may or may not take effect. After any
+    /// other error, the change never takes effect.
     pub async fn change_members(
         &self,
         change: Change,
@@ -97,7 +97,7 @@ impl<S: StateMachine> Node<S> {
         change: Change,
         options: ChangeOptions,
         expect: Index,
-        mut attempt: Attempt,
+        attempt: Attempt,
     ) -> Result<Index, MembershipError> {
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         // Older versions can't decode a configuration with a witness.
@@ -105,12 +105,36 @@ impl<S: StateMachine> Node<S> {
             self.require_data()?;
             self.query_member_extensions(Extension::NEWEST, Extension::NEWEST, &deadline).await?;
         }
-        let mut expect = expect.0;
+        let mut effect = Effect::None;
+        let attempts =
+            self.attempt_change(change, options, expect.0, attempt, &deadline, &mut effect);
+        attempts.await.map_err(|error| match error {
+            MembershipError::Failed(error) => deadline.final_error(effect, error).into(),
+            MembershipError::Refused(refusal)
+                if effect == Effect::None || applies_to_every_attempt(&refusal) =>
+            {
+                refusal.into()
+            }
+            MembershipError::Refused(_) => deadline.unknown().into(),
+        })
+    }
+
+    /// Makes the attempts of a membership change, and returns the result of the last one. `effect`
+    /// describes the earlier ones.
+    async fn attempt_change(
+        &self,
+        change: Change,
+        options: ChangeOptions,
+        mut expect: u64,
+        mut attempt: Attempt,
+        deadline: &Deadline,
+        effect: &mut Effect,
+    ) -> Result<Index, MembershipError> {
         let mut other_change_pending = false;
         loop {
             let (change, allow) = (change.clone(), options.allow.clone());
             match self
-                .call_leader(LeaderRequest::Change { change, expect, allow, attempt }, &deadline)
+                .call_leader(LeaderRequest::Change { change, expect, allow, attempt }, deadline)
                 .await?
             {
                 LeaderResponse::Changed { index } => return Ok(Index(index)),
@@ -122,9 +146,9 @@ impl<S: StateMachine> Node<S> {
                     expect = now;
                     continue;
                 }
-                // Another membership change is in progress. Retry after a pause.
+                // A change is in progress, perhaps that of an earlier attempt. Retry after a pause.
                 LeaderResponse::Refused(Refusal::Pending)
-                    if options.expect.is_none() && attempt == Attempt::First =>
+                    if options.expect.is_none() || attempt == Attempt::Retry =>
                 {
                     other_change_pending = true;
                 }
@@ -134,10 +158,10 @@ impl<S: StateMachine> Node<S> {
                 // The change may have taken effect. `Transferring` is not a valid response to a
                 // change, and is treated the same way.
                 LeaderResponse::OutcomeUnknown | LeaderResponse::Transferring { .. } => {
-                    attempt = Attempt::Retry
+                    (attempt, *effect) = (Attempt::Retry, Effect::Possible);
                 }
             }
-            if !self.pause_before_retry(&deadline).await {
+            if !self.pause_before_retry(deadline).await {
                 return Err(match attempt {
                     Attempt::First if other_change_pending => Refusal::Pending.into(),
                     Attempt::First => deadline.unavailable().into(),
@@ -155,8 +179,9 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// [`MembershipError::Refused`] with the reason. The reason is [`Refusal::NotTakenOver`] if
-    /// `to` does not become leader; the transfer is not retried. [`Error::Unknown`] if `to` is
-    /// `None`, the leader's response was lost, and the leader has not changed.
+    /// `to` does not become leader; the transfer is not retried. [`Error::Unknown`] if the request
+    /// times out during the transfer, or if `to` is `None`, the leader's response was lost, and the
+    /// leader has not changed.
     pub async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {
         let deadline = Deadline::new(self.default_timeout());
         loop {
@@ -192,7 +217,7 @@ impl<S: StateMachine> Node<S> {
         deadline: &Deadline,
     ) -> Result<u64, MembershipError> {
         let waited = self.transfer_timeout();
-        let transfer_deadline = deadline.at_most(waited);
+        let transfer_deadline = Deadline::new(waited);
         loop {
             let leader = self.status().borrow().leader;
             let is_new_leader = |leader: &u64| match to {
@@ -202,12 +227,14 @@ impl<S: StateMachine> Node<S> {
             if let Some(new_leader) = leader.filter(is_new_leader) {
                 return Ok(new_leader);
             }
-            let timed_out = transfer_deadline.remaining().is_zero() && leader.is_some();
-            if timed_out || !self.pause_before_retry(deadline).await {
+            if transfer_deadline.remaining().is_zero() && leader.is_some() {
                 return Err(match to {
                     Some(to) => Refusal::NotTakenOver { to }.into(),
                     None => Error::Unknown { waited }.into(),
                 });
+            }
+            if !self.pause_before_retry(deadline).await {
+                return Err(deadline.unknown().into());
             }
         }
     }
@@ -232,4 +259,19 @@ impl<S: StateMachine> Node<S> {
             None => Ok(LeaderResponse::OutcomeUnknown),
         }
     }
+}
+
+/// Whether a refusal follows from the change and the expected configuration alone, so that no
+/// earlier attempt can have succeeded.
+const fn applies_to_every_attempt(refusal: &Refusal) -> bool {
+    matches!(
+        refusal,
+        Refusal::Unknown { .. }
+            | Refusal::Already { .. }
+            | Refusal::Nothing { .. }
+            | Refusal::Fixed { .. }
+            | Refusal::KindFixed { .. }
+            | Refusal::LastVoter { .. }
+            | Refusal::MemoryMajority { .. }
+    )
 }

@@ -3,8 +3,8 @@
 use super::error::SessionError;
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::handle::Node;
 use crate::handle::read::Consistency;
+use crate::handle::{Deadline, Effect, Node};
 use crate::state::system::{self, keys};
 use holm_transport::SecretId;
 use serde::{Deserialize, Serialize};
@@ -98,7 +98,7 @@ impl<S: StateMachine> Keys<S> {
         let newer_active_key = |state: &system::State| {
             state.keys.active().map(|(active, _)| active).filter(|active| *active > key)
         };
-        Ok(self.node.wait_for_system_state(newer_active_key).await?)
+        Ok(self.node.wait_for_system_state(Effect::Possible, newer_active_key).await?)
     }
 
     /// Revokes a key. Each member refuses tokens that were sealed with the key as soon as that
@@ -109,17 +109,20 @@ impl<S: StateMachine> Keys<S> {
     pub async fn revoke(&self, key: u32) -> Result<(), SessionError> {
         let active = |state: &system::State, _| state.keys.active().map(|(active, _)| active);
         let active = self.node.read_system(Consistency::Linearizable, active).await?.value;
+        let (deadline, mut effect) = (Deadline::new(self.node.default_timeout()), Effect::None);
         if active == Some(key) {
             self.rotate().await?;
+            effect = Effect::Possible;
         }
-        match self.propose(keys::Command::Revoke { key }).await? {
+        let result = self.propose(keys::Command::Revoke { key }).await;
+        match result.map_err(|error| deadline.final_error(effect, error))? {
             keys::Reply::Done => Ok(()),
             keys::Reply::Unknown => Err(SessionError::UnknownKey { key }),
         }
     }
 
     /// Proposes a command for the session keys, and returns its reply.
-    async fn propose(&self, command: keys::Command) -> Result<keys::Reply, SessionError> {
+    async fn propose(&self, command: keys::Command) -> Result<keys::Reply, Error> {
         match self.node.propose_system(&system::Command::Key(command)).await?.reply {
             system::Reply::Key(reply) => Ok(reply),
             other => unreachable!("unexpected reply to a session key command: {other:?}"),

@@ -10,7 +10,7 @@ use crate::StateMachine;
 use crate::cluster::digest;
 use crate::cluster::error::Error;
 use crate::config::environment::Entropy;
-use crate::handle::Node;
+use crate::handle::{Deadline, Effect, Node};
 use crate::state::system::epochs::{REVOKED_SUBJECTS_MAX, Reply, Subject};
 use crate::state::system::wrapping::{NONCE_BYTES, fill_random};
 use crate::state::system::{self, SharedState, keys};
@@ -139,8 +139,10 @@ impl<S: StateMachine> Node<S> {
             return Err(SessionError::NoSecret);
         }
         let policy = options.policy();
+        let mut effect = Effect::None;
         if self.system.with_state(|state, _| state.keys.policy()) != Some(policy) {
             self.propose_system(&system::Command::Key(keys::Command::SetPolicy(policy))).await?;
+            effect = Effect::Possible;
         }
         let key_cache = KeyCache::new(Arc::clone(&self.system));
         let active_key_is_usable = |state: &system::State| {
@@ -148,7 +150,7 @@ impl<S: StateMachine> Node<S> {
             stored.wrapped.as_ref().filter(|wrapped| key_cache.can_unwrap(key, wrapped)).map(|_| ())
         };
         // A timeout is an error only if there is no active key at all.
-        if let Err(error) = self.wait_for_system_state(active_key_is_usable).await
+        if let Err(error) = self.wait_for_system_state(effect, active_key_is_usable).await
             && self.system.with_state(|state, _| state.keys.active().is_none())
         {
             return Err(error.into());
@@ -189,14 +191,16 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Waits until `select` returns `Some` for this member's system state (Holm's own replicated
-    /// data, such as session keys). Fails after the request timeout.
+    /// data, such as session keys). Fails after the request timeout. `effect` describes the
+    /// request's earlier steps.
     pub(crate) async fn wait_for_system_state<R>(
         &self,
+        effect: Effect,
         select: impl Fn(&system::State) -> Option<R>,
     ) -> Result<R, Error> {
-        let deadline = crate::handle::Deadline::new(self.default_timeout());
+        let deadline = Deadline::new(self.default_timeout());
         let found = deadline.run(self.system.wait_for(|state, _| select(state))).await;
-        found.ok_or_else(|| deadline.unavailable())
+        found.ok_or_else(|| deadline.final_error(effect, deadline.unavailable()))
     }
 }
 

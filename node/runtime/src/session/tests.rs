@@ -23,6 +23,15 @@ async fn single_member() -> (Node<Store>, Sessions<Store>) {
     (node, sessions)
 }
 
+#[tokio::test]
+async fn timeout_after_committed_rotation_is_unknown() {
+    let (node, _sessions) = single_member().await;
+    let node = node.with_request_timeout(std::time::Duration::from_millis(200));
+    // The command is committed, but no key with a higher number ever becomes active.
+    let error = node.session_keys().rotate_after(u32::MAX).await.unwrap_err();
+    assert!(matches!(error, SessionError::Node(Error::Unknown { .. })), "{error}");
+}
+
 /// Timing would be flaky, so the test counts the bytes that are decrypted.
 #[tokio::test]
 async fn unknown_key_costs_same_as_altered_token() {

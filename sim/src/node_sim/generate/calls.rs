@@ -51,6 +51,9 @@ impl Plan {
                 (CallKind::ProposeBatch, variant, count)
             });
         }
+        if !uses_store && generator.random.one_in(2) {
+            generator.accompany_faults(self, |_| (CallKind::ProposeOverloaded, 0, 4));
+        }
         self.happenings.extend(generator.added);
     }
 }

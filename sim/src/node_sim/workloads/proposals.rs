@@ -1,5 +1,5 @@
-//! The workload for overlapping proposals without an idempotency key: plain ones, those with a
-//! short timeout, those whose future is dropped, and those that share a client session.
+//! The workload for overlapping proposals: plain ones, those with a short timeout, those whose
+//! future is dropped, those that share a client session, and those that are retried under overload.
 //!
 //! Invariants:
 //! - A command takes effect at most once, whichever member forwards it, and whatever happens to the
@@ -11,9 +11,11 @@ use crate::node_sim::call::{Call, CallKind, REPETITIONS_MAX};
 use crate::node_sim::clients::{NodeClient, check_error, ensure};
 use crate::node_sim::findings::count_event;
 use crate::node_sim::member::Member;
-use crate::node_sim::outcomes::track;
+use crate::node_sim::outcomes::{is_applied, track};
 use crate::node_sim::register::{Change, Command, Register};
-use holm::{Client, Node};
+use holm::{Applied, Client, Error, Node, ProposeOptions};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -37,6 +39,7 @@ enum Limit {
     Default,
     Timeout(Duration),
     DropAfter(Duration),
+    Overload,
 }
 
 impl NodeClient {
@@ -60,6 +63,7 @@ impl NodeClient {
                 (CallKind::ProposeMany, _) | (CallKind::Pipeline, 2) if call.key > 0 => {
                     Limit::Timeout(duration)
                 }
+                (CallKind::ProposeOverloaded, _) => Limit::Overload,
                 _ => Limit::Default,
             };
             let command = Command {
@@ -96,6 +100,7 @@ impl Proposer {
                 (Self::Node(node), Limit::Timeout(duration)) => {
                     node.with_request_timeout(duration).propose(command).await
                 }
+                (Self::Node(node), Limit::Overload) => propose_overloaded(node, command).await,
                 (Self::Node(node), _) => node.propose(command).await,
                 (Self::Session(session), Limit::Timeout(duration)) => {
                     session.propose_within(duration, command).await
@@ -105,7 +110,7 @@ impl Proposer {
         });
         let result = match limit {
             Limit::DropAfter(duration) => timeout(duration, proposal).await.ok(),
-            Limit::Default | Limit::Timeout(_) => Some(proposal.await),
+            Limit::Default | Limit::Timeout(_) | Limit::Overload => Some(proposal.await),
         };
         match &result {
             Some(Ok(_)) => count_event(event),
@@ -114,6 +119,25 @@ impl Proposer {
         }
         matches!(result, Some(Ok(_)))
     }
+}
+
+/// Proposes a command with an idempotency key. Once any member has applied the command, fills
+/// this member's inbox before each retry.
+async fn propose_overloaded(
+    node: &Node<Register>,
+    command: Command,
+) -> Result<Applied<u64>, Error> {
+    let id @ (client, number) = command.id();
+    let key = Some(format!("overloaded {client} {number}").into());
+    let mut proposal = pin!(node.propose_with(command, ProposeOptions { key, timeout: None }));
+    let mut polls = 0;
+    poll_fn(|cx| {
+        // The first poll starts the first attempt, and the second poll receives its result.
+        polls += 1;
+        while polls > 2 && is_applied(id) && pin!(node.members_local()).poll(cx).is_pending() {}
+        proposal.as_mut().poll(cx)
+    })
+    .await
 }
 
 /// Checks that no member counts a proposal as pending after all clients have finished.
