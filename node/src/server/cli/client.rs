@@ -170,8 +170,12 @@ fn describe(response: &ClientResponse) -> (String, String) {
 
 /// Returns whether a response settles the outcome of all earlier attempts of a write. That is the
 /// case if a member has looked up the idempotency key, and not if it rejected the token, say.
-fn is_conclusive(response: &ClientResponse) -> bool {
-    let is_state_error = matches!(response.status.as_u16(), 404 | 409 | 412 | 422);
+fn is_conclusive(request: &ClientRequest, response: &ClientResponse) -> bool {
+    let is_state_error = match response.status.as_u16() {
+        // These operations are not one log entry, so a refusal applies only to its own attempt.
+        409 => !["/v1/members", "/v1/transfer"].iter().any(|path| request.path.starts_with(path)),
+        status => matches!(status, 404 | 412 | 422),
+    };
     response.status.is_success()
         || is_state_error && response.problem().is_some_and(|body| body.error != "no such route")
 }
@@ -375,7 +379,8 @@ impl ClientArgs {
         write_key: Option<&(&str, String)>,
     ) -> Result<ClientResponse, Failure> {
         let index = retry.endpoint_index();
-        let is_unknown = retry.is_outcome_unknown() && !result.as_ref().is_ok_and(is_conclusive);
+        let is_unknown = retry.is_outcome_unknown()
+            && !result.as_ref().is_ok_and(|response| is_conclusive(retry.request, response));
         let (problem, hint) = match result {
             Ok(response) if !response.is_transient() && !is_unknown => {
                 self.preferred_endpoint.store(index, Relaxed);

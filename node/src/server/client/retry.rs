@@ -58,7 +58,7 @@ pub(in crate::server) enum Mode {
 /// The attempts to get a final response to one request.
 pub(in crate::server) struct Retry<'a> {
     client: &'a Client,
-    request: &'a ClientRequest,
+    pub(in crate::server) request: &'a ClientRequest,
     mode: Mode,
     timeout: Duration,
     deadline: Instant,

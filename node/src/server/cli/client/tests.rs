@@ -46,6 +46,17 @@ async fn failed_write_says_if_outcome_unknown() {
 }
 
 #[tokio::test]
+async fn refused_retry_of_membership_change_is_unknown() {
+    for path in ["/v1/members?expect=1", "/v1/transfer"] {
+        let mock = MockServer::start(&[Member(504), Member(409)]).await;
+        let request = ClientRequest { path: path.into(), ..write() };
+        let failure = send_request(&client_args(&[&mock], "--timeout 60s"), &request).await;
+        let message = failure.expect_err("no success").message;
+        assert!(message.contains("may or may not"), "{message}");
+    }
+}
+
+#[tokio::test]
 async fn default_timeout_grows_with_distance() {
     let far = Reaction::Json(r#"{"timeouts":{"round_trip_ms":2000}}"#);
     let near = Reaction::Json(r#"{"timeouts":{"round_trip_ms":5}}"#);
