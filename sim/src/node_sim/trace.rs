@@ -245,6 +245,11 @@ pub(super) fn last_entry(node: u64) -> Option<(u64, u64)> {
     CLUSTER.with_borrow(|cluster| cluster.states.get(&node).map(|it| (it.last_term, it.last)))
 }
 
+/// Returns the highest term among the running members.
+pub(super) fn highest_term() -> u64 {
+    CLUSTER.with_borrow(|cluster| cluster.states.values().map(|it| it.term).max().unwrap_or(0))
+}
+
 /// Returns the leader with the highest term among the running members.
 pub(super) fn leader() -> Option<u64> {
     CLUSTER.with_borrow(|cluster| {

@@ -92,6 +92,8 @@ holm_raft_core::mutations! {
     BackupWithoutRetries,
     /// After a restore, the log continues right after the backup's index.
     NoIndexJump,
+    /// After a restore, the terms continue from the backup's.
+    NoTermJump,
     /// Two restores of one backup continue at the same index.
     IndexJumpIgnoresClock,
     /// After a restore, the state machine's revisions continue from the backup's.

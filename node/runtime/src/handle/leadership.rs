@@ -90,8 +90,9 @@ fn own_term(status: &Status) -> Option<u64> {
 }
 
 impl<S: StateMachine> Leadership<S> {
-    /// Returns the Raft term, which is a fencing token: every later leader has a higher term. A
-    /// restore from a backup starts another history, so compare the [epoch](Node::epoch) too.
+    /// Returns the Raft term, which is a fencing token: every later leader has a higher term. That
+    /// includes the leaders after a [restore](crate::restore) or a recovery, which derive the term
+    /// from the wall clock. The term is then about 2⁵¹, so store all 64 bits.
     #[must_use]
     pub const fn term(&self) -> u64 {
         self.term

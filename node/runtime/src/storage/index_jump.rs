@@ -1,4 +1,4 @@
-//! Chooses the index at which the log continues after a restore or a recovery.
+//! Chooses the index and the term at which the log continues after a restore or a recovery.
 //!
 //! Clients may hold log indexes, fencing tokens and revisions from the lost part of the log, or
 //! from an earlier restore of the same backup. New numbers must exceed those, but no storage
@@ -6,7 +6,7 @@
 //! microseconds. That index exceeds all earlier ones, provided that the cluster has averaged fewer
 //! than a million changes per second.
 
-use holm_raft_core::{Index, bug};
+use holm_raft_core::{EntryId, Index, Term, bug};
 use std::time::Duration;
 
 /// The offset that is added to the wall-clock time in microseconds to get a log index. Even with a
@@ -23,11 +23,24 @@ const INDEX_MAX: u64 = (1 << 53) - (1 << 44);
 /// The start of 2025, which precedes all releases. An earlier time indicates a wrong clock.
 const PLAUSIBLE_FROM: Duration = Duration::from_secs(1_735_689_600);
 
+/// Returns the id of the entry after which the log continues in a new epoch, given the highest term
+/// and index that are still known. Terms are fencing tokens too, so the term jumps to the same
+/// number as the index. Returns `None` if the range is exhausted.
+pub(super) fn first_entry_of_epoch(
+    term: Term,
+    last: Index,
+    wall_time: Duration,
+) -> Option<EntryId> {
+    let index = first_index_of_epoch(last.max(Index(term.0)), wall_time)?;
+    bug!(NoTermJump => return Some(EntryId::new(term.next(), index)));
+    Some(EntryId::new(Term(index.0), index))
+}
+
 /// Returns the index at which the log continues after a restore or a disaster recovery (a new
 /// epoch). The index must exceed all indexes of the lost history, so it is derived from
 /// `wall_time`, the time since 1970. `last` is the last index that is still known. Returns `None`
 /// if the index range is exhausted.
-pub(super) fn first_index_of_epoch(last: Index, wall_time: Duration) -> Option<Index> {
+fn first_index_of_epoch(last: Index, wall_time: Duration) -> Option<Index> {
     // Mutation testing only: do not jump, or jump without regard to the clock.
     bug!(NoIndexJump => return Some(last.next()));
     bug!(IndexJumpIgnoresClock => return Some(Index(last.0 + STEP)));
@@ -99,6 +112,14 @@ mod tests {
             let (first, second) = (next(last, wall_time), next(last, wall_time + SECOND));
             assert!(first >= last + STEP && second == first + 1_000_000, "{last} at {wall_time:?}");
             assert!(second < CLOCK_MAX && clock_warning(Index(last), wall_time).is_some());
+        }
+    }
+
+    #[test]
+    fn term_jumps_above_known_term_and_earlier_restore() {
+        for known in [3, next(9, NOW + YEAR)] {
+            let term = |time| first_entry_of_epoch(Term(known), Index(9), time).unwrap().term.0;
+            assert!(term(NOW) >= known + STEP && term(NOW + SECOND) == term(NOW) + 1_000_000);
         }
     }
 

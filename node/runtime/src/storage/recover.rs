@@ -4,7 +4,7 @@
 //! or not. Entries that only the lost members had are gone, even if they were acknowledged. A
 //! recovery also accepts the loss of entries to corruption.
 //!
-//! The recovery replaces the log with a snapshot at a much higher index and in a new term, and
+//! The recovery replaces the log with a snapshot at a much higher index and term, and
 //! writes a report file into the data directory. The snapshot's configuration gives the cluster a
 //! new epoch, a number that must match in every handshake, and assigns random incarnations to the
 //! other members. A member that returns with its old storage is therefore refused. That member must
@@ -16,7 +16,7 @@ use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch
 use crate::config::environment::Environment;
 use crate::config::{Config, VerifyLog};
 use crate::state::replica::epoch_start::EpochStart;
-use crate::storage::index_jump::first_index_of_epoch;
+use crate::storage::index_jump::first_entry_of_epoch;
 use crate::storage::open::corruption::{Diagnosis, describe_loss, is_corruption};
 use crate::storage::open::{
     OpenError, OpenedStorage, create_raft, is_storage_empty, open_or_create,
@@ -44,7 +44,8 @@ pub struct Recovery {
     files: Files,
     /// The last entry that was durable, if it was lost to corruption.
     lost: Option<EntryId>,
-    hard_state: HardState,
+    /// The highest term that the member knows.
+    term: Term,
     /// The last entry of the old log. `state` is the state after that entry.
     end: LogStart,
     state: EpochStart,
@@ -219,9 +220,8 @@ impl Recovery {
             });
         }
         let last = end.id;
-        // The recovered cluster starts in a new term and a new epoch. Members of the old epoch are
-        // refused.
-        let term = term.max(last.term).next();
+        let term = term.max(last.term);
+        // The recovered cluster starts in a new epoch. Members of the old epoch are refused.
         let epoch = next_epoch(epoch_of(&configuration), env.entropy.draw());
         let next =
             // `next` is the configuration after the recovery.
@@ -239,8 +239,7 @@ impl Recovery {
             waits_for: others().filter(|id| members.contains(id)).collect(),
             drops: others().filter(|id| !members.contains(id)).collect(),
         };
-        let hard_state = HardState { term, vote: Some(me) };
-        Ok(Self { env, files, lost, hard_state, end, state, configuration: next, me, summary })
+        Ok(Self { env, files, lost, term, end, state, configuration: next, me, summary })
     }
 
     /// Describes the effects of the recovery, including the entries that may be lost.
@@ -263,7 +262,7 @@ impl Recovery {
     /// Performs the recovery, and returns the name of the report file in the data directory. On
     /// return, all changes are durable and the member can be started.
     ///
-    /// Log indexes, fencing tokens and revisions jump forward, as after a
+    /// Log indexes, terms, fencing tokens and revisions jump forward, as after a
     /// [`restore`](crate::restore).
     ///
     /// The recovery is atomic: if the future is dropped, the storage is either unchanged or
@@ -272,10 +271,10 @@ impl Recovery {
     /// # Errors
     /// [`RecoverError::Write`], [`RecoverError::IndexesExhausted`].
     pub async fn execute(self) -> Result<String, RecoverError> {
-        // `id` is the last entry of the snapshot that replaces the log. Its index is derived from
-        // the wall clock, so that it exceeds all indexes of the lost history.
-        let index = first_index_of_epoch(self.end.id.index, self.env.clock.wall_time());
-        let id = EntryId::new(self.hard_state.term, index.ok_or(RecoverError::IndexesExhausted)?);
+        // `id` is the last entry of the snapshot that replaces the log. Its term and index are
+        // derived from the wall clock, so that they exceed those of the lost history.
+        let id = first_entry_of_epoch(self.term, self.end.id.index, self.env.clock.wall_time());
+        let id = id.ok_or(RecoverError::IndexesExhausted)?;
         let name = format!("recovery-{:016x}-{:016x}.txt", id.index.0, id.term.0);
         let report = format!("{}Written: snapshot {id}, by member {}.\n", self.summary, self.me);
         let report = self.corruption().unwrap_or_default() + &report;
@@ -294,7 +293,8 @@ impl Recovery {
     /// the snapshot is the commit point: after a crash, startup prefers the snapshot to the older
     /// log.
     async fn replace_log(self, last: EntryId) -> Result<(), holm_wal::Error> {
-        let Self { env, files, hard_state, end, state, configuration, .. } = self;
+        let Self { env, files, me, end, state, configuration, .. } = self;
+        let hard_state = HardState { term: last.term, vote: Some(me) };
         let disk = &env.disk;
         let (mut wal, snapshots) = files.open(disk)?;
         // First make the new term and vote durable, then save the snapshot, then drop the old

@@ -2,8 +2,8 @@
 //!
 //! Each member's storage receives the state of the backup, a new incarnation, and a configuration
 //! that contains only the new members. The new cluster refuses members of the old cluster, even if
-//! they have the same ids. The log continues at a much higher index, so that no revision or fencing
-//! token is ever repeated.
+//! they have the same ids. The log continues at a much higher index and term, so that no revision
+//! or fencing token is ever repeated.
 
 use crate::cluster::digest::digest;
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
@@ -13,11 +13,9 @@ use crate::config::environment::Environment;
 use crate::state::replica::epoch_start::EpochStart;
 use crate::state::witness::SNAPSHOT_DATA;
 use crate::storage::backup::{Backup, BackupFile, BackupHeader};
-use crate::storage::index_jump::first_index_of_epoch;
+use crate::storage::index_jump::first_entry_of_epoch;
 use crate::storage::{FIRST_SEGMENT_BYTES, append_and_sync, save_epoch_start, save_snapshot};
-use holm_raft_core::{
-    Configuration, EntryId, HardState, Incarnation, MemberId, NodeId, SnapshotMeta,
-};
+use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta};
 use holm_wal::{Batch, Identity, Options, Snapshots, Wal};
 use std::collections::BTreeSet;
 use std::io;
@@ -79,7 +77,7 @@ pub struct Restored {
 /// [`Start::Join`](crate::Start::Join). Their addresses, islands and keys come from the topology in
 /// their configurations.
 ///
-/// Log indexes, fencing tokens and the store's revisions continue above all earlier values,
+/// Log indexes, terms, fencing tokens and the store's revisions continue above all earlier values,
 /// provided that the first member's [wall clock](crate::Clock::wall_time) is roughly correct. Use
 /// [`StateMachine::on_new_epoch`](crate::StateMachine::on_new_epoch) to advance your own counters.
 /// Each call creates a distinct cluster, and members from different calls refuse each other.
@@ -130,12 +128,12 @@ async fn restore_members(
         }
     }
     // The first member's entropy and clock determine two values for all members: the new epoch, a
-    // number that distinguishes this cluster from the old one, and the index at which the log
+    // number that distinguishes this cluster from the old one, and the entry at which the log
     // continues.
     let (_, Environment { clock, entropy, .. }) = &members[0];
     let epoch = next_epoch(epoch_of(&backup.meta().configuration), entropy.draw());
-    let index = first_index_of_epoch(backup.index(), clock.wall_time());
-    let last = EntryId::new(backup.meta().last.term, index.ok_or(RestoreError::IndexesExhausted)?);
+    let last = first_entry_of_epoch(backup.meta().last.term, backup.index(), clock.wall_time());
+    let last = last.ok_or(RestoreError::IndexesExhausted)?;
     let new_member = |(config, env): &(Config, Environment)| {
         let id = MemberId::new(NodeId(config.node), Incarnation(env.entropy.draw()));
         let member = config.topology.member(config.node).expect("checked above");

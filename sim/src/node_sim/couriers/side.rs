@@ -10,6 +10,7 @@ use crate::core_sim::random::Random;
 use crate::node_sim::check::{Machine, Machines};
 use crate::node_sim::courier_plan::Settings;
 use crate::node_sim::findings::{count_event, trace_note};
+use crate::node_sim::workloads::backups::RISING_TERMS;
 use bytes::Bytes;
 use holm::backup::{Backup, Recovery};
 use holm::config::{KeyPair, PublicKey};
@@ -53,6 +54,8 @@ pub(super) struct Side {
     members: RefCell<Vec<u64>>,
     /// A counter that makes idempotency keys and request keys unique.
     count: Cell<u64>,
+    /// The highest term at which this cluster was stopped, in any history.
+    highest_term: Cell<u64>,
 }
 
 /// A request with its idempotency key and its reply.
@@ -105,6 +108,7 @@ impl Side {
                 request: RefCell::default(),
                 members: RefCell::new((1..=members).collect()),
                 count: Cell::default(),
+                highest_term: Cell::default(),
             }
         })
     }
@@ -117,6 +121,20 @@ impl Side {
     pub(super) fn commit_index(&self) -> u64 {
         let nodes = (1..=self.machines.count()).filter_map(|id| self.machines.handle(id));
         nodes.map(|node| node.status_now().commit).max().unwrap_or(0)
+    }
+
+    /// Returns the highest term among the running members.
+    fn term(&self) -> u64 {
+        let nodes = (1..=self.machines.count()).filter_map(|id| self.machines.handle(id));
+        nodes.map(|node| node.status_now().term).max().unwrap_or(0)
+    }
+
+    /// Checks that a restored or recovered cluster has a higher term than all earlier histories.
+    fn check_term(&self) -> Check {
+        let (before, after) = (self.highest_term.get(), self.term());
+        ensure(after > before, RISING_TERMS, || {
+            format!("{} continues in term {after}, after term {before}", self.name)
+        })
     }
 
     /// Names the cluster and its voters, for a violation.
@@ -331,6 +349,7 @@ impl Side {
         count_event("restores");
         // The courier may be missing after a restore or a recovery, so always add it.
         self.set_up(random).await?;
+        self.check_term()?;
         self.retry(request).await
     }
 
@@ -348,7 +367,8 @@ impl Side {
         plan.execute().await.expect("the disk has no faults");
         self.start(vec![survivor]);
         count_event("recoveries");
-        self.set_up(random).await
+        self.set_up(random).await?;
+        self.check_term()
     }
 
     /// Removes the courier and adds it again, which gives the cluster a new origin.
@@ -424,6 +444,7 @@ impl Side {
 
     /// Reserves all members against other faults and cuts their power. Returns their ids.
     pub(super) async fn stop(&self) -> Vec<u64> {
+        self.highest_term.set(self.highest_term.get().max(self.term()));
         let members = self.members.borrow().clone();
         for &id in &members {
             while !self.machines.host(id).try_reserve() {

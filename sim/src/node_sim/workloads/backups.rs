@@ -6,8 +6,8 @@
 //!   (`Register` compares its hash with that of the other replicas.)
 //! - A command that is retried on the restored cluster under its idempotency key gets its original
 //!   reply and has no effect.
-//! - Log indexes and revisions after a restore exceed all earlier ones and stay below 2⁵³, even if
-//!   the wall clock is far off. Each backup is restored twice to check this.
+//! - Terms, log indexes and revisions after a restore exceed all earlier ones and stay below 2⁵³,
+//!   even if the wall clock is far off. Each backup is restored twice to check this.
 
 use super::store;
 use crate::node_sim::any_node::with_node;
@@ -15,6 +15,7 @@ use crate::node_sim::clients::{NodeClient, Observations};
 use crate::node_sim::database::Files;
 use crate::node_sim::findings::{count_event, has_violation, now, report_violation};
 use crate::node_sim::register::{Command, Register};
+use crate::node_sim::trace::highest_term;
 use holm::StateMachine;
 use holm::backup::Backup;
 use holm::config::Security;
@@ -32,6 +33,7 @@ use std::time::Duration;
 const BACKUP_STATE: &str = "backup matches its index";
 const BACKUP_IDEMPOTENCY: &str = "backup keeps idempotency keys";
 pub(in crate::node_sim) const UNIQUE_INDEXES: &str = "indexes and revisions never repeat";
+pub(in crate::node_sim) const RISING_TERMS: &str = "terms rise across a restore or recovery";
 
 /// The possible wall clock readings at the start of a run, in years since 1970: unset, plausible,
 /// and far ahead.
@@ -55,7 +57,7 @@ std::thread_local! {
 
 impl NodeClient {
     /// Backs up a member, then restores the backup twice and checks each restored cluster. The
-    /// second restore must produce higher log indexes than the first.
+    /// second restore must produce higher terms and log indexes than the first.
     pub(in crate::node_sim) async fn back_up(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.any_node() else { return };
@@ -79,15 +81,14 @@ impl NodeClient {
                 self.trace_response(operation, index);
                 // Each restored cluster gets a retry of this command, and must recognize the retry.
                 let earlier_command = self.observations().pick_completed(index, self.next_random());
-                let (random_value, mut highest_index) =
-                    (self.next_random(), self.observations().highest_index());
+                let random_value = self.next_random();
+                let mut highest = (highest_term(), self.observations().highest_index());
                 let clock = WallClock::from_random(random_value);
                 // Inverting the bits gives the second restore different entropy.
                 for random_value in [random_value, !random_value] {
                     let env = restore_env(random_value, clock);
-                    highest_index =
-                        restore_and_check(&backup, earlier_command.clone(), env, highest_index)
-                            .await;
+                    highest =
+                        restore_and_check(&backup, earlier_command.clone(), env, highest).await;
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
@@ -158,15 +159,15 @@ impl Observations {
     }
 }
 
-/// Restores a backup and checks that its log index and revision exceed `highest_index`, the highest
-/// index issued so far, and that retrying `earlier_command` returns the original reply. Returns the
+/// Restores a backup and checks that its term, log index and revision exceed the highest ones so
+/// far, and that retrying `earlier_command` returns the original reply. Returns the term and the
 /// index of the restored cluster.
 async fn restore_and_check(
     backup: &Backup,
     earlier_command: Option<CompletedCommand>,
     env: Environment,
-    highest_index: u64,
-) -> u64 {
+    (highest_term, highest_index): (u64, u64),
+) -> (u64, u64) {
     let (node, ReadResult { value: state, index }) =
         match restore_and_read(backup, env, Files::default().open()).await {
             Ok(restored) => restored,
@@ -175,7 +176,7 @@ async fn restore_and_check(
                     BACKUP_STATE,
                     format!("restoring, opening or reading the backup failed: {error}"),
                 );
-                return highest_index;
+                return (highest_term, highest_index);
             }
         };
     for (label, number) in [("index", index.0), ("revision", state.latest().revision())] {
@@ -186,6 +187,11 @@ async fn restore_and_check(
                 format!("a restored cluster has {label} {number}, after index {highest_index}"),
             );
         }
+    }
+    let term = node.lead().await.map_or(0, |leadership| leadership.term());
+    if term <= highest_term || term >= 1 << 53 {
+        let message = format!("a restored cluster has term {term}, after term {highest_term}");
+        report_violation(RISING_TERMS, message);
     }
     // Keep the state, which the end of the run compares with the completed commands.
     RESTORED_STATES.with_borrow_mut(|states| states.push((backup.index().0, state)));
@@ -205,7 +211,7 @@ async fn restore_and_check(
         }
     }
     node.shutdown().await;
-    index.0
+    (term, index.0)
 }
 
 /// Restores a backup as a single-member cluster, opens the node, and reads its whole state.
