@@ -106,14 +106,15 @@ async fn unsafe_joins_are_refused() {
     let cluster = start_sites().await;
     let topology = fs::read_to_string(cluster.directory().join("topology.toml")).unwrap();
     let topology = Topology::parse(&topology).unwrap();
-    for (invite, contact, expected) in [
-        ("members invite", 3, "must not be sent tickets"),
-        ("members invite --witness --id 3", 1, "a join can't change its key"),
+    let address = |id| topology.member(id).unwrap().address.clone().unwrap();
+    let witness_first = format!("{},{}", address(3), address(1));
+    for (invite, member, expected) in [
+        ("members invite", address(3), "must not be sent tickets"),
+        ("members invite --witness --id 3", witness_first, "a join can't change its key"),
     ] {
         let ticket = run(&cluster, 1, invite);
-        let (secrets, dir) = (cluster.secrets_of(1), cluster.directory().join(contact.to_string()));
+        let (secrets, dir) = (cluster.secrets_of(1), cluster.directory().join(&member));
         let files = format!("--secret-file {} --dir {}", secrets.display(), dir.display());
-        let member = topology.member(contact).unwrap().address.as_ref().unwrap();
         let error = run_failing(&format!("join --ticket {ticket} --member {member} {files}"));
         assert!(error.contains(expected), "{error}");
     }

@@ -30,6 +30,9 @@ pub(crate) enum JoinRequest {
     JoinWithExtension { ticket: String, info: Vec<u8>, extension: u8, version: Option<u32> },
     /// The credential of a member that may not be in the receiver's log yet.
     Credential(Credential),
+    /// Like `JoinWithExtension`, with a ticket that only a data member can decrypt, and only for
+    /// this sender. Versions before 0.1.3 refuse this request with [`OTHER_VERSION`].
+    JoinEncrypted { ticket: [u8; 16], info: Vec<u8>, extension: u8, version: Option<u32> },
 }
 
 /// A member's response to a node that has no member link.

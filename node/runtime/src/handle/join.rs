@@ -11,6 +11,7 @@ pub(crate) mod server;
 pub use crate::renamed::join::*;
 
 use crate::StateMachine;
+use crate::cluster::digest;
 use crate::cluster::join_protocol::{
     Admission, JoinRequest, JoinResponse, OTHER_VERSION, decode, encode,
 };
@@ -19,13 +20,15 @@ use crate::cluster::status::Extension;
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::config::Config;
 use crate::config::environment::Environment;
+use crate::config::security::Security;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
 use crate::handle::Node;
+use crate::handle::maintenance::Request;
 use crate::handle::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError};
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::MemberId;
-use holm_transport::{self as transport, Timing};
+use holm_transport::{self as transport, PublicKey, Timing};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -42,6 +45,8 @@ const RESERVATION_PURPOSE: &str = "holm: invited";
 const EXPIRED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The start of the refusal of a ticket with an unexpected payload, in all versions.
 const WRONG_MEMBER: &str = "the ticket is not for member";
+/// The start of a witness's refusal of a join request, in all versions.
+const AT_WITNESS: &str = "the contacted member is the witness, which must not be sent tickets";
 /// The pause between two attempts to join.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -165,14 +170,34 @@ impl<S: StateMachine> Node<S> {
         kind: TicketKind,
     ) -> Result<JoinTicket, TicketError> {
         let tickets = self.tickets(JOIN_PURPOSE);
+        let mut ticket = Ticket::generate(&*self.entropy);
+        if self.requires_encrypted_join().await? {
+            ticket.require_encryption();
+        }
         let node = match node {
             Some(node) => node,
             None => self.reserve_member_id(ttl).await?,
         };
         let payload = kind.payload(node);
-        let ticket = tickets.issue_with_retention(ttl, EXPIRED_RETENTION, &payload).await?;
+        let ticket = tickets.issue_with_retention(ticket, ttl, EXPIRED_RETENTION, &payload).await?;
         let cluster = self.status().borrow().cluster.clone();
         Ok(JoinTicket { cluster, node, ticket })
+    }
+
+    /// Returns whether a new ticket must rule out the fallback to plaintext, which a witness could
+    /// trigger by posing as an old data member. Only the response of an old data member permits the
+    /// fallback, because the witness can suppress the responses that it relays.
+    async fn requires_encrypted_join(&self) -> Result<bool, TicketError> {
+        let members = self.members().await?.members;
+        if !members.iter().any(|member| member.is_witness()) {
+            return Ok(false);
+        }
+        let others = members.iter().filter(|it| !it.is_witness() && it.node != self.id());
+        let others: Vec<_> = others.map(|member| member.node).collect();
+        let timeout = Duration::from_millis(self.timeouts().attempt_timeout_ms);
+        // This request and encrypted tickets were both added in version 0.1.3.
+        let responses = self.call_members::<usize>(&others, Request::CallsInFlight, timeout).await;
+        Ok(!responses.contains(&Ok(None)))
     }
 
     /// Reserves and returns the next member id that no member and no open invitation (join ticket)
@@ -248,8 +273,9 @@ impl TicketKind {
 }
 
 /// Requests admission to a cluster from the members at `addresses` (`host:port` of their member
-/// ports), trying the addresses in turn until `timeout`. Never list the witness, which would learn
-/// the ticket.
+/// ports), trying the addresses in turn until `timeout`. A witness is skipped, and does not learn
+/// the ticket. If the ticket was issued while the cluster had no witness, or a data member older
+/// than 0.1.3, a compromised witness can obtain the ticket by posing as such a member.
 ///
 /// `config` describes the new member. [`Config::cluster`] and [`Config::node`] must match the
 /// ticket, and [`Config::topology`] needs to list only the new member. If the name of the new
@@ -305,28 +331,14 @@ async fn request_admission(
     (timeout, version): (Duration, Option<u32>),
 ) -> Result<(), JoinError> {
     let member_id = load_or_create_identity(config, env)?;
-    let own_entry = config.topology.member(config.node).cloned();
-    // An empty island name selects the island (network) of the responding member.
-    let own_entry = own_entry.unwrap_or_else(|| Member::new(config.node, "", None));
-    // Tell the cluster whether this member's storage survives a restart.
-    let storage = env.disk.lasts().into();
-    let info = MemberInfo { storage, ..MemberInfo::from(&own_entry) };
-    let (ticket, info) = (|| ticket.ticket.reveal().to_string(), || info.encode().into());
-    // The newest level of store commands that this binary can decode.
-    let extension = Extension::NEWEST as u8;
-    let [request, legacy_request] = [
-        JoinRequest::JoinWithExtension { ticket: ticket(), info: info(), extension, version },
-        JoinRequest::Join { ticket: ticket(), info: info() },
-    ]
-    .map(|request| Zeroizing::new(encode(&request)));
+    let requests = encode_requests(config, env, &ticket.ticket, member_id, version);
+    let mut witnesses = BTreeSet::new();
     let deadline = deadline_after(timeout);
     let mut last_error = "no address was given".to_owned();
     let mut logged_errors = std::collections::BTreeSet::new();
     for (attempt, address) in addresses.iter().cycle().enumerate() {
-        let (mut response, mut is_legacy) = (Ok(None), false);
-        // A member of an older version refuses the current request format, so fall back to the old
-        // one.
-        for request in [&request, &legacy_request] {
+        let (mut response, mut refusals) = (Ok(None), 0);
+        for request in &requests {
             let (caller, round) =
                 (non_member_identity(config, env, member_id), attempt / addresses.len());
             let result = send_request(env, address, caller, request, (round, deadline)).await;
@@ -334,14 +346,30 @@ async fn request_admission(
             if !matches!(&response, Ok(Some(JoinResponse::Refused(why))) if why == OTHER_VERSION) {
                 break;
             }
-            is_legacy = true;
+            refusals += 1;
         }
+        let is_too_old = |why: &str| {
+            if ticket.ticket.requires_encryption() {
+                why == OTHER_VERSION
+            } else {
+                // Only versions 0.1.0 and 0.1.1 need the last request.
+                refusals + 1 == requests.len() && why.starts_with(WRONG_MEMBER)
+            }
+        };
         let error = match response {
             Err(error) => error.to_string(),
             Ok(None) => format!("{address} runs another version of holm"),
             // The ticket remains valid for this storage at the other members.
-            Ok(Some(JoinResponse::Refused(why))) if is_legacy && why.starts_with(WRONG_MEMBER) => {
+            Ok(Some(JoinResponse::Refused(why))) if is_too_old(&why) => {
                 format!("{address} is too old for this ticket, so name an upgraded member")
+            }
+            Ok(Some(JoinResponse::Refused(why))) if why.starts_with(AT_WITNESS) => {
+                let why = format!("{AT_WITNESS}; join through a data member with the same ticket");
+                witnesses.insert(address);
+                if addresses.iter().all(|address| witnesses.contains(address)) {
+                    return Err(JoinError::Refused { why });
+                }
+                why
             }
             Ok(Some(JoinResponse::Refused(why))) => return Err(JoinError::Refused { why }),
             Ok(Some(JoinResponse::Later(why))) => why,
@@ -363,6 +391,50 @@ async fn request_admission(
         sleep(RETRY_PAUSE).await;
     }
     Err(JoinError::Unanswered { waited: timeout, why: last_error })
+}
+
+/// Returns the requests to send to one address, newest format first. Each is sent only if the
+/// previous one was refused with [`OTHER_VERSION`].
+fn encode_requests(
+    config: &Config,
+    env: &Environment,
+    ticket: &Ticket,
+    member_id: MemberId,
+    version: Option<u32>,
+) -> Vec<Zeroizing<Vec<u8>>> {
+    let own_entry = config.topology.member(config.node).cloned();
+    // An empty island name selects the island (network) of the responding member.
+    let own_entry = own_entry.unwrap_or_else(|| Member::new(config.node, "", None));
+    // Tell the cluster whether this member's storage survives a restart.
+    let storage = env.disk.lasts().into();
+    let info = MemberInfo { storage, ..MemberInfo::from(&own_entry) };
+    let (text, info) = (|| ticket.reveal().to_string(), || info.encode().into());
+    // The newest level of store commands that this binary can decode.
+    let extension = Extension::NEWEST as u8;
+    let key = match &config.security {
+        Security::Sealed { pair, .. } => Some(pair.public()),
+        Security::Insecure => None,
+    };
+    let encrypted = ticket.encrypt(&consumer_id(member_id, key));
+    let mut requests = vec![
+        JoinRequest::JoinEncrypted { ticket: encrypted, info: info(), extension, version },
+        // A probe: a witness of 0.1.2 identifies itself, and a data member can't decode `info`.
+        JoinRequest::Join { ticket: String::new(), info: Vec::new() },
+    ];
+    if !ticket.requires_encryption() {
+        requests.extend([
+            JoinRequest::JoinWithExtension { ticket: text(), info: info(), extension, version },
+            JoinRequest::Join { ticket: text(), info: info() },
+        ]);
+    }
+    requests.iter().map(|request| Zeroizing::new(encode(request))).collect()
+}
+
+/// Returns the id under which a joining node encrypts and consumes its ticket. The handshake proves
+/// the node's `key`, so no other node can replay the request or retry with the consumed ticket.
+fn consumer_id(MemberId { node, incarnation }: MemberId, key: Option<PublicKey>) -> [u8; 32] {
+    let key = key.map(|key| key.0).unwrap_or_default();
+    digest::hash_parts(&[b"holm join", &node.0.to_le_bytes(), &incarnation.0.to_le_bytes(), &key])
 }
 
 /// Returns the joining member's id and incarnation (the number that identifies its storage). The

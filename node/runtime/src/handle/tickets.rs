@@ -100,18 +100,19 @@ impl<S: StateMachine> Tickets<S> {
     /// # Errors
     /// [`TicketError::Full`], [`TicketError::Lifetime`], or an error of [`Node::propose`].
     pub async fn issue(&self, ttl: Duration, payload: &[u8]) -> Result<Ticket, TicketError> {
-        self.issue_with_retention(ttl, Duration::ZERO, payload).await
+        let ticket = Ticket::generate(&*self.node.entropy);
+        self.issue_with_retention(ticket, ttl, Duration::ZERO, payload).await
     }
 
     /// Like [`issue`](Self::issue), but the cluster remembers the ticket for `retention` after its
     /// expiry, and can report the ticket as expired rather than unknown.
     pub(crate) async fn issue_with_retention(
         &self,
+        ticket: Ticket,
         ttl: Duration,
         retention: Duration,
         payload: &[u8],
     ) -> Result<Ticket, TicketError> {
-        let ticket = Ticket::generate(&*self.node.entropy);
         match self.create(ticket.name(), ttl, retention, payload).await? {
             CreateOutcome::Created => Ok(ticket),
             CreateOutcome::NameTaken => unreachable!("random tickets do not collide"),
@@ -255,6 +256,9 @@ const CHARACTERS: usize = 28;
 const GROUP_LENGTH: usize = 4;
 /// The length of the secret plus two bytes for the 12-bit checksum.
 const CHECKSUMMED_BYTES: usize = SECRET_BYTES + 2;
+/// The last bytes of a join ticket that must never be sent in plaintext. They are part of the
+/// secret, so that older versions can parse the ticket, and leave 104 random bits.
+const ENCRYPTED_ONLY_SUFFIX: &[u8] = b"enc";
 
 /// A one-time secret that any holder can consume. `Debug` does not show the secret; use
 /// [`reveal`](Self::reveal) to get the text.
@@ -286,6 +290,31 @@ impl Ticket {
         TicketHash(digest::hash_parts(&[b"holm ticket", &self.0[..]]))
     }
 
+    /// Marks a join ticket that has not been issued yet as one to send only in encrypted form.
+    pub(super) fn require_encryption(&mut self) {
+        self.0[SECRET_BYTES - ENCRYPTED_ONLY_SUFFIX.len()..].copy_from_slice(ENCRYPTED_ONLY_SUFFIX);
+    }
+
+    pub(super) fn requires_encryption(&self) -> bool {
+        self.0.ends_with(ENCRYPTED_ONLY_SUFFIX)
+    }
+
+    /// Encrypts the ticket for one consumer. The key derives from the ticket's hash, which is in
+    /// the replicated state, and so unknown to a witness.
+    pub(super) fn encrypt(&self, consumer: &[u8]) -> [u8; SECRET_BYTES] {
+        apply_keystream(&self.0, &self.name(), consumer)
+    }
+
+    /// Returns the ticket with the hash `name`, if `bytes` is its encryption for `consumer`.
+    pub(super) fn decrypt(
+        bytes: &[u8; SECRET_BYTES],
+        name: &TicketHash,
+        consumer: &[u8],
+    ) -> Option<Self> {
+        let ticket = Self(Zeroizing::new(apply_keystream(bytes, name, consumer)));
+        (ticket.name() == *name).then_some(ticket)
+    }
+
     /// Returns the ticket's text for the recipient: 34 lowercase letters, digits and hyphens, which
     /// are safe in a URL or a user name.
     #[must_use]
@@ -315,6 +344,12 @@ impl Ticket {
         (checksummed[SECRET_BYTES], checksummed[SECRET_BYTES + 1]) = (hash[0], hash[1] & 0xf0);
         checksummed
     }
+}
+
+/// Encrypts or decrypts a ticket. Each `name` has only one plaintext, so no nonce is needed.
+fn apply_keystream(bytes: &[u8; 16], name: &TicketHash, consumer: &[u8]) -> [u8; 16] {
+    let keystream = digest::hash_parts(&[b"holm ticket keystream", &name.0, consumer]);
+    std::array::from_fn(|index| bytes[index] ^ keystream[index])
 }
 
 /// Returns the bit at `position`, counted from the most significant bit of the first byte.
@@ -401,6 +436,15 @@ mod tests {
     fn ticket_text_matches_golden() {
         let text = ticket(*b"0123456789abcdef").reveal();
         assert_eq!(*text, "60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9");
+    }
+
+    #[test]
+    fn encrypted_ticket_is_bound_to_consumer() {
+        let ticket = ticket(*b"0123456789abcdef");
+        let (bytes, name) = (ticket.encrypt(b"joiner"), ticket.name());
+        assert_eq!(u128::from_be_bytes(bytes), 0x164e_cdb7_7e73_cc89_6909_e307_5ccf_2348);
+        assert_eq!(Ticket::decrypt(&bytes, &name, b"witness"), None);
+        assert_eq!(Ticket::decrypt(&bytes, &name, b"joiner"), Some(ticket));
     }
 
     #[test]

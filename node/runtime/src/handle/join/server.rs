@@ -8,9 +8,10 @@
 //! steps, the same node can repeat its request and gets the same result. A spent ticket is refused,
 //! so a removed member cannot use its ticket to rejoin.
 
-use super::{JOIN_PURPOSE, TicketKind, WRONG_MEMBER, topology_from_admission};
+use super::{
+    AT_WITNESS, JOIN_PURPOSE, TicketKind, WRONG_MEMBER, consumer_id, topology_from_admission,
+};
 use crate::StateMachine;
-use crate::cluster::digest;
 use crate::cluster::endorsement::Credential;
 use crate::cluster::error::Error;
 use crate::cluster::join_protocol::{
@@ -24,6 +25,7 @@ use crate::cluster::status::Extension;
 use crate::cluster::topology::{Link, Member, Topology};
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
+use crate::handle::tickets::Ticket;
 use crate::handle::{Node, WeakNode};
 use crate::state::replica::ReplicaError;
 use crate::state::system::tickets::RejectReason;
@@ -32,9 +34,10 @@ use holm_transport::NonMemberRequest;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use zeroize::Zeroizing;
 
-/// The witness's response to a join request. The witness knows the cluster's secret, so it could
-/// use the ticket itself.
+/// The witness's response to a plaintext ticket. The witness knows the cluster's secret, so it
+/// could use the ticket itself.
 const JOIN_AT_WITNESS: &str = "the contacted member is the witness, which must not be sent tickets; \
                                join through a data member now, which uses up this ticket";
 
@@ -59,6 +62,14 @@ pub(crate) async fn serve_non_members<S: StateMachine>(
                 }
                 Some(JoinRequest::JoinWithExtension { ticket, info, extension, version }) => {
                     admit(&node, &peer, &ticket, (&info, extension, version), &links).await
+                }
+                Some(JoinRequest::JoinEncrypted { ticket, info, extension, version }) => {
+                    match decrypt_ticket(&node, &peer, &ticket).await {
+                        Ok(ticket) => {
+                            admit(&node, &peer, &ticket, (&info, extension, version), &links).await
+                        }
+                        Err(response) => response,
+                    }
                 }
                 // The peer asks which storage occupies its member id, to learn whether it was
                 // removed.
@@ -93,6 +104,36 @@ async fn exchange_credentials<S: StateMachine>(
     own_credential.await.ok().flatten().map_or_else(retry_later, JoinResponse::Credential)
 }
 
+/// Returns the text of the join ticket that `peer` has encrypted. The text is empty if no ticket
+/// matches, which [`admit`] treats like any unknown ticket.
+async fn decrypt_ticket<S: StateMachine>(
+    node: &Node<S>,
+    peer: &NonMemberRequest,
+    bytes: &[u8; 16],
+) -> Result<Zeroizing<String>, JoinResponse> {
+    if node.is_witness() {
+        return Err(JoinResponse::Refused(AT_WITNESS.into()));
+    }
+    joined_members(node).await?;
+    let consumer = consumer_id(peer.from, peer.key);
+    let read = node.read_system(Consistency::Linearizable, |state, _| {
+        let mut names = state.tickets.names(JOIN_PURPOSE.as_bytes());
+        names.find_map(|name| Ticket::decrypt(bytes, name, &consumer))
+    });
+    let ticket = read.await.map_err(|error| JoinResponse::Later(error.to_string()))?.value;
+    Ok(ticket.map(|ticket| ticket.reveal()).unwrap_or_default())
+}
+
+/// Returns the local list of members, or fails if this member belongs to no cluster yet.
+async fn joined_members<S: StateMachine>(node: &Node<S>) -> Result<Members, JoinResponse> {
+    match node.members_local().await {
+        // A configuration index of 0 means that this member has no configuration.
+        Ok(members) if members.index > 0 => Ok(members),
+        Ok(_) => Err(JoinResponse::Later("this member has not joined a cluster yet".into())),
+        Err(error) => Err(JoinResponse::Later(error.to_string())),
+    }
+}
+
 /// Handles a join request: consumes the one-time join ticket, adds the peer to the cluster, and
 /// marks the ticket as spent. If a member with the peer's id exists, the peer replaces that member.
 /// The request is idempotent, so the peer can repeat it after a lost response.
@@ -115,23 +156,16 @@ async fn admit<S: StateMachine>(
         return JoinResponse::Refused(OTHER_VERSION.into());
     };
     info.key = peer.key;
-    let members = match node.members_local().await {
-        // A configuration index of 0 means that this member has no configuration.
-        Ok(members) if members.index > 0 => members,
-        Ok(_) => return JoinResponse::Later("this member has not joined a cluster yet".into()),
-        Err(error) => return JoinResponse::Later(error.to_string()),
+    let members = match joined_members(node).await {
+        Ok(members) => members,
+        Err(response) => return response,
     };
     if let Err(response) = check_build(node, extension, version).await {
         return response;
     }
     let existing = members.members.iter().find(|member| member.node == id);
     let tickets = node.tickets(JOIN_PURPOSE);
-    let key = info.key.map(|key| key.0).unwrap_or_default();
-    // A consumed ticket can be presented again only with the same consumer id. Derive that id from
-    // the peer's id, incarnation (storage identity) and public key, so that only this peer can
-    // retry.
-    let consumer =
-        digest::hash_parts(&[b"holm join", &id.to_le_bytes(), &incarnation.0.to_le_bytes(), &key]);
+    let consumer = consumer_id(from, peer.key);
     // The peer is already a member, and repeats its request after a lost response.
     if existing.is_some_and(|member| member.incarnation == incarnation && member.key == info.key) {
         return match tickets.spend(ticket, &consumer).await {

@@ -246,6 +246,11 @@ impl TicketTable {
         self.tickets.values().filter(is_pending).map(|ticket| &ticket.payload[..])
     }
 
+    /// Returns the names of all tickets for `purpose`, including used and expired ones.
+    pub(crate) fn names(&self, purpose: &[u8]) -> impl Iterator<Item = &TicketHash> {
+        self.tickets.iter().filter(move |(_, it)| it.purpose == purpose).map(|(name, _)| name)
+    }
+
     pub(crate) fn contains(&self, name: &TicketHash) -> bool {
         self.tickets.contains_key(name)
     }

@@ -3,11 +3,12 @@
 use super::{MARKER, Sites, TEST_TIMEOUT, WITNESS, files, find, has_key, key, pair, until, write};
 use crate::cluster::control::{Call, CallNumber, ControlMessage, RepairOffer};
 use crate::cluster::endorsement::{Chain, Credential, Party};
-use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
+use crate::cluster::join_protocol::{JoinRequest, JoinResponse, OTHER_VERSION, decode, encode};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{Attempt, Change, LeaderRequest};
 use crate::cluster::topology::Member;
 use crate::driver::non_member_identity;
+use crate::handle::join::{JoinTicket, join};
 use crate::kv::store::{Command, Store};
 use crate::storage::links::{peers_from_file, transport_config};
 use crate::{Environment, Node, Role};
@@ -19,6 +20,7 @@ use holm_raft_core::{Index, MemberId, Message, NodeId, RequestNumber, Term};
 use holm_transport::{Epoch, Inbound, Tcp, Timing, Transport, request_as_non_member};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 const ME: MemberId = MemberId::new(NodeId(WITNESS), Incarnation(33));
 
@@ -144,6 +146,43 @@ async fn start(sites: &mut Sites) -> (Arc<Script>, Node<Store>, Node<Store>) {
 
 fn member_id(node: &Node<Store>) -> MemberId {
     MemberId::new(NodeId(node.id()), Incarnation(node.status_now().incarnation.0))
+}
+
+#[tokio::test]
+async fn join_hides_ticket_from_witness() {
+    const REFUSAL_0_1_2: &str =
+        "the contacted member is the witness, which must not be sent tickets";
+    let mut sites = Sites::new().await;
+    let (script, north, _south) = start(&mut sites).await;
+    let mut requests = script.transport.accept_non_member_requests();
+    let addresses = [sites.topology.member(WITNESS).unwrap().address.clone().unwrap()];
+    sites.topology.members.push(Member::new(9, "north", None).with_key(pair(9).public()));
+    let old_ticket: JoinTicket = "sites/9/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9".parse().unwrap();
+    let new_ticket = north.invite(Some(9), TEST_TIMEOUT).await.unwrap();
+    // With `OTHER_VERSION`, the witness is indistinguishable from an old data member.
+    let mut revealed = Vec::new();
+    for (ticket, refusal) in
+        [(&old_ticket, REFUSAL_0_1_2), (&new_ticket, OTHER_VERSION), (&old_ticket, OTHER_VERSION)]
+    {
+        let (mut config, env, mut received) = (sites.config(9), Environment::in_memory(), vec![]);
+        let respond = async {
+            while let Some(request) = requests.recv().await {
+                received.extend_from_slice(&request.question);
+                // Version 0.1.2 decodes the first four kinds of request.
+                let why = if request.question[1] < 4 { refusal } else { OTHER_VERSION };
+                let _ = request.reply.send(encode(&JoinResponse::Refused(why.into())).into());
+            }
+        };
+        tokio::select! {
+            biased;
+            result = join(&mut config, &env, ticket, &addresses, Duration::ZERO) => {
+                assert!(result.is_err());
+            }
+            () = respond => unreachable!("the transport is running"),
+        }
+        revealed.push(find(&received, &ticket.reveal()["sites/9/".len()..]).is_some());
+    }
+    assert_eq!(revealed, [false, false, true]);
 }
 
 #[tokio::test]
