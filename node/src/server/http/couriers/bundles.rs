@@ -165,10 +165,8 @@ pub(in crate::server::http) async fn import(
     // history, and `force` is the `--force` flag of `holm courier import`.
     let epoch = read_epoch(&node).await?;
     let command = Step::TakeChecked { epoch, delivery, history, force, now_ms: now_ms() };
-    // Importing a chunk is idempotent, so an unknown outcome is reported like a failed read: the
-    // client can simply retry.
     let applied = node.courier(&command, ProposeOptions::default()).await;
-    match applied.map_err(|error| Problem::from_read_error(&error))?.reply? {
+    match applied.map_err(|error| Problem::from_write_error(&error))?.reply? {
         StepReply::Taken(summary) => Ok(json_response(StatusCode::OK, &summary)),
         other => Err(unexpected_reply(&other)),
     }

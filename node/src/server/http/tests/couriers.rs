@@ -4,8 +4,11 @@
 use super::*;
 use crate::PublicKey;
 use bytes::{Bytes, BytesMut};
+use holm_runtime::config::environment::Environment;
 use holm_runtime::courier::NewOrigin;
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::remote::{Chunk, Delivery};
+use holm_wal::SimDisk;
 
 const KEY: PublicKey = PublicKey([7; 32]);
 const COURIER: &str = "/v1/couriers/other";
@@ -19,6 +22,20 @@ fn terms(gives: &str) -> String {
 pub(super) async fn side() -> Dispatcher {
     let side = leader_api().await;
     assert_eq!(send(&side, "PUT", COURIER, terms("out")).await.status, 200);
+    side
+}
+
+/// Like [`side`], but the member stops during its next write, whose outcome is therefore unknown.
+async fn side_with_failing_sync() -> Dispatcher {
+    let config = Config::local_cluster(1).await.expect("a port").remove(0);
+    let config = Config { segment_bytes: 64 << 10, command_bytes_max: 8 << 10, ..config };
+    let disk = SimDisk::new(1, SimDisk::inline_runner());
+    let env = Environment { disk: disk.attach(), ..Environment::in_memory() };
+    let node = Node::open_with(config, env, Store::default()).await.expect("it opens");
+    node.propose_no_op().await.expect("it leads");
+    let side = Dispatcher::new(Arc::default(), node);
+    assert_eq!(send(&side, "PUT", COURIER, terms("out")).await.status, 200);
+    disk.fail_syncs(u32::MAX);
     side
 }
 
@@ -100,6 +117,7 @@ pub(super) async fn special_statuses(stopped: &Dispatcher, path: &str, method: &
             responses.push(deliver(&leader_api().await, 1, Chunk::End).await);
             responses.push(deliver(&local, 1, Chunk::End).await);
             responses.push(deliver(&local, 0, Chunk::Begin(manifest)).await);
+            responses.push(deliver(&side_with_failing_sync().await, 1, Chunk::End).await);
         }
         _ => {
             for of in ["other", "unknown"] {
