@@ -1,8 +1,8 @@
 //! The invariants of a run with a witness:
 //!
 //! - The witness receives no command and no snapshot data, and sends only responses.
-//! - The witness receives uncommitted entries only while it is active, and only after a data member
-//!   has stored them.
+//! - The witness receives uncommitted entries only while it is active, and only once its
+//!   acknowledgement would complete a quorum.
 //! - While the leader reports redundancy, a quorum of data voters holds every entry that is
 //!   committed or was sent to the witness. A leader is then elected after the loss of any island.
 //! - Once the faults have ended, a quorum of data voters makes the cluster redundant again.
@@ -28,8 +28,8 @@ pub(super) struct WitnessHistory {
     member_idx: usize,
     /// The most up-to-date entry that any leader has sent to the witness.
     last_sent: EntryId,
-    /// For each term, the highest index that a data member has acknowledged.
-    acknowledged: BTreeMap<Term, Index>,
+    /// The highest index that each data member has acknowledged in each term.
+    acknowledged: BTreeMap<(Term, MemberId), Index>,
     /// Whether the witness was active at the last check of the latest leader.
     was_active: bool,
     /// Whether an island was shut down permanently while the leader reported redundancy.
@@ -72,8 +72,8 @@ impl Simulation {
                 format!("member {sender} sends the request `{}`", body.name())
             });
         }
-        let acknowledged = history.acknowledged.entry(*term).or_default();
         if let Body::Appended { matched } = body {
+            let acknowledged = history.acknowledged.entry((*term, message.from)).or_default();
             *acknowledged = (*acknowledged).max(*matched);
         }
         if to != history.member_idx {
@@ -95,11 +95,16 @@ impl Simulation {
         let Body::Append { entries, commit, .. } = body else { return Ok(()) };
         let Some(last) = entries.last().map(|entry| entry.id) else { return Ok(()) };
         history.last_sent = history.last_sent.max(last);
-        let stored = self.members[from].shadow.acked.last.index.max(*acknowledged).max(*commit);
-        ensure((last.index <= stored).into(), STORED, || {
-            format!(
-                "member {sender} sends {last}, but data members have stored only up to {stored}"
-            )
+        let leader = &self.members[from];
+        let Some(running) = &leader.running else { return Ok(()) };
+        let holds = |id: MemberId| {
+            let own = (id == leader.me).then_some(&leader.shadow.acked.last.index);
+            id == message.to || own.or(history.acknowledged.get(&(*term, id))) >= Some(&last.index)
+        };
+        let configuration = running.raft.configuration();
+        ensure((last.index <= *commit || is_quorum(configuration, holds)).into(), STORED, || {
+            let holders = describe::members_where(configuration, holds);
+            format!("member {sender} sends {last} to the witness, but {holders} are no quorum")
         })
     }
 
@@ -178,6 +183,7 @@ impl Simulation {
 
     /// Returns whether the documented limit explains the lack of a leader: the witness's log is
     /// ahead of all remaining data voters, because the data members with those entries are gone.
+    /// Those members and the witness must be a quorum, so that the entries may be committed.
     pub(super) fn is_beyond_witness_limit(&self) -> bool {
         let Some(history) = &self.witness else { return false };
         let witness = &self.members[history.member_idx];
@@ -192,7 +198,12 @@ impl Simulation {
         });
         let kept_down = self.kept_down.iter().filter(|_| !history.has_lost_site);
         let kept_down = kept_down.map(|idx| (self.members[*idx].me, &self.members[*idx].shadow));
-        let mut gone = kept_down.chain(self.lost_disks.iter().map(|(id, log)| (*id, log)));
-        self.leader().is_none() && !has_candidate && gone.any(|(id, log)| is_up_to_date(id, log))
+        let gone = kept_down.chain(self.lost_disks.iter().map(|(id, log)| (*id, log)));
+        let holders: Vec<_> = gone.filter(|(id, log)| is_up_to_date(*id, log)).collect();
+        let holds = |id| id == witness.me || holders.iter().any(|(holder, _)| *holder == id);
+        let mut running = self.members.iter().filter_map(|member| member.running.as_ref());
+        self.leader().is_none()
+            && !has_candidate
+            && running.any(|running| is_quorum(running.raft.configuration(), holds))
     }
 }

@@ -1,37 +1,46 @@
-//! The divergence scenario, which ends some runs: all disks but one are reverted to older copies,
-//! and their members elect a leader that lacks committed entries. No protocol can prevent this
-//! loss, so the other checkers are suspended.
+//! Two scenarios with reverted disks, which end some runs. A reverted disk violates the invariants
+//! of the other checkers, so those are suspended.
 //!
-//! Invariant: the member that kept its disk never serves a linearizable read from the lost history,
-//! and reports that it has diverged.
+//! - *Rollback*: one voter is reverted, and forms a quorum with voters that lag. No write is lost,
+//!   because a member that remembers the acknowledgements is connected to one or the others.
+//! - *Divergence*: all members but one are reverted, and continue without it. No protocol can
+//!   prevent that loss. The member reports the divergence, serves no linearizable read, and keeps
+//!   its data and its alarm across the leader's snapshots and a restart.
 
 use super::configurations;
 use super::findings::{count_event, report_violation, with_findings};
 use super::member::Member;
 use super::register::{Change, Command, Register};
+use crate::core_sim::random::Random;
+use crate::corruption::corrupt_newest_segment;
 use bytes::Bytes;
-use holm::status::Role;
+use holm::status::{MemberStatus, Role};
 use holm_wal::SimDisk;
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const NAME: &str = "a diverged member serves no read";
+const ROLLBACK: &str = "a remembered rollback loses no write";
+const DIVERGENCE: &str = "a diverged member serves no read";
 
 /// A client number that no other client uses.
 const CLIENT: u64 = 51;
-/// The number of committed commands that the older copies lack.
-const LOST_COMMANDS: u64 = 5;
+/// The numbers of the commands that the older copies lack.
+const LOST: Range<u64> = 0..5;
 /// The maximum time for an election, and for detecting the divergence.
 const TIMEOUT: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Runs the divergence scenario: reverts the disks of all members but the first to older copies,
-/// and checks that the first member detects the lost entries. The other checkers are suspended
-/// meanwhile, because the loss violates their invariants. Skipped unless the cluster has at least
-/// three members, all with disks and without databases.
-pub(super) async fn check(members: &[Member]) {
+/// The result of a scenario: the event to count, or a violation. `None` if the scenario cannot be
+/// set up, for example because the topology leaves some members without a quorum.
+type Verdict = Option<Result<&'static str, String>>;
+
+/// Runs one of the scenarios. Skipped unless the cluster has at least three members, all with disks
+/// and without databases.
+pub(super) async fn check(members: &[Member], seed: u64) {
     let configuration = configurations::latest_committed();
-    let members: Vec<_> =
+    let mut members: Vec<_> =
         members.iter().filter(|member| configuration.member(member.node).is_some()).collect();
     if super::database::is_enabled()
         || members.len() < 3
@@ -39,70 +48,152 @@ pub(super) async fn check(members: &[Member]) {
     {
         return;
     }
+    let random = &mut Random::new(seed, 56);
+    members.sort_by_cached_key(|_| random.below(1_000));
     with_findings(|findings| findings.is_suspended = true);
-    let result = diverge(members[0], &members[1..]).await;
+    let (name, verdict) = if random.one_in(2) {
+        (DIVERGENCE, diverge(&members, random).await)
+    } else {
+        (ROLLBACK, roll_back(&members, &configuration.voters(), random).await)
+    };
     with_findings(|findings| findings.is_suspended = false);
-    match result {
-        Some(Ok(())) => count_event("members that diverged"),
-        Some(Err(message)) => report_violation(NAME, message),
+    match verdict {
+        Some(Ok(event)) => count_event(event),
+        Some(Err(message)) => report_violation(name, message),
         None => {}
     }
 }
 
-/// Commits commands, stops `survivor`, and reverts the disks of the other members to copies from
-/// before those commands. Once the reverted members have elected a leader, restarts `survivor`,
-/// which must report that it has diverged and must not serve a read that includes the lost
-/// commands.
-///
-/// Returns `None` if the scenario cannot be set up, for example because the reverted members have
-/// no quorum on their own.
-async fn diverge(survivor: &Member, reverted: &[&Member]) -> Option<Result<(), String>> {
-    let command = |number| {
-        let (change, padding) = (Change::Put(0), Vec::new());
-        Command { client: CLIENT, number, register: 0, change, padding }
+/// The rollback scenario. Any of its members may be the witness.
+async fn roll_back(members: &[&Member], voters: &[u64], random: &mut Random) -> Verdict {
+    let (mut quorum, mut others): (Vec<&Member>, Vec<_>) =
+        members.iter().partition(|member| voters.contains(&member.node));
+    others.extend(quorum.drain(voters.len() / 2 + 1..));
+    let ((reverted, lagging), detector) = (quorum.split_first()?, others.first()?);
+    wait_for(|| members.iter().all(|member| member.is_up())).await?;
+    let copy = copy_files(&reverted.disk()).ok()?;
+    // Of an even number of voters, one more is needed for the writes.
+    lagging.iter().take((voters.len() - 1) / 2).for_each(|member| member.kill());
+    let last = write(members, LOST).await?;
+    let sees = |peer: &Member, test: &dyn Fn(&MemberStatus) -> bool| {
+        let mut peers = detector.status().into_iter().flat_map(|status| status.members);
+        peers.any(|status| status.node == peer.node && test(&status))
     };
-    let copies = reverted.iter().map(|member| copy_files(&member.disk()));
-    let copies: Vec<_> = copies.collect::<io::Result<_>>().ok()?;
-    for number in 0..LOST_COMMANDS {
-        survivor.running()?.propose(command(number)).await.ok()?;
+    wait_for(|| sees(reverted, &|status| status.matched >= Some(last))).await?;
+    let is_stopped = |member: &&&Member| member.node != detector.node && member.is_up();
+    members.iter().filter(is_stopped).for_each(|member| member.kill());
+    revert(reverted, &copy)?;
+    if random.one_in(3) {
+        corrupt_newest_segment(&reverted.disk(), random);
     }
-    // Give the survivor time to persist its commit hint (the saved commit index) for these
-    // commands.
-    sleep(Duration::from_millis(100)).await;
-    let applied_count = survivor.running()?.read(Register::applied).await.ok()?;
-    let term = survivor.status()?.term;
-    survivor.kill();
-    reverted.iter().for_each(|member| member.wipe());
-    for (member, files) in reverted.iter().zip(copies) {
-        restore_files(&member.disk(), &files).ok()?;
-        member.host.restart();
+    let is_connected = |peer: &&Member| sees(peer, &|status| status.reached != "not connected");
+    wait_for(|| !quorum.iter().any(is_connected)).await?;
+    let (mut first, mut second) = quorum.split_at(1);
+    if random.one_in(3) && !lagging.is_empty() {
+        (first, second) = (second, first);
     }
-    sleep(Duration::from_secs(1)).await;
-    let node = reverted[0].running()?.with_request_timeout(TIMEOUT);
-    // A linearizable read succeeds only once the reverted members have a leader.
-    node.read(|_| ()).await.ok()?;
-    // The new leader needs a higher term, or else entries of both histories would have the same
-    // ids.
-    (node.status_now().term > term).then_some(())?;
-    survivor.host.restart();
-    let deadline = Instant::now() + TIMEOUT;
-    while Instant::now() < deadline {
-        sleep(Duration::from_millis(10)).await;
-        let Some(node) = survivor.running() else { continue };
-        // Only the lost history has `applied_count` commands.
-        if node.read_within(Duration::from_millis(200), Register::applied).await.ok()
-            == Some(applied_count)
-        {
+    first.iter().for_each(|member| member.host.restart());
+    wait_for(|| first.iter().all(|member| member.is_up() && is_connected(member))).await?;
+    if random.one_in(2) {
+        // The detector's knowledge must outlast the detector.
+        sleep(TIMEOUT / 4).await;
+        detector.kill();
+    }
+    second.iter().for_each(|member| member.host.restart());
+    sleep(TIMEOUT / 4).await;
+    for node in quorum.iter().filter_map(|member| member.running()) {
+        if node.read_within(READ_TIMEOUT, has_lost_commands).await.ok() == Some(false) {
+            let (node, reverted, detector) = (node.id(), reverted.node, detector.node);
             return Some(Err(format!(
-                "member {} serves a read from the lost history",
-                survivor.node
+                "member {node} lacks writes that member {reverted} acknowledged before its \
+                 rollback, although member {detector} remembered them"
             )));
         }
-        if node.status_now().role() == Role::Diverged {
-            return Some(Ok(()));
+    }
+    Some(Ok("rollbacks that lost no write"))
+}
+
+/// The divergence scenario, in which the first member keeps its disk.
+async fn diverge(members: &[&Member], random: &mut Random) -> Verdict {
+    let (survivor, reverted) = members.split_first()?;
+    wait_for(|| members.iter().all(|member| member.is_up())).await?;
+    survivor.running()?;
+    let copies = reverted.iter().map(|member| copy_files(&member.disk()));
+    let copies: Vec<_> = copies.collect::<io::Result<_>>().ok()?;
+    if !random.one_in(3) {
+        // Both histories then begin with an election, usually in the same term.
+        members.iter().for_each(|member| member.kill());
+        members.iter().for_each(|member| member.host.restart());
+    }
+    write(&[survivor], LOST).await?;
+    // Give the survivor time to save its commit index.
+    sleep(Duration::from_secs(1)).await;
+    let term = survivor.status()?.term;
+    survivor.kill();
+    reverted.iter().zip(&copies).try_for_each(|(member, files)| revert(member, files))?;
+    reverted.iter().for_each(|member| member.host.restart());
+    // The new history is shorter, longer, or compacted beyond the end of the old one.
+    write(reverted, 10..10 + random.pick(&[1, 10, 80])).await?;
+    let has_equal_terms = reverted[0].status()?.term == term;
+    survivor.host.restart();
+    let failure = |what| Some(Err(format!("member {} {what}", survivor.node)));
+    let has_diverged = || survivor.status().is_some_and(|status| status.role() == Role::Diverged);
+    let deadline = Instant::now() + TIMEOUT;
+    while !has_diverged() {
+        if Instant::now() > deadline {
+            return failure("does not report that it has diverged");
+        }
+        sleep(Duration::from_millis(10)).await;
+        let Some(node) = survivor.running() else { continue };
+        if node.read_within(READ_TIMEOUT, has_lost_commands).await.ok() == Some(true) {
+            return failure("serves a read from the lost history");
         }
     }
-    Some(Err(format!("member {} does not report that it has diverged", survivor.node)))
+    write(reverted, 100..180).await?;
+    sleep(Duration::from_secs(1)).await;
+    members.iter().for_each(|member| member.kill());
+    survivor.host.restart();
+    if wait_for(has_diverged).await.is_none() {
+        return failure("no longer reports that it has diverged");
+    }
+    if !survivor.running()?.read_local(has_lost_commands).await.is_ok_and(|read| read.value) {
+        return failure("has diverged, and has lost its data");
+    }
+    Some(Ok(if has_equal_terms { "divergences within a term" } else { "members that diverged" }))
+}
+
+/// Commits the commands with these numbers through one of `members`. Returns the last index.
+async fn write(members: &[&Member], numbers: Range<u64>) -> Option<u64> {
+    let running = || members.iter().find_map(|member| member.running());
+    wait_for(|| running().is_some()).await?;
+    let (node, mut last) = (running()?.with_request_timeout(TIMEOUT), None);
+    // A linearizable read succeeds only once there is a leader.
+    node.read(|_| ()).await.ok()?;
+    for number in numbers {
+        let (change, padding) = (Change::Put(0), Vec::new());
+        let command = Command { client: CLIENT, number, register: 0, change, padding };
+        last = Some(node.propose(command).await.ok()?.index.0);
+    }
+    last
+}
+
+fn has_lost_commands(state: &Register) -> bool {
+    state.has_applied(CLIENT, LOST.end - 1)
+}
+
+/// Returns `None` unless the condition holds within the timeout.
+async fn wait_for(condition: impl Fn() -> bool) -> Option<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() && Instant::now() < deadline {
+        sleep(Duration::from_millis(10)).await;
+    }
+    condition().then_some(())
+}
+
+/// Switches a member off, and replaces its disk with a copy.
+fn revert(member: &Member, files: &[(String, Bytes)]) -> Option<()> {
+    member.wipe();
+    restore_files(&member.disk(), files).ok()
 }
 
 /// Reads the names and contents of all files on a disk.

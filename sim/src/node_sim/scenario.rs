@@ -247,9 +247,10 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     claims::clear();
     if plan.witness().is_some() {
         nemesis.fail_sites_in_turn().await;
-    } else if is_selected(8, 1) {
-        divergence::check(members).await;
-    } else {
+    }
+    if is_selected(if plan.witness().is_some() { 2 } else { 4 }, 1) {
+        divergence::check(members, plan.settings.seed).await;
+    } else if plan.witness().is_none() {
         // Replace members while some voters (the sleepers) are switched off.
         nemesis.run_sleeper_scenario().await;
     }

@@ -107,15 +107,20 @@ pub(super) fn check_disks(members: &[Member]) {
 }
 
 /// Withdraws a liveness violation that the documented limit explains: the witness's log is ahead of
-/// all intact data voters, because the member with those entries has lost them.
+/// all intact data voters, and the voters that have lost data may have committed those entries.
 pub(super) fn excuse_documented_limit(members: &[Member]) {
     let Some(witness) = WITNESS.get() else { return };
     let voters = configurations::latest_committed().voters();
-    let is_intact =
-        |member: &&Member| member.status().is_some_and(|it| it.role() != Role::Repairing);
+    let is_intact = |member: &&Member| {
+        member.status().is_some_and(|it| it.formed && it.role() != Role::Repairing)
+    };
     let intact = members.iter().filter(is_intact).map(|member| member.node);
-    let mut data_voters = intact.filter(|node| voters.contains(node) && *node != witness);
-    let is_ahead = data_voters.all(|node| trace::last_entry(node) < trace::last_entry(witness));
+    let intact: Vec<u64> =
+        intact.filter(|node| voters.contains(node) && *node != witness).collect();
+    let may_be_committed = voters.len() - intact.len() > voters.len() / 2;
+    let is_ahead = may_be_committed
+        && !intact.is_empty()
+        && intact.iter().all(|node| trace::last_entry(*node) < trace::last_entry(witness));
     let has_lost_data = event_count("disks that were lost") + action_count("rot") > 0;
     let is_excused = is_ahead
         && has_lost_data
