@@ -2,33 +2,115 @@
 //!
 //! Divergence is impossible while disks retain all synced data (§5.4.3). It can occur when a member
 //! that was restored from an older copy of its disk helps to elect a leader. The members that hold
-//! the overwritten entries then have a different history, and must not serve linearizable reads
-//! from that history.
+//! the overwritten entries then have a different history, and may hold the only copy of
+//! acknowledged writes. Such a member keeps its log unchanged, and serves no linearizable read.
 
+use crate::exchange::{Kind, RECENT_LEADERSHIPS, Report};
+use crate::history::Leadership;
 use crate::raft::{Core, Raft};
-use crate::types::{Entry, EntryId, Index};
+use crate::types::{Entry, EntryId, Index, MemberId};
+use bytes::Bytes;
 
 impl Raft {
-    /// Whether a leader's log has contradicted entries that this member has committed. A diverged
-    /// member refuses reads until its commit index advances again. That happens when the member
-    /// installs a leader's snapshot, or when a leader with the member's history is elected.
+    /// Whether a leader's history has contradicted this member's. A diverged member refuses reads,
+    /// entries and snapshots, and takes no part in elections. Without
+    /// [reports](Self::exchange_reports), only differing terms of uncompacted entries are noticed.
     #[must_use]
     pub fn has_diverged(&self) -> bool {
-        self.core.has_diverged()
+        self.core.has_diverged
+    }
+
+    /// Reports to a new core that this member had diverged before its restart.
+    pub const fn recall_divergence(&mut self) {
+        self.core.has_diverged = true;
+    }
+
+    /// Returns the encoded record of past leaderships, of at most 33 KiB, if it has changed since
+    /// the last call. The driver stores it for [`exchange_reports`](Self::exchange_reports). A lost
+    /// record may hide a divergence, but never causes a false alarm.
+    pub fn take_history(&mut self) -> Option<Bytes> {
+        let exchange = &mut self.core.exchange;
+        core::mem::take(&mut exchange.has_unsaved_history).then(|| exchange.history.encode())
+    }
+
+    /// Records this member's new leadership, whose first entry follows `prev`, and tells the peers.
+    pub(crate) fn record_leadership(&mut self, prev: EntryId) {
+        let Core { exchange, config, term, .. } = &mut self.core;
+        if exchange.is_on {
+            // A process leads a term only once, and its boot id is random.
+            let id = config.boot.0 ^ config.me.incarnation.0;
+            exchange.has_unsaved_history |=
+                exchange.history.extend([(*term, Leadership { id, prev })]);
+            self.notify_peers();
+        }
+    }
+
+    /// If `report` is a leader's, either adopts that leader's history or diverges.
+    pub(crate) fn compare_history(&mut self, from: MemberId, report: &Report) {
+        let core = &mut self.core;
+        if !report.is_leader || core.is_withdrawn() || core.configuration().is_witness(from) {
+            return;
+        }
+        let (term, last, committed) =
+            (report.position.progress.0, report.position.entry, core.last_committed());
+        // Only a deposed leader may lack committed entries (§5.4.3). Two leaderships of one term
+        // defeat the consistency check of uncommitted entries too.
+        let is_current = term >= core.term;
+        let contradicts = report.history.excludes(last, committed)
+            || report.history.differs(term, &core.exchange.history, core.log.last().term);
+        // A restart can lose the term in which an entry was committed, so `is_current` alone does
+        // not prove that the leader's term is a later one.
+        let is_proven = report.committed.term == term
+            || (core.vote == Some(from) && term > core.exchange.term_at_start);
+        if core.is_forked(report) || (is_current && contradicts && is_proven) {
+            core.record_divergence();
+            self.become_follower(self.core.term, None);
+            return self.notify_peers();
+        }
+        let is_complete = report.kind == Kind::Response
+            || report.history.0.len() < RECENT_LEADERSHIPS
+            || report.history.0.keys().any(|term| *term <= committed.term);
+        let exchange = &mut core.exchange;
+        if let Some(connection) = exchange.connections.get_mut(&from)
+            && (is_current && is_complete && !contradicts)
+        {
+            connection.verified_term = connection.verified_term.max(term);
+            exchange.has_unsaved_history |= exchange.history.extend(report.history.chain(term));
+        }
     }
 }
 
 impl Core {
-    /// Whether a leader has contradicted this member's committed log, and the commit index has not
-    /// advanced since.
-    pub(crate) fn has_diverged(&self) -> bool {
-        self.diverged_at == Some(self.log.committed())
+    /// Whether this member takes no part in the protocol, because of a divergence or a rollback.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.has_diverged || self.is_rolled_back(self.config.me)
     }
 
     /// Marks this member as diverged, and counts the contradicting message as dropped.
-    pub(crate) const fn record_divergence(&mut self) {
+    pub(crate) fn record_divergence(&mut self) {
         self.dropped.impossible += 1;
-        self.diverged_at = Some(self.log.committed());
+        self.has_diverged = true;
+        self.snapshot_receiver = None;
+    }
+
+    /// Whether this member may accept the log of `leader`, which leads the current term.
+    pub(crate) fn shares_history_with(&self, leader: MemberId) -> bool {
+        let connection = self.exchange.connections.get(&leader);
+        let is_verified =
+            connection.is_some_and(|it| it.is_outdated || it.verified_term == self.term);
+        !self.has_diverged && (is_verified || !self.exchange.is_on || leader == self.config.me)
+    }
+
+    /// Whether this member and the sender of `report` have committed different entries.
+    pub(crate) fn is_forked(&self, report: &Report) -> bool {
+        let (history, committed) = (&self.exchange.history, self.last_committed());
+        history.excludes(committed, report.committed)
+            || report.history.excludes(report.committed, committed)
+            || history.differs(committed.term, &report.history, report.committed.term)
+    }
+
+    pub(crate) fn last_committed(&self) -> EntryId {
+        self.log.id(self.log.committed()).expect("the commit index is within the log")
     }
 
     /// Whether no correct leader can have sent this append. Either the append assigns a different
@@ -62,6 +144,6 @@ impl Core {
         if index <= self.log.committed() && !self.has_committed_in_term() {
             self.record_divergence();
         }
-        (!self.has_diverged()).then_some(index)
+        (!self.has_diverged).then_some(index)
     }
 }

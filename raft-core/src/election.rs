@@ -114,8 +114,7 @@ impl Raft {
     /// Handles a pre-vote request for `term` from a member whose log ends with `last`. Changes no
     /// local state.
     pub(crate) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: EntryId) {
-        // `own_last` is this log's last entry, counting any entries lost to corruption.
-        let own_last = self.core.last_acknowledged();
+        let own_last = self.core.last_required();
         let mut is_log_current = is_up_to_date(last, own_last);
         bug!(PreVoteByLength => is_log_current = last.index >= own_last.index);
         // Refuse while leader stickiness applies (`is_bound_to_leader`), or if an empty disk may
@@ -154,7 +153,7 @@ impl Raft {
         // A member with an empty disk may have lost an earlier vote, and so must refuse.
         let mut has_vote_record = core.has_vote_record();
         bug!(WipedDiskVotesAgain => has_vote_record = true);
-        if !(can_vote && has_vote_record && is_up_to_date(last, core.last_acknowledged())) {
+        if !(can_vote && has_vote_record && is_up_to_date(last, core.last_required())) {
             core.send_now(from, Body::Voted(Ballot::Refused));
             return;
         }
@@ -220,6 +219,8 @@ impl Raft {
         let Role::Candidate(candidate) = &mut self.role else { return };
         candidate.votes.insert(from, granted);
         match quorum::tally(self.core.configuration(), &candidate.votes) {
+            // A peer has reported a committed entry since the campaign began.
+            Tally::Won if self.core.lacks_entries() => self.become_follower(self.core.term, None),
             Tally::Won => {
                 let votes = core::mem::take(&mut candidate.votes);
                 self.become_leader(&votes);
@@ -270,7 +271,8 @@ fn is_up_to_date(last: EntryId, own: EntryId) -> bool {
 
 impl Core {
     /// Returns whether this member may campaign. A member may not campaign while its disk is full,
-    /// or while its log lacks entries that the member may have acknowledged. A witness never may.
+    /// while its log lacks required entries, or after a divergence or a rollback. A witness never
+    /// may.
     ///
     /// A voter may campaign. So may a removed or demoted member, until the change is known to be
     /// committed: that member may be the only one that can win, although its own vote does not
@@ -286,7 +288,7 @@ impl Core {
         let (me, current) = (self.config.me, self.configuration());
         let mut is_witness = self.is_witness();
         bug!(WitnessMayCampaign => is_witness = false);
-        if is_witness || self.writes.is_full() || self.log.last() < self.last_acknowledged() {
+        if is_witness || self.writes.is_full() || self.is_withdrawn() || self.lacks_entries() {
             return Candidacy::None;
         }
         let mut configurations = self.membership.possibly_committed(self.log.committed());
@@ -299,6 +301,10 @@ impl Core {
         let has_timed_out =
             self.config.check_quorum.is_on() && self.ticks_since_leader >= learner_timeout;
         if current.contains(me) && has_timed_out { Candidacy::Learner } else { Candidacy::None }
+    }
+
+    fn lacks_entries(&self) -> bool {
+        self.log.last() < self.last_required()
     }
 
     /// Whether this member can be sure that it has not forgotten a vote. A member without a

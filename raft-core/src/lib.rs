@@ -71,8 +71,9 @@ extern crate std;
 // promise           thesis §6.4.1    leases among members with different settings
 // writes            thesis §10.2     asynchronous writes
 //
-// Two more handle disks that break the paper's assumptions: repair (lost entries) and divergence (a
-// leader with another history).
+// Five more handle disks that break the paper's assumptions: repair (lost entries), rollback (a
+// reverted disk), divergence and history (a leader with another history), and exchange (the reports
+// that reveal both).
 //
 // Four more use the driver's measurements of the links: peers (the inputs), timeouts (the effective
 // election timeout), pacing (the traffic to each follower) and priority (the preferred leader).
@@ -103,8 +104,10 @@ mod config;
 mod configuration;
 mod divergence;
 mod election;
+mod exchange;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod history;
 mod install_snapshot;
 mod interface;
 #[doc(hidden)]
@@ -126,6 +129,7 @@ mod renamed;
 mod repair;
 mod replication;
 mod requests;
+mod rollback;
 mod snapshot;
 #[cfg(any(test, feature = "fuzzing"))]
 #[allow(dead_code, reason = "the integration tests use the rest")]
@@ -139,6 +143,7 @@ pub use config::{Config, ConfigError, Restored, Switch};
 pub use configuration::{Configuration, ConfigurationError, Leave, Member, MemberRole};
 #[doc(hidden)]
 pub use election::split_mix;
+pub use exchange::Report;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{Forged, Outcome, fuzz_events, fuzz_forged};
 pub use interface::{
@@ -152,6 +157,7 @@ pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};
 pub use peers::{Announcement, PeerLink};
 pub use raft::Raft;
 pub use renamed::root::*;
+pub use rollback::Rollback;
 pub use snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};
 pub use types::{
     Boot, Entry, EntryId, EntryKind, HardState, Incarnation, Index, LogTime, MemberId, NodeId,

@@ -284,6 +284,18 @@ impl Body {
         matches!(self, Self::PreVoted(Ballot::Refused))
     }
 
+    /// Whether this message comes from a leader, and refers to that leader's log.
+    pub(crate) const fn is_from_leader(&self) -> bool {
+        matches!(
+            self,
+            Self::Append { .. }
+                | Self::Committed { .. }
+                | Self::Heartbeat { .. }
+                | Self::Snapshot(_)
+                | Self::ReadAt { index: Some(_), .. }
+        )
+    }
+
     /// Whether this kind of message is accepted only from a current member.
     pub(crate) const fn requires_membership(&self) -> bool {
         match self {

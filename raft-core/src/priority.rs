@@ -150,7 +150,7 @@ impl Core {
             |node| u64::from(node == self.config.me.node || self.peers.links.contains_key(&node));
         let is_stalled =
             self.writes.oldest_write_age_ticks() >= u64::from(self.config.stalled_write_ticks);
-        let is_faulty = self.writes.is_full() || self.repair.is_some() || self.has_diverged();
+        let is_faulty = self.writes.is_full() || self.repair.is_some() || self.is_withdrawn();
         !self.is_witness()
             && !is_stalled
             && !is_faulty

@@ -3,6 +3,7 @@
 
 use crate::config::{Config, ConfigError, Restored, Switch};
 use crate::election::{Candidate, PreCandidate, Rng};
+use crate::exchange::Exchange;
 use crate::install_snapshot::SnapshotReceiver;
 use crate::interface::{Dropped, Event, LogStart, Outbound};
 use crate::log::{Log, Weights};
@@ -17,7 +18,7 @@ use crate::replication::Leader;
 use crate::requests::{Dedup, Forwarded, Lease};
 use crate::snapshot::SnapshotId;
 use crate::timeouts::Timeouts;
-use crate::types::{EntryId, HardState, Index, MemberId, Term, WriteNumber};
+use crate::types::{EntryId, HardState, MemberId, Term, WriteNumber};
 use crate::writes::Writes;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -66,8 +67,9 @@ pub(crate) struct Core {
     pub(crate) deferred_compaction: Option<LogStart>,
     /// The repair in progress, until a leader has replaced the entries that this log lost.
     pub(crate) repair: Option<Repair>,
-    /// The commit index when a leader last contradicted this log.
-    pub(crate) diverged_at: Option<Index>,
+    /// Whether a leader's history has contradicted this member's.
+    pub(crate) has_diverged: bool,
+    pub(crate) exchange: Exchange,
     pub(crate) writes: Writes,
     pub(crate) out: Outbox,
     /// Whether a follower forwards proposals.
@@ -131,7 +133,8 @@ impl Raft {
             pending_chunk: None,
             deferred_compaction: None,
             repair: None,
-            diverged_at: None,
+            has_diverged: false,
+            exchange: Exchange::default(),
             writes: Writes::restore(log.last().index),
             log,
             weights: Weights::restore(&restored.weights),
@@ -241,9 +244,11 @@ impl Raft {
         self.core.writes.tick();
         self.tick_timeouts();
         self.tick_priority();
+        self.tick_exchange();
         if matches!(self.role, Role::Leader(_)) {
             self.tick_leader();
-        } else if self.core.elapsed_ticks >= self.core.timeout_ticks {
+        } else if self.core.elapsed_ticks >= self.core.timeout_ticks && !self.core.awaits_new_peer()
+        {
             self.core.reset_timer();
             self.on_election_timeout();
         }
@@ -275,9 +280,16 @@ impl Raft {
     /// Validates a message, applies the term rules of §5.1, and dispatches the message. Normally a
     /// higher term makes this member a follower, and a message of a lower term is rejected. Terms
     /// of messages are compared only here.
-    fn on_message(&mut self, message: Message) {
+    pub(crate) fn on_message(&mut self, message: Message) {
         if let Err(reason) = self.core.validate(&message) {
             self.core.dropped.count(reason);
+            return;
+        }
+        let Some(message) = self.admit(message) else { return };
+        // A diverged member only keeps track of the leader, and must not depose it.
+        if self.core.has_diverged
+            && (message.term < self.core.term || !message.body.is_from_leader())
+        {
             return;
         }
         if message.term > self.core.term {
@@ -300,7 +312,25 @@ impl Raft {
             self.core.respond_to_stale(&message);
             return;
         }
+        let is_leader = matches!(self.role, Role::Leader(_));
+        if !is_leader
+            && message.body.is_from_leader()
+            && !self.core.shares_history_with(message.from)
+        {
+            return self.on_unverified_leader(&message);
+        }
         self.dispatch(message);
+    }
+
+    /// Handles a message from a leader whose history may differ, without accepting its content.
+    fn on_unverified_leader(&mut self, message: &Message) {
+        self.on_leader_contact(message.from);
+        if let Body::ReadAt { boot, number, .. } = message.body {
+            self.core.on_read_at(boot, number, None);
+        }
+        if !self.core.has_diverged {
+            self.request_report(message.from);
+        }
     }
 
     /// Passes a message of the current term, or a pre-vote message of any term, to the handler for
@@ -400,6 +430,7 @@ impl Raft {
     /// Changes the role. Every role change goes through this function, which also resolves the old
     /// role's pending reads and forwarded requests.
     pub(crate) fn become_role(&mut self, role: Role) {
+        self.record_progress();
         let old = core::mem::replace(&mut self.role, role);
         if let Role::Leader(leader) = old {
             self.core.abort_reads(leader.reads);

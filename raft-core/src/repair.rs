@@ -85,11 +85,17 @@ impl Raft {
 }
 
 impl Core {
-    /// Returns the last entry that this member may have acknowledged, even if the entry is lost.
-    pub(crate) fn last_acknowledged(&self) -> EntryId {
+    /// Returns the entry that a candidate's log must reach: the last one that this member may have
+    /// acknowledged, even if it is lost, or a later one that a peer has committed.
+    pub(crate) fn last_required(&self) -> EntryId {
         // Mutation testing only: ignores the lost entries.
         bug!(LostEntriesIgnoredInElections => return self.log.last());
-        self.log.last().max(self.repair.map_or(EntryId::ZERO, |repair| repair.lost))
+        self.log.last().max(self.last_lost()).max(self.last_committed_by_peers())
+    }
+
+    /// Returns the last entry that was lost to corruption, or zero outside a repair.
+    pub(crate) fn last_lost(&self) -> EntryId {
+        self.repair.map_or(EntryId::ZERO, |repair| repair.lost)
     }
 
     /// Returns the highest index that a heartbeat may commit. Normally there is no limit. While a
@@ -304,8 +310,7 @@ mod tests {
         assert!(!raft.has_diverged());
         assert_eq!(receive(&mut raft, 3, append(id(2, 2), &[id(3, 3)], 0)), []);
         assert!(raft.has_diverged());
-        // A leader with this member's history takes over.
-        receive(&mut raft, 4, append(id(2, 5), &[id(4, 6)], 6));
-        assert!(!raft.has_diverged());
+        assert_eq!(receive(&mut raft, 4, append(id(2, 5), &[id(4, 6)], 6)), []);
+        assert_eq!((raft.has_diverged(), raft.status_summary().last), (true, id(2, 5)));
     }
 }

@@ -61,7 +61,9 @@ impl Raft {
         // snapshot.
         self.core.dedup = Some(BTreeMap::new());
         self.core.snapshot_receiver = None;
+        let prev = self.core.log.last();
         self.append(EntryKind::Noop, Bytes::new());
+        self.record_leadership(prev);
         self.start_witness(votes);
         self.broadcast_heartbeat();
     }

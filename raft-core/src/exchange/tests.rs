@@ -1,0 +1,225 @@
+//! Tests of rollbacks and divergences, on members whose disks can be copied and reverted.
+
+use crate::testing::node::{Disk, Node};
+use crate::timeouts::tests::id;
+use crate::*;
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::prelude::v1::*;
+
+/// A member's log, stored history and commit index.
+type Storage = (Disk, Bytes, EntryId);
+
+/// Three voters with immediate disks and messages.
+#[derive(Default)]
+struct Cluster {
+    members: BTreeMap<u64, (Node, Bytes)>,
+    links: BTreeSet<(u64, u64)>,
+    /// The reports of this member are lost.
+    muted: u64,
+}
+
+impl Cluster {
+    /// Returns a connected cluster that member 1 leads.
+    fn new() -> Self {
+        let mut cluster = Self::default();
+        let members = [1, 2, 3].map(|node| Member { id: id(node), info: Bytes::new() });
+        for node in 1..=3 {
+            let mut member = Node::new(id(node), |me, boot| Config::new(me, boot, me.node.0));
+            member.raft.exchange_reports(&[]);
+            member.raft.handle(Event::Form(Configuration::new(members.clone())));
+            cluster.members.insert(node, (member, Bytes::new()));
+        }
+        cluster.connect(&[(1, 2), (1, 3), (2, 3)]);
+        assert!(cluster.campaign(1));
+        cluster
+    }
+
+    fn raft(&mut self, node: u64) -> &mut Raft {
+        &mut self.members.get_mut(&node).unwrap().0.raft
+    }
+
+    /// Replaces the links.
+    fn connect(&mut self, pairs: &[(u64, u64)]) {
+        let links: BTreeSet<_> = pairs.iter().flat_map(|&(a, b)| [(a, b), (b, a)]).collect();
+        let old = std::mem::replace(&mut self.links, links.clone());
+        old.difference(&links).for_each(|&(a, b)| self.raft(a).peer_disconnected(id(b)));
+        links.difference(&old).for_each(|&(a, b)| self.raft(a).peer_connected(id(b)));
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        let mut busy = VecDeque::from([1, 2, 3]);
+        while let Some(node) = busy.pop_front() {
+            let (member, history) = self.members.get_mut(&node).unwrap();
+            let mut messages = Vec::new();
+            while member.raft.has_ready() {
+                messages.extend(member.process_ready().sent);
+                let (released, persisted) = member.complete_writes(usize::MAX);
+                messages.extend(released);
+                let events = [persisted, member.store_chunks(usize::MAX)];
+                events.into_iter().flatten().for_each(|event| member.raft.handle(event));
+            }
+            *history = member.raft.take_history().unwrap_or(history.clone());
+            for (to, report) in member.raft.take_reports() {
+                if node != self.muted {
+                    self.raft(to.0).on_report(id(node), &Report::decode(&report.encode()).unwrap());
+                    busy.push_back(to.0);
+                }
+            }
+            messages.retain(|message| self.links.contains(&(node, message.to.node.0)));
+            for message in messages {
+                busy.push_back(message.to.node.0);
+                self.raft(message.to.node.0).handle(Event::Message(message));
+            }
+        }
+    }
+
+    /// Lets 500 ms pass, in which only `candidate` campaigns. Returns whether it leads.
+    fn campaign(&mut self, candidate: u64) -> bool {
+        for node in (0..50).flat_map(|_| 1..=3) {
+            self.raft(node).set_election_timeout(if node == candidate { 5 } else { u32::MAX });
+            self.raft(node).handle(Event::Tick { now: 1 });
+            self.settle();
+        }
+        self.raft(candidate).leader() == Some(id(candidate))
+    }
+
+    fn write(&mut self, leader: u64) {
+        self.raft(leader).handle(Event::Propose { number: RequestNumber(1), data: "x".into() });
+        self.settle();
+    }
+
+    fn copy(&self, node: u64) -> Storage {
+        let (member, history) = &self.members[&node];
+        (member.durable.clone(), history.clone(), member.raft.core.last_committed())
+    }
+
+    /// Restarts a disconnected member on this storage.
+    fn start(&mut self, node: u64, (disk, history, committed): Storage) {
+        let (member, stored) = self.members.get_mut(&node).unwrap();
+        (member.durable, *stored) = (disk, history);
+        member.restart();
+        member.raft.recall_commit(committed);
+        member.raft.exchange_reports(stored);
+    }
+
+    fn rollbacks(&mut self, node: u64) -> Vec<u64> {
+        self.raft(node).rollbacks().map(|(member, _)| member.node.0).collect()
+    }
+}
+
+/// Returns a disconnected cluster in which members 1 and 3 have committed a write, and member 3
+/// has been reverted.
+fn reverted() -> Cluster {
+    let mut cluster = Cluster::new();
+    let copy = cluster.copy(3);
+    cluster.connect(&[(1, 3)]);
+    cluster.write(1);
+    cluster.connect(&[]);
+    assert!(!cluster.campaign(1));
+    cluster.start(3, copy);
+    cluster
+}
+
+#[test]
+fn rollback_is_detected_through_either_end_of_an_election() {
+    for (informed, candidate) in [(2, 2), (2, 3), (3, 2), (3, 3)] {
+        let mut cluster = reverted();
+        // The copy's own loss does not explain the rollback.
+        let last = cluster.raft(3).status_summary().last;
+        cluster.raft(3).recall_loss(last);
+        cluster.connect(&[(2, 3)]);
+        cluster.connect(&[(2, 3), (1, informed)]);
+        cluster.connect(&[(2, 3)]);
+        assert!(!cluster.campaign(candidate), "{informed} {candidate}");
+        assert_eq!(cluster.rollbacks(3), [3]);
+        cluster.connect(&[(1, 2), (2, 3), (1, 3)]);
+        assert!(cluster.campaign(1));
+        assert_eq!(cluster.rollbacks(1), [3]);
+    }
+}
+
+#[test]
+fn election_waits_for_new_peer_until_timeout() {
+    let mut cluster = reverted();
+    cluster.muted = 1;
+    cluster.connect(&[(2, 3), (1, 3)]);
+    assert!(!cluster.campaign(2));
+    cluster.campaign(2);
+    assert!(cluster.campaign(2));
+}
+
+#[test]
+fn restarted_peer_protects_its_committed_entries() {
+    let mut cluster = reverted();
+    cluster.start(1, cluster.copy(1));
+    cluster.connect(&[(2, 3), (1, 3)]);
+    assert!(!cluster.campaign(2) && !cluster.campaign(3));
+    assert!(cluster.campaign(1));
+}
+
+#[test]
+fn forgotten_vote_is_rollback() {
+    let mut cluster = Cluster::new();
+    cluster.connect(&[]);
+    let (intact, mut copy) = (cluster.copy(3), cluster.copy(3));
+    copy.0.hard_state.vote = None;
+    for (storage, expected) in [(copy, &[3][..]), (intact, &[])] {
+        cluster.start(3, storage);
+        cluster.connect(&[(1, 3)]);
+        assert_eq!(cluster.rollbacks(1), expected);
+        cluster.connect(&[]);
+    }
+}
+
+#[test]
+fn older_peer_is_ignored_from_second_substitute_until_later_term() {
+    let mut cluster = reverted();
+    let raft = cluster.raft(1);
+    raft.peer_connected(id(3));
+    for (term, last, is_ignored) in [(2, 2, false), (2, 2, true), (2, 3, true), (3, 3, false)] {
+        (0..15).for_each(|now| raft.handle(Event::Tick { now }));
+        let request = raft.take_reports().pop().unwrap().1.request().unwrap();
+        // A duplicate must not count as the second one.
+        for _ in 0..2 {
+            raft.on_report(id(3), &Report::substitute(request, Term(term), Index(last)));
+        }
+        assert_eq!(raft.rollbacks().count() == 1, is_ignored, "{last}@{term}");
+    }
+}
+
+#[test]
+fn second_history_is_noticed_with_equal_terms_and_after_compaction() {
+    for (later_terms, is_commit_known) in [(0, true), (0, false), (20, true)] {
+        let mut cluster = Cluster::new();
+        let copies = [1, 2, 3].map(|node| cluster.copy(node));
+        for links in [(1, 2), (2, 3)] {
+            for node in [links.0, links.1] {
+                cluster.connect(&[]);
+                cluster.start(node, copies[usize::try_from(node - 1).unwrap()].clone());
+            }
+            cluster.connect(&[links]);
+            assert!(cluster.campaign(2));
+            cluster.write(2);
+        }
+        let mut survivor = cluster.copy(1);
+        assert_eq!(survivor.0.last(), cluster.raft(2).status_summary().last);
+        for (from, to) in [(2, 3), (3, 2)].into_iter().cycle().take(later_terms) {
+            cluster.raft(from).handle(Event::Transfer { to: NodeId(to) });
+            cluster.settle();
+            assert!(cluster.raft(to).core.has_committed_in_term(), "no time has to pass");
+        }
+        let leader = &mut cluster.members.get_mut(&2).unwrap().0;
+        let last = leader.durable.entries.last().unwrap().clone();
+        let compaction = leader.save_snapshot(&last, "state".into());
+        leader.raft.handle(compaction);
+        survivor.2 = if is_commit_known { survivor.2 } else { EntryId::ZERO };
+        cluster.start(1, survivor.clone());
+        cluster.connect(&[(1, 2), (1, 3), (2, 3)]);
+        cluster.write(2);
+        assert!(cluster.campaign(2));
+        assert_eq!([1, 2, 3].map(|node| cluster.raft(node).has_diverged()), [true, false, false]);
+        assert_eq!(cluster.copy(1).0.entries, survivor.0.entries);
+    }
+}
