@@ -21,6 +21,7 @@ mod context;
 mod entry_cache;
 mod export;
 mod extension_check;
+mod file_writer;
 mod formation;
 mod forwarding;
 mod health_log;
@@ -297,14 +298,15 @@ impl Driver {
                 StateVersion::on_connect(&self.cx, peer.node);
                 self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
                 self.status.on_connect(&self.cx, peer.node);
-                self.rollbacks.on_reconnect(&self.cx, &mut self.rpc, peer);
+                self.cx.raft.peer_connected(peer);
                 Ok(())
             }
             Input::Inbound(Inbound::Down { peer }) => {
                 tracing::debug!(node = self.cx.config.node, %peer, "disconnected");
                 self.links.on_disconnect(&mut self.cx, peer.node);
                 self.rpc.fail_calls_to(peer.node);
-                self.rollbacks.cancel_check(peer);
+                self.cx.read_clock();
+                self.cx.raft.peer_disconnected(peer);
                 self.extension_check.on_disconnect(&mut self.cx, peer.node);
                 Ok(())
             }
@@ -332,8 +334,6 @@ impl Driver {
         if let Body::Propose { .. } | Body::Voted(_) | Body::TimeoutNow = message.body {
             self.cx.read_clock();
         }
-        // This call passes the message on, unless the sender is known to have lost acknowledged
-        // data.
         self.rollbacks.on_message(&mut self.cx, message);
         Ok(())
     }
@@ -380,8 +380,7 @@ impl Driver {
         self.formation.advance(&mut self.cx)?;
         self.log.check_disk_stall(&self.cx, now);
         // On the leader, send all members' match indexes to the followers.
-        self.status.broadcast_overview(&self.cx, &mut self.rollbacks)?;
-        self.rollbacks.advance_checks(&self.cx, &mut self.rpc);
+        self.status.broadcast_overview(&self.cx);
         // Update which peers may connect, and check whether this member has been removed.
         self.access.advance(&mut self.cx, &self.formation, &self.status)?;
         self.removal_check.advance(&self.cx, &self.access)?;
@@ -401,6 +400,7 @@ impl Driver {
         self.cx.publish_first_epoch();
         let mut ready = std::mem::take(&mut self.ready);
         loop {
+            self.rollbacks.advance(&mut self.cx)?;
             self.cx.raft.ready_into(&mut ready);
             if ready.is_empty() {
                 break;
@@ -651,7 +651,11 @@ impl Driver {
                 self.formation.on_formed_without_us(&self.cx, from)?
             }
             Ok(ControlMessage::Overview(overview)) => {
-                self.status.on_overview(&self.cx, &mut self.rollbacks, from, overview)?
+                rollbacks::on_overview(&mut self.cx, from, &overview);
+                self.status.on_overview(from, overview)
+            }
+            Ok(ControlMessage::Report(epoch, report)) => {
+                rollbacks::on_report(&mut self.cx, from, epoch, &report)
             }
             Ok(ControlMessage::Announcement(announcement)) => {
                 self.cx.raft.set_announcement(from.node, Some(announcement))
@@ -674,6 +678,11 @@ impl Driver {
             Ok(ControlMessage::Version(version)) => StateVersion::check(version, &self.applier)?,
             Ok(ControlMessage::Batch(batch)) => self.on_batch(from, batch)?,
             Ok(ControlMessage::Call(number, call)) => self.on_call(call_id(number), call),
+            Ok(ControlMessage::Response(number, RpcResponse::Service(Ok(status))))
+                if rollbacks::is_substitute(number) =>
+            {
+                rollbacks::on_substitute(&mut self.cx, from, number, &status)
+            }
             Ok(ControlMessage::Response(number, response)) => {
                 self.rpc.on_call_response(&self.cx, call_id(number), response)
             }
@@ -705,6 +714,8 @@ impl Driver {
             Call::Maintenance(request) => {
                 self.rpc.serve_call(&self.cx, Service::Maintenance, id, request)
             }
+            // This member responds with a report instead.
+            Call::Status if rollbacks::is_substitute(id.number) => {}
             Call::Status => {
                 // The caller may compare logs, and the last tick's status lacks newer entries.
                 self.publish_status(None);

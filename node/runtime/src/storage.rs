@@ -1,6 +1,7 @@
 //! A member's storage outside normal operation: opening it, repairing corruption, disaster
 //! recovery, and backup and restore.
 
+pub(crate) mod alarm;
 pub mod backup;
 pub(crate) mod endorsements;
 pub mod index_jump;
@@ -8,6 +9,7 @@ pub(crate) mod island;
 pub(crate) mod links;
 pub mod open;
 pub(crate) mod promise;
+pub(crate) mod record_file;
 pub mod recover;
 pub mod restore;
 pub(crate) mod tracked;
@@ -23,6 +25,10 @@ use tokio::sync::oneshot;
 /// The size of a new log's first segment, in bytes. With its spare file, a new log takes three
 /// times as much. The simulator's logs are short, and should grow too.
 const FIRST_SEGMENT_BYTES: u64 = if cfg!(madsim) { 1 << 10 } else { 4 << 20 };
+
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
 
 /// Runs a job on the disk's thread, and returns a future for its result.
 pub(crate) fn run_job(

@@ -138,7 +138,7 @@ async fn newest_disk_is_accepted_after_leader_change() {
 }
 
 #[tokio::test]
-async fn rolled_back_member_counts_after_catch_up() {
+async fn follower_stops_rolled_back_member_for_good() {
     let directory = tempfile::tempdir().unwrap();
     let (third, older) = (directory.path().join("3"), directory.path().join("older"));
     // The first member never becomes leader.
@@ -158,15 +158,13 @@ async fn rolled_back_member_counts_after_catch_up() {
     // Dropping the handle stops the leader immediately, without a leadership transfer.
     let mut ended = nodes.pop().expect("two").status();
     while ended.changed().await.is_ok() {}
-    let _rolled_back = open(&mut configs[2], directory.path()).await;
-    let mut status = nodes[0].status();
-    status.wait_for(|status| rollback_error(status).is_some()).await.unwrap();
-    // A restarted leader has forgotten the third member's progress, so it cannot detect the
-    // rollback and replicates the missing entries.
-    let again = directory.path().join("again");
-    fs::create_dir(&again).unwrap();
-    copy(&directory.path().join("2"), &again.join("2"));
-    let _leader = open(&mut configs[1], &again).await;
-    let error_cleared = status.wait_for(|status| rollback_error(status).is_none());
-    timeout(LONG_TIMEOUT, error_cleared).await.expect("the member catches up").unwrap();
+    let rolled_back = open(&mut configs[2], directory.path()).await;
+    nodes[0].status().wait_for(|status| rollback_error(status).is_some()).await.unwrap();
+    assert!(matches!(rolled_back.stopped().await, Stop::Disk(_)));
+
+    // No member remembers the rollback any more.
+    nodes.pop().expect("one").shutdown().await;
+    let restarted = open(&mut configs[2], directory.path()).await;
+    let stop = timeout(LONG_TIMEOUT, restarted.stopped()).await.expect("the member stops again");
+    assert!(stop.to_string().contains("the file `rolled-back`"), "{stop}");
 }

@@ -287,22 +287,14 @@ async fn diverged_member_refuses_reads() {
         files(&cluster, 3, "").into_iter().map(|item| (fs::read(&item), item)).collect();
     cluster.restart(3).unwrap();
     write(&cluster, 1..20).await;
-    // Roll member 3 back to the copy, and let it elect a leader with member 2 in a later term.
-    let term = cluster.status(1).await.unwrap().term;
+    // Roll member 3 back to the copy, and let it elect a leader with member 2.
     cluster.kill(1).unwrap();
     cluster.kill(3).unwrap();
     files(&cluster, 3, "").into_iter().for_each(|path| fs::remove_file(path).unwrap());
     copy.into_iter().for_each(|(bytes, path)| fs::write(path, bytes.unwrap()).unwrap());
     cluster.restart(3).unwrap();
-    loop {
-        cluster.restart(2).unwrap();
-        add(&cluster, 2, 1).await;
-        if cluster.status(2).await.unwrap().term > term {
-            break;
-        }
-        [2, 3].into_iter().for_each(|id| cluster.kill(id).unwrap());
-        cluster.restart(3).unwrap();
-    }
+    cluster.restart(2).unwrap();
+    add(&cluster, 2, 1).await;
 
     cluster.restart(1).unwrap();
     wait_for_status(&cluster, 1, |status| status.role() == Role::Diverged).await;

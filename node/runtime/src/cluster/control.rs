@@ -18,6 +18,7 @@
 //! 17  announcement         │ 0 │ u64::MAX │ 0 u8 │ base timeout │ effective timeout │ heartbeat
 //!                          │ (all in milliseconds) │ chosen leader, or 0 │ priority u8
 //!                          │ can lead u8 │ ignored bytes
+//! 17  report               │ 0 │ u64::MAX │ 1 u8 │ epoch │ Report (`holm_raft_core`)
 //! 18  call for the status  │ boot │ number
 //! 18  maintenance call     │ boot │ number │ request (postcard)
 //! 19  call ended           │ boot │ number
@@ -34,8 +35,10 @@ use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
 use crate::cluster::message_batch::MessageBatch;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
-    Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Term, bug,
+    Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Report,
+    Term, bug,
 };
+use holm_transport::Epoch;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +47,8 @@ use std::ops::RangeInclusive;
 /// The boot id, the call number and the status byte that mark a response as an announcement.
 const ANNOUNCEMENT_PREFIX: [u8; 17] =
     [0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 255, 0];
+/// The same for a report.
+const REPORT_PREFIX: [u8; 17] = [0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 255, 1];
 
 /// A message between members that is not part of the Raft protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +64,8 @@ pub(crate) enum ControlMessage {
     /// The sender's timeouts and priority. It is encoded as the response to a call that no member
     /// makes, so that versions 0.1.0 and 0.1.1 ignore it without a warning.
     Announcement(Announcement),
+    /// The sender's epoch, and its Raft core's report. Versions up to 0.1.2 ignore it likewise.
+    Report(Epoch, Report),
     /// The sender's log is corrupt, and the sender requests the entries in this range.
     RepairRequest(RangeInclusive<Index>),
     RepairOffer(RepairOffer),
@@ -200,6 +207,7 @@ impl ControlMessage {
             self,
             Self::Ready(_)
                 | Self::Announcement(_)
+                | Self::Report(..)
                 | Self::Call(_, Call::Status)
                 | Self::Response(_, RpcResponse::Service(_))
                 | Self::CallCancelled(_)
@@ -223,6 +231,7 @@ impl ControlMessage {
                 overview.encode_into(&mut buffer);
             }
             Self::Announcement(announcement) => encode_announcement(announcement, &mut buffer),
+            Self::Report(epoch, report) => return encode_report(*epoch, report),
             Self::RepairRequest(missing) => {
                 buffer.put_u8(5);
                 buffer.put_u64_le(missing.start().0);
@@ -306,6 +315,9 @@ impl ControlMessage {
             17 if buffer.starts_with(&ANNOUNCEMENT_PREFIX) => {
                 decode_announcement(buffer.slice(ANNOUNCEMENT_PREFIX.len()..))
                     .map(Self::Announcement)
+            }
+            17 if buffer.starts_with(&REPORT_PREFIX) => {
+                decode_report(&buffer[REPORT_PREFIX.len()..])
             }
             17 => CallNumber::decode(&mut buffer).and_then(|call| {
                 // The status byte is 0 for success, or else the kind of error.
@@ -441,6 +453,14 @@ fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
     Some(announcement)
 }
 
+fn encode_report(epoch: Epoch, report: &Report) -> Bytes {
+    [&[17][..], &REPORT_PREFIX, &epoch.0.to_le_bytes(), &report.encode()].concat().into()
+}
+
+fn decode_report(mut bytes: &[u8]) -> Option<ControlMessage> {
+    Some(ControlMessage::Report(Epoch(bytes.try_get_u64_le().ok()?), Report::decode(bytes)?))
+}
+
 fn encode_entry_id(id: EntryId, buffer: &mut BytesMut) {
     buffer.put_u64_le(id.term.0);
     buffer.put_u64_le(id.index.0);
@@ -522,7 +542,13 @@ mod tests {
         let change = LeaderRequest::Change { change, expect: 5, allow, attempt: Attempt::Retry };
         let transfer = LeaderRequest::Transfer { to: Some(2) };
         let changed = RpcResponse::Leader(LeaderResponse::Changed { index: 6 });
+        // The epoch, and a leader's response with one bound and one leadership.
+        let report =
+            [5, 1, 2, 300, 1, 1, 3, 9, 3, 3, 9, 3, 8, 1, 2, 77, 3, 8, 0, 3, 7, 1, 3, 99, 2, 6];
+        let report = bytes(1, &report, b"");
+        let decoded = ControlMessage::Report(Epoch(5), Report::decode(&report[9..]).unwrap());
         vec![
+            (decoded, bytes(17, &[0, u64::MAX], &report)),
             (ControlMessage::Ready(disk), vec![1]),
             (ControlMessage::Ready(memory), vec![1, 1]),
             (ControlMessage::Formed(configuration()), bytes(2, &[], &members)),

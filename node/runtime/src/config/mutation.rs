@@ -20,6 +20,12 @@ holm_raft_core::mutations! {
     BusyAfterUnknownOutcome,
     /// Only the first command of a batch is applied.
     BatchAppliedInPart,
+    /// Members compare neither their bounds nor their histories.
+    ReportsNotExchanged,
+    /// A restarted member knows no earlier leadership.
+    HistoryForgottenOnRestart,
+    /// A restart ends the alarm of a rollback or a divergence.
+    AlarmForgottenOnRestart,
     /// An fsync error is ignored.
     SyncErrorSwallowed,
     /// A follower serves a linearizable read at its own commit index, without ReadIndex.

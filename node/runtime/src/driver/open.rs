@@ -9,6 +9,7 @@ use super::link_monitor::{LinkMonitor, LinkOptions};
 use super::log_writer::LogWriter;
 use super::peer_access::PeerAccess;
 use super::requests::DriverRequest;
+use super::rollbacks::RollbackDetector;
 use super::snapshots::SnapshotManager;
 use super::status::StatusPublisher;
 use super::witness::{WitnessMonitor, check_kind};
@@ -124,6 +125,7 @@ pub(super) async fn open(
     // Tell the core for how long it must not vote, because of a leader's lease from before the
     // restart.
     let promise = PromiseRecord::open(&env.disk, &mut raft)?;
+    let rollbacks = RollbackDetector::open(&*env.disk, me, &mut raft)?;
     check_kind(&config, me, raft.configuration()).map_err(OpenError::Config)?;
     check_marker(&config, &*env.disk)?;
     let system = initial_system_state(&config, &env, raft.configuration());
@@ -133,7 +135,12 @@ pub(super) async fn open(
     let ((transport, inbound), access) = match repair_links {
         // Reuse the transport that was started for the log repair. Its peers come from the topology
         // file.
-        Some(links) => (links, PeerAccess::default()),
+        Some(links) => {
+            // The repair has consumed the events of these connections.
+            let peers = links.0.peers().into_iter().filter_map(|peer| peer.member);
+            peers.for_each(|peer| raft.peer_connected(peer));
+            (links, PeerAccess::default())
+        }
         None => start_transport(&mut config, &env, me, raft.configuration()).await?,
     };
     transport.set_fallback_addresses(addresses_from_file(&config));
@@ -170,6 +177,7 @@ pub(super) async fn open(
         Driver::new(context, log, snapshots, applier, access, publisher, (inbound, inbox));
     driver.links = LinkMonitor::start(&mut driver.cx, link_options, timeouts_sender);
     driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
+    driver.rollbacks = rollbacks;
     driver.publish_status(None);
     Ok((driver, handle))
 }

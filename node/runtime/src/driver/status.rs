@@ -19,6 +19,7 @@ use crate::cluster::topology;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
+use crate::storage::alarm::Alarm;
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{Index, MemberId, MemberRole, NodeId};
@@ -344,44 +345,32 @@ impl StatusPublisher {
 
     /// On the leader, sends an overview of all members' match indexes to the followers that are due
     /// for one. Called on each tick.
-    pub(super) fn broadcast_overview(
-        &mut self,
-        cx: &Context,
-        rollbacks: &mut RollbackDetector,
-    ) -> Result<(), Stop> {
+    pub(super) fn broadcast_overview(&mut self, cx: &Context) {
         if !cx.ticks.is_multiple_of(SLOT_TICKS) || cx.raft.status_summary().role != "leader" {
-            return Ok(());
+            return;
         }
-        let raft_status = cx.raft.status();
-        let overview = leader_overview(cx, &raft_status);
-        // Record what each member has acknowledged, to detect a later loss of data (a rollback).
-        rollbacks.check_overview(cx, cx.me.node, &overview)?;
+        let overview = leader_overview(cx, &cx.raft.status());
         let (schedule, slot) = (&mut self.overview_schedule, cx.ticks / SLOT_TICKS);
         schedule.update(&overview, slot);
         for (member, role) in cx.raft.configuration().members() {
             let node = member.id.node;
-            // The overviews tell a member of its rollback.
-            let is_rolled_back = rollbacks.rollback_of(member.id).is_some();
-            if node != cx.me.node && (schedule.take_turn(node, *role, slot) || is_rolled_back) {
-                let overview = rollbacks.overview_for(node, overview.clone());
+            let rollback = cx.raft.rollbacks().find(|(id, _)| *id == member.id);
+            if node != cx.me.node && (schedule.take_turn(node, *role, slot) || rollback.is_some()) {
+                let mut overview = overview.clone();
+                // A version up to 0.1.2 learns of its rollback only from its match index.
+                if let (Some((_, rollback)), Some(matched)) =
+                    (rollback, overview.matched.get_mut(&node))
+                {
+                    *matched = rollback.committed().0.max(*matched);
+                }
                 cx.send_control(node, &ControlMessage::Overview(overview));
             }
         }
-        Ok(())
     }
 
-    /// Stores a leader's overview of all members' match indexes. Fails if the overviews show that
-    /// this member has lost entries that it acknowledged (a rollback).
-    pub(super) fn on_overview(
-        &mut self,
-        cx: &Context,
-        rollbacks: &mut RollbackDetector,
-        from: MemberId,
-        overview: Overview,
-    ) -> Result<(), Stop> {
-        rollbacks.check_overview(cx, from.node, &overview)?;
+    /// Stores a leader's overview of all members' match indexes.
+    pub(super) fn on_overview(&mut self, from: MemberId, overview: Overview) {
         self.overview = (from.node, overview);
-        Ok(())
     }
 
     /// Returns the replication progress of all members: from the Raft core on the leader, and
@@ -449,14 +438,10 @@ fn log_role(cx: &Context, previous: Role, role: &str, raft_status: &holm_raft_co
         tracing::info!(node, "the log is repaired");
     }
     if role == Role::Diverged.name() {
-        tracing::error!(
-            node,
-            committed = raft_status.committed.0,
-            "this member's committed log contradicts the leader's: a member that ran on \
-             an older copy of its disk helped to elect that leader. This member refuses \
-             linearizable reads and writes. Take a backup from it if you need its data, \
-             then empty its storage and replace it (`holm members replace {node}`)"
-        );
+        let evidence = "its log contradicts that of a leader, which a member on an older copy of \
+                        its disk helped to elect";
+        let description = Alarm::Diverged.describe(node, Some(evidence.into()));
+        tracing::error!(node, committed = raft_status.committed.0, "{description}");
     }
 }
 

@@ -1,29 +1,18 @@
 //! The file `endorsements` in the data directory. It holds the endorsement chains with which a
 //! member proves its membership to peers with older logs. It also holds the retired public keys of
-//! former members, which are not admitted even if the topology file lists them. The file is
-//! replaced atomically.
-//!
-//! ```text
-//!  0         1                17
-//! ┌─────────┬────────────────┬───────────────────┐
-//! │ version │ checksum       │ Record (postcard) │
-//! │ u8 = 1  │ 16 bytes       │                   │
-//! └─────────┴────────────────┴───────────────────┘
-//! ```
-//! The checksum also covers the member's id and incarnation.
+//! former members, which are not admitted even if the topology file lists them. It is a
+//! [record file](super::record_file) with a postcard body.
 
-use crate::cluster::digest;
+use super::record_file;
 use crate::cluster::endorsement::{Chain, Key};
 use holm_raft_core::MemberId;
 use holm_wal::{Disk, Job};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::Arc;
 
 pub(crate) const FILE_NAME: &str = "endorsements";
-const TEMPORARY_FILE_NAME: &str = "endorsements.new";
-const VERSION: u8 = 1;
 
 /// The contents of the endorsements file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,51 +30,16 @@ impl EndorsementRecord {
     /// Reads the endorsements file. A missing or corrupt file yields an empty record, because the
     /// other members can issue new endorsements.
     pub(crate) fn load(disk: &dyn Disk, me: MemberId) -> io::Result<Self> {
-        let file = match disk.open(FILE_NAME) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
-            file => file?,
-        };
-        let length = usize::try_from(file.len()).map_err(|_| ErrorKind::FileTooLarge)?;
-        Ok(Self::decode(&file.copy(0, length)?, me).unwrap_or_else(|| {
-            tracing::warn!(
-                node = me.node.0,
-                "the file `{FILE_NAME}` is corrupt, and will be replaced"
-            );
-            Self::default()
-        }))
+        let body = record_file::load(disk, FILE_NAME, me)?;
+        Ok(body.and_then(|body| postcard::from_bytes(&body).ok()).unwrap_or_default())
     }
 
     /// Returns a disk job that atomically and durably replaces the endorsements file. Only one such
     /// job may run at a time.
     pub(crate) fn save_job(&self, disk: Arc<dyn Disk>, me: MemberId) -> Job {
         let body = postcard::to_stdvec(self).expect("integers are always serializable");
-        let bytes = [&[VERSION][..], &checksum(&body, me), &body].concat();
-        Box::new(move || {
-            // Remove a temporary file that an interrupted save may have left.
-            match disk.remove(TEMPORARY_FILE_NAME) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-            let file = disk.create_to_fill(TEMPORARY_FILE_NAME, bytes.len() as u64)?;
-            file.write(0, &[&bytes])?;
-            file.sync()?;
-            disk.rename(TEMPORARY_FILE_NAME, FILE_NAME)?;
-            disk.sync_directory()
-        })
+        Box::new(move || record_file::save(&*disk, FILE_NAME, me, &body))
     }
-
-    /// Decodes the endorsements file of the member `me`. Returns `None` if the version is unknown
-    /// or the checksum does not match.
-    fn decode(bytes: &[u8], me: MemberId) -> Option<Self> {
-        let (stored_checksum, body) = bytes.strip_prefix(&[VERSION])?.split_first_chunk()?;
-        (*stored_checksum == checksum(body, me)).then(|| postcard::from_bytes(body).ok())?
-    }
-}
-
-fn checksum(body: &[u8], me: MemberId) -> [u8; 16] {
-    let hash =
-        digest::hash_parts(&[&me.node.0.to_le_bytes(), &me.incarnation.0.to_le_bytes(), body]);
-    *hash.first_chunk().expect("32 bytes")
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 pub(crate) mod corruption;
 mod repair;
 
+use super::alarm::Alarm;
 use crate::StateMachine;
 use crate::cluster::digest::digest;
 use crate::cluster::member_info::epoch_of;
@@ -345,6 +346,10 @@ pub fn check_storage<S: StateMachine>(
         }
         storage => storage?,
     };
+    let alarm = Alarm::load(&*env.disk).map_err(|error| OpenError::Storage(error.to_string()))?;
+    if let Some(alarm) = alarm {
+        return Err(OpenError::Corrupt(alarm.describe(config.node, None)));
+    }
     let me = storage.wal.identity().member;
     // This Raft core never runs, so its boot id and seed are arbitrary.
     let raft = create_raft(config, me, Boot(1), 1, &storage)?;

@@ -5,10 +5,11 @@
 //! The record is the name of a file, `promise-MILLISECONDS`. The file's content is unused, so no
 //! write can be torn. If several such files exist, the largest number applies.
 
+use super::is_disk_full;
 use super::open::OpenError;
 use holm_raft_core::Raft;
 use holm_wal::Disk;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 const PREFIX: &str = "promise-";
@@ -77,10 +78,6 @@ impl PromiseRecord {
 
 fn file_name(millis: u64) -> String {
     format!("{PREFIX}{millis}")
-}
-
-fn is_disk_full(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 #[cfg(test)]

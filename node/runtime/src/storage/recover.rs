@@ -12,6 +12,7 @@
 
 mod survey;
 
+use super::alarm::Alarm;
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
 use crate::config::environment::Environment;
 use crate::config::{Config, VerifyLog};
@@ -312,7 +313,10 @@ impl Recovery {
         append_and_sync(disk, &mut wal, &Batch { compact, ..Batch::default() }).await?;
         // Remove older snapshots, which would bring back the old epoch if the new one became
         // corrupt.
-        snapshots.remove_older()
+        snapshots.remove_older()?;
+        // The operator has chosen this member's history.
+        let (doing, name) = ("removing the alarms of", "the storage".into());
+        Alarm::clear(&**disk).map_err(|source| holm_wal::Error::Io { doing, name, source })
     }
 }
 

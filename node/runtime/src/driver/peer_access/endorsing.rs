@@ -10,22 +10,19 @@ use crate::cluster::endorsement::{Chain, Party};
 use crate::cluster::member_info::epoch_of;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
+use crate::driver::file_writer::{FileWriter, file_failure};
 use crate::driver::formation::Formation;
 use crate::driver::status::StatusPublisher;
 use crate::storage::endorsements::{EndorsementRecord, FILE_NAME};
 use holm_raft_core::{Body, Configuration, Index, MemberId, Message, NodeId, bug};
 use holm_transport::{PublicKey, Reachability};
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use tokio::sync::oneshot;
 
 /// The pause after the first request for endorsement chains, in ticks. The pause doubles with each
 /// request, because members of older versions log a warning for each request.
 const REQUEST_TICKS_MIN: u64 = 4;
 const REQUEST_TICKS_MAX: u64 = 6_400;
-/// The pause before a save is retried on a full disk, in ticks.
-const RETRY_TICKS: u64 = 100;
 /// The maximum number of ticks for which a new member ignores log replication while it waits for
 /// endorsement chains. The wait is bounded because members of older versions never send chains.
 const DEFER_TICKS: u64 = 200;
@@ -36,9 +33,7 @@ const RETIRED_MAX: usize = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct Endorsements {
     pub(super) record: EndorsementRecord,
-    /// The tick at which the record is due to be saved, or `None` if it has no unsaved changes.
-    save_at: Option<u64>,
-    save_in_flight: Option<oneshot::Receiver<io::Result<()>>>,
+    writer: FileWriter,
     /// The other members of the confirmed configuration. Empty if this member is not in that
     /// configuration.
     recipients: Vec<Party>,
@@ -65,8 +60,7 @@ impl Endorsements {
     fn store(&mut self, chain: Chain) {
         if self.chain(chain.recipient) != Some(&chain) {
             self.record.chains.insert(chain.recipient.node, chain);
-            // Tick 0 is in the past, so the save is due immediately.
-            self.save_at.get_or_insert(0);
+            self.writer.request();
         }
     }
 
@@ -78,8 +72,7 @@ impl Endorsements {
         for key in keys {
             if !retired.contains(&key.0) {
                 retired.push(key.0);
-                // Tick 0 is in the past, so the save is due immediately.
-                self.save_at.get_or_insert(0);
+                self.writer.request();
             }
         }
         retired.drain(..retired.len().saturating_sub(RETIRED_MAX));
@@ -88,7 +81,7 @@ impl Endorsements {
     /// Loads the endorsement chains and the retired keys from the data directory.
     pub(super) fn load(&mut self, cx: &Context) -> Result<(), Stop> {
         let record = EndorsementRecord::load(&*cx.env.disk, cx.me);
-        self.record = record.map_err(|error| storage_failure("reading", &error))?;
+        self.record = record.map_err(|error| file_failure("reading", FILE_NAME, &error))?;
         Ok(())
     }
 
@@ -151,7 +144,7 @@ impl Endorsements {
         // issues the chains, which already knows this member. The range starts at 1 because an
         // empty `recipients` means that the configuration is not known yet.
         let has_chains = (1..=self.record.chains.len() + 1).contains(&self.recipients.len());
-        let is_ready = has_chains && self.save_at.is_none() && self.save_in_flight.is_none();
+        let is_ready = has_chains && self.writer.is_idle();
         // The first dropped message starts the bounded wait.
         !is_ready
             && cx.ticks < *self.deferred_at.get_or_insert(cx.ticks) + cx.exchange_ticks(DEFER_TICKS)
@@ -269,39 +262,10 @@ impl Endorsements {
         }
     }
 
-    /// Polls the save in flight, and starts a background save of the endorsement record if one is
-    /// due. A full disk causes a later retry, and any other error stops the member.
+    /// Saves the endorsement record in the background if it has changed.
     fn save(&mut self, cx: &Context) -> Result<(), Stop> {
-        match self.save_in_flight.as_mut().map(oneshot::Receiver::try_recv) {
-            Some(Err(oneshot::error::TryRecvError::Empty)) => return Ok(()),
-            Some(Ok(Err(error))) if is_disk_full(&error) => {
-                self.save_at = Some(cx.ticks + RETRY_TICKS)
-            }
-            // Stop the member: a failed directory fsync also affects the log, and the operating
-            // system reports it only once.
-            Some(Ok(Err(error))) => return Err(storage_failure("writing", &error)),
-            None | Some(Ok(Ok(())) | Err(oneshot::error::TryRecvError::Closed)) => {}
-        }
-        self.save_in_flight = None;
         // Mutation testing only: never save the record.
         bug!(EndorsementsNotSaved => return Ok(()));
-        if self.save_at.take_if(|due_tick| *due_tick <= cx.ticks).is_some() {
-            let (sender, save_in_flight) = oneshot::channel();
-            self.save_in_flight = Some(save_in_flight);
-            let job = self.record.save_job(Arc::clone(&cx.env.disk), cx.me);
-            // The send fails only if the driver has stopped.
-            cx.env.disk.run(job, Box::new(move |result| _ = sender.send(result)));
-        }
-        Ok(())
+        self.writer.advance(cx, FILE_NAME, || self.record.save_job(Arc::clone(&cx.env.disk), cx.me))
     }
-}
-
-fn is_disk_full(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-}
-
-fn storage_failure(action: &str, error: &io::Error) -> Stop {
-    Stop::Disk(format!(
-        "{action} the file `{FILE_NAME}` failed: {error}; check the disk, then restart"
-    ))
 }

@@ -1,0 +1,68 @@
+//! A small file in the data directory that is replaced atomically, through `NAME.new`.
+//!
+//! ```text
+//!  0         1                17
+//! ┌─────────┬────────────────┬──────┐
+//! │ version │ checksum       │ body │
+//! │ u8 = 1  │ 16 bytes       │      │
+//! └─────────┴────────────────┴──────┘
+//! ```
+//! The checksum also covers the member's id and incarnation.
+
+use crate::cluster::digest;
+use holm_raft_core::MemberId;
+use holm_wal::Disk;
+use std::io::{self, ErrorKind};
+
+const VERSION: u8 = 1;
+
+/// Returns the body that the member `me` saved last, or `None` if the file is missing or corrupt.
+pub(crate) fn load(disk: &dyn Disk, name: &str, me: MemberId) -> io::Result<Option<Vec<u8>>> {
+    // A save that was interrupted after its write has left the newer body.
+    for file_name in [&temporary_name(name), name] {
+        let file = match disk.open(file_name) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            file => file?,
+        };
+        let length = usize::try_from(file.len()).map_err(|_| ErrorKind::FileTooLarge)?;
+        let bytes = file.copy(0, length)?;
+        match bytes.strip_prefix(&[VERSION]).and_then(<[u8]>::split_first_chunk) {
+            Some((stored, body)) if *stored == checksum(body, me) => return Ok(Some(body.into())),
+            _ if file_name == name => {
+                tracing::warn!(
+                    node = me.node.0,
+                    "the file `{name}` is corrupt, and will be replaced"
+                );
+            }
+            _ => {}
+        }
+    }
+    Ok(None)
+}
+
+/// Durably replaces the file. Only one save of a file may run at a time.
+pub(crate) fn save(disk: &dyn Disk, name: &str, me: MemberId, body: &[u8]) -> io::Result<()> {
+    let bytes = [&[VERSION][..], &checksum(body, me), body].concat();
+    let temporary = temporary_name(name);
+    remove_if_present(disk, &temporary)?;
+    let file = disk.create_to_fill(&temporary, bytes.len() as u64)?;
+    file.write(0, &[&bytes])?;
+    file.sync()?;
+    disk.rename(&temporary, name)?;
+    disk.sync_directory()
+}
+
+pub(crate) fn remove_if_present(disk: &dyn Disk, name: &str) -> io::Result<()> {
+    disk.remove(name)
+        .or_else(|error| (error.kind() == ErrorKind::NotFound).then_some(()).ok_or(error))
+}
+
+fn temporary_name(name: &str) -> String {
+    format!("{name}.new")
+}
+
+fn checksum(body: &[u8], me: MemberId) -> [u8; 16] {
+    let hash =
+        digest::hash_parts(&[&me.node.0.to_le_bytes(), &me.incarnation.0.to_le_bytes(), body]);
+    *hash.first_chunk().expect("32 bytes")
+}
