@@ -340,7 +340,7 @@ impl Shared {
         let message = format!(
             "member {node} runs twice, on two copies of the same storage, and one process is \
              refused; stop one of them permanently. If you cannot tell which one is valid, \
-             stop both, wipe the storage, start one, and replace the member \
+             stop both, move the storage aside, start one, and replace the member \
              (`Change::Replace`, or `holm members replace {node}`)"
         );
         if let Some(total) = lock(&self.clone_counts).add(node, 1) {

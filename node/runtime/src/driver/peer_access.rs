@@ -479,7 +479,7 @@ pub(super) fn removal_reason(me: MemberId, holder: Option<MemberId>, index: Inde
         ),
         None => format!(
             "member {node} was removed from the cluster: it is not among the members set at \
-             index {index}; to rejoin, empty its storage and add it again"
+             index {index}; to rejoin, move its data directory aside and add it again"
         ),
     })
 }

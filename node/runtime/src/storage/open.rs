@@ -197,7 +197,8 @@ fn create_storage(
     }
     let (snapshots, snapshot, receiving) = Snapshots::open(Arc::clone(&env.disk))?;
     if snapshot.is_some() {
-        let message = "this storage holds a snapshot but no log; restore the log, or empty it";
+        let message =
+            "this storage holds a snapshot but no log; restore the log, or move it all aside";
         return Err(OpenError::Storage(message.into()));
     }
     let commit_hint = CommitHint::for_wal(&wal)?;

@@ -64,7 +64,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         format!(
             "Recovery complete; the report is in {file}, next to the log. Start member \
              {member} without --bootstrap.\nNever start the other members with their old \
-             data: empty their data_dir first, then readmit them.\n"
+             data: move their data_dir aside, then readmit them.\n"
         )
         .as_bytes(),
     )

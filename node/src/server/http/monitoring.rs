@@ -43,7 +43,10 @@ pub(super) fn repairing_error(node: u64) -> Problem {
 /// Builds the 503 response of a member whose log has diverged from the leader's.
 pub(super) fn diverged_error(node: u64) -> Problem {
     let detail = format!("member {node} has diverged: its log contradicts the leader's");
-    Problem::unavailable(detail, "try another member; empty this member's data_dir and replace it")
+    Problem::unavailable(
+        detail,
+        "try another member; `holm status` says how to keep either history",
+    )
 }
 
 #[derive(serde::Serialize)]

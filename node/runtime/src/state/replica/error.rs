@@ -49,7 +49,7 @@ impl ReplicaError {
     /// Builds the error for a database from which the member cannot resume.
     pub(crate) fn unusable_database(problem: &str) -> Self {
         Self::Mismatch(format!(
-            "{problem}; empty both the database and the storage, and readmit the member or \
+            "{problem}; move both the database and the storage aside, and readmit the member or \
              restore a backup"
         ))
     }

@@ -203,7 +203,7 @@ impl Diagnosis {
             return format!("{cause}. {loss}; a start fetches them from the other members");
         }
         let acceptance = if self.configuration.is_empty() {
-            "by emptying the storage".to_owned()
+            "by moving the data directory aside".to_owned()
         } else {
             format!("with `holm recover --members {}` (`Recovery` in the library)", config.node)
         };

@@ -277,7 +277,10 @@ impl<'a> Cluster<'a> {
                 Persistent,
                 "has diverged: its log contradicts the leader's, so it refuses reads and writes"
                     .into(),
-                replace_hint(id),
+                format!(
+                    "it may have the only copy of some writes; recover from it, or {}",
+                    replace_hint(id)
+                ),
             ),
             Role::Repairing => (
                 Persistent,
@@ -303,7 +306,7 @@ impl<'a> Cluster<'a> {
             _ if recovered_epoch(status) != recovered_epoch(latest) => (
                 Persistent,
                 format!("and member {} are in different epochs", latest.node),
-                "one of them missed a recovery or restore; empty its data_dir and readmit it"
+                "one of them missed a recovery or restore; move its data_dir aside and readmit it"
                     .into(),
             ),
             _ if latest.leader.is_some() && !self.follows_leader(status) => (
@@ -487,7 +490,7 @@ fn last_error(status: &Status, id: u64) -> Option<&str> {
 }
 
 fn replace_hint(id: u64) -> String {
-    format!("empty its data_dir, start it, and run `holm members replace {id}`")
+    format!("move its data_dir aside, start it, and run `holm members replace {id}`")
 }
 
 /// Formats ids as `member 1` or `members 1, 2`.
