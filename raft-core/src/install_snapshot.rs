@@ -140,10 +140,12 @@ impl SnapshotSender {
                 *next = if stored_bytes < *stored { stored_bytes } else { stored_bytes.max(*next) };
                 *stored = stored_bytes;
             }
-            // Ignore reports on an older snapshot. The next arm accepts a different snapshot that
-            // ends at the same entry: the follower may first report a previous leader's snapshot,
-            // and then switch to this leader's snapshot.
-            Phase::Transfer { snapshot: current, .. } if snapshot.last < current.last => {
+            // A report on an older snapshot is normally a delayed message. After a retransmission,
+            // the next arm accepts the report, because `current` may be a previous leader's
+            // snapshot: followers up to version 0.1.2 report such a snapshot to the new leader.
+            Phase::Transfer { snapshot: current, .. }
+                if snapshot.last < current.last && self.window == ChunkWindow::Open =>
+            {
                 return false;
             }
             Phase::Offer { .. } | Phase::Transfer { .. } => {
@@ -344,7 +346,10 @@ impl Core {
             receiver.id == id
         };
         if !self.snapshot_receiver.as_deref().is_some_and(is_same_transfer) {
-            if self.is_superseded(&chunk) {
+            if let Some(receiver) = self.superseding_transfer(&chunk) {
+                // Repeat the report on the current transfer, which the leader may have missed.
+                let (snapshot, stored) = (receiver.id, receiver.stored_bytes());
+                self.send_now(leader, Body::Received { snapshot, stored });
                 self.dropped.outdated += 1;
                 return;
             }
@@ -403,12 +408,14 @@ impl Core {
         self.out.chunks.push(chunk);
     }
 
-    /// Whether a chunk from outside the current transfer is stale: in this term, the leader has
-    /// already sent chunks of a snapshot that ends at the same or a later index.
-    fn is_superseded(&self, chunk: &Chunk) -> bool {
-        let current_transfer =
-            self.snapshot_receiver.as_ref().filter(|receiver| receiver.term == self.term);
-        current_transfer.is_some_and(|receiver| chunk.meta.last.index <= receiver.id.last.index)
+    /// Returns the current transfer if it makes a chunk of another snapshot stale: in this term,
+    /// the leader has already sent a snapshot that ends at the same or a later index. A first chunk
+    /// with the same index is not stale, because the leader may have replaced a corrupt snapshot.
+    fn superseding_transfer(&self, chunk: &Chunk) -> Option<&SnapshotReceiver> {
+        let receiver = self.snapshot_receiver.as_deref()?;
+        let (index, current) = (chunk.meta.last.index, receiver.id.last.index);
+        let is_stale = index < current || (index == current && chunk.offset > 0);
+        (receiver.term == self.term && is_stale).then_some(receiver)
     }
 
     /// Discards a partially received snapshot once the commit index has reached the snapshot's last
@@ -467,17 +474,19 @@ impl Raft {
         }
         receiver.stored = stored;
         let (is_complete, stored_bytes) = (receiver.is_complete(), receiver.stored_bytes());
+        let is_current_term = receiver.term == self.core.term;
         if stored.is_none() {
             self.core.snapshot_receiver = None;
             self.core.out.chunks.retain(|chunk| chunk.id() != snapshot);
         }
-        // Without a known leader, the progress is reported in response to the next chunk.
+        // Only the leader that sent the chunk gets a report, because a later leader may not have
+        // this snapshot. Otherwise the progress is reported in response to the next chunk.
         if let Role::Follower(follower) = &self.role
             && let Some(leader) = follower.leader
         {
             if is_complete {
                 self.core.install_received(leader);
-            } else {
+            } else if is_current_term {
                 self.core.send_now(leader, Body::Received { snapshot, stored: stored_bytes });
             }
         }
