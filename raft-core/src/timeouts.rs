@@ -14,7 +14,7 @@ use crate::mutation::bug;
 use crate::peers::PeerLink;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
-use crate::types::{EntryId, NodeId};
+use crate::types::{EntryId, NodeId, Term};
 use alloc::vec::Vec;
 
 /// The effective timeout, as a multiple of the round-trip time.
@@ -30,7 +30,7 @@ const LEARNER_TIMEOUT_MILLIS: u64 = 3_000;
 /// The number of heartbeats per timeout that such a learner requests at most.
 const LEARNER_HEARTBEATS: u32 = 5;
 
-/// The state from which the effective timeout is derived. All values are in ticks. Invariant:
+/// The state from which the effective timeout is derived. Durations are in ticks. Invariant:
 /// `election_ticks ≤ measured_ticks ≤ effective_ticks`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Timeouts {
@@ -43,6 +43,8 @@ pub(crate) struct Timeouts {
     backoff_ticks: u32,
     /// Ticks since `measured_ticks` last changed or was necessary.
     decay_ticks: u32,
+    /// The term in which this member has yielded to a rival, until a leader is known.
+    yielded_term: Option<Term>,
 }
 
 impl Timeouts {
@@ -53,6 +55,7 @@ impl Timeouts {
             effective_ticks: base_ticks,
             backoff_ticks: 0,
             decay_ticks: 0,
+            yielded_term: None,
         }
     }
 
@@ -134,7 +137,7 @@ impl Raft {
         let (has_leader, is_quiet_learner) = (self.leader().is_some(), self.is_quiet_learner());
         let Core { config, timeouts, .. } = &mut self.core;
         if has_leader {
-            timeouts.backoff_ticks = 0;
+            (timeouts.backoff_ticks, timeouts.yielded_term) = (0, None);
         }
         let required_ticks = required_ticks.max(timeouts.backoff_ticks);
         timeouts.decay_ticks += 1;
@@ -184,14 +187,16 @@ impl Raft {
 
     /// Abandons this member's pre-vote round after it has granted a pre-vote to a `rival` with a
     /// newer log or a lower id. Otherwise both would win their pre-votes and split the vote, which
-    /// on a long link is likely and costs seconds. No vote is refused, so the rival can't block an
-    /// election.
+    /// on a long link is likely and costs seconds. A member yields only once until the term changes
+    /// or a leader is known, because a rival that cannot win would otherwise abort every round.
     pub(crate) fn yield_to_rival(&mut self, rival: NodeId, last: EntryId) {
         let Core { config, timeouts, log, term, .. } = &self.core;
         let is_long_link = timeouts.measured_ticks > config.election_ticks;
         let is_outranked = last > log.last() || rival < config.me.node;
-        if is_long_link && is_outranked && matches!(self.role, Role::PreCandidate(_)) {
-            self.become_follower(*term, None);
+        let may_yield = is_long_link && timeouts.yielded_term != Some(*term);
+        if may_yield && is_outranked && matches!(self.role, Role::PreCandidate(_)) {
+            self.core.timeouts.yielded_term = Some(self.core.term);
+            self.become_follower(self.core.term, None);
         }
     }
 

@@ -255,6 +255,18 @@ fn every_failover_within_ten_round_trips() {
 }
 
 #[test]
+fn rival_without_quorum_does_not_block_election() {
+    for seed in 0..10 {
+        // Only member 2 reaches a quorum. Member 1 starts several pre-votes per round trip.
+        let mut cluster = Cluster::new(4, &[], 600, seed);
+        cluster.is_lost = |message| message.from != id(2) && message.to != id(2);
+        cluster.raft(1).adapt_to_links(Switch::Off);
+        cluster.run(10_000);
+        assert_eq!(cluster.leader(), Some(2), "seed {seed}");
+    }
+}
+
+#[test]
 fn unanswered_election_doubles_timeout() {
     let mut cluster = Cluster::new(3, &[], 0, 0);
     cluster.is_lost = |message| matches!(message.body, Body::Voted(_));
