@@ -6,8 +6,8 @@
 //! - On *standby*, the witness receives only committed entries, so each commit needs a quorum that
 //!   consists of data voters. Every other quorum then has a data voter that the witness can elect.
 //! - The witness is *active* while the data voters fail to form a quorum. It then receives an entry
-//!   as soon as one data voter holds the entry durably. Any earlier, a power cut could leave the
-//!   entry on the witness alone, which would then refuse its vote to the restarted leader.
+//!   once its acknowledgement would complete a quorum. Any earlier, an entry that cannot commit
+//!   would make the witness refuse its vote to data voters that hold every committed entry.
 
 #[cfg(test)]
 mod tests;
@@ -165,7 +165,11 @@ impl Core {
         // A voter that is being removed does not count, because it will not campaign afterwards.
         let durable =
             self.configuration().data_voters().map(|voter| self.match_index(leader, voter));
-        Some((node, durable.fold(self.log.committed(), Index::max)))
+        let quorum_index = quorum::committed(self.configuration(), |voter| {
+            if voter == node { self.log.last().index } else { self.match_index(leader, voter) }
+        });
+        let limit = durable.fold(Index(0), Index::max).min(quorum_index);
+        Some((node, limit.max(self.log.committed())))
     }
 
     /// Whether `progress` belongs to the witness, and has caught up with the entries released to

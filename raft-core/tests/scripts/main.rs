@@ -14,7 +14,7 @@ use std::fs;
 use testing::cluster::{run_script, script_paths};
 
 /// A lower count means that scripts were lost.
-const SCRIPTS_MIN: usize = 295;
+const SCRIPTS_MIN: usize = 299;
 
 #[test]
 fn scripts_match_expected_output() {
