@@ -128,6 +128,9 @@ impl Raft {
 
     /// Handles a peer's report.
     pub fn on_report(&mut self, from: MemberId, report: &Report) {
+        if report.sender != from.incarnation {
+            return;
+        }
         self.record_progress();
         let me = self.core.config.me;
         // The positions of two histories are not comparable.
@@ -217,6 +220,7 @@ impl Raft {
     fn send_report(&mut self, to: MemberId, kind: Kind, request: Option<&Report>) {
         let (is_leader, core) = (matches!(self.role, Role::Leader(_)), &mut self.core);
         let mut report = Report { kind, is_leader, position: core.position(), ..Report::default() };
+        report.sender = core.config.me.incarnation;
         report.request = request.map_or((core.config.boot, core.exchange.round), |it| it.request);
         // What a diverged member remembers must not stop the history that continues.
         if !core.has_diverged {

@@ -1,7 +1,8 @@
 //! The [`Report`] and its encoding. All fields are little-endian u64.
 //!
 //! ```text
-//! report    │ version = 1 │ kind │ boot │ round │ is leader │ position │ committed: term │ index
+//! report    │ version = 1 │ kind │ incarnation │ boot │ round │ is leader │ position
+//!           │ committed: term │ index
 //!           │ count │ for each bound: node │ incarnation │ position │ history
 //! position  │ term │ last index │ voted term │ entry: term │ index
 //! history   │ count │ for each leadership: term │ id │ previous entry: term │ index
@@ -24,6 +25,8 @@ const VERSION: u64 = 1;
 #[non_exhaustive]
 pub struct Report {
     pub(crate) kind: Kind,
+    /// The sender's incarnation, which an unencrypted relay route may misstate after a restart.
+    pub(crate) sender: Incarnation,
     /// The requester's boot id and round, which a response repeats.
     pub(crate) request: (Boot, u64),
     pub(crate) is_leader: bool,
@@ -55,18 +58,18 @@ impl Report {
     /// Creates the response to `request` for a peer of an older version, which exchanges no
     /// reports. The driver must have queried the peer's term and last index after the request.
     #[must_use]
-    pub fn substitute(request: (Boot, u64), term: Term, last: Index) -> Self {
+    pub fn substitute(request: (Boot, u64), sender: Incarnation, term: Term, last: Index) -> Self {
         let entry = EntryId::new(term, last);
         let position = Position { progress: (term, last), voted: term, entry };
-        Self { kind: Kind::Substitute, request, position, ..Self::default() }
+        Self { kind: Kind::Substitute, sender, request, position, ..Self::default() }
     }
 
     /// Encodes the report, in at most 48 KiB.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
-        let Self { kind, request: (boot, round), committed, .. } = *self;
-        put(&mut buffer, &[VERSION, kind as u64, boot.0, round, self.is_leader.into()]);
+        let Self { kind, sender, request: (boot, round), committed, .. } = *self;
+        put(&mut buffer, &[VERSION, kind as u64, sender.0, boot.0, round, self.is_leader.into()]);
         put_position(&mut buffer, self.position);
         put(&mut buffer, &[committed.term.0, committed.index.0, self.bounds.len() as u64]);
         for (member, bound) in &self.bounds {
@@ -81,7 +84,9 @@ impl Report {
     #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let bytes = &mut bytes;
-        let [VERSION, kind, boot, round, is_leader @ 0..=1] = get(bytes)? else { return None };
+        let [VERSION, kind, sender, boot, round, is_leader @ 0..=1] = get(bytes)? else {
+            return None;
+        };
         let kinds = [Kind::Notification, Kind::Request, Kind::Response];
         let kind = kinds.into_iter().find(|known| *known as u64 == kind)?;
         let (position, committed, [count]) = (get_position(bytes)?, get_id(bytes)?, get(bytes)?);
@@ -91,15 +96,8 @@ impl Report {
         };
         let bounds = (0..count).map(bound).collect::<Option<_>>()?;
         let (request, history) = ((Boot(boot), round), History::decode(bytes)?);
-        Some(Self {
-            kind,
-            request,
-            is_leader: is_leader == 1,
-            position,
-            committed,
-            bounds,
-            history,
-        })
+        let (sender, is_leader) = (Incarnation(sender), is_leader == 1);
+        Some(Self { kind, sender, request, is_leader, position, committed, bounds, history })
     }
 }
 

@@ -181,9 +181,10 @@ fn older_peer_is_ignored_from_second_substitute_until_later_term() {
     for (term, last, is_ignored) in [(2, 2, false), (2, 2, true), (2, 3, true), (3, 3, false)] {
         (0..15).for_each(|now| raft.handle(Event::Tick { now }));
         let request = raft.take_reports().pop().unwrap().1.request().unwrap();
-        // A duplicate must not count as the second one.
-        for _ in 0..2 {
-            raft.on_report(id(3), &Report::substitute(request, Term(term), Index(last)));
+        // Neither another incarnation's response nor a duplicate counts.
+        for (sender, last) in [(4, 9), (3, last), (3, last)] {
+            let report = Report::substitute(request, Incarnation(sender), Term(term), Index(last));
+            raft.on_report(id(3), &report);
         }
         assert_eq!(raft.rollbacks().count() == 1, is_ignored, "{last}@{term}");
     }

@@ -544,7 +544,7 @@ mod tests {
         let changed = RpcResponse::Leader(LeaderResponse::Changed { index: 6 });
         // The epoch, and a leader's response with one bound and one leadership.
         let report =
-            [5, 1, 2, 300, 1, 1, 3, 9, 3, 3, 9, 3, 8, 1, 2, 77, 3, 8, 0, 3, 7, 1, 3, 99, 2, 6];
+            [5, 1, 2, 66, 300, 1, 1, 3, 9, 3, 3, 9, 3, 8, 1, 2, 77, 3, 8, 0, 3, 7, 1, 3, 99, 2, 6];
         let report = bytes(1, &report, b"");
         let decoded = ControlMessage::Report(Epoch(5), Report::decode(&report[9..]).unwrap());
         vec![

@@ -16,7 +16,9 @@ use crate::config::time::millis;
 use crate::storage::alarm::Alarm;
 use crate::storage::record_file;
 use bytes::Bytes;
-use holm_raft_core::{Event, Index, MemberId, Message, NodeId, Raft, Report, Term, bug};
+use holm_raft_core::{
+    Event, Incarnation, Index, MemberId, Message, NodeId, Raft, Report, Term, bug,
+};
 use holm_transport::Epoch;
 use holm_wal::{Disk, Error};
 use serde::Deserialize;
@@ -52,7 +54,7 @@ pub(super) struct RollbackDetector {
 struct StatusHead {
     _cluster: String,
     _node: u64,
-    _incarnation: IncarnationNumber,
+    incarnation: IncarnationNumber,
     _formed: bool,
     _epoch: Option<String>,
     role: String,
@@ -210,7 +212,8 @@ pub(super) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, 
     // The status does not say which entries a repairing member has lost, and its vote may be needed.
     let last = if status.role == Role::Repairing.name() { u64::MAX } else { status.last };
     let request = (call.boot, call.number & !SUBSTITUTE);
-    let report = Report::substitute(request, Term(status.term), Index(last));
+    let sender = Incarnation(status.incarnation.0);
+    let report = Report::substitute(request, sender, Term(status.term), Index(last));
     on_report(cx, from, Epoch::UNASSIGNED, &report);
 }
 
@@ -235,7 +238,7 @@ pub(super) fn on_overview(cx: &mut Context, leader: MemberId, overview: &Overvie
 mod tests {
     use super::*;
     use crate::state::{applier::AnyReplica, replica::Replica};
-    use holm_raft_core::{Body, Incarnation};
+    use holm_raft_core::Body;
 
     const THREE: MemberId = MemberId { node: NodeId(3), incarnation: Incarnation(7) };
 
