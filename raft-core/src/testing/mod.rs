@@ -1,9 +1,9 @@
 //! Test support: an in-memory [`node::Node`] that drives a core, and a scripted cluster of such
 //! nodes.
 //!
-//! The fuzz targets use the node. The golden scripts, the tests of the paper's rules and the
-//! mutation test use the scripted cluster. Integration tests include this directory by path, so the
-//! code uses only the crate's public API.
+//! The fuzz targets and the model checker use the node. The golden scripts, the tests of the
+//! paper's rules and the mutation test use the scripted cluster. Integration tests include this
+//! directory by path, so the code uses only the crate's public API.
 
 #[cfg(test)]
 pub(crate) mod cluster;

@@ -6,11 +6,12 @@ use holm_raft_core::{
     Message, Outbound, Partial, Persist, Raft, Ready, Restored, SnapshotId, SnapshotMeta,
     WriteNumber,
 };
-use std::boxed::Box;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::vec::Vec;
 
 /// A core with an in-memory disk, and a driver whose writes complete only on request.
+#[derive(Clone)]
 pub(crate) struct Node {
     pub(crate) me: MemberId,
     pub(crate) raft: Raft,
@@ -27,7 +28,7 @@ pub(crate) struct Node {
     pub(crate) free_space: FreeSpace,
     /// The number of `Ready` batches processed so far.
     batches: u64,
-    configure: Box<dyn Fn(MemberId, Boot) -> Config>,
+    configure: Arc<dyn Fn(MemberId, Boot) -> Config + Send + Sync>,
 }
 
 /// Determines which writes a disk refuses for lack of space.
@@ -62,7 +63,7 @@ impl Node {
     /// Starts a member with an empty disk. `configure` returns the settings for each boot.
     pub(crate) fn new(
         me: MemberId,
-        configure: impl Fn(MemberId, Boot) -> Config + 'static,
+        configure: impl Fn(MemberId, Boot) -> Config + Send + Sync + 'static,
     ) -> Self {
         Self {
             me,
@@ -75,7 +76,7 @@ impl Node {
             pending_chunks: VecDeque::new(),
             free_space: FreeSpace::Enough,
             batches: 0,
-            configure: Box::new(configure),
+            configure: Arc::new(configure),
         }
     }
 
@@ -236,7 +237,7 @@ impl Node {
 }
 
 /// An in-memory disk with a member's hard state, log and snapshots.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
     pub(crate) start: LogStart,
@@ -250,7 +251,7 @@ pub(crate) struct Disk {
 }
 
 /// A snapshot's metadata and data.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Snapshot {
     pub(crate) meta: SnapshotMeta,
     pub(crate) data: Bytes,

@@ -113,7 +113,8 @@ impl Exploration {
     }
 
     fn is_busy(&self, member: &Member) -> bool {
-        !member.pending.is_empty() && member.pending.len() >= self.bounds.writes
+        !member.node.pending_writes.is_empty()
+            && member.node.pending_writes.len() >= self.bounds.writes
     }
 }
 
@@ -170,11 +171,11 @@ impl Model for Exploration {
                 // One tick releases entries or restores standby. Two timeouts cause activation.
                 actions.extend([1, 2 * ELECTION_TICKS].map(|ticks| (position, Step::Wait(ticks))));
             }
-            if !member.pending.is_empty() {
+            if !member.node.pending_writes.is_empty() {
                 actions.push((position, Step::Sync));
             }
             if cluster.crashes < self.bounds.crashes {
-                let surviving = 0..=member.pending.len();
+                let surviving = 0..=member.node.pending_writes.len();
                 actions.extend(surviving.map(|surviving| (position, Step::Crash(surviving))));
             }
         }
@@ -240,7 +241,7 @@ impl Cluster {
     /// Whether a message can be removed from the network, because its term is below the receiver's
     /// durable term. A stale response never has an effect.
     fn is_obsolete(&self, message: &Message, stale: Stale) -> bool {
-        message.term < self.members[receiver_position(message)].durable.hard_state.term
+        message.term < self.members[receiver_position(message)].node.durable.hard_state.term
             && (stale == Stale::Lost || is_response(&message.body))
     }
 

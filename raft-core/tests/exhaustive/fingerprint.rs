@@ -39,7 +39,7 @@ pub(crate) fn of_message(message: &Message) -> u64 {
 
 pub(crate) fn of_member(member: &Member) -> u64 {
     let mut text = String::with_capacity(4096);
-    write!(text, "{:?}", member.raft).expect("a string takes all");
+    write!(text, "{:?}", member.node.raft).expect("a string takes all");
     let mut hasher = DefaultHasher::new();
     hash_relevant_fields(&text, acknowledged(member), &mut hasher);
     member.status.me.hash(&mut hasher);
@@ -47,11 +47,8 @@ pub(crate) fn of_member(member: &Member) -> u64 {
     if member.pre_votes == PreVotes::Exchanged {
         (ticks_since_leader(&text) < ELECTION_TICKS).hash(&mut hasher);
     }
-    for disk in [&member.durable, &member.written] {
-        disk.hard_state.hash(&mut hasher);
-        disk.entries.hash(&mut hasher);
-    }
-    for persist in &member.pending {
+    (&member.node.durable, &member.node.written).hash(&mut hasher);
+    for persist in &member.node.pending_writes {
         (persist.hard_state, persist.truncate).hash(&mut hasher);
         (&persist.entries, &persist.then).hash(&mut hasher);
     }
@@ -68,7 +65,7 @@ fn ticks_since_leader(text: &str) -> u32 {
 
 /// Returns the number of the last acknowledged write, or `u64::MAX` if no write is in flight.
 fn acknowledged(member: &Member) -> u64 {
-    member.pending.first().map_or(u64::MAX, |persist| persist.number.0 - 1)
+    member.node.pending_writes.front().map_or(u64::MAX, |persist| persist.number.0 - 1)
 }
 
 fn hash_relevant_fields(text: &str, acknowledged: u64, hasher: &mut DefaultHasher) {

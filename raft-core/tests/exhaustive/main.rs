@@ -8,6 +8,9 @@
 mod cluster;
 mod fingerprint;
 mod member;
+#[allow(dead_code, reason = "the scripted cluster uses the rest")]
+#[path = "../../src/testing/node.rs"]
+mod node;
 mod safety;
 
 use cluster::{Bounds, Exploration, Stale, Start};

@@ -5,12 +5,13 @@
 //! once for each pair of member state and step, and every further combination costs only a lookup.
 
 use super::fingerprint;
+use super::node::Node;
 use holm_raft_core::{
     Ballot, Body, Boot, Config, Configuration, Entry, EntryId, EntryKind, Event, HardState,
-    Incarnation, Index, LogStart, MemberId, Message, NodeId, Outbound, Persist, Raft, Ready,
-    RequestNumber, Restored, Status, Term,
+    Incarnation, Index, MemberId, Message, NodeId, Persist, Ready, RequestNumber, Status, Term,
 };
 use std::collections::HashMap;
+use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex};
 
@@ -45,27 +46,21 @@ pub(crate) enum Syncs {
     Scheduled,
 }
 
-/// The state that survives a crash.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Disk {
-    pub(crate) hard_state: HardState,
-    pub(crate) entries: Vec<Entry>,
-}
-
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Member {
     pub(crate) pre_votes: PreVotes,
-    pub(crate) raft: Raft,
+    pub(crate) node: Node,
     pub(crate) status: Status,
-    pub(crate) durable: Disk,
-    /// The log including the writes that are not durable yet.
-    pub(crate) written: Disk,
-    /// The writes that are not acknowledged yet.
-    pub(crate) pending: Vec<Persist>,
     /// 1 if a write has ever truncated the log, otherwise 0.
     pub(crate) truncations: u8,
     /// The fingerprint of all other fields.
     fingerprint: u64,
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.status)
+    }
 }
 
 impl PartialEq for Member {
@@ -86,8 +81,8 @@ pub(crate) fn id(node: u64) -> MemberId {
     MemberId::new(NodeId(node), Incarnation(node))
 }
 
-fn config(node: u64, boot: Boot) -> Config {
-    let mut config = Config::new(id(node), boot, node);
+fn config(me: MemberId, boot: Boot) -> Config {
+    let mut config = Config::new(me, boot, me.node.0);
     config.election_ticks = ELECTION_TICKS;
     config.heartbeat_ticks = 1;
     config.stalled_write_ticks = STALLED_TICKS;
@@ -119,25 +114,13 @@ impl Member {
             kind: EntryKind::Noop,
             data: bytes::Bytes::new(),
         });
-        let entries = std::iter::once(first).chain(later).collect();
-        Self::start(node, Boot(1), pre_votes, Disk { hard_state, entries })
-    }
-
-    fn start(node: u64, boot: Boot, pre_votes: PreVotes, disk: Disk) -> Self {
-        let raft = Raft::new(config(node, boot), disk.restored()).expect("a config that works");
-        let status = raft.status();
-        let (durable, written) = (disk.clone(), disk);
-        let mut member = Self {
-            pre_votes,
-            raft,
-            status,
-            durable,
-            written,
-            pending: vec![],
-            truncations: 0,
-            fingerprint: 0,
-        };
-        member.fingerprint = fingerprint::of_member(&member);
+        let mut node = Node::new(id(node), config);
+        node.durable.hard_state = hard_state;
+        node.durable.entries = std::iter::once(first).chain(later).collect();
+        node.restart();
+        let status = node.raft.status();
+        let mut member = Self { pre_votes, node, status, truncations: 0, fingerprint: 0 };
+        member.refresh();
         member
     }
 
@@ -148,13 +131,8 @@ impl Member {
 
     /// Crashes and restarts the member. Only the first `surviving` writes in flight reach the disk.
     pub(crate) fn crash(&mut self, surviving: usize) {
-        for persist in &self.pending[..surviving] {
-            self.durable.write(persist);
-        }
-        let truncations = self.truncations;
-        *self = Self::start(self.status.me.node.0, Boot(2), self.pre_votes, self.durable.clone());
-        self.truncations = truncations;
-        self.fingerprint = fingerprint::of_member(self);
+        self.node.crash(surviving);
+        self.node.restart();
     }
 
     /// Delivers a message, and returns the messages that the member sends.
@@ -165,7 +143,7 @@ impl Member {
         if self.pre_votes == PreVotes::Assumed && is_later_vote_request {
             self.tick_to_pre_candidate();
         }
-        self.raft.handle(Event::Message(message.clone()));
+        self.node.raft.handle(Event::Message(message.clone()));
         self.settle(syncs)
     }
 
@@ -186,7 +164,7 @@ impl Member {
                 let (to, term) = (self.status.me, self.status.term.next());
                 for from in self.others().collect::<Vec<_>>() {
                     let body = Body::PreVoted(Ballot::Granted);
-                    self.raft.handle(Event::Message(Message { from, to, term, body }));
+                    self.node.raft.handle(Event::Message(Message { from, to, term, body }));
                 }
                 self.settle(syncs)
             }
@@ -197,16 +175,16 @@ impl Member {
     /// A witness only lets its timer expire. Messages sent in the meantime are dropped.
     fn tick_to_pre_candidate(&mut self) {
         for _ in 0..TIMEOUT_TICKS_MAX {
-            self.raft.handle(Event::Tick { now: 0 });
-            if self.raft.status().term > self.status.term {
+            self.node.raft.handle(Event::Tick { now: 0 });
+            if self.node.raft.status().term > self.status.term {
                 // The member's own pre-vote was a quorum, which only a core with a quorum bug
                 // concludes.
                 return;
             }
-            if self.raft.status().role == "pre-candidate" {
-                let Ready { persist, .. } = self.raft.ready();
+            if self.node.raft.status().role == "pre-candidate" {
+                let Ready { persist, .. } = self.node.raft.ready();
                 assert!(persist.is_none(), "time alone changes nothing durable");
-                self.status = self.raft.status();
+                self.status = self.node.raft.status();
                 return;
             }
         }
@@ -214,150 +192,91 @@ impl Member {
     }
 
     pub(crate) fn is_witness(&self) -> bool {
-        self.raft.configuration().is_witness(self.status.me)
+        self.node.raft.configuration().is_witness(self.status.me)
     }
 
     /// Lets time pass on a leader whose heartbeats only the witness responds to.
     fn wait(&mut self, ticks: u32, syncs: Syncs) -> Vec<Message> {
-        let from = self.raft.configuration().witness().expect("a cluster with a witness");
+        let from = self.node.raft.configuration().witness().expect("a cluster with a witness");
         let (to, term) = (self.status.me, self.status.term);
         for _ in 0..ticks {
             let body = Body::HeartbeatAck { round: 0 };
-            self.raft.handle(Event::Message(Message { from, to, term, body }));
-            self.raft.handle(Event::Tick { now: 0 });
+            self.node.raft.handle(Event::Message(Message { from, to, term, body }));
+            self.node.raft.handle(Event::Tick { now: 0 });
         }
         self.settle(syncs)
     }
 
     fn others(&self) -> impl Iterator<Item = MemberId> + use<> {
         let me = self.status.me;
-        let voters: Vec<_> = self.raft.configuration().voters().map(|voter| voter.id).collect();
+        let voters: Vec<_> =
+            self.node.raft.configuration().voters().map(|voter| voter.id).collect();
         voters.into_iter().filter(move |id| *id != me)
     }
 
     pub(crate) fn propose(&mut self, syncs: Syncs) -> Vec<Message> {
         let data = bytes::Bytes::from_static(b"x");
-        self.raft.handle(Event::Propose { number: RequestNumber(1), data });
+        self.node.raft.handle(Event::Propose { number: RequestNumber(1), data });
         self.settle(syncs)
     }
 
     /// A leader begins one round of heartbeats.
     pub(crate) fn heartbeat(&mut self) -> Vec<Message> {
-        self.raft.handle(Event::Tick { now: 0 });
-        let Ready { persist, send, .. } = self.raft.ready();
-        assert!(persist.is_none(), "a heartbeat changes nothing durable");
-        let mut messages = Vec::new();
-        for outbound in send {
-            match outbound {
-                Outbound::Message(message) => messages.push(message),
-                other => self.fill(other, &mut messages),
-            }
-        }
-        self.refresh();
-        messages
+        self.node.raft.handle(Event::Tick { now: 0 });
+        let batch = self.node.process_ready();
+        assert!(batch.ready.persist.is_none(), "a heartbeat changes nothing durable");
+        batch.sent
     }
 
     /// Makes the oldest write durable, and returns the messages that the member sends.
     pub(crate) fn sync(&mut self, syncs: Syncs) -> Vec<Message> {
-        let mut messages = Vec::new();
-        self.finish_sync(&mut messages);
+        let mut messages = self.finish_sync();
         messages.extend(self.settle(syncs));
         messages
     }
 
-    fn finish_sync(&mut self, messages: &mut Vec<Message>) {
-        let persist = self.pending.remove(0);
-        self.durable.write(&persist);
-        self.raft.handle(Event::Persisted(persist.number));
-        messages.extend(persist.then);
+    fn finish_sync(&mut self) -> Vec<Message> {
+        let (messages, event) = self.node.complete_writes(1);
+        self.node.raft.handle(event.expect("a write is in flight"));
+        messages
+    }
+
+    /// Like `process_ready`, but drops a new leader's heartbeats, which its appends make redundant,
+    /// and pre-vote requests, which `expire_timer` builds itself.
+    fn settle(&mut self, syncs: Syncs) -> Vec<Message> {
+        let mut messages = self.process_ready(syncs);
+        messages.retain(|it| !matches!(it.body, Body::Heartbeat { .. } | Body::PreVote { .. }));
+        messages
     }
 
     /// Executes the core's work until none remains, and returns the messages to send.
-    fn settle(&mut self, syncs: Syncs) -> Vec<Message> {
+    pub(crate) fn process_ready(&mut self, syncs: Syncs) -> Vec<Message> {
         let mut messages = Vec::new();
         for _ in 0..BATCHES_MAX {
             // A write that holds only messages is durable as soon as the earlier writes are.
             let is_due = |write: &Persist| syncs == Syncs::AtOnce || has_only_messages(write);
-            while self.pending.first().is_some_and(is_due) {
-                self.finish_sync(&mut messages);
+            while self.node.pending_writes.front().is_some_and(is_due) {
+                messages.extend(self.finish_sync());
             }
-            let ready = self.raft.ready();
-            if ready.is_empty() {
-                self.refresh();
+            if !self.node.raft.has_ready() {
                 return messages;
             }
-            if let Some(persist) = ready.persist {
-                self.truncations |= u8::from(persist.truncate.is_some());
-                self.written.write(&persist);
-                self.pending.push(persist);
-            }
-            for outbound in ready.send {
-                match outbound {
-                    // Drop a new leader's heartbeats, which its appends make redundant, and
-                    // pre-vote requests, which `expire_timer` builds itself.
-                    Outbound::Message(Message {
-                        body: Body::Heartbeat { .. } | Body::PreVote { .. },
-                        ..
-                    }) => {}
-                    Outbound::Message(message) => messages.push(message),
-                    other => self.fill(other, &mut messages),
-                }
-            }
+            let batch = self.node.process_ready();
+            self.truncations |=
+                u8::from(batch.ready.persist.is_some_and(|it| it.truncate.is_some()));
+            messages.extend(batch.sent);
         }
         panic!("not quiet after {BATCHES_MAX} turns");
     }
 
-    fn fill(&self, outbound: Outbound, messages: &mut Vec<Message>) {
-        let Outbound::Entries { to, term, prev, last, commit } = outbound else {
-            panic!("nothing is compacted here, and yet: {outbound:?}");
-        };
-        let is_in_range =
-            |entry: &&Entry| entry.id.index > prev.index && entry.id.index <= last.index;
-        let mut entries: Vec<_> =
-            self.written.entries.iter().filter(is_in_range).cloned().collect();
-        if self.raft.configuration().is_witness(to) {
-            entries = entries.into_iter().map(Entry::without_command).collect();
-        }
-        let end = entries.last().map_or(prev, |entry| entry.id);
-        assert_eq!(end, last, "the entries to send are in the log");
-        messages.push(Message {
-            from: self.status.me,
-            to,
-            term,
-            body: Body::Append { prev, entries, commit },
-        });
-    }
-
-    fn refresh(&mut self) {
-        self.status = self.raft.status();
+    pub(crate) fn refresh(&mut self) {
+        self.status = self.node.raft.status();
         self.fingerprint = fingerprint::of_member(self);
     }
 }
 
 fn has_only_messages(persist: &Persist) -> bool {
     persist.hard_state.is_none() && persist.truncate.is_none() && persist.entries.is_empty()
-}
-
-impl Disk {
-    fn write(&mut self, persist: &Persist) {
-        assert!(persist.compact.is_none() && persist.snapshot.is_none(), "nothing is compacted");
-        if let Some(hard_state) = persist.hard_state {
-            self.hard_state = hard_state;
-        }
-        if let Some(from) = persist.truncate {
-            self.entries.retain(|entry| entry.id.index < from);
-        }
-        self.entries.extend(persist.entries.iter().cloned());
-    }
-
-    pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
-        self.entries.iter().map(|entry| entry.id).find(|id| id.index == index)
-    }
-
-    fn restored(&self) -> Restored {
-        let log = Restored::from_entries(LogStart::default(), &self.entries);
-        Restored { hard_state: self.hard_state, ..log.expect("written by this test") }
-    }
 }
 
 /// A step that a member can take.
@@ -412,6 +331,7 @@ impl StepCache {
                 Vec::new()
             }
         };
+        member.refresh();
         let fingerprinted = |message| (fingerprint::of_message(&message), Arc::new(message));
         let outcome = (Arc::new(member), Arc::new(sent.into_iter().map(fingerprinted).collect()));
         self.outcomes.lock().expect("no panic before").insert(key, outcome.clone());

@@ -3,7 +3,8 @@
 //! that an exploration is not vacuous.
 
 use super::cluster::{Cluster, Exploration};
-use super::member::{Disk, Member};
+use super::member::Member;
+use super::node::Disk;
 use holm_raft_core::{Entry, EntryId, Index, NodeId, Term, WitnessStatus};
 use stateright::Property;
 use std::collections::BTreeMap;
@@ -26,7 +27,7 @@ impl History {
             let leader = *self.leaders.entry(status.term).or_insert(status.me.node);
             self.has_two_leaders |= leader != status.me.node;
         }
-        for entry in member.written.entries.iter().skip(1) {
+        for entry in member.node.written.entries.iter().skip(1) {
             if entry.id.index <= status.committed {
                 let first = (entry.id, status.term);
                 let (id, _) = *self.committed.entry(entry.id.index).or_insert(first);
@@ -92,7 +93,8 @@ pub(crate) fn witness_properties() -> Vec<Property<Exploration>> {
         }),
         Property::always("either data voter can lead while redundant", |_, cluster: &Cluster| {
             let can_lead = |member: &Arc<Member>| {
-                let holds = |(id, _): &(EntryId, Term)| member.durable.id(id.index) == Some(*id);
+                let holds =
+                    |(id, _): &(EntryId, Term)| member.node.durable.id(id.index) == Some(*id);
                 can_win_witness_vote(cluster, member)
                     && cluster.history.committed.values().all(holds)
             };
@@ -112,20 +114,19 @@ pub(crate) fn witness_properties() -> Vec<Property<Exploration>> {
 fn witness_status(cluster: &Cluster) -> Option<WitnessStatus> {
     let (term, _) = cluster.history.leaders.last_key_value()?;
     let mut members = cluster.members.iter().filter(|member| member.status.term == *term);
-    members.find_map(|member| member.raft.witness_status())
+    members.find_map(|member| member.node.raft.witness_status())
 }
 
 /// Whether a data voter's durable log is at least as up to date as the witness's log.
 fn can_win_witness_vote(cluster: &Cluster, member: &Member) -> bool {
-    let last = |disk: &Disk| disk.entries.last().map(|entry| entry.id);
-    last(&member.durable) >= last(&cluster.members[2].written)
+    member.node.durable.last() >= cluster.members[2].node.written.last()
 }
 
 /// Log Matching: two logs that contain the same entry id are identical up to that entry. A
 /// witness, which is the last member, has the entries without their commands.
 fn logs_match(cluster: &Cluster) -> bool {
     let logs = cluster.members.iter().flat_map(|member| {
-        [(&member.written, member.is_witness()), (&member.durable, member.is_witness())]
+        [(&member.node.written, member.is_witness()), (&member.node.durable, member.is_witness())]
     });
     let logs: Vec<(&Disk, bool)> = logs.collect();
     let matching = |(a, _): &(&Disk, bool), (b, is_witness): &(&Disk, bool)| {
@@ -144,7 +145,7 @@ fn leaders_are_complete(cluster: &Cluster) -> bool {
     let leaders = cluster.members.iter().filter(|member| member.status.role == "leader");
     leaders.into_iter().all(|leader| {
         cluster.history.committed.values().all(|(id, committed_in)| {
-            *committed_in >= leader.status.term || leader.written.id(id.index) == Some(*id)
+            *committed_in >= leader.status.term || leader.node.written.id(id.index) == Some(*id)
         })
     })
 }
