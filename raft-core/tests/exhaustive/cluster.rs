@@ -2,6 +2,7 @@
 //! network is the set of all messages ever sent, and each message may arrive at any later time, any
 //! number of times, or never. This one rule models loss, duplication and reordering.
 
+use super::liveness::ContinuationCache;
 use super::member::{ELECTION_TICKS, Member, PreVotes, Syncs, id};
 use super::member::{FingerprintedMessage, Step, StepCache};
 use super::safety::{self, History};
@@ -84,6 +85,7 @@ pub(crate) struct Exploration {
     pub(crate) start: Start,
     pub(crate) bounds: Bounds,
     pub(crate) steps: StepCache,
+    pub(crate) continuations: ContinuationCache,
 }
 
 impl Exploration {
@@ -209,6 +211,9 @@ impl Model for Exploration {
     fn properties(&self) -> Vec<Property<Self>> {
         let members = self.init_states().first().map_or(0, |cluster| cluster.members.len());
         let mut properties = safety::properties(members, self.bounds.term);
+        properties.push(Property::always("liveness", |exploration: &Self, cluster| {
+            exploration.continuations.converges(cluster)
+        }));
         if matches!(self.start, Start::WithWitness) {
             properties.extend(safety::witness_properties());
         }
@@ -273,6 +278,6 @@ fn is_response(body: &Body) -> bool {
 }
 
 /// Returns the position of a message's receiver.
-fn receiver_position(message: &Message) -> usize {
+pub(crate) fn receiver_position(message: &Message) -> usize {
     usize::try_from(message.to.node.0 - 1).expect("a few members")
 }

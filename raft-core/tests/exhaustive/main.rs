@@ -1,12 +1,13 @@
 //! Bounded model checking of the real core. The test explores every order of deliveries, losses,
 //! duplications, syncs, timeouts and crashes for two or three members, one of which may be a
-//! witness, and checks the properties of the paper's figure 3 in each state.
+//! witness, and checks the properties of the paper's figure 3, and liveness, in each state.
 //!
 //! The bounds here fit an ordinary `cargo test`. Larger ones take minutes, and gigabytes:
 //! `HOLM_EXHAUSTIVE=large cargo test --release -p holm-raft-core --test exhaustive -- --nocapture`.
 
 mod cluster;
 mod fingerprint;
+mod liveness;
 mod member;
 #[allow(dead_code, reason = "the scripted cluster uses the rest")]
 #[path = "../../src/testing/node.rs"]
@@ -16,7 +17,6 @@ mod safety;
 use cluster::{Bounds, Exploration, Stale, Start};
 use holm_raft_core::{HardState, Term};
 use member::PreVotes;
-use member::StepCache;
 use stateright::{Checker, DiscoveryClassification, HasDiscoveries, Model};
 
 /// The number of exploration threads, chosen for small CI machines.
@@ -35,7 +35,8 @@ fn bounds(ordinary: Bounds, large: Bounds) -> Bounds {
 }
 
 fn explore(name: &str, start: Start, bounds: Bounds) {
-    let checker = Exploration { start, bounds: bounds.clone(), steps: StepCache::default() }
+    let (steps, continuations) = Default::default();
+    let checker = Exploration { start, bounds: bounds.clone(), steps, continuations }
         .checker()
         .threads(THREADS)
         .target_state_count(STEPS_MAX)
