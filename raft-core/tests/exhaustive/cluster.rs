@@ -1,13 +1,17 @@
 //! The model for `stateright`: `Exploration` lists the possible next steps of a `Cluster`. The
 //! network is the set of all messages ever sent, and each message may arrive at any later time, any
 //! number of times, or never. This one rule models loss, duplication and reordering.
+//!
+//! Reports arrive at once, except on one slow link, where each arrives at most once and in any
+//! order. Each direction of each link is the slow one in some initial state.
 
-use super::liveness::ContinuationCache;
-use super::member::{ELECTION_TICKS, Member, PreVotes, Syncs, id};
+use super::liveness::{self, ContinuationCache, DELIVERIES_MAX};
+use super::member::{ELECTION_TICKS, Member, PreVotes, Syncs, id, id_at};
 use super::member::{FingerprintedMessage, Step, StepCache};
 use super::safety::{self, History};
-use holm_raft_core::{Body, Configuration, HardState, Message, NodeId, Term};
+use holm_raft_core::{Body, Configuration, HardState, Index, Message, NodeId, Switch, Term};
 use stateright::{Model, Property};
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -31,7 +35,16 @@ pub(crate) struct Bounds {
     pub(crate) stale: Stale,
     /// The positions of the members that may campaign.
     pub(crate) candidates: Vec<usize>,
+    /// The positions of two members that are disconnected in the initial state.
+    pub(crate) cut: Option<Link>,
+    /// Whether the members exchange reports.
+    pub(crate) reports: Switch,
+    /// The position of the member whose disk may be reverted once, to its initial state.
+    pub(crate) reverted: Option<usize>,
 }
+
+/// The positions of a sender and a receiver.
+type Link = (usize, usize);
 
 /// The treatment of a request whose term is below the receiver's durable term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,11 +56,17 @@ pub(crate) enum Stale {
     Lost,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Cluster {
     pub(crate) members: Vec<Arc<Member>>,
     /// All messages ever sent that can still have an effect, sorted by fingerprint.
     network: Arc<Vec<FingerprintedMessage>>,
+    pub(crate) disconnected: BTreeSet<Link>,
+    slow_link: Link,
+    /// The reports in flight on the slow link.
+    reports: BTreeSet<Action>,
+    /// The position of the member whose disk was reverted.
+    pub(crate) reverted: Option<usize>,
     pub(crate) history: History,
     pub(crate) proposals: u8,
     pub(crate) crashes: u8,
@@ -61,6 +80,7 @@ impl Hash for Cluster {
         for (fingerprint, _) in self.network.iter() {
             fingerprint.hash(state);
         }
+        (&self.disconnected, self.slow_link, &self.reports, self.reverted).hash(state);
         self.history.hash(state);
         (self.proposals, self.crashes, self.heartbeats, self.waits).hash(state);
     }
@@ -76,8 +96,12 @@ pub(crate) enum Start {
     Formed(usize),
     /// Two data voters and a witness that were just formed.
     WithWitness,
+    /// Three members, which have applied the first entry of their leader, member 1.
+    Led,
     /// Members with these hard states, and the terms of their entries after the first.
     Logs(Vec<(HardState, Vec<u64>)>),
+    /// Member 3 needs a snapshot. Member 2 has an older snapshot than member 1.
+    Snapshots { chunks: usize },
 }
 
 #[derive(Debug)]
@@ -103,6 +127,7 @@ impl Exploration {
             || cluster.members.iter().any(|member| member.status.term > Term(1));
         let member = &cluster.members[position];
         (has_started || position == 0)
+            && cluster.is_connected()
             && self.bounds.candidates.contains(&position)
             && match member.status.role {
                 "pre-candidate" => false,
@@ -128,8 +153,9 @@ impl Model for Exploration {
         let formed = (HardState { term: Term(1), vote: None }, Vec::new());
         let logs = match &self.start {
             Start::Formed(members) => vec![formed; *members],
-            Start::WithWitness => vec![formed; 3],
+            Start::WithWitness | Start::Led => vec![formed; 3],
             Start::Logs(logs) => logs.clone(),
+            Start::Snapshots { .. } => vec![(formed.0, vec![1, 1]), (formed.0, vec![1, 1]), formed],
         };
         let count = u64::try_from(logs.len()).expect("a few");
         let voter = |node| holm_raft_core::Member { id: id(node), info: bytes::Bytes::new() };
@@ -140,30 +166,69 @@ impl Model for Exploration {
         let member = |(node, (hard_state, terms)): (u64, &(HardState, Vec<u64>))| {
             Member::new(node, &configuration, self.bounds.pre_votes, *hard_state, terms)
         };
-        let members = (1..).zip(&logs).map(member);
-        vec![Cluster {
-            members: members.map(Arc::new).collect(),
-            network: Arc::default(),
-            history: History::default(),
-            proposals: 0,
-            crashes: 0,
-            heartbeats: 0,
-            waits: 0,
-        }]
+        let mut members: Vec<_> = (1..).zip(&logs).map(member).collect();
+        if let Start::Snapshots { chunks } = self.start {
+            members[0].compact(Index(3), chunks);
+            members[1].compact(Index(2), chunks);
+        }
+        let pairs = (0..logs.len()).flat_map(|from| (0..logs.len()).map(move |to| (from, to)));
+        let mut links: Vec<Link> = pairs.filter(|(from, to)| from != to).collect();
+        if self.bounds.reports == Switch::On {
+            for member in &mut members {
+                member.node.raft.exchange_reports(member.history.insert(bytes::Bytes::new()));
+            }
+            links.iter().for_each(|(from, to)| members[*from].connect(*to));
+            (0..logs.len()).for_each(|position| liveness::tick(&mut members, position));
+        } else {
+            links.truncate(1);
+        }
+        let mut cluster = Cluster::default();
+        if matches!(self.start, Start::Led) {
+            members[1..].iter_mut().for_each(|it| it.node.raft.set_election_timeout(u32::MAX));
+            assert!(liveness::converge(&mut members));
+        }
+        for (from, to) in self.bounds.cut.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
+            cluster.disconnected.insert((from, to));
+            members[from].node.raft.peer_disconnected(id_at(to));
+        }
+        for mut member in members {
+            member.back_up();
+            member.refresh();
+            cluster.history.observe(&member);
+            cluster.members.push(Arc::new(member));
+        }
+        links.into_iter().map(|slow_link| Cluster { slow_link, ..cluster.clone() }).collect()
     }
 
     fn actions(&self, cluster: &Cluster, actions: &mut Vec<Action>) {
+        // Once a rollback is detected or the next leader is elected, only the continuation runs.
+        let is_decided =
+            |it: usize| cluster.members[it].has_stopped() || cluster.history.leaders.len() > 1;
+        if cluster.reverted.is_some_and(is_decided) {
+            return;
+        }
         for (fingerprint, message) in cluster.network.iter() {
             if !self.is_busy(&cluster.members[receiver_position(message)]) {
                 actions.push((receiver_position(message), Step::Receive(*fingerprint)));
             }
+        }
+        actions.extend(&cluster.reports);
+        // The rollback precedes the election that could lose an entry.
+        if cluster.reverted.is_none() && cluster.members.iter().all(|it| it.status.term <= Term(2))
+        {
+            actions.extend(self.bounds.reverted.map(|position| (position, Step::Revert)));
+        }
+        if !cluster.is_connected() {
+            let links = cluster.disconnected.iter().filter(|(from, to)| from < to);
+            actions.extend(links.map(|(from, to)| (*from, Step::Connect(*to))));
         }
         for (position, member) in cluster.members.iter().enumerate() {
             if self.may_time_out(cluster, position) && !self.is_busy(member) {
                 actions.push((position, Step::Timeout));
             }
             let is_leader = member.status.role == "leader";
-            if is_leader && cluster.proposals < self.bounds.proposals {
+            if is_leader && cluster.proposals < self.bounds.proposals && cluster.reverted.is_none()
+            {
                 actions.push((position, Step::Propose));
             }
             if is_leader && cluster.heartbeats < self.bounds.heartbeats {
@@ -176,6 +241,9 @@ impl Model for Exploration {
             if !member.node.pending_writes.is_empty() {
                 actions.push((position, Step::Sync));
             }
+            if !member.node.pending_chunks.is_empty() && !self.is_busy(member) {
+                actions.push((position, Step::Store));
+            }
             if cluster.crashes < self.bounds.crashes {
                 let surviving = 0..=member.node.pending_writes.len();
                 actions.extend(surviving.map(|surviving| (position, Step::Crash(surviving))));
@@ -185,23 +253,51 @@ impl Model for Exploration {
 
     fn next_state(&self, before: &Cluster, (position, step): Action) -> Option<Cluster> {
         let mut after = before.clone();
+        let mut queue = VecDeque::new();
         match step {
             Step::Propose => after.proposals += 1,
             Step::Heartbeat => after.heartbeats += 1,
             Step::Wait(_) => after.waits += 1,
             Step::Crash(_) => after.crashes += 1,
-            Step::Receive(_) | Step::Timeout | Step::Sync => {}
+            Step::Revert => after.reverted = Some(position),
+            Step::Connect(peer) => {
+                after
+                    .disconnected
+                    .retain(|link| ![(position, peer), (peer, position)].contains(link));
+                queue.push_back((peer, Step::Connect(position)));
+            }
+            Step::Report(..) => _ = after.reports.remove(&(position, step)),
+            Step::Receive(_) | Step::Disconnect(_) | Step::Timeout | Step::Sync | Step::Store => {}
+        }
+        // A restart ends the member's connections, with everything in flight on them.
+        if step == Step::Revert
+            || (after.crashes > before.crashes && self.bounds.reports == Switch::On)
+        {
+            for peer in (0..after.members.len()).filter(|peer| *peer != position) {
+                after.disconnected.extend([(position, peer), (peer, position)]);
+                queue.push_back((peer, Step::Disconnect(position)));
+            }
+            after.reports.retain(|_| !after.disconnected.contains(&after.slow_link));
         }
         let message = match step {
             Step::Receive(fingerprint) => Some(before.message(fingerprint)),
             _ => None,
         };
         let syncs = self.syncs(before);
-        let (member, sent) = self.steps.outcome(&before.members[position], step, message, syncs);
-        after.members[position] = member;
-        after.send(&sent, self.bounds.stale);
-        after.history.observe(&after.members[position]);
-        (after != *before).then_some(after)
+        let (mut position, mut step) = (position, step);
+        for _ in 0..DELIVERIES_MAX {
+            let (member, sent, reports) =
+                self.steps.outcome(&after.members[position], step, message, syncs);
+            after.members[position] = member;
+            after.send(&sent, self.bounds.stale);
+            after.history.observe(&after.members[position]);
+            let is_slow = |(to, _): &&Action| (position, *to) == before.slow_link;
+            after.reports.extend(reports.iter().filter(is_slow));
+            queue.extend(reports.iter().filter(|report| !is_slow(report)));
+            let Some(next) = queue.pop_front() else { return (after != *before).then_some(after) };
+            (position, step) = next;
+        }
+        panic!("reports are still in flight after {DELIVERIES_MAX} deliveries");
     }
 
     fn format_action(&self, (position, step): &Action) -> String {
@@ -210,18 +306,37 @@ impl Model for Exploration {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let members = self.init_states().first().map_or(0, |cluster| cluster.members.len());
-        let mut properties = safety::properties(members, self.bounds.term);
+        let mut properties = safety::properties(members, &self.bounds);
         properties.push(Property::always("liveness", |exploration: &Self, cluster| {
             exploration.continuations.converges(cluster)
         }));
         if matches!(self.start, Start::WithWitness) {
             properties.extend(safety::witness_properties());
         }
+        if matches!(self.start, Start::Snapshots { .. }) {
+            properties.push(Property::sometimes(
+                "a chunk outlasts its leader",
+                |_, it: &Cluster| {
+                    let follower = &it.members[2].node;
+                    follower.raft.leader() == Some(id(2))
+                        && follower
+                            .pending_chunks
+                            .iter()
+                            .any(|chunk| chunk.meta.last.index == Index(3))
+                },
+            ));
+        }
         properties
     }
 }
 
 impl Cluster {
+    /// Whether at most one of three links is down. Every member is then connected to the reverted
+    /// member or to the candidate, which is the premise of rollback detection.
+    fn is_connected(&self) -> bool {
+        self.disconnected.len() <= 2
+    }
+
     fn message(&self, fingerprint: u64) -> &Message {
         let position =
             self.network.binary_search_by_key(&fingerprint, |(fingerprint, _)| *fingerprint);
@@ -244,10 +359,12 @@ impl Cluster {
     }
 
     /// Whether a message can be removed from the network, because its term is below the receiver's
-    /// durable term. A stale response never has an effect.
+    /// durable term, or its link is down. A stale response never has an effect.
     fn is_obsolete(&self, message: &Message, stale: Stale) -> bool {
-        message.term < self.members[receiver_position(message)].node.durable.hard_state.term
-            && (stale == Stale::Lost || is_response(&message.body))
+        let link = (position_of(message.from.node), receiver_position(message));
+        self.disconnected.contains(&link)
+            || message.term < self.members[receiver_position(message)].node.durable.hard_state.term
+                && (stale == Stale::Lost || is_response(&message.body))
     }
 
     /// Describes a step for a counterexample.
@@ -262,6 +379,11 @@ impl Cluster {
             Step::Propose => format!("{node} is given a command"),
             Step::Heartbeat => format!("{node} sends heartbeats"),
             Step::Wait(ticks) => format!("{node} waits for {ticks} ticks"),
+            Step::Revert => format!("{node} restarts from its backup"),
+            Step::Connect(peer) => format!("{node} connects to {}", peer + 1),
+            Step::Disconnect(peer) => format!("{node} disconnects from {}", peer + 1),
+            Step::Report(from, _) => format!("{node} receives a delayed report of {}", from + 1),
+            Step::Store => format!("{node} stores a chunk"),
             Step::Sync => format!("a write of {node} is durable"),
             Step::Crash(surviving) => {
                 format!("{node} crashes; {surviving} of its writes are on its disk")
@@ -279,5 +401,9 @@ fn is_response(body: &Body) -> bool {
 
 /// Returns the position of a message's receiver.
 pub(crate) fn receiver_position(message: &Message) -> usize {
-    usize::try_from(message.to.node.0 - 1).expect("a few members")
+    position_of(message.to.node)
+}
+
+pub(crate) fn position_of(node: NodeId) -> usize {
+    usize::try_from(node.0 - 1).expect("a few members")
 }

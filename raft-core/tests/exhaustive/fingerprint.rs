@@ -7,15 +7,15 @@
 //! new field is therefore included by default.
 
 use super::member::{ELECTION_TICKS, Member, PreVotes};
-use holm_raft_core::Message;
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The fields that the fingerprint ignores: timers, because the model ticks until a timer expires;
 /// counters, which affect no decision; and the followers' activity flags, because the model runs
 /// one quorum check per timeout.
-const IGNORED_FIELDS: [&str; 13] = [
+const IGNORED_FIELDS: [&str; 15] = [
     "active",
+    "age_ticks",
     "config",
     "dropped",
     "elapsed_ticks",
@@ -23,6 +23,7 @@ const IGNORED_FIELDS: [&str; 13] = [
     "issued_at_tick",
     "elections",
     "now",
+    "retry_ticks",
     "rng",
     "since",
     "ticks_since_leader",
@@ -31,7 +32,7 @@ const IGNORED_FIELDS: [&str; 13] = [
 ];
 const WRITE_NUMBER: &str = "WriteNumber(";
 
-pub(crate) fn of_message(message: &Message) -> u64 {
+pub(crate) fn of_message(message: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     message.hash(&mut hasher);
     hasher.finish()
@@ -44,12 +45,14 @@ pub(crate) fn of_member(member: &Member) -> u64 {
     hash_relevant_fields(&text, acknowledged(member), &mut hasher);
     member.status.me.hash(&mut hasher);
     member.truncations.hash(&mut hasher);
+    // Reports contain the boot id.
+    member.history.as_ref().map(|history| (history, member.node.boots)).hash(&mut hasher);
     if member.pre_votes == PreVotes::Exchanged {
         (ticks_since_leader(&text) < ELECTION_TICKS).hash(&mut hasher);
     }
-    (&member.node.durable, &member.node.written).hash(&mut hasher);
+    (&member.node.durable, &member.node.written, &member.node.pending_chunks).hash(&mut hasher);
     for persist in &member.node.pending_writes {
-        (persist.hard_state, persist.truncate).hash(&mut hasher);
+        (persist.hard_state, persist.truncate, persist.compact).hash(&mut hasher);
         (&persist.entries, &persist.then).hash(&mut hasher);
     }
     hasher.finish()

@@ -4,8 +4,9 @@
 //! The messages in flight are lost first, because their delivery leads to another explored state.
 //! The result therefore depends only on the members, and many states share it.
 
-use super::cluster::{Cluster, receiver_position};
+use super::cluster::{Cluster, position_of, receiver_position};
 use super::member::{ELECTION_TICKS, Member, Syncs};
+use super::safety::has_false_alarm;
 use holm_raft_core::Event;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Mutex;
@@ -26,19 +27,21 @@ impl ContinuationCache {
             return true;
         }
         let mut members: Vec<_> = cluster.members.iter().map(|it| Member::clone(it)).collect();
-        let has_converged = converge(&mut members);
+        cluster.disconnected.iter().for_each(|(from, to)| members[*from].connect(*to));
+        let has_converged =
+            converge(&mut members) && !members.iter().any(|it| has_false_alarm(cluster, it));
         self.0.lock().expect("no panic before").extend(has_converged.then_some(key));
         has_converged
     }
 }
 
-/// Runs the members without faults. Returns whether all of them apply a leader's whole log.
+/// Runs the members without faults. Returns whether all running members apply a leader's whole log.
 pub(crate) fn converge(members: &mut [Member]) -> bool {
     (0..CONTINUATION_TICKS_MAX).any(|_| {
         (0..members.len()).for_each(|position| tick(members, position));
         let mut statuses = members.iter().map(|member| member.node.raft.status_summary());
         statuses.find(|status| status.role == "leader").is_some_and(|leader| {
-            members.iter().all(|Member { node, .. }| {
+            members.iter().filter(|member| !member.has_stopped()).all(|Member { node, .. }| {
                 node.raft.leader() == leader.leader
                     && node.durable.id(node.applied) == Some(leader.last)
             })
@@ -46,12 +49,22 @@ pub(crate) fn converge(members: &mut [Member]) -> bool {
     })
 }
 
-/// Ticks one member, and delivers messages in order until none is in flight.
-fn tick(members: &mut [Member], position: usize) {
+/// Ticks one member, and delivers reports and messages in order until none is in flight.
+pub(crate) fn tick(members: &mut [Member], position: usize) {
     let (mut member, mut in_flight) = (&mut members[position], VecDeque::new());
+    let mut reports = VecDeque::new();
     member.node.raft.handle(Event::Tick { now: 0 });
     for _ in 0..DELIVERIES_MAX {
         in_flight.extend(member.process_ready(Syncs::AtOnce));
+        while !member.node.pending_chunks.is_empty() {
+            in_flight.extend(member.store_chunk(Syncs::AtOnce));
+        }
+        reports.extend(member.node.raft.take_reports().into_iter().map(|it| (member.node.me, it)));
+        if let Some((from, (to, report))) = reports.pop_front() {
+            member = &mut members[position_of(to)];
+            member.node.raft.on_report(from, &report);
+            continue;
+        }
         let Some(message) = in_flight.pop_front() else { return };
         member = &mut members[receiver_position(&message)];
         member.node.raft.handle(Event::Message(message));

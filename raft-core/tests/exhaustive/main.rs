@@ -1,6 +1,7 @@
 //! Bounded model checking of the real core. The test explores every order of deliveries, losses,
-//! duplications, syncs, timeouts and crashes for two or three members, one of which may be a
-//! witness, and checks the properties of the paper's figure 3, and liveness, in each state.
+//! duplications, syncs, snapshot chunks, timeouts, crashes and a reverted disk for two or three
+//! members, one of which may be a witness. It checks the properties of the paper's figure 3, and
+//! liveness, in each state.
 //!
 //! The bounds here fit an ordinary `cargo test`. Larger ones take minutes, and gigabytes:
 //! `HOLM_EXHAUSTIVE=large cargo test --release -p holm-raft-core --test exhaustive -- --nocapture`.
@@ -15,7 +16,7 @@ mod node;
 mod safety;
 
 use cluster::{Bounds, Exploration, Stale, Start};
-use holm_raft_core::{HardState, Term};
+use holm_raft_core::{HardState, Switch, Term};
 use member::PreVotes;
 use stateright::{Checker, DiscoveryClassification, HasDiscoveries, Model};
 
@@ -84,6 +85,9 @@ fn minimal_bounds(members: usize) -> Bounds {
         pre_votes: PreVotes::Assumed,
         stale: Stale::Lost,
         candidates: (0..members).collect(),
+        cut: None,
+        reports: Switch::Off,
+        reverted: None,
     }
 }
 
@@ -152,4 +156,44 @@ fn three_members_in_figure_8_are_safe() {
     let ordinary = Bounds { term: 5, candidates: vec![0, 2], ..minimal_bounds(3) };
     let large = Bounds { candidates: vec![0, 1, 2], ..ordinary.clone() };
     explore("three members, figure 8", start, bounds(ordinary, large));
+}
+
+#[test]
+fn snapshot_transfer_survives_leader_change() {
+    let ordinary = Bounds { candidates: vec![0, 1], cut: Some((0, 1)), ..minimal_bounds(3) };
+    let large = Bounds { crashes: 1, writes: 0, ..ordinary.clone() };
+    explore("snapshots", Start::Snapshots { chunks: 3 }, bounds(ordinary, large));
+}
+
+/// Member 3 may lose a command that only the leader also holds, and then member 2 campaigns.
+fn reverted_follower(reports: Switch) -> Bounds {
+    Bounds {
+        proposals: 1,
+        candidates: vec![1],
+        cut: Some((0, 1)),
+        reports,
+        reverted: Some(2),
+        ..minimal_bounds(3)
+    }
+}
+
+#[test]
+fn reverted_follower_loses_no_commit() {
+    let ordinary = reverted_follower(Switch::On);
+    let large = Bounds { candidates: vec![2], ..ordinary.clone() };
+    explore("a reverted follower", Start::Led, bounds(ordinary, large));
+}
+
+#[test]
+#[should_panic(expected = "leader completeness")]
+fn reverted_follower_without_reports_loses_commit() {
+    explore("a reverted follower, no reports", Start::Led, reverted_follower(Switch::Off));
+}
+
+#[test]
+fn crash_causes_no_false_alarm() {
+    let three = Bounds { term: 2, crashes: 1, reverted: None, ..reverted_follower(Switch::On) };
+    explore("reports, a crash", Start::Led, three);
+    let two = Bounds { proposals: 1, crashes: 1, reports: Switch::On, ..minimal_bounds(2) };
+    explore("reports, two members, a crash", Start::Formed(2), two);
 }

@@ -4,11 +4,14 @@
 //! A cache of step results. A single member has far fewer states than the cluster, so the core runs
 //! once for each pair of member state and step, and every further combination costs only a lookup.
 
+use super::cluster::{Action, position_of};
 use super::fingerprint;
-use super::node::Node;
+use super::node::{Disk, Node};
+use bytes::Bytes;
 use holm_raft_core::{
     Ballot, Body, Boot, Config, Configuration, Entry, EntryId, EntryKind, Event, HardState,
-    Incarnation, Index, MemberId, Message, NodeId, Persist, Ready, RequestNumber, Status, Term,
+    Incarnation, Index, MemberId, Message, NodeId, Persist, Ready, Report, RequestNumber, Status,
+    Term,
 };
 use std::collections::HashMap;
 use std::fmt;
@@ -51,6 +54,10 @@ pub(crate) struct Member {
     pub(crate) pre_votes: PreVotes,
     pub(crate) node: Node,
     pub(crate) status: Status,
+    /// The stored history of leaderships, if the member exchanges reports.
+    pub(crate) history: Option<Bytes>,
+    /// The disk and the history at the start of the exploration.
+    backup: Arc<(Disk, Option<Bytes>)>,
     /// 1 if a write has ever truncated the log, otherwise 0.
     pub(crate) truncations: u8,
     /// The fingerprint of all other fields.
@@ -81,14 +88,21 @@ pub(crate) fn id(node: u64) -> MemberId {
     MemberId::new(NodeId(node), Incarnation(node))
 }
 
+pub(crate) fn id_at(position: usize) -> MemberId {
+    id(position as u64 + 1)
+}
+
 fn config(me: MemberId, boot: Boot) -> Config {
     let mut config = Config::new(me, boot, me.node.0);
     config.election_ticks = ELECTION_TICKS;
     config.heartbeat_ticks = 1;
+    // With such short ticks, no poll of a peer times out.
+    config.tick_millis = 1;
     config.stalled_write_ticks = STALLED_TICKS;
     // One entry per append, so that the model can deliver any prefix of the entries.
     config.append_entries_max = 1;
     config.inflight_appends_max = 2;
+    config.snapshot_chunk_bytes = 1;
     config
 }
 
@@ -112,16 +126,32 @@ impl Member {
             id: EntryId::new(Term(*term), Index(index)),
             time: holm_raft_core::LogTime(0),
             kind: EntryKind::Noop,
-            data: bytes::Bytes::new(),
+            data: Bytes::new(),
         });
         let mut node = Node::new(id(node), config);
         node.durable.hard_state = hard_state;
         node.durable.entries = std::iter::once(first).chain(later).collect();
         node.restart();
         let status = node.raft.status();
-        let mut member = Self { pre_votes, node, status, truncations: 0, fingerprint: 0 };
-        member.refresh();
-        member
+        let (history, backup) = Default::default();
+        Self { pre_votes, node, status, history, backup, truncations: 0, fingerprint: 0 }
+    }
+
+    /// Takes a snapshot of `chunks` chunks at `index`, and compacts the log.
+    pub(crate) fn compact(&mut self, index: Index, chunks: usize) {
+        let last = self.node.entry(index).expect("an entry of the log").clone();
+        self.node.raft.recall_commit(last.id);
+        self.settle(Syncs::AtOnce);
+        let event = self.node.save_snapshot(&last, (0..=u8::MAX).take(chunks).collect());
+        self.node.raft.handle(event);
+        self.settle(Syncs::AtOnce);
+    }
+
+    /// Stores the oldest pending snapshot chunk, and returns the messages that the member sends.
+    pub(crate) fn store_chunk(&mut self, syncs: Syncs) -> Vec<Message> {
+        let event = self.node.store_chunks(1).expect("a chunk is pending");
+        self.node.raft.handle(event);
+        self.settle(syncs)
     }
 
     /// Returns the fingerprint of this member's state.
@@ -133,6 +163,24 @@ impl Member {
     pub(crate) fn crash(&mut self, surviving: usize) {
         self.node.crash(surviving);
         self.node.restart();
+        if let Some(history) = &self.history {
+            self.node.raft.exchange_reports(history);
+        }
+    }
+
+    pub(crate) fn back_up(&mut self) {
+        self.backup = Arc::new((self.node.durable.clone(), self.history.clone()));
+    }
+
+    pub(crate) fn connect(&mut self, peer: usize) {
+        if self.history.is_some() {
+            self.node.raft.peer_connected(id_at(peer));
+        }
+    }
+
+    /// Whether this member has stopped because it has learned of its own rollback.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.node.raft.rollbacks().any(|(member, _)| member == self.node.me)
     }
 
     /// Delivers a message, and returns the messages that the member sends.
@@ -151,6 +199,7 @@ impl Member {
     pub(crate) fn expire_timer(&mut self, syncs: Syncs) -> Vec<Message> {
         self.tick_to_pre_candidate();
         match self.pre_votes {
+            _ if self.node.raft.status().role == "follower" => self.settle(syncs),
             PreVotes::Exchanged => {
                 let (me, last) = (self.status.me, self.status.last);
                 let term = self.status.term.next();
@@ -172,10 +221,12 @@ impl Member {
     }
 
     /// Ticks until this member has stepped down, if it was leader, and has become a pre-candidate.
-    /// A witness only lets its timer expire. Messages sent in the meantime are dropped.
+    /// A witness only lets its timer expire, as does a member that the exchange of reports keeps
+    /// from campaigning. Messages sent in the meantime are dropped.
     fn tick_to_pre_candidate(&mut self) {
         for _ in 0..TIMEOUT_TICKS_MAX {
             self.node.raft.handle(Event::Tick { now: 0 });
+            self.node.raft.take_reports();
             if self.node.raft.status().term > self.status.term {
                 // The member's own pre-vote was a quorum, which only a core with a quorum bug
                 // concludes.
@@ -188,7 +239,8 @@ impl Member {
                 return;
             }
         }
-        assert!(self.is_witness(), "no timeout after {TIMEOUT_TICKS_MAX} ticks");
+        let may_wait = self.is_witness() || self.history.is_some();
+        assert!(may_wait, "no timeout after {TIMEOUT_TICKS_MAX} ticks");
     }
 
     pub(crate) fn is_witness(&self) -> bool {
@@ -215,7 +267,7 @@ impl Member {
     }
 
     pub(crate) fn propose(&mut self, syncs: Syncs) -> Vec<Message> {
-        let data = bytes::Bytes::from_static(b"x");
+        let data = Bytes::from_static(b"x");
         self.node.raft.handle(Event::Propose { number: RequestNumber(1), data });
         self.settle(syncs)
     }
@@ -259,6 +311,7 @@ impl Member {
                 messages.extend(self.finish_sync());
             }
             if !self.node.raft.has_ready() {
+                self.history = self.node.raft.take_history().or(self.history.take());
                 return messages;
             }
             let batch = self.node.process_ready();
@@ -276,11 +329,12 @@ impl Member {
 }
 
 fn has_only_messages(persist: &Persist) -> bool {
-    persist.hard_state.is_none() && persist.truncate.is_none() && persist.entries.is_empty()
+    (persist.hard_state, persist.truncate, persist.compact) == (None, None, None)
+        && persist.entries.is_empty()
 }
 
 /// A step that a member can take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Step {
     /// The message with this fingerprint arrives.
     Receive(u64),
@@ -291,19 +345,29 @@ pub(crate) enum Step {
     Wait(u32),
     /// The oldest write in flight becomes durable.
     Sync,
+    /// The oldest pending snapshot chunk is stored.
+    Store,
     /// The member crashes, and this many of its writes in flight reach the disk.
     Crash(usize),
+    /// The member restarts from its backup.
+    Revert,
+    /// The connection to the member at this position begins.
+    Connect(usize),
+    Disconnect(usize),
+    /// The report with this fingerprint arrives from the member at this position.
+    Report(usize, u64),
 }
 
 /// A message with its fingerprint.
 pub(crate) type FingerprintedMessage = (u64, Arc<Message>);
 
-/// A member's state after a step, and the messages that the member sends.
-pub(crate) type Outcome = (Arc<Member>, Arc<Vec<FingerprintedMessage>>);
+/// A member's state after a step, the messages that it sends, and the deliveries of its reports.
+pub(crate) type Outcome = (Arc<Member>, Arc<Vec<FingerprintedMessage>>, Vec<Action>);
 
 #[derive(Debug, Default)]
 pub(crate) struct StepCache {
     outcomes: Mutex<HashMap<(u64, Step, Syncs), Outcome>>,
+    reports: Mutex<HashMap<u64, Report>>,
 }
 
 impl StepCache {
@@ -325,15 +389,41 @@ impl StepCache {
             Step::Propose => member.propose(syncs),
             Step::Heartbeat => member.heartbeat(),
             Step::Wait(ticks) => member.wait(ticks, syncs),
+            Step::Store => member.store_chunk(syncs),
             Step::Sync => member.sync(syncs),
             Step::Crash(surviving) => {
                 member.crash(surviving);
                 Vec::new()
             }
+            Step::Revert => {
+                (member.node.durable, member.history) = (*member.backup).clone();
+                member.crash(0);
+                Vec::new()
+            }
+            Step::Connect(peer) => {
+                member.connect(peer);
+                member.settle(syncs)
+            }
+            Step::Disconnect(peer) => {
+                member.node.raft.peer_disconnected(id_at(peer));
+                member.settle(syncs)
+            }
+            Step::Report(from, fingerprint) => {
+                let report = self.reports.lock().expect("no panic before")[&fingerprint].clone();
+                member.node.raft.on_report(id_at(from), &report);
+                member.settle(syncs)
+            }
         };
+        let reports = member.node.raft.take_reports().into_iter().map(|(to, report)| {
+            let fingerprint = fingerprint::of_message(&report);
+            self.reports.lock().expect("no panic before").insert(fingerprint, report);
+            (position_of(to), Step::Report(position_of(member.node.me.node), fingerprint))
+        });
+        let reports = reports.collect();
         member.refresh();
         let fingerprinted = |message| (fingerprint::of_message(&message), Arc::new(message));
-        let outcome = (Arc::new(member), Arc::new(sent.into_iter().map(fingerprinted).collect()));
+        let outcome =
+            (Arc::new(member), Arc::new(sent.into_iter().map(fingerprinted).collect()), reports);
         self.outcomes.lock().expect("no panic before").insert(key, outcome.clone());
         outcome
     }

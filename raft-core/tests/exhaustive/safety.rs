@@ -2,8 +2,8 @@
 //! Completeness and State Machine Safety (figure 3 of the paper). Reachability properties ensure
 //! that an exploration is not vacuous.
 
-use super::cluster::{Cluster, Exploration};
-use super::member::Member;
+use super::cluster::{Bounds, Cluster, Exploration};
+use super::member::{Member, id_at};
 use super::node::Disk;
 use holm_raft_core::{Entry, EntryId, Index, NodeId, Term, WitnessStatus};
 use stateright::Property;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The leaders and commits of an execution so far, which the current state alone does not show.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct History {
-    leaders: BTreeMap<Term, NodeId>,
+    pub(crate) leaders: BTreeMap<Term, NodeId>,
     /// The committed entries, each with the term *in which* the entry was committed.
     committed: BTreeMap<Index, (EntryId, Term)>,
     has_two_leaders: bool,
@@ -27,7 +27,7 @@ impl History {
             let leader = *self.leaders.entry(status.term).or_insert(status.me.node);
             self.has_two_leaders |= leader != status.me.node;
         }
-        for entry in member.node.written.entries.iter().skip(1) {
+        for entry in member.node.written.entries.iter().filter(|entry| entry.id.index > Index(1)) {
             if entry.id.index <= status.committed {
                 let first = (entry.id, status.term);
                 let (id, _) = *self.committed.entry(entry.id.index).or_insert(first);
@@ -37,9 +37,8 @@ impl History {
     }
 }
 
-/// Returns the safety and reachability properties for a cluster of `members` with elections up to
-/// `term`.
-pub(crate) fn properties(members: usize, term: u64) -> Vec<Property<Exploration>> {
+/// Returns the safety and reachability properties for a cluster of `members`.
+pub(crate) fn properties(members: usize, bounds: &Bounds) -> Vec<Property<Exploration>> {
     let mut properties = vec![
         Property::always("election safety", |_, cluster: &Cluster| {
             !cluster.history.has_two_leaders
@@ -50,6 +49,12 @@ pub(crate) fn properties(members: usize, term: u64) -> Vec<Property<Exploration>
         }),
         Property::always("state-machine safety", |_, cluster: &Cluster| {
             !cluster.history.has_conflicting_commit
+        }),
+        Property::always("no false alarm", |_, cluster: &Cluster| {
+            cluster.members.iter().all(|member| !has_false_alarm(cluster, member))
+        }),
+        Property::sometimes("a reverted member stops", |exploration: &Exploration, cluster| {
+            exploration.bounds.reverted.is_none_or(|it| cluster.members[it].has_stopped())
         }),
         Property::sometimes("a leader is elected", |_, cluster: &Cluster| {
             !cluster.history.leaders.is_empty()
@@ -70,19 +75,27 @@ pub(crate) fn properties(members: usize, term: u64) -> Vec<Property<Exploration>
             },
         ),
     ];
-    if term > 2 {
+    if bounds.term > 2 {
         properties
             .push(Property::sometimes("a second leader is elected", |_, cluster: &Cluster| {
                 cluster.history.leaders.len() > 1
             }));
     }
-    // In a cluster of two, both members must vote, so no log is ever truncated.
-    if term > 2 && members > 2 {
+    // In a cluster of two, both members must vote, so no log is ever truncated. Nor is a
+    // deposed leader's log, if the next leader cannot reach it.
+    if bounds.term > 2 && members > 2 && bounds.cut.is_none() {
         properties.push(Property::sometimes("a log is truncated", |_, cluster: &Cluster| {
             cluster.members.iter().any(|member| member.truncations > 0)
         }));
     }
     properties
+}
+
+/// Whether `member` reports a rollback or a divergence of an intact member.
+pub(crate) fn has_false_alarm(cluster: &Cluster, Member { node, .. }: &Member) -> bool {
+    let is_intact = |member| cluster.reverted.map(id_at) != Some(member);
+    node.raft.rollbacks().any(|(member, _)| is_intact(member))
+        || (node.raft.has_diverged() && is_intact(node.me))
 }
 
 /// Returns the further properties for two data voters and a witness.
@@ -133,9 +146,8 @@ fn logs_match(cluster: &Cluster) -> bool {
         let is_same = |(one, other): (&Entry, &Entry)| {
             if *is_witness { one.clone().without_command() == *other } else { one == other }
         };
-        let both = || a.entries.iter().zip(&b.entries);
-        let agreed = both().rposition(|(one, other)| one.id == other.id);
-        agreed.is_none_or(|agreed| both().take(agreed + 1).all(is_same))
+        let both = a.entries.iter().rev().filter_map(|one| Some((one, b.entry(one.id.index)?)));
+        both.skip_while(|(one, other)| one.id != other.id).all(is_same)
     };
     logs.iter().enumerate().all(|(position, a)| logs[position + 1..].iter().all(|b| matching(a, b)))
 }
@@ -145,7 +157,10 @@ fn leaders_are_complete(cluster: &Cluster) -> bool {
     let leaders = cluster.members.iter().filter(|member| member.status.role == "leader");
     leaders.into_iter().all(|leader| {
         cluster.history.committed.values().all(|(id, committed_in)| {
-            *committed_in >= leader.status.term || leader.node.written.id(id.index) == Some(*id)
+            let log = &leader.node.written;
+            *committed_in >= leader.status.term
+                || id.index < log.start.id.index
+                || log.id(id.index) == Some(*id)
         })
     })
 }
