@@ -47,6 +47,7 @@ impl Raft {
 
     /// If `report` is a leader's, either adopts that leader's history or diverges.
     pub(crate) fn compare_history(&mut self, from: MemberId, report: &Report) {
+        let has_other_leader = self.leader().is_some_and(|leader| leader != from);
         let core = &mut self.core;
         if !report.is_leader || core.is_withdrawn() || core.configuration().is_witness(from) {
             return;
@@ -61,8 +62,15 @@ impl Raft {
         // A restart can lose the term in which an entry was committed, so `is_current` alone does
         // not prove that the leader's term is a later one.
         let is_proven = report.committed.term == term
-            || (core.vote == Some(from) && term > core.exchange.term_at_start);
+            || (core.vote == Some(from)
+                && term == core.term
+                && !core.exchange.past_terms.is_empty());
         if core.is_forked(report) || (is_current && contradicts && is_proven) {
+            // Of two leaders, the one without a quorum soon steps down, and diverges alone.
+            let age_ticks = core.exchange.connections.get(&from).map_or(0, |it| it.age_ticks);
+            if has_other_leader && age_ticks < core.grace_ticks() {
+                return;
+            }
             core.record_divergence();
             self.become_follower(self.core.term, None);
             return self.notify_peers();

@@ -10,6 +10,7 @@
 //! 3. A member helps to elect no log that lacks an entry that a peer has reported as committed.
 //! 4. A follower accepts a leader's entries only after comparing their histories. A new leader
 //!    sends its report ahead of its first entry, so a failover takes no extra round trip.
+//! 5. A peer deposes no leader unless its committed entries are known to agree.
 
 mod report;
 #[cfg(test)]
@@ -29,6 +30,9 @@ use alloc::vec::Vec;
 
 /// The longest time for which a silent peer delays elections, unless its round trips take longer.
 const POLL_TIMEOUT_MILLIS: u64 = 1_000;
+/// The number of poll timeouts for which peers that keep connecting can delay elections, and for
+/// which a leader of another history may be about to step down.
+const GRACE_TIMEOUTS: u32 = 3;
 /// A request is repeated this many times less often while data is in transit on the link.
 const BUSY_LINK_FACTOR: u32 = 8;
 /// The number of bounds in a report besides those of the voters. A peer with an older log may still
@@ -41,7 +45,12 @@ pub(crate) const RECENT_LEADERSHIPS: usize = 8;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Exchange {
     pub(crate) is_on: bool,
-    pub(crate) term_at_start: Term,
+    /// The first terms that this member has entered since its start, each with its position before.
+    pub(crate) past_terms: Vec<(Term, Position)>,
+    /// Whether this member has accepted a leader's message since its start.
+    has_followed: bool,
+    /// Rises on each tick in which a new peer's response is awaited, and otherwise falls.
+    waited_ticks: u32,
     pub(crate) bounds: BTreeMap<MemberId, Position>,
     pub(crate) rollbacks: BTreeMap<MemberId, Rollback>,
     pub(crate) history: History,
@@ -69,11 +78,11 @@ pub(crate) struct Connection {
     pub(crate) is_outdated: bool,
     /// The term in which the peer leads, with a history that agrees with this member's.
     pub(crate) verified_term: Term,
-    /// The last entry that the peer has reported as committed.
-    committed: EntryId,
+    /// The last entry that the peer has reported as committed, if that agrees with this member.
+    committed: Option<EntryId>,
     /// The peer's latest election message that may not count yet.
     held: Option<Message>,
-    age_ticks: u32,
+    pub(crate) age_ticks: u32,
     /// The ticks until a request may be repeated.
     retry_ticks: u32,
 }
@@ -91,7 +100,6 @@ impl Raft {
     ///   [rollback](Self::rollbacks).
     pub fn exchange_reports(&mut self, history: &[u8]) {
         self.core.exchange.is_on = true;
-        self.core.exchange.term_at_start = self.core.term;
         self.core.exchange.history = History::decode(history).unwrap_or_default();
     }
 
@@ -136,11 +144,10 @@ impl Raft {
         // The positions of two histories are not comparable.
         let is_comparable = !self.core.has_diverged && !self.core.is_forked(report);
         if let Some(bound) = report.bounds.get(&me).filter(|_| is_comparable) {
-            self.core.raise_bound(me, *bound);
-            self.check_own_position();
+            self.check_own_position(*bound);
         }
         if let Some(connection) = self.core.exchange.connections.get_mut(&from) {
-            connection.committed = if is_comparable { report.committed } else { EntryId::ZERO };
+            connection.committed = is_comparable.then_some(report.committed);
         }
         match report.kind {
             Kind::Request => self.send_report(from, Kind::Response, Some(report)),
@@ -156,26 +163,40 @@ impl Raft {
 
     /// Returns the message if it may be handled now. An election message may be held until later.
     pub(crate) fn admit(&mut self, message: Message) -> Option<Message> {
-        let (core, from) = (&mut self.core, message.from);
+        let (core, from, body) = (&self.core, message.from, &message.body);
         if !core.exchange.is_on {
             return Some(message);
         }
-        match message.body {
-            _ if core.is_rolled_back(from) || core.is_rolled_back(core.config.me) => return None,
-            Body::Vote { .. } | Body::Voted(Ballot::Granted) => {
-                core.record_vote(from, message.term)
-            }
-            Body::PreVote { .. } | Body::PreVoted(_) | Body::Voted(_) => {}
-            _ => return Some(message),
+        if core.is_rolled_back(from) || core.is_rolled_back(message.to) {
+            return None;
         }
-        if core.counts_in_elections(from) {
-            return Some(message);
+        if body.is_for_election() && !core.counts_in_elections(from) {
+            self.core.exchange.connections.get_mut(&from)?.held = Some(message);
+            return None;
         }
-        core.exchange.connections.get_mut(&from)?.held = Some(message);
-        None
+        let affects_leader =
+            body.is_from_leader() || (message.term > core.term && self.leader().is_some());
+        let agrees =
+            || core.exchange.connections.get(&from).is_some_and(|it| it.committed.is_some());
+        if affects_leader && !agrees() && !core.has_diverged {
+            self.request_report(from);
+            return None;
+        }
+        match body {
+            Body::Vote { .. } => self.core.record_vote(from, message.term, from),
+            Body::Voted(Ballot::Granted) => self.core.record_vote(from, message.term, message.to),
+            _ => {}
+        }
+        Some(message)
     }
 
     pub(crate) fn tick_exchange(&mut self) {
+        let core = &mut self.core;
+        core.exchange.waited_ticks = if core.has_new_peer() {
+            core.exchange.waited_ticks.min(core.grace_ticks().saturating_mul(2) - 1) + 1
+        } else {
+            core.exchange.waited_ticks.saturating_sub(1)
+        };
         for connection in self.core.exchange.connections.values_mut() {
             connection.age_ticks = connection.age_ticks.saturating_add(1);
             connection.retry_ticks = connection.retry_ticks.saturating_sub(1);
@@ -233,6 +254,10 @@ impl Raft {
             });
             report.history = History(needed.map(|(_, leadership)| leadership).collect());
         }
+        if let Some(Rollback { bound, position }) = core.exchange.rollbacks.get(&core.config.me) {
+            report.position = *position;
+            report.bounds.insert(core.config.me, *bound);
+        }
         core.exchange.outbox.push((to.node, report));
     }
 }
@@ -247,11 +272,29 @@ impl Connection {
 impl Core {
     /// Returns the newest entry that a connected peer has reported as committed.
     pub(crate) fn last_committed_by_peers(&self) -> EntryId {
-        self.exchange.connections.values().map(|it| it.committed).max().unwrap_or_default()
+        self.exchange.connections.values().filter_map(|it| it.committed).max().unwrap_or_default()
     }
 
     /// Whether elections wait for the first response of a peer that has just connected.
     pub(crate) fn awaits_new_peer(&self) -> bool {
+        self.has_new_peer() && self.exchange.waited_ticks < self.grace_ticks()
+    }
+
+    /// Returns whether to accept a message from the leader of the current term. After a start, the
+    /// first one waits for the new peers, because this member may have forgotten a later term.
+    pub(crate) fn accept_leader(&mut self, leader: MemberId) -> bool {
+        let is_accepted = self.shares_history_with(leader)
+            && (self.exchange.has_followed || !self.awaits_new_peer());
+        self.exchange.has_followed |= is_accepted && self.exchange.is_on;
+        is_accepted
+    }
+
+    pub(crate) fn grace_ticks(&self) -> u32 {
+        let timeout = self.timeouts.effective_ticks.max(self.config.ticks(POLL_TIMEOUT_MILLIS));
+        timeout.saturating_mul(GRACE_TIMEOUTS)
+    }
+
+    fn has_new_peer(&self) -> bool {
         self.exchange.connections.iter().any(|(peer, it)| self.awaits_poll((*peer, it), it))
     }
 
@@ -330,7 +373,7 @@ impl Exchange {
             // A peer of an older version keeps running, and a leader may bring it up to date. It
             // must still not vote in the term whose vote it may have lost.
             if connection.is_suspect && self.rollbacks.contains_key(&peer) {
-                bound.voted = connection.expected.progress.0.next();
+                bound.voted = connection.expected.progress.0.max(connection.expected.voted).next();
             }
             Rollback { bound: bound.join(connection.expected), position: report.position }
         });

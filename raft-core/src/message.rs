@@ -284,6 +284,13 @@ impl Body {
         matches!(self, Self::PreVoted(Ballot::Refused))
     }
 
+    pub(crate) const fn is_for_election(&self) -> bool {
+        matches!(
+            self,
+            Self::PreVote { .. } | Self::PreVoted(_) | Self::Vote { .. } | Self::Voted(_)
+        )
+    }
+
     /// Whether this message comes from a leader, and refers to that leader's log.
     pub(crate) const fn is_from_leader(&self) -> bool {
         matches!(

@@ -313,10 +313,7 @@ impl Raft {
             return;
         }
         let is_leader = matches!(self.role, Role::Leader(_));
-        if !is_leader
-            && message.body.is_from_leader()
-            && !self.core.shares_history_with(message.from)
-        {
+        if !is_leader && message.body.is_from_leader() && !self.core.accept_leader(message.from) {
             return self.on_unverified_leader(&message);
         }
         self.dispatch(message);
@@ -488,6 +485,7 @@ impl Core {
         let mut is_later_term = term > self.term;
         bug!(VoteClearedOnSameTermStepDown => is_later_term = true);
         if is_later_term {
+            self.record_term_end(term);
             self.term = term;
             self.vote = None;
             // The record of forwarded proposals, for detecting duplicates, covers one term.

@@ -10,8 +10,11 @@
 //! count a forgotten vote.
 
 use crate::raft::{Core, Raft, Role};
-use crate::types::{EntryId, Index, MemberId, Term};
+use crate::types::{EntryId, Index, MemberId, NodeId, Term};
 use core::fmt;
+
+/// The number of terms after a start whose final positions a member keeps.
+const PAST_TERMS_MAX: usize = 64;
 
 /// The parts of a member's state that never decrease, or a lower bound on them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -21,6 +24,8 @@ pub(crate) struct Position {
     pub(crate) progress: (Term, Index),
     /// The member casts no new vote in this term or an earlier one.
     pub(crate) voted: Term,
+    /// The candidate that has the vote of that term, if known.
+    pub(crate) candidate: Option<NodeId>,
     /// The member's last entry. A bound holds a committed entry, which is never truncated, so term
     /// and index are compared separately.
     pub(crate) entry: EntryId,
@@ -30,15 +35,19 @@ impl Position {
     /// Returns the lowest position that is behind neither `self` nor `other`.
     pub(crate) fn join(self, other: Self) -> Self {
         let (own, entry) = (self.entry, other.entry);
+        let (voted, candidate) = (self.voted, self.candidate).max((other.voted, other.candidate));
         Self {
             progress: self.progress.max(other.progress),
-            voted: self.voted.max(other.voted),
+            voted,
+            candidate,
             entry: EntryId::new(own.term.max(entry.term), own.index.max(entry.index)),
         }
     }
 
     pub(crate) fn is_behind(self, bound: Self) -> bool {
-        self.join(bound) != self
+        let has_other_vote = self.candidate.zip(bound.candidate).is_some_and(|(a, b)| a != b);
+        Self { candidate: self.candidate, ..self.join(bound) } != self
+            || (self.voted == bound.voted && has_other_vote)
     }
 }
 
@@ -60,14 +69,14 @@ impl Rollback {
 
 impl fmt::Display for Rollback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (term, last) = self.position.progress;
-        let acknowledged = self.bound.progress.1.max(self.committed());
-        write!(f, "it had entry {acknowledged} and term {}, ", self.bound.progress.0)?;
-        write!(f, "but now has entry {last} and term {term}")?;
-        if self.position.voted < self.bound.voted {
-            write!(f, ", and lacks its vote of term {}", self.bound.voted)?;
+        let Self { bound, position } = *self;
+        if !position.is_behind(Position { voted: Term(0), ..bound }) {
+            return write!(f, "it has forgotten its vote of term {}", bound.voted);
         }
-        Ok(())
+        let (acknowledged, (term, last)) =
+            (bound.progress.1.max(bound.entry.index), position.progress);
+        write!(f, "it had entry {acknowledged} and term {}, ", bound.progress.0)?;
+        write!(f, "but now has entry {last} and term {term}")
     }
 }
 
@@ -86,7 +95,9 @@ impl Raft {
         let bound = self.core.bound_from_match(self.core.term, matched);
         if self.leader().is_some_and(|leader| self.core.shares_history_with(leader)) {
             self.core.raise_bound(member, bound);
-            self.check_own_position();
+            if member == self.core.config.me {
+                self.check_own_position(bound);
+            }
         }
     }
 
@@ -103,12 +114,16 @@ impl Raft {
         }
     }
 
-    /// Withdraws this member from the protocol if it is behind its bound.
-    pub(crate) fn check_own_position(&mut self) {
-        let me = self.core.config.me;
-        let rollback = Rollback { bound: self.core.bound_of(me), position: self.core.position() };
-        if rollback.position.is_behind(rollback.bound) && !self.core.is_rolled_back(me) {
-            self.core.exchange.rollbacks.insert(me, rollback);
+    /// Withdraws this member from the protocol if it is, or has been, behind this bound.
+    pub(crate) fn check_own_position(&mut self, bound: Position) {
+        let (me, core) = (self.core.config.me, &mut self.core);
+        core.raise_bound(me, bound);
+        // A term that this member has reached since its start must not hide a loss in an earlier one.
+        let Position { voted, candidate, .. } = core.position_after(bound.voted);
+        let progress = core.position_after(bound.progress.0).progress;
+        let position = Position { progress, voted, candidate, entry: core.position().entry };
+        if position.is_behind(bound) && !core.is_rolled_back(me) {
+            core.exchange.rollbacks.insert(me, Rollback { bound, position });
             self.become_follower(self.core.term, None);
         }
     }
@@ -117,9 +132,28 @@ impl Raft {
 impl Core {
     /// Returns this member's position, including the entries that it knows it has lost.
     pub(crate) fn position(&self) -> Position {
-        let voted = Term(self.term.0.saturating_sub(u64::from(self.vote.is_none())));
-        let at = |entry: EntryId| Position { progress: (self.term, entry.index), voted, entry };
+        let candidate = self.vote.map(|vote| vote.node);
+        let voted = Term(self.term.0.saturating_sub(u64::from(candidate.is_none())));
+        let at = |entry: EntryId| Position {
+            progress: (self.term, entry.index),
+            voted,
+            candidate,
+            entry,
+        };
         at(self.log.last()).join(at(self.last_lost()))
+    }
+
+    /// Records this member's position as it leaves the current term for `next`.
+    pub(crate) fn record_term_end(&mut self, next: Term) {
+        if self.exchange.is_on && self.exchange.past_terms.len() < PAST_TERMS_MAX {
+            self.exchange.past_terms.push((next, self.position()));
+        }
+    }
+
+    /// Returns the position from which this member went beyond `term`, or else the current one.
+    fn position_after(&self, term: Term) -> Position {
+        let past = self.exchange.past_terms.iter().find(|(next, _)| *next > term);
+        past.map_or_else(|| self.position(), |(_, position)| *position)
     }
 
     pub(crate) fn is_rolled_back(&self, member: MemberId) -> bool {
@@ -136,10 +170,10 @@ impl Core {
         }
     }
 
-    /// Records that `member` has voted in `term`, possibly for itself.
-    pub(crate) fn record_vote(&mut self, member: MemberId, term: Term) {
-        let progress = (term, Index(0));
-        self.raise_bound(member, Position { progress, voted: term, entry: EntryId::ZERO });
+    /// Records that `member` has voted for `candidate` in the term `voted`.
+    pub(crate) fn record_vote(&mut self, member: MemberId, voted: Term, candidate: MemberId) {
+        let candidate = Some(candidate.node);
+        self.raise_bound(member, Position { voted, candidate, ..Position::default() });
     }
 
     /// Returns the bound that a match index of the leader of `term` proves.
@@ -150,6 +184,6 @@ impl Core {
         }
         let index = matched.min(self.log.committed());
         let entry = EntryId::new(self.log.term(index).unwrap_or_default(), index);
-        Position { progress: (term, matched), voted: Term(0), entry }
+        Position { progress: (term, matched), entry, ..Position::default() }
     }
 }

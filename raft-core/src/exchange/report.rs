@@ -4,7 +4,7 @@
 //! report    │ version = 1 │ kind │ incarnation │ boot │ round │ is leader │ position
 //!           │ committed: term │ index
 //!           │ count │ for each bound: node │ incarnation │ position │ history
-//! position  │ term │ last index │ voted term │ entry: term │ index
+//! position  │ term │ last index │ voted term │ candidate, or 0 │ entry: term │ index
 //! history   │ count │ for each leadership: term │ id │ previous entry: term │ index
 //! ```
 //!
@@ -60,11 +60,11 @@ impl Report {
     #[must_use]
     pub fn substitute(request: (Boot, u64), sender: Incarnation, term: Term, last: Index) -> Self {
         let entry = EntryId::new(term, last);
-        let position = Position { progress: (term, last), voted: term, entry };
+        let position = Position { progress: (term, last), voted: term, candidate: None, entry };
         Self { kind: Kind::Substitute, sender, request, position, ..Self::default() }
     }
 
-    /// Encodes the report, in at most 48 KiB.
+    /// Encodes the report, in at most 50 KiB.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
@@ -126,8 +126,9 @@ fn put(buffer: &mut BytesMut, words: &[u64]) {
 }
 
 fn put_position(buffer: &mut BytesMut, position: Position) {
-    let Position { progress: (term, last), voted, entry } = position;
-    put(buffer, &[term.0, last.0, voted.0, entry.term.0, entry.index.0]);
+    let Position { progress: (term, last), voted, candidate, entry } = position;
+    let candidate = candidate.unwrap_or_default();
+    put(buffer, &[term.0, last.0, voted.0, candidate.0, entry.term.0, entry.index.0]);
 }
 
 fn get<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
@@ -140,6 +141,8 @@ fn get_id(bytes: &mut &[u8]) -> Option<EntryId> {
 }
 
 fn get_position(bytes: &mut &[u8]) -> Option<Position> {
-    let (progress, [voted], entry) = (get_id(bytes)?, get(bytes)?, get_id(bytes)?);
-    Some(Position { progress: (progress.term, progress.index), voted: Term(voted), entry })
+    let (last, voted, entry) = (get_id(bytes)?, get(bytes)?, get_id(bytes)?);
+    let [voted @ 0..=NUMBER_MAX, candidate] = voted else { return None };
+    let candidate = (candidate != 0).then_some(NodeId(candidate));
+    Some(Position { progress: (last.term, last.index), voted: Term(voted), candidate, entry })
 }

@@ -6,6 +6,7 @@ use crate::*;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::prelude::v1::*;
+use std::vec;
 
 /// A member's log, stored history and commit index.
 type Storage = (Disk, Bytes, EntryId);
@@ -151,6 +152,60 @@ fn election_waits_for_new_peer_until_timeout() {
 }
 
 #[test]
+fn silent_peer_that_keeps_connecting_does_not_block_elections() {
+    let mut cluster = reverted();
+    cluster.muted = 1;
+    assert!((0..8).any(|_| {
+        cluster.connect(&[(2, 3), (1, 2)]);
+        cluster.raft(2).peer_connected(id(1));
+        cluster.campaign(2)
+    }));
+}
+
+#[test]
+fn later_term_does_not_hide_rollback() {
+    let mut cluster = reverted();
+    cluster.connect(&[(1, 2)]);
+    let matched = cluster.raft(1).status_summary().last.index;
+    // Member 2 knows of the acknowledgement, but not of the commit.
+    let bound = rollback::Position { progress: (Term(2), matched), ..Default::default() };
+    cluster.raft(2).core.exchange.bounds.insert(id(3), bound);
+    cluster.raft(3).become_follower(Term(3), None);
+    cluster.connect(&[(2, 3)]);
+    assert_eq!((cluster.rollbacks(2), cluster.rollbacks(3)), (vec![3], vec![3]));
+}
+
+#[test]
+fn restarted_member_follows_no_leader_while_it_awaits_a_peer() {
+    let mut cluster = Cluster::new();
+    cluster.connect(&[]);
+    cluster.start(3, cluster.copy(3));
+    cluster.muted = 2;
+    cluster.connect(&[(1, 3), (2, 3)]);
+    cluster.write(1);
+    assert_eq!(cluster.raft(3).status_summary().last.index, Index(2));
+}
+
+#[test]
+fn paused_leader_of_first_history_diverges_alone() {
+    let mut cluster = Cluster::new();
+    let copies = [2, 3].map(|node| (node, cluster.copy(node)));
+    for (from, to) in [(1, 2), (2, 1)] {
+        cluster.raft(from).handle(Event::Transfer { to: NodeId(to) });
+        cluster.settle();
+    }
+    cluster.connect(&[]);
+    let paused = cluster.raft(1).clone();
+    copies.into_iter().for_each(|(node, copy)| cluster.start(node, copy));
+    cluster.connect(&[(2, 3)]);
+    assert!(cluster.campaign(2));
+    *cluster.raft(1) = paused;
+    cluster.connect(&[(1, 2), (1, 3), (2, 3)]);
+    assert!(cluster.campaign(2));
+    assert_eq!([1, 2, 3].map(|node| cluster.raft(node).has_diverged()), [true, false, false]);
+}
+
+#[test]
 fn restarted_peer_protects_its_committed_entries() {
     let mut cluster = reverted();
     cluster.start(1, cluster.copy(1));
@@ -163,9 +218,9 @@ fn restarted_peer_protects_its_committed_entries() {
 fn forgotten_vote_is_rollback() {
     let mut cluster = Cluster::new();
     cluster.connect(&[]);
-    let (intact, mut copy) = (cluster.copy(3), cluster.copy(3));
-    copy.0.hard_state.vote = None;
-    for (storage, expected) in [(copy, &[3][..]), (intact, &[])] {
+    for (vote, expected) in [(None, &[3][..]), (Some(id(1)), &[]), (Some(id(2)), &[3])] {
+        let mut storage = cluster.copy(3);
+        storage.0.hard_state.vote = vote;
         cluster.start(3, storage);
         cluster.connect(&[(1, 3)]);
         assert_eq!(cluster.rollbacks(1), expected);

@@ -13,7 +13,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// The fields that the fingerprint ignores: timers, because the model ticks until a timer expires;
 /// counters, which affect no decision; and the followers' activity flags, because the model runs
 /// one quorum check per timeout.
-const IGNORED_FIELDS: [&str; 15] = [
+const IGNORED_FIELDS: [&str; 16] = [
     "active",
     "age_ticks",
     "config",
@@ -29,6 +29,7 @@ const IGNORED_FIELDS: [&str; 15] = [
     "ticks_since_leader",
     "ticks",
     "timeout_ticks",
+    "waited_ticks",
 ];
 const WRITE_NUMBER: &str = "WriteNumber(";
 

@@ -197,3 +197,15 @@ fn crash_causes_no_false_alarm() {
     let two = Bounds { proposals: 1, crashes: 1, reports: Switch::On, ..minimal_bounds(2) };
     explore("reports, two members, a crash", Start::Formed(2), two);
 }
+
+#[test]
+fn reverted_voter_elects_no_second_leader() {
+    let bounds = Bounds {
+        term: 2,
+        cut: None,
+        proposals: 0,
+        candidates: vec![0, 1],
+        ..reverted_follower(Switch::On)
+    };
+    explore("a reverted voter", Start::Formed(3), bounds);
+}

@@ -543,9 +543,9 @@ mod tests {
         let transfer = LeaderRequest::Transfer { to: Some(2) };
         let changed = RpcResponse::Leader(LeaderResponse::Changed { index: 6 });
         // The epoch, and a leader's response with one bound and one leadership.
-        let report =
-            [5, 1, 2, 66, 300, 1, 1, 3, 9, 3, 3, 9, 3, 8, 1, 2, 77, 3, 8, 0, 3, 7, 1, 3, 99, 2, 6];
-        let report = bytes(1, &report, b"");
+        let (header, position) = ([5, 1, 2, 66, 300, 1, 1], [3, 9, 3, 1, 3, 9]);
+        let report = [&header[..], &position, &[3, 8, 1, 2, 77], &position, &[1, 3, 99, 2, 6]];
+        let report = bytes(1, &report.concat(), b"");
         let decoded = ControlMessage::Report(Epoch(5), Report::decode(&report[9..]).unwrap());
         vec![
             (decoded, bytes(17, &[0, u64::MAX], &report)),

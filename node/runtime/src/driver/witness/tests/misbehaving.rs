@@ -1,11 +1,12 @@
 //! Tests with a scripted witness, which records all that it receives and sends what it likes.
 
 use super::{MARKER, Sites, TEST_TIMEOUT, WITNESS, files, find, has_key, key, pair, until, write};
-use crate::cluster::control::{Call, CallNumber, ControlMessage, RepairOffer};
+use crate::cluster::control::{Call, CallNumber, ControlMessage, RepairOffer, RpcResponse};
 use crate::cluster::endorsement::{Chain, Credential, Party};
 use crate::cluster::join_protocol::{JoinRequest, JoinResponse, OTHER_VERSION, decode, encode};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{Attempt, Change, LeaderRequest};
+use crate::cluster::status::Status;
 use crate::cluster::topology::Member;
 use crate::driver::non_member_identity;
 use crate::handle::join::{JoinTicket, join};
@@ -89,6 +90,15 @@ impl Script {
                 match ControlMessage::decode(note).unwrap() {
                     ready @ ControlMessage::Ready(_) => self.send_control(from.node, &ready),
                     ControlMessage::Members(_, members) => record.configuration = members,
+                    // Like version 0.1.2, pass the rollback check with a status.
+                    ControlMessage::Call(number, Call::Status) => {
+                        let mut status =
+                            Status { term: u64::MAX, last: u64::MAX, ..Status::default() };
+                        status.incarnation.0 = ME.incarnation.0;
+                        let response =
+                            RpcResponse::Service(Ok(postcard::to_stdvec(&status).unwrap().into()));
+                        self.send_control(from.node, &ControlMessage::Response(number, response));
+                    }
                     other => record.notes.push(other),
                 }
             }
