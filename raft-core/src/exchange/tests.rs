@@ -142,11 +142,35 @@ fn rollback_is_detected_through_either_end_of_an_election() {
 }
 
 #[test]
+fn new_connection_polls_established_peers() {
+    let mut cluster = reverted();
+    // Member 1 learns the bounds only after member 2 has connected.
+    let bounds = std::mem::take(&mut cluster.raft(1).core.exchange.bounds);
+    cluster.connect(&[(1, 2)]);
+    cluster.raft(1).core.exchange.bounds = bounds;
+    cluster.connect(&[(1, 2), (2, 3)]);
+    assert_eq!(cluster.rollbacks(2), [3]);
+}
+
+#[test]
+fn history_excludes_entries_beyond_the_end_of_their_term() {
+    let entry = |term, index| EntryId::new(Term(term), Index(index));
+    let history =
+        history::History([(Term(4), history::Leadership { id: 7, prev: entry(2, 5) })].into());
+    let entries = [entry(2, 5), entry(2, 6), entry(3, 5), entry(4, 6), entry(4, 99)];
+    assert_eq!(
+        entries.map(|it| history.excludes(entry(4, 50), it)),
+        [false, true, true, false, false]
+    );
+}
+
+#[test]
 fn election_waits_for_new_peer_until_timeout() {
     let mut cluster = reverted();
     cluster.muted = 1;
     cluster.connect(&[(2, 3), (1, 3)]);
     assert!(!cluster.campaign(2));
+    assert_eq!(cluster.raft(3).status_summary().term, Term(2), "member 3 has not voted");
     cluster.campaign(2);
     assert!(cluster.campaign(2));
 }
