@@ -6,7 +6,7 @@
 //! [exchange](crate::exchange). A member below its bound takes no further part in the protocol.
 //!
 //! Unlike a member with a [corrupt log](crate::repair), it cannot repair itself. The bound is only
-//! the part of the loss that one peer has seen, and a candidate that nobody can reach may still
+//! the part of the loss that one peer has seen, and a disconnected candidate may still
 //! count a forgotten vote.
 
 use crate::raft::{Core, Raft, Role};
@@ -118,7 +118,7 @@ impl Raft {
     pub(crate) fn check_own_position(&mut self, bound: Position) {
         let (me, core) = (self.core.config.me, &mut self.core);
         core.raise_bound(me, bound);
-        // A term that this member has reached since its start must not hide a loss in an earlier one.
+        // A term that was entered since the start must not hide a loss in an earlier one.
         let Position { voted, candidate, .. } = core.position_after(bound.voted);
         let progress = core.position_after(bound.progress.0).progress;
         let position = Position { progress, voted, candidate, entry: core.position().entry };

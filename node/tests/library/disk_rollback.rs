@@ -138,7 +138,7 @@ async fn newest_disk_is_accepted_after_leader_change() {
 }
 
 #[tokio::test]
-async fn follower_stops_rolled_back_member_for_good() {
+async fn follower_stops_rolled_back_member_permanently() {
     let directory = tempfile::tempdir().unwrap();
     let (third, older) = (directory.path().join("3"), directory.path().join("older"));
     // The first member never becomes leader.

@@ -209,7 +209,7 @@ pub(super) const fn is_substitute(call: CallNumber) -> bool {
 /// Passes the encoded status of a peer that exchanges no reports to the core.
 pub(super) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, status: &[u8]) {
     let Ok((status, _)) = postcard::take_from_bytes::<StatusHead>(status) else { return };
-    // The status does not say which entries a repairing member has lost, and its vote may be needed.
+    // The status omits the entries that a repairing member has lost, and its vote may be needed.
     let last = if status.role == Role::Repairing.name() { u64::MAX } else { status.last };
     let request = (call.boot, call.number & !SUBSTITUTE);
     let sender = Incarnation(status.incarnation.0);
