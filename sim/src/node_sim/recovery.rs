@@ -128,8 +128,12 @@ impl Nemesis {
                 sleep(if served { Duration::ZERO } else { POLL_INTERVAL }).await;
             }
         }
+        // A distant member trails the leader for as long as clients write, so the target stops
+        // moving shortly before the deadline.
+        let mut target = None;
         while !has_violation() {
-            let Some(laggard) = self.find_laggard(&quorum) else { break };
+            target.take_if(|_| Instant::now() + timeout / 10 < deadline);
+            let Some(laggard) = self.find_laggard(&quorum, &mut target) else { break };
             if Instant::now() > deadline {
                 return report_violation(
                     LIVENESS,
@@ -141,12 +145,13 @@ impl Nemesis {
         trace_note(|| format!("all of {quorum:?} work after {} us", now() - start_micros));
     }
 
-    /// Describes a member of `quorum` that is down or has not applied the highest commit index, if
-    /// there is one.
-    fn find_laggard(&self, quorum: &BTreeSet<u64>) -> Option<String> {
+    /// Describes a member of `quorum` that is down or has not applied `target`, if there is one. A
+    /// missing `target` is set to the highest commit index.
+    fn find_laggard(&self, quorum: &BTreeSet<u64>, target: &mut Option<u64>) -> Option<String> {
         let connected = self.members.iter().filter(|member| quorum.contains(&member.node));
         let statuses: Vec<_> = connected.map(|member| (member.node, member.status())).collect();
         let max_commit = statuses.iter().flat_map(|(_, status)| status).map(|s| s.commit).max()?;
+        let max_commit = *target.get_or_insert(max_commit);
         statuses.iter().find_map(|(node, status)| match status {
             None => Some(format!("member {node} is not running")),
             Some(status) if status.applied < max_commit => Some(format!(
