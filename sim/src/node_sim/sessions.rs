@@ -94,10 +94,11 @@ fn record_reachable(member: u64, line: &LogLine) {
     SESSIONS.with_borrow_mut(|sessions| {
         let previous = sessions.current_boots.insert((member, peer), boot_id);
         if let Some(previous) = previous.filter(|previous| *previous != boot_id) {
-            sessions.superseded.insert((member, peer, previous));
-            // A connection from an earlier boot may arrive late and be mistaken for the newest, so
-            // a boot id can become current again.
-            sessions.superseded.remove(&(member, peer, boot_id));
+            // A connection from an earlier boot may arrive late and be taken for the newest. That
+            // boot id becomes current again, but does not supersede the boot that is running.
+            if !sessions.superseded.remove(&(member, peer, boot_id)) {
+                sessions.superseded.insert((member, peer, previous));
+            }
         }
     });
 }
