@@ -73,6 +73,8 @@ pub(super) struct Exporter {
     /// The index of the latest export. Within a term, a follower ignores a different snapshot
     /// unless it ends at a later index.
     last_index: Index,
+    /// The term in which the latest export was requested for a follower.
+    term: u64,
     /// The earliest tick for the next export, or 0 unless the latest export has failed.
     retry_at: u64,
 }
@@ -91,6 +93,12 @@ impl Exporter {
     /// Returns the export for the follower `to`, or requests one. The Raft core repeats its offer
     /// to the follower after an election timeout.
     pub(super) fn get_or_request(&mut self, cx: &Context, to: NodeId) -> Option<Arc<Export>> {
+        let term = cx.raft.status_summary().term.0;
+        let is_unused = matches!(self.state, ExportState::Idle | ExportState::Requested);
+        // A new term needs no later index, whose commit may depend on this follower.
+        if std::mem::replace(&mut self.term, term) != term && is_unused {
+            self.last_index = Index(0);
+        }
         match &self.state {
             ExportState::Ready(export) => return Some(Arc::clone(export)),
             // The core also offers snapshots to a follower that is down.
