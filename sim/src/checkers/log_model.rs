@@ -245,7 +245,9 @@ impl LogModel {
     /// in the log (a snapshot replaces the log), `committed_hash` supplies the hash up to that
     /// entry.
     pub fn write(&mut self, persist: &Persist, committed_hash: impl FnOnce(EntryId) -> PrefixHash) {
-        let mut unchanged_up_to = self.last().index;
+        // After `replace_with_snapshot`, this write replaces the whole log on disk.
+        let is_replaced = self.written_end() != self.end();
+        let mut unchanged_up_to = if is_replaced { Index(0) } else { self.last().index };
         let mut possible_ends = vec![self.written_end()];
         if let Some(hard_state) = persist.hard_state {
             self.hard_state = hard_state;
@@ -401,5 +403,6 @@ mod tests {
                 && model.is_possible_after_crash(old, next)
         );
         assert!(model.is_possible_after_crash(new, next));
+        assert_eq!(model.guaranteed_index(), Index(0), "either log may survive");
     }
 }
