@@ -70,11 +70,12 @@ fn checksum(parts: &[Bytes]) -> u32 {
 #[derive(Default)]
 pub(super) struct Exporter {
     state: ExportState,
-    /// The index of the latest export. Within a term, a follower ignores a different snapshot
-    /// unless it ends at a later index.
+    /// The index of the latest export.
     last_index: Index,
-    /// The term in which the latest export was requested for a follower.
-    term: u64,
+    /// The tick until which a requested export waits for a later index. An older follower ignores
+    /// a second snapshot with the index of one that it has partly received. The wait is bounded,
+    /// because the next commit may depend on the follower.
+    same_index_at: u64,
     /// The earliest tick for the next export, or 0 unless the latest export has failed.
     retry_at: u64,
 }
@@ -93,17 +94,12 @@ impl Exporter {
     /// Returns the export for the follower `to`, or requests one. The Raft core repeats its offer
     /// to the follower after an election timeout.
     pub(super) fn get_or_request(&mut self, cx: &Context, to: NodeId) -> Option<Arc<Export>> {
-        let term = cx.raft.status_summary().term.0;
-        let is_unused = matches!(self.state, ExportState::Idle | ExportState::Requested);
-        // A new term needs no later index, whose commit may depend on this follower.
-        if std::mem::replace(&mut self.term, term) != term && is_unused {
-            self.last_index = Index(0);
-        }
         match &self.state {
             ExportState::Ready(export) => return Some(Arc::clone(export)),
             // The core also offers snapshots to a follower that is down.
             ExportState::Idle if cx.connected_nodes().contains(&to) => {
                 self.state = ExportState::Requested;
+                self.same_index_at = cx.ticks + 2 * u64::from(cx.raft.effective_election_ticks());
             }
             _ => {}
         }
@@ -119,7 +115,7 @@ impl Exporter {
     /// caught up with the database.
     pub(super) fn is_due(&self, cx: &Context, applier: &ApplierHandle) -> bool {
         matches!(self.state, ExportState::Requested)
-            && applier.sent() > self.last_index
+            && (applier.sent() > self.last_index || cx.ticks >= self.same_index_at)
             && applier.sent() >= applier.read_floor()
             && cx.ticks >= self.retry_at
     }
