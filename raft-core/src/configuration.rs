@@ -104,7 +104,6 @@ impl MemberRole {
     /// joint configuration, whether the member votes at all.
     #[must_use]
     pub fn is_new_voter(self) -> bool {
-        // Mutation testing only: lets learners vote.
         bug!(LearnerCounts => if self == Self::Learner { return true });
         matches!(self, Self::Voter | Self::Incoming)
     }
@@ -113,7 +112,6 @@ impl MemberRole {
     /// joint configuration, whether the member votes at all.
     #[must_use]
     pub fn is_old_voter(self) -> bool {
-        // Mutation testing only: lets learners vote.
         bug!(LearnerCounts => if self == Self::Learner { return true });
         matches!(self, Self::Voter | Self::Outgoing | Self::Demoted)
     }

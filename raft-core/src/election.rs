@@ -165,7 +165,6 @@ impl Raft {
         }
         // Granting a vote resets the election timer.
         core.elapsed_ticks = 0;
-        // Mutation testing only: sends the vote before the vote is durable.
         bug!(VoteSentBeforeItIsDurable => core.send_now(from, Body::Voted(Ballot::Granted)));
         core.send_after_write(from, Body::Voted(Ballot::Granted));
         // A pre-candidate that has granted its vote lets the other candidate try first.
@@ -177,7 +176,6 @@ impl Raft {
     /// Counts a pre-vote response, unless the response belongs to an earlier pre-vote round.
     pub(crate) fn on_pre_voted(&mut self, from: MemberId, term: Term, ballot: Ballot) {
         let granted = ballot == Ballot::Granted;
-        // Mutation testing only: counts the pre-vote as a real vote.
         bug!(PreVoteCountsAsVote => self.count_vote(from.node, granted));
         // A grant is valid only for the term that this round proposed.
         match &mut self.role {
@@ -233,7 +231,6 @@ impl Raft {
     /// Whether this member must ignore a vote request because it recently had contact with a leader
     /// (leader stickiness). A request caused by a leadership transfer is exempt.
     pub(crate) fn has_promised(&self, cause: Cause) -> bool {
-        // Mutation testing only: disables leader stickiness for votes.
         bug!(PromiseForgottenWithTheTerm => return false);
         cause == Cause::Timeout && self.is_bound_to_leader()
     }
@@ -262,7 +259,6 @@ impl Raft {
 /// The election restriction (§5.4.1): whether a candidate's log, which ends with `last`, is at
 /// least as up to date as the voter's log, which ends with `own`.
 fn is_up_to_date(last: EntryId, own: EntryId) -> bool {
-    // Mutation testing only: two faulty versions of the check.
     bug!(IndexComparedBeforeTerm => return (last.index, last.term) >= (own.index, own.term));
     bug!(NoUpToDateCheck => return true);
     // Entry ids are ordered by term, and then by index.

@@ -293,7 +293,6 @@ impl SnapshotReceiver {
         let buffered_bytes = self.accepted - self.stored_bytes();
         let end = chunk.end();
         let mut is_contiguous = chunk.offset <= self.accepted;
-        // Mutation testing only: accepts a chunk that leaves a gap.
         bug!(ChunkAcceptedAfterGap => is_contiguous = true);
         let is_new = is_contiguous && end > self.accepted;
         // An empty buffer accepts a chunk of any size, so that the transfer always advances.
@@ -341,7 +340,6 @@ impl Core {
             return;
         }
         let is_same_transfer = |receiver: &SnapshotReceiver| {
-            // Mutation testing only: ignores the snapshot's length and checksum.
             bug!(TransferResumedByEntryAlone => return receiver.id.last == last);
             receiver.id == id
         };
@@ -385,12 +383,10 @@ impl Core {
         let inflight_max = self.config.snapshot_inflight_bytes_max.saturating_mul(scale);
         let inflight_max = self.snapshot_buffer_bytes(leader.node, inflight_max);
         let Some(receiver) = &mut self.snapshot_receiver else { return };
-        // Mutation testing only: continues the transfer with a different snapshot.
         bug!(TransferResumedByEntryAlone => receiver.id = chunk.id());
         receiver.term = self.term;
         let (snapshot, stored) = (receiver.id, receiver.stored_bytes());
         let accepted = receiver.accept(chunk, inflight_max);
-        // Mutation testing only: counts bytes as stored before they are durable.
         bug!(StoredBeforeDurable => receiver.stored = Some(receiver.accepted));
         if receiver.is_complete() {
             self.install_received(leader);
@@ -437,7 +433,6 @@ impl Core {
         if let Some(receiver) = self.snapshot_receiver.take() {
             let last = receiver.id.last;
             let mut is_log_behind = last.index > self.log.committed() && !self.log.contains(last);
-            // Mutation testing only: installs a snapshot that the commit index already covers.
             bug!(InstallBehindCommit => is_log_behind |= last.index <= self.log.committed());
             if is_log_behind {
                 self.install(receiver.meta);

@@ -450,7 +450,6 @@ impl Raft {
     #[must_use]
     pub fn snapshot_meta(&self, last: &Entry) -> SnapshotMeta {
         let mut index = last.id.index;
-        // Mutation testing only: records the latest configuration instead.
         bug!(SnapshotOfALaterConfiguration => index = self.core.log.last().index);
         let (configuration_index, configuration) = self.configuration_at(index);
         SnapshotMeta {

@@ -181,7 +181,6 @@ impl Log {
 
     /// Whether there are entries to apply.
     pub(crate) fn has_entries_to_apply(&self) -> bool {
-        // Mutation testing only: ignores whether the entries are durable.
         bug!(ApplyBeyondDurable => return self.applying < self.committed);
         self.applying < self.committed.min(self.durable)
     }

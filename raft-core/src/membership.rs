@@ -69,7 +69,6 @@ impl Membership {
 
     /// Discards the configurations from log index `from` on, but always keeps the first one.
     pub(crate) fn truncate(&mut self, from: Index) {
-        // Mutation testing only: keeps the configurations of truncated entries.
         bug!(ConfigurationOutlivesItsEntry => return);
         let retained_count = self.configurations.partition_point(|(index, _)| *index < from);
         self.configurations.truncate(retained_count.max(1));
@@ -183,7 +182,6 @@ impl Raft {
         let core = &self.core;
         let is_leader = matches!(self.role, Role::Leader(_));
         let mut is_uncommitted = core.membership.latest().0 > core.log.committed();
-        // Mutation testing only: treats every joint configuration as committed.
         bug!(JointLeftBeforeItIsCommitted => is_uncommitted &= !core.configuration().is_joint());
         if !is_leader || is_uncommitted {
             return;
@@ -239,7 +237,6 @@ impl Core {
     /// (§6).
     pub(crate) fn configuration(&self) -> &Configuration {
         let mut index = self.log.last().index;
-        // Mutation testing only: uses the latest applied configuration instead.
         bug!(ConfigurationAtApply => index = self.log.applying().max(Index(1)));
         &self.membership.at(index).1
     }

@@ -249,7 +249,6 @@ impl Core {
             return Ok(());
         }
         let mut is_member = configuration.contains(from);
-        // Mutation testing only: ignores the sender's incarnation.
         bug!(ResponsesFromAnyIncarnation => is_member |= configuration.member(from.node).is_some());
         if is_member { Ok(()) } else { Err(DropReason::NonMember) }
     }

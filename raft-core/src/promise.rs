@@ -80,7 +80,6 @@ impl Raft {
         let config = &self.core.config;
         let millis = config.promise_millis().min(recorded_millis);
         let mut earlier_ticks = config.ticks_covering(recorded_millis.min(PROMISE_MILLIS_MAX));
-        // Mutation testing only: forgets the promises from before the restart.
         bug!(PromiseShortenedByRestart => earlier_ticks = 0);
         self.core.promise = Some(Promise { millis, earlier_ticks });
     }
@@ -162,7 +161,6 @@ impl Core {
     /// if promises are disabled. The quorum is taken from the current configuration, because
     /// different voters may elect a leader after a membership change.
     pub(crate) fn quorum_has_promised(&self, now: u64) -> bool {
-        // Mutation testing only: skips the check.
         bug!(LeaseIgnoresPromises => return true);
         let (configuration, expiry) = (self.configuration(), &self.lease.promises.expiry);
         let expiry_of = |node| match configuration.member(node) {

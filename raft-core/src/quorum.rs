@@ -24,7 +24,6 @@ pub enum Tally {
 /// Returns the size of a majority of `voters`.
 #[must_use]
 pub fn majority(voters: usize) -> usize {
-    // Mutation testing only: returns too small a majority.
     bug!(QuorumOffByOne => return (voters / 2).max(1));
     voters / 2 + 1
 }
@@ -33,7 +32,6 @@ pub fn majority(voters: usize) -> usize {
 /// member granted its vote.
 #[must_use]
 pub fn tally(configuration: &Configuration, votes: &BTreeMap<NodeId, bool>) -> Tally {
-    // Mutation testing only: two faulty ways to count a joint configuration.
     let all_voters = || configuration.voters().map(|member| member.id.node);
     bug!(JointQuorumOverTheUnion => return tally_half(all_voters(), votes));
     bug!(OnlyTheNewHalfVotes => return tally_half(configuration.new_voters(), votes));
@@ -89,7 +87,6 @@ pub fn majority_value(
     let (mut new_count, mut old_count) = (0, 0);
     for (voter, (node, (_, role))) in voters.iter_mut().zip(&configuration.members) {
         let (mut in_new, mut in_old) = (role.is_new_voter(), role.is_old_voter());
-        // Mutation testing only: merges the two voter sets.
         bug!(JointQuorumOverTheUnion => (in_new, in_old) = (in_new || in_old, in_new || in_old));
         if in_new || in_old {
             *voter = (value_of(*node), in_new, in_old);

@@ -118,7 +118,6 @@ impl Raft {
         // beyond the log, hence the cap. `restore_snapshot` below then replaces the log.
         let applied = snapshot.last.index.max(restored.start.index).min(restored.last);
         let mut start = restored.start;
-        // Mutation testing only: gives the log's start the term of the following entry.
         bug!(StartOfTheNextTerm => {
             start.term = restored.terms.first().map_or(start, |id| *id).term;
         });
@@ -159,7 +158,6 @@ impl Raft {
         core.restore_snapshot(&snapshot);
         core.discard_obsolete_snapshot();
         core.reset_timer();
-        // Mutation testing only: lets the restarted member vote immediately.
         bug!(PromiseForgottenOnRestart => core.ticks_since_leader = core.config.election_ticks);
         let raft = Self { core, role: Role::Follower(Follower::default()) };
         raft.check();
@@ -306,7 +304,6 @@ impl Raft {
             // The message is stale. A refused pre-vote is exempt: it carries the voter's own term,
             // which may be lower, and must still count against the pre-candidate.
             //
-            // Mutation testing only: lets a stale append reset the election timer.
             bug!(StaleAppendResetsTheTimer =>
                 if let Body::Append { .. } = message.body { self.core.elapsed_ticks = 0 });
             self.core.respond_to_stale(&message);

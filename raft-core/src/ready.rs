@@ -55,7 +55,6 @@ impl Raft {
         // A leader generates its appends only now, so that a batch of proposals shares messages.
         self.send_appends();
         ready.committed = self.core.log.next_to_apply();
-        // Mutation testing only: lets configurations take effect when they are applied.
         bug!(ConfigurationAtApply => self.sync_followers());
         bug!(ConfigurationAtApply => self.after_commit());
         let out = &mut self.core.out;

@@ -74,7 +74,6 @@ impl Raft {
     /// index `verified` no longer hold. The leader resets the follower's progress and probes again.
     pub(crate) fn on_withdrawal(&mut self, from: MemberId, verified: Index) {
         let next = self.core.log.last().index.next();
-        // Mutation testing only: ignores the report.
         bug!(WithdrawalIgnored => return);
         if let Some(progress) =
             self.progress_mut(from).filter(|follower| follower.matched > verified)
@@ -88,7 +87,6 @@ impl Core {
     /// Returns the entry that a candidate's log must reach: the last one that this member may have
     /// acknowledged, even if it is lost, or a later one that a peer has committed.
     pub(crate) fn last_required(&self) -> EntryId {
-        // Mutation testing only: ignores the lost entries.
         bug!(LostEntriesIgnoredInElections => return self.log.last());
         self.log.last().max(self.last_lost()).max(self.last_committed_by_peers())
     }

@@ -44,7 +44,6 @@ impl Raft {
         let next = self.core.log.last().index.next();
         let follower = |id: MemberId| (id.node, Progress::new(id, next));
         let mut time_base = self.core.log.last_time();
-        // Mutation testing only: takes entry timestamps from this member's own clock.
         bug!(LogTimeOfTheLeadersClock => time_base = LogTime(self.core.now));
         let leader = Leader {
             followers: self.core.other_members().into_iter().map(follower).collect(),
@@ -128,7 +127,6 @@ impl Raft {
             let has_responded = leader.followers.get(&node).is_none_or(|progress| progress.active);
             u64::from(has_responded || self.core.is_transmitting_with(node))
         });
-        // Mutation testing only: the two counts serve the `bug!` below, which includes learners.
         let active_count = leader.followers.values().filter(|progress| progress.active).count();
         let member_count = leader.followers.len() + 1;
         for progress in leader.followers.values_mut() {
@@ -152,7 +150,6 @@ impl Raft {
             // Waiting reads use the current commit index, and are served once a quorum has
             // acknowledged this round.
             let mut round = leader.round;
-            // Mutation testing only: confirms the reads with the previous round.
             bug!(ReadRoundReused => round -= 1);
             leader.reads.begin(round, committed);
         }
@@ -168,7 +165,6 @@ impl Raft {
             }
             self.core.record_heartbeat(progress);
             let mut commit = committed.min(progress.matched);
-            // Mutation testing only: sends a commit index beyond the follower's match index.
             bug!(HeartbeatCommitNotClipped => commit = committed);
             self.core.send_now(progress.member, Body::Heartbeat { round, commit });
         }
@@ -305,7 +301,6 @@ impl Core {
         }
         // `prev` may be the last compacted entry, whose id the log still knows.
         let mut prev = self.log.id(progress.next.prev());
-        // Mutation testing only: treats the last compacted entry as unknown.
         bug!(SnapshotOffByOne => prev = prev.filter(|prev| prev.index > self.log.start().index));
         let Some(prev) = prev else {
             // The entries that the follower needs are compacted. The next call sends a chunk.
@@ -363,7 +358,6 @@ impl Core {
             self.dropped.full += 1;
             return;
         }
-        // Mutation testing only: acknowledges committed entries before they are durable.
         bug!(CommitAcknowledgedBeforeDurable => if end <= self.log.committed() {
             return self.send_now(leader, Body::Appended { matched: end });
         });
@@ -372,7 +366,6 @@ impl Core {
         // Has an effect only while this member repairs a log that lost entries.
         self.record_verified(matched, commit);
         self.log.commit(commit.min(matched).min(self.log.last().index));
-        // Mutation testing only: acknowledges the entries before they are durable.
         bug!(AckBeforeDurable => return self.send_now(leader, Body::Appended { matched }));
         self.send_after_write(leader, Body::Appended { matched });
     }
@@ -394,7 +387,6 @@ impl Core {
     fn append_new(&mut self, mut entries: Vec<Entry>) {
         let committed = self.log.committed();
         let is_new = |entry: &Entry| {
-            // Mutation testing only: treats every uncommitted entry as a conflict.
             bug!(TruncateWithoutConflict => return entry.id.index > committed);
             entry.id.index > committed && !self.log.contains(entry.id)
         };

@@ -163,7 +163,6 @@ impl Core {
     /// since its boot and has not received the proposal before.
     fn is_new_proposal(&mut self, from: MemberId, boot: Boot, number: RequestNumber) -> bool {
         let Some(dedup) = &mut self.dedup else { return false };
-        // Mutation testing only: skips the duplicate check.
         bug!(ProposalAppendedTwice => return true);
         dedup.entry(from).or_default().insert(boot, number)
     }
@@ -336,7 +335,6 @@ impl Lease {
         {
             self.confirmed_round_sent_at = Some(sent_at);
             self.unconfirmed_rounds.pop_front();
-            // Mutation testing only: starts the lease at a round that is not confirmed.
             bug!(LeaseFromTheLatestRound => if let Some(latest) = self.unconfirmed_rounds.back() {
                 self.confirmed_round_sent_at = Some(latest.1);
             });
@@ -345,7 +343,6 @@ impl Lease {
 
     /// Revokes the lease for the rest of the term.
     pub(crate) fn revoke(&mut self) {
-        // Mutation testing only: keeps the lease.
         bug!(LeaseKeptOnTransfer => return);
         self.is_revoked = true;
     }
@@ -416,10 +413,8 @@ impl Raft {
     fn leased_index(&self, now: u64) -> Option<Index> {
         let core = &self.core;
         let mut has_committed_in_term = core.has_committed_in_term();
-        // Mutation testing only: lets a former leader use its lease.
         bug!(LeaseKeptOnStepDown => has_committed_in_term |= self.leader() != Some(core.config.me));
         let is_unexpired = core.lease.is_valid_at(now, core.config.lease_millis());
-        // Mutation testing only: derives the lease from the effective timeout.
         bug!(LeaseFromMeasuredTimeout => {
             let election_ticks = core.timeouts.effective_ticks;
             let millis = crate::Config { election_ticks, ..core.config.clone() }.lease_millis();
@@ -439,7 +434,6 @@ impl Core {
     /// Whether this leader may serve reads. A leader must first commit an entry of its own term
     /// (§8).
     pub(crate) fn can_serve_reads(&self) -> bool {
-        // Mutation testing only: skips the check.
         bug!(ReadBeforeOwnTermCommit => return true);
         self.has_committed_in_term()
     }
@@ -462,7 +456,6 @@ impl Core {
     /// retry with the next leader.
     pub(crate) fn abort_reads(&mut self, reads: ReadQueue) {
         let lease = core::mem::take(&mut self.lease);
-        // Mutation testing only: keeps the lease.
         bug!(LeaseKeptOnStepDown => self.lease = Lease { is_revoked: false, ..lease });
         for reader in reads.into_readers() {
             self.respond_to_reader(reader, None);

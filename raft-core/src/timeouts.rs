@@ -131,7 +131,6 @@ impl Raft {
         if !self.core.timeouts.is_adaptive() {
             return;
         }
-        // Mutation testing only: keeps the configured timeout on every link.
         bug!(TimeoutIgnoresRoundTrips => return);
         let required_ticks = self.core.config.timeout_for(self.quorum_round_trip_millis());
         let (has_leader, is_quiet_learner) = (self.leader().is_some(), self.is_quiet_learner());

@@ -101,7 +101,6 @@ impl Raft {
         let witness = leader.witness.as_ref()?;
         let is_active = witness.mode.is_active();
         let mut required = witness.uncommitted_end.max(self.core.log.committed());
-        // Mutation testing only: disregards the entries that the data voters still lack.
         bug!(RedundantTooEarly => required = Index(0));
         let is_redundant = !is_active && self.core.data_quorum_index(leader) >= required;
         Some(WitnessStatus { member: witness.member, is_active, is_redundant })
@@ -160,7 +159,6 @@ impl Core {
         if !is_active {
             return Some((node, witness.released));
         }
-        // Mutation testing only: sends entries that no data voter holds yet.
         bug!(WitnessAheadOfDataVoters => return Some((node, self.log.last().index)));
         // A voter that is being removed does not count, because it will not campaign afterwards.
         let durable =

@@ -70,7 +70,6 @@ impl Writes {
 
     /// Sets the term and vote of the next write, replacing any value that is not issued yet.
     pub(crate) fn set_hard_state(&mut self, mut hard_state: HardState) {
-        // Mutation testing only: loses the vote if the write already holds a new term.
         bug!(VoteLostOnTermChange => if self.next.hard_state.is_some() { hard_state.vote = None });
         self.next.hard_state = Some(hard_state);
         self.dirty = true;
@@ -128,7 +127,6 @@ impl Writes {
             bug!(LaterTruncationWins => self.next.truncate = Some(from));
             self.dirty = true;
         }
-        // Mutation testing only: leaves the end indexes of the writes in flight unchanged.
         bug!(AckByIndex => return);
         for write in &mut self.inflight {
             write.end = write.end.min(from.prev());
@@ -150,7 +148,6 @@ impl Writes {
         self.next.entries.clear();
         self.written = start.id.index;
         self.dirty = true;
-        // Mutation testing only: lets the writes in flight count for the new log.
         bug!(InstallLeavesWritesInFlight => return);
         // The writes in flight belong to the replaced log, so they make no index durable.
         for write in &mut self.inflight {
@@ -190,7 +187,6 @@ impl Writes {
                 self.space.on_whole_write_issued();
                 self.dirty = false;
                 let persist = slot.insert(core::mem::take(&mut self.next));
-                // Mutation testing only: postpones the vote to a later write than its term.
                 bug!(TermAndVoteApart => self.next.hard_state = split_off_vote(persist));
                 persist.number = self.issue(log_end);
             }
@@ -277,7 +273,6 @@ impl Writes {
         self.pending_ack_write = self.pending_ack_write.min(persist.number);
         self.written = write.previous_end;
         let mut persist = persist;
-        // Mutation testing only: retries the write without its term and vote.
         bug!(RefusedWriteLosesItsVote => persist.hard_state = None);
         // Merge the entries and the waiting messages (`then`), with the refused ones first.
         persist.entries.append(&mut next.entries);

@@ -113,7 +113,6 @@ impl Shared {
         let from = from.node;
         self.network.pass_on(network::RelayedFrame { from, header, body }, &mut |frame| {
             let Some(from) = self.peer(frame.from) else { return };
-            // Mutation testing only: forward the frame twice.
             bug!(RelayDuplicates => _ = self.try_forward(&from, frame.header, frame.body.clone()));
             if let Err(reason) = self.try_forward(&from, frame.header, frame.body) {
                 from.record_dropped(reason, 1);
@@ -263,7 +262,6 @@ fn poll_relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRou
         // current run.
         sessions.drop_stale(route.process);
         let mut has_session = sessions.process() == Some(route.process);
-        // Mutation testing only: also accept a session from before the peer's restart.
         bug!(SessionKeptOverARestart => has_session = sessions.process().is_some());
         let needs_handshake = if has_session {
             sessions.needs_new_key() || is_silent

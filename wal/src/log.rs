@@ -492,7 +492,6 @@ impl Wal {
     /// Returns the log time of the last entry, or of the log's start if the log is empty.
     pub(crate) fn last_time(&self) -> Result<LogTime, Error> {
         let (last, start) = (self.last(), self.start());
-        // Mutation testing only: report time zero for an empty log.
         bug!(LogTimeOfAnEmptyLog => if last == start.id { return Ok(LogTime(0)) });
         if last == start.id { Ok(start.time) } else { Ok(self.entry(last.index)?.time) }
     }

@@ -207,7 +207,6 @@ impl Replay {
     /// As for [`validate`](Self::validate).
     pub(crate) fn validate_stop_point(&self) -> Result<(), Error> {
         let Some(stop) = &self.stop else { return Ok(()) };
-        // Mutation testing only: treat corruption as a torn tail.
         bug!(CorruptionTruncated => return Ok(()));
         if self.durable_end <= stop.position {
             return Ok(());
@@ -263,7 +262,6 @@ pub(crate) fn finish_recovery(
     // The removals must be durable before the tail is zeroed. Otherwise a crash could bring back a
     // later segment, which would no longer continue the shortened one.
     let mut result = Ok(());
-    // Mutation testing only: skips the directory sync.
     bug!(RemovedSegmentsReappear => result = Err(()));
     if result.is_ok() {
         disk.sync_directory().map_err(Error::io("syncing", "the log's directory"))?;
@@ -276,7 +274,6 @@ pub(crate) fn finish_recovery(
     let last_index = replay.segments.len().saturating_sub(1);
     let torn = replay.stop.take().filter(|stop| stop.is_torn);
     for (segment_index, segment) in replay.segments.iter().enumerate() {
-        // Mutation testing only: skip all segments but the last.
         bug!(OnlyTheLastSegmentRewritten => if segment_index != last_index { continue });
         let mut is_torn = segment_index == last_index && replay.tail.has_data;
         let name = segment.name();
@@ -285,7 +282,6 @@ pub(crate) fn finish_recovery(
             // holds them.
             segment.file.reclaim();
             rewrite_unsynced(segment, replay.durable_end).map_err(Error::io("rewriting", &name))?;
-            // Mutation testing only: leave the torn tail in place.
             bug!(TornTailNotWiped => is_torn = false);
             if is_torn {
                 zero_tail(&*segment.file, segment.used)
@@ -303,7 +299,6 @@ pub(crate) fn finish_recovery(
 /// If a sync failed before the restart, the page cache may hold these bytes as clean although the
 /// disk does not have them. Only another write makes the next sync persist them.
 fn rewrite_unsynced(segment: &Segment, durable_end: u64) -> std::io::Result<()> {
-    // Mutation testing only: skip the rewrite.
     bug!(RecoveryWithoutRewrite => return Ok(()));
     let durable_offset =
         usize::try_from(durable_end.saturating_sub(segment.base)).unwrap_or(usize::MAX);

@@ -506,7 +506,6 @@ impl Driver {
                 serve.serve(Err(RequestError::Busy))
             }
             DriverRequest::Read { mode, deadline, serve } => {
-                // Mutation testing only: serve the read without confirming the commit index.
                 bug!(ReadAtTheOwnCommit => self.applier.read(serve); return Ok(()));
                 self.pending.start_read(&mut self.cx, mode, deadline, serve);
             }

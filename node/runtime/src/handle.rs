@@ -294,7 +294,6 @@ impl<S: StateMachine> Node<S> {
             if !self.pause_before_retry(deadline).await {
                 return Err(deadline.error(failure));
             }
-            // Mutation testing only: retry without deduplication.
             bug!(RetryWithoutItsKey => if can_retry { dedup = Dedup::None });
         }
     }

@@ -407,7 +407,6 @@ impl Node {
     /// Erases the member's disk, and restarts the member as a new incarnation.
     pub(super) fn wipe_and_restart(&mut self) {
         self.wipe();
-        // Mutation testing only: restarts the member under its old identity.
         bug!(WipedDiskVotesAgain => self.me.incarnation.0 -= 1);
         self.restart();
     }

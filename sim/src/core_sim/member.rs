@@ -245,7 +245,6 @@ impl Member {
         self.drop_process();
         self.disk.power_cut();
         self.me.incarnation.0 += 1;
-        // Mutation testing only: keep the old identity.
         raft::bug!(raft::WipedDiskVotesAgain => self.me.incarnation.0 -= 1);
         self.disk = SimDisk::new(seed, queueing_runner(&self.jobs));
         // Reset the checkers' model of the log, and all records of corruption and power loss.

@@ -89,7 +89,6 @@ impl RelayQuotas {
 /// neighbour `from` that the frame came from.
 fn next_hop(table: &mut RoutingTable, from: NodeId, header: Header) -> Option<NodeId> {
     let Header { source, destination, .. } = header;
-    // Mutation testing only: allow a route that leads back to the sender.
     bug!(RelaySendsBack => return Some(table.next_hop(destination, None)?.0));
     let (next, _) = table.next_hop(destination, Some(from))?;
     (next != source).then_some(next)

@@ -199,7 +199,6 @@ impl PeerSessions {
         let exchange = session.exchange;
         tracing::debug!(%peer, start, exchange, renewed, "relay session established");
         let mut previous = self.current.replace(session);
-        // Mutation testing only: keep an older session when no current one is replaced.
         bug!(OldSessionAccepted => previous = previous.or(self.previous.take()));
         self.previous = previous;
     }
@@ -209,13 +208,10 @@ impl PeerSessions {
     pub(crate) fn drop_stale(&mut self, process: ProcessId) {
         let is_stale = |session: &mut Session| session.process != process;
         if self.current.as_mut().is_some_and(is_stale) {
-            // Mutation testing only: the next two statements keep the stale session, for sending or
-            // for receiving.
             bug!(SessionKeptOverARestart => return);
             bug!(OldSessionAccepted => self.previous = self.current.take(); return);
             self.current = None;
         }
-        // Mutation testing only: keep a stale previous session.
         bug!(OldSessionAccepted => return self.handshakes.drop_stale(process));
         self.previous.take_if(is_stale);
         self.handshakes.drop_stale(process);
@@ -270,7 +266,6 @@ impl Session {
         number: u64,
         mut body: BytesMut,
     ) -> Result<BytesMut, DropReason> {
-        // Mutation testing only: forget the sequence numbers that were already accepted.
         bug!(WindowIgnored => self.window = ReplayWindow::default());
         self.window.check(number).map_err(|_| DropReason::Repeated)?;
         let tag = body.split_off(body.len() - TAG_BYTES);

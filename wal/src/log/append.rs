@@ -323,7 +323,6 @@ impl Wal {
         encode_entry(entry, seed(segment.salt, offset), unsynced_bytes, record);
         // Zeroes after the last record mark the end of the log.
         let mut marker_bytes = RECORD_HEADER_BYTES.min(free_bytes - size_bytes);
-        // Mutation testing only: omit those zeroes.
         bug!(NoEndMark => marker_bytes = 0);
         *rest.first_chunk_mut().expect("space for an end marker") = [0_u8; RECORD_HEADER_BYTES];
         if let Err(source) =
@@ -361,7 +360,6 @@ impl Wal {
         }
         // The end marker is a run of zeroes after the last record.
         let mut end_marker = if size_bytes == 0 { &[] } else { segment.end_marker(offset) };
-        // Mutation testing only: omit the marker.
         bug!(NoEndMark => end_marker = &[]);
         if let Err(source) =
             segment.file.write(start_offset as u64, &[&self.scratch[..size_bytes], end_marker])
@@ -392,7 +390,6 @@ impl Wal {
         let segment = self.segments.back_mut().expect("never empty");
         // The end marker is a run of zeroes after the last record.
         let mut end_marker = segment.end_marker(segment.used + size_bytes);
-        // Mutation testing only: omit the marker.
         bug!(NoEndMark => end_marker = &[]);
         self.scratch.clear();
         let (salt, base, offset) = (segment.salt, segment.base, segment.used);
@@ -400,7 +397,6 @@ impl Wal {
         let result = if should_coalesce(size_bytes, records.clone().count()) {
             for mut record in records.clone() {
                 let (seed, unsynced_bytes) = cursor.next(&record);
-                // Mutation testing only: writes padding instead of a truncation or compaction.
                 bug!(TruncateInMemoryOnly =>
                     if let Record::Truncate(_) = record { record = Record::Filler(8) });
                 bug!(CompactInMemoryOnly =>
@@ -511,7 +507,7 @@ impl<'a> Batch<'a> {
     ) -> impl Iterator<Item = Record<'a>> + Clone + use<'a> {
         let entries = self.entries.iter().map(entry_record);
         let (mut first, mut last) = (self.hard_state.map(Record::HardState), None);
-        // Mutation testing only: write the hard state last. Otherwise `last` stays `None`.
+        // Otherwise `last` stays `None`.
         bug!(HardStateLast => (first, last) = (last, first));
         let truncate = self.truncate.map(Record::Truncate);
         first.into_iter().chain(compact).chain(truncate).chain(entries).chain(last)

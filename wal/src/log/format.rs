@@ -187,7 +187,6 @@ impl Header {
 /// segments of a member have the same salt, because a CRC-32 maps distinct four-byte values to
 /// distinct results.
 pub(crate) fn salt(identity: &Identity, mut sequence: u32) -> u32 {
-    // Mutation testing only: give all segments the same salt.
     bug!(ChecksumWithoutItsSegment => sequence = 0);
     let mut hasher = Hasher::new();
     hasher.update(&identity.cluster);

@@ -344,7 +344,6 @@ impl SparesInner {
         };
         // `reclaim` makes the file writable again, unless a reader references its mapped data.
         let mut is_unreferenced = file.reclaim();
-        // Mutation testing only: ignore readers.
         bug!(RecycledUnderAReader => is_unreferenced = true);
         if !is_needed || !is_unreferenced {
             // Close the file first, so that `remove` can free a large file gradually.
@@ -373,7 +372,6 @@ impl SparesInner {
     /// the file is not enough: after a failed sync, the page cache may already hold zeroes that the
     /// disk does not.
     fn remove_leftover(&self, disk: &dyn Disk, name: String) -> io::Result<()> {
-        // Mutation testing only: reuses the file.
         bug!(LeftoverSpareReused => {
             let file = disk.open(&name)?;
             let result = zero_prefix(&*file);
@@ -403,7 +401,6 @@ impl SparesInner {
 /// Durably zeroes the start of a recycled file, so that a crash right after the file becomes a
 /// segment cannot expose the old header.
 fn zero_prefix(file: &dyn File) -> io::Result<()> {
-    // Mutation testing only: keep the old header.
     bug!(RecycledWithItsHeader => return file.sync());
     let len = usize::try_from(file.len()).unwrap_or(usize::MAX).min(ZEROED_PREFIX_BYTES);
     file.write(0, &[&[0; ZEROED_PREFIX_BYTES][..len]])?;

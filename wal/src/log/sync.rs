@@ -56,7 +56,6 @@ impl SyncJob {
         Box::new(move || {
             self.renames.run(&*self.disk)?;
             let (mut files, mut directory) = (&self.files[..], self.directory);
-            // Mutation testing only: the next three statements each skip some of the syncs.
             bug!(NoFileSync => files = &[]);
             bug!(OnlyTheActiveSegmentSynced => files = &files[files.len().saturating_sub(1)..]);
             bug!(NoDirectorySync => directory = DirectoryState::Durable);
@@ -101,7 +100,6 @@ impl Wal {
             return None;
         }
         let mut synced_end = self.durable_end;
-        // Mutation testing only: skip all segments before the active one.
         bug!(SyncForgetsTheSealed => synced_end = self.active().base);
         let unsynced_segments = self.segments.iter().filter(|segment| segment.end() > synced_end);
         let files = unsynced_segments.map(|segment| Arc::clone(&segment.file)).collect();
@@ -146,7 +144,6 @@ impl Wal {
         // Fail if the background job that manages segment files has hit a disk error.
         self.check_maintenance()?;
         if let Err(source) = result {
-            // Mutation testing only: the next two statements let a failed sync be retried.
             bug!(RetryAfterAFailedSync => self.directory = DirectoryState::Unsynced);
             bug!(RetryAfterAFailedSync => return Ok(self.durable));
             if is_disk_full(&source) {
@@ -159,7 +156,6 @@ impl Wal {
             self.health = Health::Poisoned;
             return Err(Error::Sync { source });
         }
-        // Mutation testing only: also acknowledge writes that were made during the sync.
         bug!(AckWhatCameDuringASync => target = self.sync_target());
         self.space = DiskSpace::Available;
         self.durable = target.number;
@@ -231,7 +227,6 @@ impl Wal {
     /// compaction and the start of the next segment are durable.
     fn obsolete_segment_count(&self) -> usize {
         let (mut start, mut end) = (self.durable_start, self.durable_end);
-        // Mutation testing only: count writes that are not durable yet.
         bug!(RemovedBeforeDurable => (start, end) = (self.start().id.index, self.end()));
         let sealed = self.segments.iter().take(self.segments.len() - 1);
         let is_obsolete =

@@ -250,7 +250,6 @@ impl EntryTable {
     /// Returns the checkpoint for the state record of a new segment.
     pub(crate) fn state(&self) -> Checkpoint {
         let mut hard_state = self.hard_state;
-        // Mutation testing only: omit the vote.
         bug!(SegmentWithoutTheVote => hard_state.vote = None);
         Checkpoint { hard_state, start: self.start, last: self.last().index }
     }

@@ -77,7 +77,6 @@ impl Wal {
         // log's entry at the snapshot's last index, if any, must be intact for its term to be
         // compared.
         let mut are_segments_needed = has_gap && snapshot.id.index <= state.last;
-        // Mutation testing only: discard the segments regardless.
         bug!(NeededSegmentsDiscarded => are_segments_needed = false);
         if are_segments_needed {
             return Ok(false);

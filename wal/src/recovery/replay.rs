@@ -114,7 +114,6 @@ impl Replay {
     /// log was synced and committed. If that lies beyond the replayed records, this method records
     /// a stop point within durable data, which recovery reports as corruption.
     fn check_commit_hint(&mut self, slots: &Slots, names: &[String]) {
-        // Mutation testing only: skip the check.
         bug!(CommitHintIgnored => return);
         let (Some(identity), Some(table), Some(segment)) =
             (&self.identity, &self.table, self.segments.back())

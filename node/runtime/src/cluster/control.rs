@@ -201,7 +201,6 @@ impl ControlMessage {
     /// Whether a witness may send this message. None of these reads or changes replicated data,
     /// or decides who is a member.
     pub(crate) fn is_allowed_from_witness(&self) -> bool {
-        // Mutation testing only.
         bug!(WitnessOffersRepairs => if let Self::RepairOffer(_) = self { return true });
         matches!(
             self,

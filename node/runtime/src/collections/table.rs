@@ -243,7 +243,6 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         let Some((_, previous)) = self.rows.remove(&key) else { return false };
         self.expiry.remove(&key);
         self.changes.remove_present(&(previous.revision, Some(key.clone())));
-        // Mutation testing only: leaves no tombstone.
         bug!(RemovalForgotten => return true);
         self.changes.insert((revision, Some(key.clone())), ());
         // Adding a tombstone may evict the oldest ones. The closure removes those from the revision
@@ -542,7 +541,6 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         let removed =
             lifetimes.removed.iter().map(|(key, revision)| (*revision, Some(key.clone())));
         let mut changes = Tree::from_keys(written.chain(removed));
-        // Mutation testing only: leaves the revision index empty.
         bug!(IndexNotRebuilt => changes = Tree::default());
         let removed = Tombstones::from_snapshot(lifetimes.removed, lifetimes.forgotten);
         Self {

@@ -161,7 +161,6 @@ impl<'a> Bundle<'a> {
     /// # Errors
     /// [`BundleErrorKind::Missing`].
     pub fn check_parts(&self) -> Result<(), BundleError> {
-        // Mutation testing only: skips the check.
         bug!(CourierOverlooksMissingParts => return Ok(()));
         let missing: Vec<_> =
             (1..=self.parts).filter(|part| !self.present_parts.contains_key(part)).collect();
@@ -182,7 +181,6 @@ impl<'a> Bundle<'a> {
         mut visit: impl FnMut(Chunk<V, Q, A>),
     ) -> Result<Manifest, BundleError> {
         let (manifest, mut chunks) = self.open(key_pair)?;
-        // Mutation testing only: skips the verification of the remaining chunks.
         bug!(CourierTakesUnchecked => return Ok(manifest));
         loop {
             match chunks.next()? {

@@ -204,7 +204,6 @@ impl Context {
 
     /// Whether commands and state may be sent to `member`.
     pub(super) fn may_receive_data(&self, member: MemberId) -> bool {
-        // Mutation testing only.
         bug!(WitnessReceivesCommands => return true);
         !self.raft.configuration().is_witness(member)
     }

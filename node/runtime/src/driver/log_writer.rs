@@ -137,7 +137,6 @@ impl LogWriter {
         committed: Index,
         mut result: io::Result<()>,
     ) -> Result<(), Stop> {
-        // Mutation testing only: ignore an fsync error.
         bug!(SyncErrorSwallowed => result = Ok(()));
         match self.wal.finish_sync(result) {
             // No data is lost. The next tick retries the fsync.
@@ -177,8 +176,7 @@ impl LogWriter {
             Err(error) => return Err(wal_failure(&error)),
         };
         assert_eq!(number, persist.number, "the core and the log count the same writes");
-        // `persist.then` holds the messages that depend on this write. Mutation testing only: send
-        // them before the write is durable.
+        // `persist.then` holds the messages that depend on this write.
         bug!(SentBeforeDurable => for message in persist.then.drain(..) {
             cx.send_message(message)
         });

@@ -199,7 +199,6 @@ fn respond_to_requester(cx: &Context, requester: Requester, response: LeaderResp
 pub(super) fn readmit_restarted_members(cx: &mut Context) {
     let is_due =
         cx.ticks.is_multiple_of(READMIT_TICKS) && cx.raft.status_summary().role == "leader";
-    // Mutation testing only: never readmit a member.
     bug!(MemoryLeftOutside => return);
     if !is_due || cx.is_stopping() {
         return;

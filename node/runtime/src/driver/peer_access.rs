@@ -379,7 +379,6 @@ impl PeerAccess {
         committed: &Configuration,
     ) -> Result<(), Stop> {
         let mut is_newer = self.last_membership_index.is_some_and(|last| last < index);
-        // Mutation testing only: also trust a configuration from before this member joined.
         bug!(OlderRosterBelieved => is_newer = self.last_membership_index.is_some());
         if is_newer && !committed.contains(cx.me) {
             return Err(removal_reason(cx.me, node_id_holder(committed, cx.me), index));

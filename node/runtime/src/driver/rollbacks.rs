@@ -68,7 +68,6 @@ struct StatusHead {
 impl RollbackDetector {
     /// Passes the stored history and alarm to a new core.
     pub(super) fn open(disk: &dyn Disk, me: MemberId, raft: &mut Raft) -> Result<Self, Error> {
-        // Mutation testing only.
         bug!(ReportsNotExchanged => return Ok(Self::default()));
         let failure = |source| Error::Io { doing: "reading", name: HISTORY_FILE.into(), source };
         let mut history = record_file::load(disk, HISTORY_FILE, me).map_err(failure)?;

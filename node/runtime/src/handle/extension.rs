@@ -141,7 +141,6 @@ impl Node<Store> {
         // handled the first attempt. So compute both inputs: the second is tried if the first is
         // rejected with `KeyReused`.
         let mut fingerprint_input = [encode_for_epoch(0)?, encode_for_epoch(epoch)?];
-        // Mutation testing only: always include the epoch in the fingerprint.
         bug!(CourierFingerprintsEpoch => fingerprint_input[0] = encode_for_epoch(epoch)?);
         let command = if supported < Extension::Checkpoints {
             // A member may run version 0.1.1, so try that version's fingerprint first.

@@ -382,7 +382,6 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                 // A one-way courier gets no acknowledgements, so assume that a full bundle arrives,
                 // and start later bundles at its revision.
                 let mut sets_base = courier.policy.one_way && manifest.since == 0;
-                // Mutation testing only: assumes that every bundle arrives.
                 bug!(CourierAssumesArrival => sets_base = true);
                 if sets_base {
                     courier.base = Some((manifest.origin, manifest.revision));
@@ -462,7 +461,6 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
     /// Returns the name of the courier whose remote cluster has this public key.
     fn name_for_key(&self, key: PublicKey) -> Result<String, CourierError> {
         let mut entry = self.by_name.iter().find(|(_, courier)| courier.policy.key == key);
-        // Mutation testing only: accepts any key as that of the first courier.
         bug!(CourierTrustsStrangers => entry = self.by_name.first());
         entry.map(|(name, _)| name.clone()).ok_or(CourierError::UnknownSender { key })
     }
@@ -644,7 +642,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// Queues a request for the remote cluster, subject to the size limits. Returns the request's
     /// number.
     fn enqueue(&mut self, epoch: u64, request: Q) -> Result<u64, CourierError> {
-        // Mutation testing only: a one-way courier pretends to queue the request.
         bug!(CourierQueuesOneWay => if self.policy.one_way { return Ok(1) });
         // A one-way courier only sends keys, and cannot carry requests.
         if self.policy.one_way {
@@ -674,7 +671,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 
     /// Returns the id of this cluster's current history, as exported bundles state it.
     fn origin(&self, mut epoch: u64) -> Origin {
-        // Mutation testing only: ignores restores, which change the epoch.
         bug!(CourierIgnoresEpoch => epoch = 0);
         Origin { nonce: self.nonce, epoch }
     }

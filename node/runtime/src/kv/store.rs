@@ -252,8 +252,6 @@ impl StateMachine for Store {
     }
 
     fn snapshot(&self) -> Self {
-        // Mutation testing only: omits the couriers, the state for exchanging data with remote
-        // clusters.
         bug!(CourierNotInSnapshots => return Self { couriers: <_>::default(), ..self.clone() });
         self.clone()
     }

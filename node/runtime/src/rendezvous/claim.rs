@@ -92,7 +92,6 @@ impl Lease {
     /// Returns whether the lease has neither ended nor expired on the holder's clock.
     fn is_held(&self) -> bool {
         let expires_at = self.expires_at.load(Ordering::Acquire);
-        // Mutation testing only: ignore the expiry.
         bug!(ClaimHeldForEver => return expires_at != ENDED);
         expires_at != ENDED && self.clock.now() < expires_at
     }
@@ -101,7 +100,6 @@ impl Lease {
     /// by a margin for clock drift, and counts from `requested_at`, the time in milliseconds at
     /// which the request was sent. Never shortens the lease.
     fn extend(&self, mut requested_at: u64, duration_ms: u64) {
-        // Mutation testing only: count from the arrival of the reply.
         bug!(ClaimCountedFromItsAnswer => requested_at = self.clock.now());
         // `ENDED` (`u64::MAX`) marks a released or lost claim, so a real expiry must stay below it.
         let granted = requested_at.saturating_add(usable_ms(duration_ms)).min(ENDED - 1);
@@ -389,7 +387,6 @@ impl<S: StateMachine> Claim<S> {
     /// is in flight, and therefore before the key can be granted to another member. If the member
     /// stops, the claim ends and the method returns. If the future is dropped, the claim expires.
     pub async fn keep_alive(&self) {
-        // Mutation testing only: ignore an expiry while a renewal is in flight.
         bug!(KeepWaitsForRenewal => return self.renew_until_lost().await);
         tokio::select! {
             biased;

@@ -93,7 +93,6 @@ impl<S: StateMachine> Opener<S> {
         match self.try_open(token) {
             Ok(opened) => return Ok(opened),
             Err(OpenFailure::Invalid) => return Err(self.count_refusal()),
-            // Mutation testing only: refuse the token instead of catching up.
             Err(OpenFailure::Behind) => bug!(UnknownKeyRefused => return Err(self.count_refusal())),
         }
         // Concurrent callers share a catch-up (a linearizable read), but only one that started

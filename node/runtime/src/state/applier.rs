@@ -296,7 +296,6 @@ impl<S: StateMachine> Applier<S> {
             }
             // Copy the state for a backup.
             Work::Copy(mut meta, reply) => {
-                // Mutation testing only: labels the backup with the wrong index.
                 bug!(BackupOfAnotherIndex => meta.last.index = meta.last.index.next());
                 // Sending fails only if the caller has stopped waiting.
                 let _ = reply.send(Some(StateCopy { meta, encode: self.replica.copy_whole() }));
@@ -321,7 +320,6 @@ impl<S: StateMachine> Applier<S> {
     /// Applies a batch of committed commands in order, then polls the watchers and reports the new
     /// applied index to the driver.
     fn apply(&mut self, mut batch: Batch) -> Result<(), ReplicaError> {
-        // Mutation testing only: swaps the first two commands.
         bug!(AppliedOutOfOrder => if batch.commands.len() > 1 { batch.commands.swap(0, 1) });
         let mut commands = batch.commands.into_iter();
         while commands.len() > 0 {
@@ -402,7 +400,6 @@ impl<S: StateMachine> Applier<S> {
     /// been applied, and drops the watchers that have finished.
     fn poll_watchers(&mut self) {
         let (state, applied) = (&self.replica.state, self.applied);
-        // Mutation testing only: never polls.
         bug!(WakeUpLost => return);
         // `poll` returns `true` while the watcher is still waiting.
         self.watchers.retain_mut(|(start_index, watcher)| {

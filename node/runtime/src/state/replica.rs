@@ -399,7 +399,6 @@ impl<S: StateMachine> Replica<S> {
         match dedup {
             Dedup::Keyed(key) => self.system.retries().insert(key, now, reply, index),
             Dedup::InSession(position) => {
-                // Mutation testing only: caches no replies for sessions.
                 bug!(SessionWithoutReplies => return);
                 self.system.retries().insert_in_session(position, reply, index);
             }

@@ -161,7 +161,6 @@ impl From<State> for Parts {
     /// Encodes each non-empty part of the system state, tagged with its part number.
     fn from(state: State) -> Self {
         let State { tickets, keys, mut epochs, claims, version, has_batches } = state;
-        // Mutation testing only: omits the session revocations, which `epochs` holds.
         bug!(SnapshotWithoutRevocations => epochs = EpochTable::default());
         let mut parts = Self::new();
         let mut add = |number, bytes: Result<Vec<u8>, postcard::Error>| {

@@ -41,7 +41,6 @@ pub(super) fn first_entry_of_epoch(
 /// `wall_time`, the time since 1970. `last` is the last index that is still known. Returns `None`
 /// if the index range is exhausted.
 fn first_index_of_epoch(last: Index, wall_time: Duration) -> Option<Index> {
-    // Mutation testing only: do not jump, or jump without regard to the clock.
     bug!(NoIndexJump => return Some(last.next()));
     bug!(IndexJumpIgnoresClock => return Some(Index(last.0 + STEP)));
     // If the clock is usable, take its index as it is, even if that is only slightly above `last`.

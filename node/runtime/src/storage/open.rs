@@ -185,7 +185,6 @@ fn create_storage(
     options: Options,
 ) -> Result<OpenedStorage, OpenError> {
     let mut incarnation = Incarnation(env.entropy.draw());
-    // Mutation testing only: an in-memory member gets the same incarnation after each restart.
     bug!(MemoryComesBackAsBefore =>
         if env.disk.lasts() == Durability::AsLongAsTheProcess { incarnation.0 = config.node });
     let member = MemberId::new(NodeId(config.node), incarnation);

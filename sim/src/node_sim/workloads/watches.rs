@@ -152,7 +152,6 @@ impl Mirror {
             move |register: &Register| (register.applied(), Update::since(register, revision));
         #[allow(unused_mut, reason = "a mutation assigns to it")]
         let mut options = ReadOptions::default();
-        // Mutation testing only: read the local state, which may be stale.
         bug!(holm::NoConfirmation => options.consistency = holm::Consistency::Local);
         let Ok(ReadResult { value: (applied, update), .. }) = node.read_with(options, query).await
         else {

@@ -240,7 +240,6 @@ impl Endorsements {
         for &recipient in self.recipients.iter().filter(|party| requested.contains(&party.node)) {
             // Without a chain of its own, this member starts one that the recipient may not accept.
             let mut chain = self.chain(recipient).cloned().unwrap_or(Chain::unanchored(recipient));
-            // Mutation testing only: omit this member's own chain.
             bug!(EndorsementsNotChained => chain = Chain::direct(recipient));
             if let Some(chain) = chain.extended(pair, subject, position) {
                 cx.send_control(from.node, &ControlMessage::Chain(chain));
@@ -264,7 +263,6 @@ impl Endorsements {
 
     /// Saves the endorsement record in the background if it has changed.
     fn save(&mut self, cx: &Context) -> Result<(), Stop> {
-        // Mutation testing only: never save the record.
         bug!(EndorsementsNotSaved => return Ok(()));
         self.writer.advance(cx, FILE_NAME, || self.record.save_job(Arc::clone(&cx.env.disk), cx.me))
     }

@@ -271,7 +271,6 @@ impl PeerAccess {
         credential: &Credential,
         peers: &[Peer],
     ) -> Option<Member> {
-        // Mutation testing only: ignore all credentials.
         bug!(EndorsementsIgnored => return None);
         let committed_index = self.committed_index();
         let is_proven = match cx.key_pair() {
@@ -308,7 +307,6 @@ impl PeerAccess {
         key: Option<PublicKey>,
         credential: Option<&Credential>,
     ) -> Option<Member> {
-        // Mutation testing only: ignore the topology file.
         bug!(TopologyFileIgnored => return None);
         let member = cx.config.topology.member(node.0)?;
         let retired = &self.endorsements.record.retired;

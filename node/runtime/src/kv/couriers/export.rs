@@ -206,8 +206,6 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
         let table = self.table();
         let changes = table.changes_after(self.since() + 1, None);
         let with_value = |(revision, key)| (key, revision, table.value(key));
-        // Mutation testing only: the two `bug!` statements skip the prefix filter and the TTL
-        // filter.
         bug!(CourierGivesEverything => return Box::new(changes.map(with_value)));
         // `gives` tests whether the key is under an exported prefix.
         let exported = changes.filter(|(_, key)| self.courier.policy.gives(key)).map(with_value);

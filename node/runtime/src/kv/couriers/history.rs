@@ -252,7 +252,6 @@ impl Lineage {
             // A one-way sender gets no confirmations, so its chain may not reach back far enough.
             Ancestry::Unknown
         } else {
-            // Mutation testing only: treats a fork as a continuation.
             bug!(CourierIgnoresFork => return Ancestry::Descendant);
             Ancestry::Diverged
         }
@@ -303,7 +302,6 @@ impl Lineage {
     /// identifies the state of this cluster that the requester had imported. `epoch` and `revision`
     /// are this cluster's current values.
     pub(super) fn basis(&self, remote_view: RemoteVersion, epoch: u64, revision: u64) -> Basis {
-        // Mutation testing only: skips the check.
         bug!(CourierExpectsAcrossHistories => return Basis::ThisHistory);
         let is_local = match remote_view {
             // The requester had imported nothing, so it cannot have seen a lost state.

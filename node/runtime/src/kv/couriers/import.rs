@@ -200,7 +200,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         }
         let staged = if admission == Admission::Continues {
             let mut is_newer = manifest.revision > self.imported.keys.revision();
-            // Mutation testing only: imports older keys too.
             bug!(CourierGoesBack => is_newer = true);
             // `on_difference` is set if the bundle's keys must be compared with the imported keys
             // to detect a fork. That needs a staged copy even if the bundle is not newer.
@@ -314,7 +313,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             }
             staged.add(&import.manifest, key)?;
         }
-        // Mutation testing only: exposes the staged keys before the bundle is complete.
         bug!(CourierSwitchesEarly => self.imported.keys = staged.imported.keys.clone());
         Ok(())
     }
@@ -545,7 +543,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         let continues = is_same_origin && !is_fork;
         // A bundle that replaces the keys is applied to an empty table, at revision 0.
         let mut imported_revision = if continues { self.imported.keys.revision() } else { 0 };
-        // Mutation testing only: overlooks a gap.
         bug!(CourierIgnoresGap => imported_revision = manifest.since);
         if !continues {
             // Reject a replacement that may be older than the imported keys.
@@ -600,7 +597,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             return if is_retired { Err(CourierError::OldOrigin { name }) } else { Ok(()) };
         };
         let is_earlier = manifest.packed_at_ms < self.imported.packed_at_ms;
-        // Mutation testing only: accepts an older history.
         bug!(CourierResetsToOlder => if !is_retired { return Ok(()) });
         // `OldOrigin` means that the bundle is known to be outdated, and `MaybeOlder` that the
         // order is uncertain. `Replaced` refers to a history that an earlier reset discarded.
@@ -680,7 +676,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 }
 
 fn allows_reset(bundle: &IncomingBundle) -> bool {
-    // Mutation testing only: resets without the operator's permission.
     bug!(CourierResetsUnasked => return true);
     bundle.new_origin == NewOrigin::Reset
 }

@@ -49,7 +49,6 @@ impl Served {
         (origin, number, id): (Origin, u64, Option<u64>),
     ) -> Result<bool, CourierError> {
         let mut highest = self.highest.get(&origin).copied();
-        // Mutation testing only: forgets the served requests.
         bug!(CourierForgetsServed => highest = None);
         if highest.is_none() {
             // This is the origin's first request, so check the limit on the number of origins.

@@ -130,7 +130,6 @@ impl Request {
     /// write or delete only keys that the policy `accepts`. Its expected revisions may also refer
     /// to keys that the policy exports (`gives`).
     fn first_forbidden_key(&self, policy: &Policy) -> Option<&String> {
-        // Mutation testing only: skips the check.
         bug!(CourierAcceptsEverything => return None);
         match self {
             Self::Write(write) => Some(&write.key).filter(|key| !policy.accepts(key)),

@@ -145,7 +145,6 @@ impl<S: StateMachine> Replica<S> {
             return self.export();
         }
         let mut frozen = self.freeze();
-        // Mutation testing only: omits the idempotency keys.
         bug!(BackupWithoutRetries => frozen.own.retries.keys = Default::default());
         frozen.into_encoder()
     }
@@ -179,7 +178,6 @@ impl<S: StateMachine> Replica<S> {
         time: LogTime,
     ) -> Result<(), ReplicaError> {
         let mut retries = self.system.retries();
-        // Mutation testing only: each of these three bugs ignores one part of the snapshot.
         bug!(SnapshotWithoutRetries => own.retries.keys = retries.keys.clone());
         bug!(SnapshotWithoutSessions => own.retries.sessions = retries.sessions.clone());
         bug!(SnapshotWithoutOwn => own.system = Box::default());

@@ -158,7 +158,6 @@ impl ClaimTable {
 
     /// Stores `grant` for `key`, valid until at least `duration_ms` after `now`.
     fn extend(&mut self, key: Vec<u8>, grant: Grant, now: LogTime, mut duration_ms: u64) -> Reply {
-        // Mutation testing only: the lease never expires.
         bug!(ClaimNeverEnds => duration_ms = u64::MAX);
         let token = grant.token;
         // Never shorten a claim, because its holder relies on the granted duration.

@@ -221,7 +221,6 @@ impl SharedState {
             let now = self.now();
             self.with_state(|state, _| wrapping.next_command(&state.keys, now, entropy))
         });
-        // Mutation testing only: applies the key command before it is committed.
         bug!(KeySealsBeforeItIsCommitted => if let Some(key) = key.clone().map(Command::Key) {
             let (index, time) = (self.with_state(|_, position| position.index), self.now());
             self.write().state.apply(key, index, time);
@@ -359,7 +358,6 @@ impl SharedState {
 /// until the next expiry, whichever is shorter. Even frequent leader changes then lose only about a
 /// tenth of the time, and a stable leader with distant expiries rarely writes.
 fn clock_entry_interval_ms(leader_for_ms: u64, until_due_ms: u64) -> u64 {
-    // Mutation testing only: always uses the longest interval.
     bug!(MarkOnlyOnceAMinute => return CLOCK_ENTRY_INTERVAL_MS_MAX);
     (leader_for_ms.min(until_due_ms) / 10)
         .clamp(CLOCK_ENTRY_INTERVAL_MS_MIN, CLOCK_ENTRY_INTERVAL_MS_MAX)

@@ -125,7 +125,6 @@ impl TicketTable {
         self.expire(now);
         match command {
             Command::Issue { name, purpose, payload, mut ttl, retention_ms, void_after } => {
-                // Mutation testing only: the ticket never expires.
                 bug!(TicketWithoutEnd => ttl = u64::MAX);
                 // `name` is the hash of the ticket's secret. If the ticket exists, an identical
                 // command is a retry.
@@ -198,7 +197,6 @@ impl TicketTable {
         }
         let mut is_used = ticket.consumer.is_some();
         let mut is_retry = ticket.consumer.as_ref() == Some(&consumer) && !ticket.spent;
-        // Mutation testing only: each of these three bugs breaks one of the two checks.
         bug!(TicketForEverybody => is_retry = is_used);
         bug!(TicketRetryRefused => is_retry = false);
         bug!(TicketAdmitsTwice => is_used = false);

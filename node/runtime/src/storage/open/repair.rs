@@ -78,7 +78,6 @@ impl PeerRepair {
             config.topology.witness().map(|witness| NodeId(witness.id)),
             configuration.witness().map(|witness| witness.node),
         ];
-        // Mutation testing only.
         bug!(WitnessOffersRepairs => witnesses = [None; 2]);
         nodes.retain(|node| !witnesses.contains(&Some(*node)));
         let links = match &mut self.links {
