@@ -130,7 +130,7 @@
 //! - `zstd`: faster snapshot compression with zstd's C library. Requires a C compiler.
 #![forbid(unsafe_code)]
 
-mod renamed;
+mod compat;
 pub mod rendezvous;
 #[cfg(feature = "server")]
 pub mod server;
@@ -138,6 +138,8 @@ pub mod session;
 #[cfg(feature = "server")]
 mod web;
 
+#[doc(hidden)]
+pub use compat::root::*;
 #[doc(inline)]
 pub use holm_raft_core::Index;
 #[doc(inline)]
@@ -150,8 +152,6 @@ pub use holm_runtime::{
 pub use holm_runtime::{PeerTimeouts, Timeouts, WitnessState, WitnessStatus};
 #[doc(inline)]
 pub use holm_runtime::{courier, join, members, store, topology};
-#[doc(hidden)]
-pub use renamed::root::*;
 
 // Hooks for Holm's own fuzzer and simulator.
 #[doc(hidden)]

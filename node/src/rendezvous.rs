@@ -9,4 +9,4 @@ pub use holm_runtime::rendezvous::{Affinity, CLAIM_TIME_MAX, CLAIM_TIME_MIN, Cla
 #[doc(inline)]
 pub use holm_runtime::rendezvous::{Fence, Holder, Owners, Placement, WeightedMember};
 
-pub use crate::renamed::rendezvous::*;
+pub use crate::compat::rendezvous::*;

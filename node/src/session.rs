@@ -42,4 +42,4 @@ pub use holm_runtime::session::{Ticket, TicketError, Tickets};
 pub use layer::{Session, SessionData, SessionLayer, SessionService};
 
 #[cfg(feature = "axum")]
-pub use crate::renamed::session::*;
+pub use crate::compat::session::*;

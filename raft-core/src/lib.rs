@@ -100,6 +100,7 @@ macro_rules! names {
     };
 }
 
+mod compat;
 mod config;
 mod configuration;
 mod divergence;
@@ -125,7 +126,6 @@ mod promise;
 pub mod quorum;
 mod raft;
 mod ready;
-mod renamed;
 mod repair;
 mod replication;
 mod requests;
@@ -139,6 +139,7 @@ mod types;
 mod witness;
 mod writes;
 
+pub use compat::root::*;
 pub use config::{Config, ConfigError, Restored, Switch};
 pub use configuration::{Configuration, ConfigurationError, Leave, Member, MemberRole};
 #[doc(hidden)]
@@ -156,7 +157,6 @@ pub use message::{Ballot, Body, Cause, Message};
 pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};
 pub use peers::{Announcement, PeerLink};
 pub use raft::Raft;
-pub use renamed::root::*;
 pub use rollback::Rollback;
 pub use snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};
 pub use types::{

@@ -8,7 +8,7 @@ use crate::types::{Index, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-pub use crate::renamed::quorum::*;
+pub use crate::compat::quorum::*;
 
 /// The state of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

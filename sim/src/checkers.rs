@@ -17,7 +17,7 @@ pub mod membership;
 pub mod reads;
 pub mod replication;
 
-pub use crate::renamed::checkers::*;
+pub use crate::compat::checkers::*;
 
 use std::fmt;
 

@@ -36,6 +36,7 @@ mod active_member;
 mod check;
 #[doc(hidden)]
 pub mod checkers;
+mod compat;
 pub mod core_sim;
 mod corruption;
 mod coverage;
@@ -46,7 +47,6 @@ mod fuzz;
 pub mod node_sim;
 mod outcome;
 pub mod protocol;
-mod renamed;
 mod restarts;
 mod schedule;
 pub mod trace;
@@ -55,6 +55,8 @@ pub mod view;
 
 pub use check::{Checked, Client, Failed, Sweep, Workload, check, replay};
 pub use checkers::Violation;
+#[doc(hidden)]
+pub use compat::root::*;
 pub use core_sim::random::Random;
 pub use coverage::{Coverage, World};
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
@@ -63,8 +65,6 @@ pub use fuzz::fuzz_files;
 #[cfg(madsim)]
 pub use node_sim::{FailedService, Machine, Machines, ServiceError, check_node};
 pub use outcome::{Outcome, Tracing};
-#[doc(hidden)]
-pub use renamed::root::*;
 pub use restarts::{Build, FailedRestarts, Restarted, check_durable, check_upgrade};
 pub use schedule::shrink::{Schedule, ShrinkProgress, Shrunk, shrink_with_progress};
 pub use schedule::{Class, Mode, TextError};

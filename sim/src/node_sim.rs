@@ -79,7 +79,7 @@ mod witness;
 #[cfg(madsim)]
 mod workloads;
 
-pub use crate::renamed::in_node_sim::*;
+pub use crate::compat::in_node_sim::*;
 #[cfg(madsim)]
 pub use check::{FailedService, Machine, Machines, ServiceError, check_node};
 #[cfg(all(madsim, feature = "mutations"))]

@@ -8,7 +8,7 @@ mod format;
 mod validate;
 
 #[doc(hidden)]
-pub use crate::renamed::trace::*;
+pub use crate::compat::trace::*;
 
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -32,6 +32,7 @@
 #[cfg(madsim)]
 extern crate madsim_tokio as tokio;
 
+mod compat;
 mod config;
 mod epoch;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -46,7 +47,6 @@ mod path;
 mod peer;
 mod proxy;
 mod relay;
-mod renamed;
 mod secure;
 mod shared;
 mod status;
@@ -55,6 +55,7 @@ mod tests;
 mod transport;
 mod wire;
 
+pub use compat::*;
 pub use config::{Config, Dial, Error, Limits, Peer, Relaying, Security, Timing};
 pub use epoch::Epoch;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -72,7 +73,6 @@ pub use path::{Adaptation, PathEstimate};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use proxy::fuzz::{fuzz_proxy_http, fuzz_proxy_socks};
 pub use proxy::{Proxy, ProxyError};
-pub use renamed::*;
 pub use status::{DropReason, Neighbours, PeerStatus, Reachability, RefusalReason, Traffic};
 pub use transport::{Inbound, Transport};
 

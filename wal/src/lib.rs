@@ -48,6 +48,7 @@
 #![deny(unsafe_code)]
 #![deny(unsafe_op_in_unsafe_fn)]
 
+mod compat;
 mod disk;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -56,9 +57,9 @@ mod log;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
 mod mutation;
 mod recovery;
-mod renamed;
 mod snapshot;
 
+pub use compat::*;
 pub use disk::map::exit_on_unreadable_page;
 #[doc(hidden)]
 pub use disk::read_only::ReadOnlyDisk;
@@ -86,7 +87,6 @@ pub use recovery::inspect::{Depth, Verdict, inspect};
 pub use recovery::repair::{Proof, Repair};
 pub use recovery::salvage::Salvage;
 pub use recovery::{Recovered, TornTail};
-pub use renamed::*;
 pub use snapshot::{Snapshot, Snapshots};
 
 /// Compiles and runs the README's example as a doctest.

@@ -32,7 +32,7 @@ const EXCLUDED: &[&str] = &[
     "node/runtime/src/state/replica/harness",
 ];
 /// The files of each crate that hold mutations and the aliases of released names.
-const EXCLUDED_FILES: [&str; 2] = ["/mutation.rs", "/renamed.rs"];
+const EXCLUDED_FILES: [&str; 2] = ["/mutation.rs", "/compat.rs"];
 
 /// Instruments only this workspace, so that the dependencies are shared with `cargo sim`.
 const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" -C instrument-coverage\n";
@@ -158,8 +158,7 @@ mod tests {
     fn report_counts_only_measured_lines() {
         let record =
             |path| format!("SF:/r/{path}\nDA:1,7\nDA:2,0\nDA:3,0\nDA:5,0\nend_of_record\n");
-        let paths =
-            ["wal/src/log.rs", "wal/src/disk/real.rs", "wal/src/renamed.rs", "sim/src/a.rs"];
+        let paths = ["wal/src/log.rs", "wal/src/disk/real.rs", "wal/src/compat.rs", "sim/src/a.rs"];
         let (table, missed) = report(&parse(&paths.map(record).concat(), Path::new("/r")));
         assert_eq!(missed, "wal/src/log.rs: 3 of 4: 2-3 5-5\n");
         assert!(table.ends_with("       4         1  25.0 %\n"), "{table}");

@@ -237,7 +237,7 @@ fn upward_imports(
     for (name, text) in files.iter().filter(|(name, _)| !name.contains("/tests")) {
         let Some(path) = name.strip_prefix(directory) else { continue };
         let modules: Vec<&str> = path.trim_end_matches(".rs").split('/').collect();
-        if ["lib", "bin", "renamed"].contains(&modules[0]) {
+        if ["lib", "bin", "compat"].contains(&modules[0]) {
             continue;
         }
         let Some(own) = depth(modules[0]) else {
@@ -248,8 +248,8 @@ fn upward_imports(
         for (at, path) in code.match_indices("crate::") {
             let item = first_name(&code[at + path.len()..]);
             let layer = exported.get(item).copied().unwrap_or(item);
-            // Any layer re-exports the aliases of its own items from `renamed`.
-            if layer != "renamed" && depth(layer).is_none_or(|depth| depth < own) {
+            // Any layer re-exports the aliases of its own items from `compat`.
+            if layer != "compat" && depth(layer).is_none_or(|depth| depth < own) {
                 violations
                     .push(format!("{name} imports crate::{item}, which is in no layer below"));
             }

@@ -28,6 +28,7 @@ mod read;
 mod tests;
 mod write;
 
+pub use crate::compat::courier::*;
 pub use crate::kv::couriers::chunk::{
     Chunk, Delivery, KeyChange, Manifest, NewOrigin, Origin, Receipt,
 };
@@ -38,7 +39,6 @@ pub use crate::kv::couriers::import::ImportStatus;
 pub use crate::kv::couriers::limits::{CHUNK_BYTES, CHUNK_BYTES_MAX, CLOCK_SKEW_MS_MAX, Limit};
 pub use crate::kv::couriers::policy::Policy;
 pub use crate::kv::couriers::{Courier, Couriers, Outcome, Payload, Step, StepReply, Summary};
-pub use crate::renamed::courier::*;
 pub use format::{Label, PART_BYTES_MIN};
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]

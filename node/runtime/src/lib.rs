@@ -10,6 +10,7 @@ extern crate madsim_tokio as tokio;
 
 pub mod cluster;
 pub mod collections;
+mod compat;
 pub mod config;
 pub mod courier;
 pub mod driver;
@@ -17,7 +18,6 @@ pub mod driver;
 pub mod fuzzing;
 pub mod handle;
 pub mod kv;
-mod renamed;
 pub mod rendezvous;
 pub mod session;
 pub mod state;

@@ -9,7 +9,7 @@ mod retry;
 #[cfg(test)]
 mod tests;
 
-pub use crate::renamed::client::*;
+pub use crate::compat::client::*;
 pub use endpoint::Endpoint;
 pub(super) use retry::{Mode, Retry};
 

@@ -4,7 +4,7 @@
 
 mod proxy;
 
-pub use crate::renamed::cluster::*;
+pub use crate::compat::cluster::*;
 
 use super::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint};
 use super::setup::{ListenAddresses, Setup};

@@ -15,7 +15,7 @@ use holm_raft_core::{Ballot, Body, EntryId, HardState, Index, MemberId, Message}
 use holm_wal::Recovered;
 use std::fmt;
 
-pub use crate::renamed::durable::*;
+pub use crate::compat::durable::*;
 
 const NAME: &str = "durability of acknowledgements";
 const WRITTEN: &str = "recovered log was written";

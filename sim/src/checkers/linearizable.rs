@@ -9,7 +9,7 @@ mod explain;
 use super::{Check, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use crate::renamed::linearizable::*;
+pub use crate::compat::linearizable::*;
 
 /// An operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

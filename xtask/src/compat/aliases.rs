@@ -1,5 +1,5 @@
 //! Support for renamed items in the API check. A renamed item keeps its released name as a hidden
-//! alias in its crate's `renamed.rs`. [`Renames`] lets signatures be compared across such renames,
+//! alias in its crate's `compat.rs`. [`Renames`] lets signatures be compared across such renames,
 //! and [`compile_uses`] has the compiler confirm that every released path resolves.
 
 use super::api::{is_identifier_char, members};
@@ -17,10 +17,10 @@ const CRATE_DIRECTORIES: [&str; 6] =
 pub(super) struct Renames(BTreeMap<String, String>);
 
 impl Renames {
-    /// Reads the imports of the form `New as Old` in each crate's `renamed.rs`.
+    /// Reads the imports of the form `New as Old` in each crate's `compat.rs`.
     pub(super) fn read(root: &Path) -> Result<Self, String> {
         let mut renames = Self::default();
-        let files = CRATE_DIRECTORIES.map(|directory| root.join(directory).join("src/renamed.rs"));
+        let files = CRATE_DIRECTORIES.map(|directory| root.join(directory).join("src/compat.rs"));
         for file in files.iter().filter(|file| file.exists()) {
             let source = std::fs::read_to_string(file);
             renames.add(&source.map_err(|error| format!("{}: {error}", file.display()))?);

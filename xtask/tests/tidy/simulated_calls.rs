@@ -53,7 +53,7 @@ fn simulator_calls_every_public_method() {
     let sources = sources();
     let files = |directory: &'static str| {
         let files = sources.iter().filter(move |(name, _)| name.starts_with(directory));
-        files.filter(|(name, _)| !name.ends_with("renamed.rs")).map(|(_, text)| text)
+        files.filter(|(name, _)| !name.ends_with("compat.rs")).map(|(_, text)| text)
     };
     // Without comments and white space, because rustfmt breaks chains of calls.
     let lines = files("sim/src/node_sim").flat_map(|text| text.lines().map(str::trim));

@@ -5,7 +5,7 @@
 //! consensus. A new member starts as a learner, so it does not count towards a quorum until it has
 //! caught up.
 
-pub use crate::renamed::members::*;
+pub use crate::compat::members::*;
 
 use crate::cluster::error::Error;
 use crate::cluster::error::ErrorMessage;

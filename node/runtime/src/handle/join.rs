@@ -8,7 +8,7 @@
 
 pub(crate) mod server;
 
-pub use crate::renamed::join::*;
+pub use crate::compat::join::*;
 
 use crate::StateMachine;
 use crate::cluster::digest;

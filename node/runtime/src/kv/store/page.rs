@@ -7,7 +7,7 @@
 //! therefore equals the store at one revision, provided that no page was read from an older state
 //! than the previous page.
 
-pub use crate::renamed::page::*;
+pub use crate::compat::page::*;
 
 use super::{Key, Store, Versioned};
 use crate::collections::table::TableView;

@@ -3,7 +3,7 @@
 //!
 //! In the log, a [`Step`] is an extension command like [`Change`], and starts with the byte 4.
 
-pub use crate::renamed::remote::*;
+pub use crate::compat::remote::*;
 
 use super::{Change, Changed, Key, Put, Reply, Store, Versioned};
 use crate::kv::couriers::error::CourierError;
