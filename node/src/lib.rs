@@ -135,8 +135,6 @@ pub mod rendezvous;
 #[cfg(feature = "server")]
 pub mod server;
 pub mod session;
-#[cfg(feature = "server")]
-mod web;
 
 #[doc(hidden)]
 pub use compat::root::*;
@@ -160,10 +158,12 @@ pub use holm_runtime::config::text::read as read_text_file;
 #[doc(hidden)]
 pub use holm_runtime::session::fuzz::fuzz_sessions;
 #[doc(hidden)]
-pub use holm_runtime::state::{durable::Database, hash::StateHash, replica::harness};
+pub use holm_runtime::state::replica::harness;
 #[cfg(feature = "mutations")]
 #[doc(hidden)]
 pub use holm_runtime::{Mutation, mutation_is_on, with_mutation};
+#[doc(hidden)]
+pub use holm_state::{durable::Database, hash::StateHash};
 
 pub mod backup {
     //! Backups and disaster recovery.
@@ -235,16 +235,7 @@ pub mod status {
 }
 
 #[doc(hidden)]
-pub mod picture {
-    //! The cluster diagram that three web pages share: a member's status page, the page of `holm
-    //! demo`, and the simulator's replay page.
-
-    /// The JavaScript module that renders the diagram. Without its `export` keywords, the module
-    /// also works as a classic script.
-    pub const SCRIPT: &str = include_str!("picture/picture.js");
-    /// The style sheet for the diagram, including the color scheme of the pages.
-    pub const STYLE: &str = include_str!("picture/picture.css");
-}
+pub use holm_runtime::picture;
 
 /// Compiles and runs the README's example as a doctest.
 #[cfg(doctest)]

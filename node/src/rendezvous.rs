@@ -2,7 +2,8 @@
 //! that member's memory.
 
 #[cfg(feature = "server")]
-pub mod http;
+#[doc(inline)]
+pub use holm_server::routing as http;
 
 #[doc(inline)]
 pub use holm_runtime::rendezvous::{Affinity, CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, ClaimError};

@@ -7,36 +7,15 @@
 // The hidden modules implement the binary: the command line, the HTTP client, a harness that runs a
 // cluster of processes on one machine, and the configuration file. They are public for the tests
 // and benchmarks, and because released versions exposed them.
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
-pub mod cli;
+pub use holm_cli::fuzz;
 #[doc(hidden)]
-pub mod client;
+pub use holm_cli::{client, cluster, commands as cli};
 #[doc(hidden)]
-pub mod cluster;
-#[doc(hidden)]
-pub mod file;
-#[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
-pub mod fuzz;
-pub mod http;
-pub mod limits;
-
-pub use crate::web::access;
-
-mod bench;
-mod connections;
-mod demo;
-mod encoding;
-mod log;
-mod member_thread;
-mod memory;
-mod progress;
-mod serve;
-mod setup;
-mod signals;
-mod terminal;
-mod tls;
-mod units;
+pub use holm_server::file;
+#[doc(inline)]
+pub use holm_server::{http, limits, web::access};
 
 /// The default port of the HTTP API.
 #[doc(hidden)]

@@ -39,9 +39,11 @@ macro_rules! mutations {
             $($(#[$doc])* $name,)*
         }
 
+        /// Returns `false`, because this build has no mutations.
         #[cfg(not(any(test, feature = "mutations")))]
         #[inline(always)]
-        pub(crate) const fn on(_: Mutation) -> bool {
+        #[allow(unreachable_pub, reason = "the crates of the node share one list")]
+        pub const fn on(_: Mutation) -> bool {
             false
         }
 

@@ -15,8 +15,8 @@ use crate::schedule::Class;
 use crate::schedule::shrink::shrink;
 use crate::trace::Trace;
 use adapter::TestSubject;
-use holm::StateMachine;
-use holm::topology::{FileError, Topology};
+use holm_runtime::StateMachine;
+use holm_runtime::topology::{FileError, Topology};
 use script::Script;
 use std::fmt;
 use std::ops::Range;
@@ -29,7 +29,7 @@ pub use workload::{Client, Workload};
 /// Tests a state machine under simulated faults, once for each seed. Links, disks, clocks and
 /// processes fail, members join and leave, and snapshots are taken and transferred.
 ///
-/// Every member starts with the state of `machine`. As in a [`holm::Node`], each command is
+/// Every member starts with the state of `machine`. As in a [`Node`](holm_runtime::Node), each command is
 /// encoded, replicated through the log, and decoded before it is applied. Clients retry a command
 /// under the same sequence number, so it takes effect exactly once. The following properties are
 /// checked; a failure reports the name in bold.
@@ -258,7 +258,7 @@ impl Sweep {
         self
     }
 
-    /// Uses the members, islands and links of a [topology](holm::topology).
+    /// Uses the members, islands and links of a [topology](holm_runtime::topology).
     ///
     /// # Errors
     /// Fails if the simulator does not support the topology: it needs 3 to 64 members, numbered

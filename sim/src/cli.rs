@@ -12,7 +12,7 @@ mod single;
 mod sweep;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use holm::topology::Topology;
+use holm_runtime::topology::Topology;
 use holm_sim::Mode;
 use holm_sim::core_sim::FixedTopology;
 use std::ops::Range;

@@ -13,11 +13,11 @@ use crate::core_sim::machine::{Command, Machine};
 use crate::trace::{Trace, TraceEvent};
 use crate::{Class, Coverage, Mode, Outcome, Sweep, core_sim, node_sim};
 use bytes::Bytes;
-use holm::topology::{FileError, Topology};
 use holm_raft_core::{
     Configuration, Entry, EntryId, HardState, Index, MemberId, Message, Persist, ProposalOutcome,
     RequestNumber, StatusSummary, Term,
 };
+use holm_runtime::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -222,20 +222,19 @@ pub(crate) mod checkers {
 
     #[doc(hidden)]
     pub mod completeness {
-        pub use crate::checkers::election::check_new_leader as leads;
-        pub use crate::checkers::election::check_transfer as hands_over;
+        pub use crate::checkers::election::{
+            check_new_leader as leads, check_transfer as hands_over,
+        };
     }
 
     #[doc(hidden)]
     pub mod configuration {
-        pub use crate::checkers::membership::check_append as appends;
-        pub use crate::checkers::membership::check_install as installs;
+        pub use crate::checkers::membership::{check_append as appends, check_install as installs};
     }
 
     #[doc(hidden)]
     pub mod fresh_reads {
-        pub use crate::checkers::reads::FreshReads;
-        pub use crate::checkers::reads::ReadMethod as By;
+        pub use crate::checkers::reads::{FreshReads, ReadMethod as By};
     }
 
     #[doc(hidden)]
@@ -255,10 +254,9 @@ pub(crate) mod checkers {
 
     #[doc(hidden)]
     pub mod quorum {
-        pub use crate::checkers::replication::Commit;
-        pub use crate::checkers::replication::check_commit as commits;
-        pub use crate::checkers::replication::is_quorum as decide;
-        pub use crate::checkers::replication::voter_halves as halves;
+        pub use crate::checkers::replication::{
+            Commit, check_commit as commits, is_quorum as decide, voter_halves as halves,
+        };
     }
 
     #[doc(hidden)]
@@ -268,15 +266,16 @@ pub(crate) mod checkers {
 
     #[doc(hidden)]
     pub mod shadow {
-        pub use crate::checkers::log_model::DurableState as Acked;
-        pub use crate::checkers::log_model::LogModel as Shadow;
-        pub use crate::checkers::log_model::PrefixHash as Chain;
+        pub use crate::checkers::log_model::{
+            DurableState as Acked, LogModel as Shadow, PrefixHash as Chain,
+        };
     }
 
     #[doc(hidden)]
     pub mod strangers {
-        pub use crate::checkers::membership::check_dropped as dropped;
-        pub use crate::checkers::membership::is_non_member_response as is_strange;
+        pub use crate::checkers::membership::{
+            check_dropped as dropped, is_non_member_response as is_strange,
+        };
     }
 
     #[doc(hidden)]

@@ -33,7 +33,7 @@ pub use report::{Report, Summary};
 
 use crate::Violation;
 use crate::protocol::Protocol;
-use holm::topology::FileError;
+use holm_runtime::topology::FileError;
 use indicatif::{ProgressBar, ProgressStyle};
 use report::Series;
 use run::Measurements;
@@ -96,7 +96,7 @@ impl Experiment {
     /// # Errors
     /// Fails if the file is unreadable, not in UTF-8, or [invalid](Self::parse).
     pub fn read(path: &Path) -> Result<Self, FileError> {
-        Self::parse(&holm::read_text_file(path)?).map_err(|error| error.in_file(path))
+        Self::parse(&holm_runtime::config::text::read(path)?).map_err(|error| error.in_file(path))
     }
 
     /// Parses the text of an experiment file.

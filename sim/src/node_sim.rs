@@ -1,4 +1,4 @@
-//! The node simulator: runs complete [`holm::Node`]s under madsim.
+//! The node simulator: runs complete [`Node`](holm_runtime::Node)s under madsim.
 //!
 //! A few members run on a topology generated from the seed, connected by an unreliable network.
 //! Each member has its own clock and a disk that loses unsynced writes. Clients read and write

@@ -23,7 +23,8 @@ mod holm;
 
 pub use self::holm::Holm;
 
-use crate::core_sim::black_box::{self, Cluster};
+use crate::core_sim::black_box;
+use crate::core_sim::black_box::Cluster;
 use crate::core_sim::plan::Plan;
 use crate::{Shrunk, Violation};
 use std::fmt;

@@ -16,7 +16,7 @@ use crate::core_sim::random::Random;
 use crate::outcome::catch_panic;
 use build::AnyBuild;
 use cluster::{Cluster, Step, StepKind};
-use holm::{StateMachine, StateResult};
+use holm_runtime::{StateMachine, StateResult};
 use std::fmt;
 use std::ops::Range;
 use std::path::Path;
@@ -26,7 +26,7 @@ const STEPS_PER_PHASE: usize = 30;
 
 /// Tests a state machine that keeps its state on disk, once for each seed. `open` opens the
 /// database in a member's directory, and creates it if the directory is empty. It usually returns a
-/// [`holm::Durable`].
+/// [`Durable`](holm_runtime::Durable).
 ///
 /// Three members apply the workload's commands in batches. They restart and are killed, also
 /// in the middle of a transaction or of loading a snapshot. They lose power, which reverts the
@@ -36,7 +36,7 @@ const STEPS_PER_PHASE: usize = 30;
 /// - **exactly once**: each command has the same reply on every member, after every restart, and
 ///   for every retry.
 /// - **equal states**: members at the same index have the same
-///   [`hash_state`](holm::DurableStateMachine::hash_state).
+///   [`hash_state`](holm_runtime::DurableStateMachine::hash_state).
 /// - **due**: such members also report the same next expiry.
 /// - **no member stops**: every database opens, and has the receipts that Holm needs.
 /// - **invariant**, **model** and **client**: as for [`check`](crate::check()), except that the

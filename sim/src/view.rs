@@ -6,7 +6,7 @@
 use crate::coverage::World;
 use crate::schedule::Class;
 use crate::trace::{TraceError, check};
-use holm::picture;
+use holm_runtime::picture;
 use serde_json::{Value, json};
 
 const TEMPLATE: &str = include_str!("view/page.html");

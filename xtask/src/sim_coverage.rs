@@ -9,7 +9,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The measured crates.
-const CRATES: [&str; 4] = ["raft-core/src/", "wal/src/", "transport/src/", "node/runtime/src/"];
+const CRATES: [&str; 6] = [
+    "raft-core/src/",
+    "wal/src/",
+    "transport/src/",
+    "node/state/src/",
+    "node/store/src/",
+    "node/runtime/src/",
+];
 
 /// The beginnings of the paths whose code cannot run in a simulation.
 const EXCLUDED: &[&str] = &[

@@ -9,42 +9,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The crates of the workspace, and those that each may depend on outside tests.
-const CRATES: [(&str, &[&str]); 9] = [
+/// The crates of the workspace. Outside tests, each may depend on the listed crates and on what
+/// those may depend on.
+const CRATES: [(&str, &[&str]); 13] = [
     ("raft-core", &[]),
-    ("wal", &["holm-raft-core"]),
-    ("transport", &["holm-raft-core"]),
-    ("node/runtime", &["holm-raft-core", "holm-transport", "holm-wal"]),
+    ("wal", &["raft-core"]),
+    ("transport", &["raft-core"]),
+    ("node/state", &["wal"]),
+    ("node/store", &["node/state", "transport"]),
+    ("node/runtime", &["node/store"]),
+    ("node/server", &["node/runtime"]),
+    ("node/cli", &["node/server"]),
     ("node/version", &[]),
-    ("node", &["holm-raft-core", "holm-runtime", "holm-transport", "holm-version", "holm-wal"]),
-    // The node simulator also makes the internal calls of the server.
-    ("sim", &["holm", "holm-raft-core", "holm-runtime", "holm-transport", "holm-wal"]),
-    ("benches", &["holm", "holm-raft-core", "holm-transport", "holm-wal"]),
+    ("node", &["node/cli", "node/version"]),
+    ("sim", &["node/runtime"]),
+    ("benches", &["node"]),
     ("xtask", &[]),
 ];
 
-/// The modules of `holm` and `holm-runtime`, from top to bottom. A layer may import only from the
-/// layers below it.
-const LAYERS: [(&str, &[&str]); 2] = [
-    ("node/src/", &["server", "rendezvous", "session", "web", "picture"]),
-    (
-        "node/runtime/src/",
-        &[
-            "fuzzing",
-            "courier",
-            "rendezvous",
-            "session",
-            "handle",
-            "driver",
-            "storage",
-            "kv",
-            "state",
-            "collections",
-            "config",
-            "cluster",
-        ],
-    ),
-];
+/// The modules of a crate, from top to bottom. A layer may import only from the layers below it.
+const LAYERS: [(&str, &[&str]); 1] = [(
+    "node/runtime/src/",
+    &[
+        "fuzzing",
+        "rendezvous",
+        "session",
+        "handle",
+        "driver",
+        "storage",
+        "state",
+        "config",
+        "cluster",
+        "picture",
+    ],
+)];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
@@ -197,10 +195,15 @@ fn packages(metadata: &serde_json::Value) -> impl Iterator<Item = &serde_json::V
     metadata["packages"].as_array().unwrap().iter()
 }
 
+fn may_depend(directory: &str, path: &str) -> bool {
+    let (_, below) = CRATES.iter().find(|(known, _)| *known == directory).unwrap();
+    below.iter().any(|lower| root().join(lower) == Path::new(path) || may_depend(lower, path))
+}
+
 #[test]
 fn crate_dependencies_follow_layers() {
     let metadata = metadata();
-    for (directory, allowed) in CRATES {
+    for (directory, _) in CRATES {
         let manifest = root().join(directory).join("Cargo.toml");
         let package = packages(&metadata)
             .find(|package| Path::new(package["manifest_path"].as_str().unwrap()) == manifest)
@@ -208,8 +211,8 @@ fn crate_dependencies_follow_layers() {
         for dependency in package["dependencies"].as_array().unwrap() {
             let name = dependency["name"].as_str().unwrap();
             let tests_only = dependency["kind"].as_str() == Some("dev");
-            if name.starts_with("holm") && !tests_only {
-                assert!(allowed.contains(&name), "{directory} must not depend on {name}");
+            if let Some(path) = dependency["path"].as_str().filter(|_| !tests_only) {
+                assert!(may_depend(directory, path), "{directory} must not depend on {name}");
             }
         }
     }
@@ -274,7 +277,10 @@ fn exported<'a>(lib: &'a str, layers: &[&str]) -> BTreeMap<&'a str, &'a str> {
         let names = last.trim_matches(['{', '}']).split(',');
         names.map(move |name| (name.rsplit(' ').next().unwrap_or_default(), first_name(path)))
     });
-    names.filter(|(_, layer)| layers.contains(layer)).collect()
+    // The items of other crates are available to every layer.
+    names
+        .map(|(name, layer)| (name, if layers.contains(&layer) { layer } else { "compat" }))
+        .collect()
 }
 
 /// The code of a file without its comments and tests.
@@ -322,7 +328,8 @@ fn compiled(choice: &[&str]) -> BTreeSet<String> {
 #[test]
 fn library_stays_in_dependency_budget() {
     let library = compiled(&["--package", "holm", "--no-default-features"]);
-    assert!(library.len() <= 61, "{} crates: {library:#?}", library.len());
+    let count = library.iter().filter(|name| !name.starts_with("holm")).count();
+    assert!(count <= 56, "{count} crates: {library:#?}");
     let calls_c = |name: &&String| ["cc ", "cmake "].iter().any(|tool| name.starts_with(tool));
     assert_eq!(library.iter().find(calls_c), None);
     let simulator = compiled(&["--package", "holm-sim", "--no-default-features"]);

@@ -2,9 +2,9 @@
 //! their status, the placement of keys, the control messages between members, and request errors.
 
 pub(crate) mod control;
-pub mod digest;
 pub(crate) mod endorsement;
 pub mod error;
+pub(crate) mod id;
 pub(crate) mod join_protocol;
 pub(crate) mod member_info;
 pub mod members;

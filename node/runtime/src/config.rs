@@ -4,8 +4,6 @@
 pub(crate) mod blocking;
 pub mod environment;
 pub mod metrics;
-#[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
-pub mod mutation;
 pub mod secrets;
 pub mod security;
 pub mod setup;

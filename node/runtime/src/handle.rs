@@ -51,11 +51,12 @@ use crate::handle::deadline::Settings;
 use crate::handle::read::{Consistency, ReadOptions, ReadResult};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::{Applied, ProposalOutput, RequestError};
-use crate::state::system::{self, Command, LogPosition, Reply, State};
-use crate::state::{codec, replica};
+use crate::state::system::{Command, LogPosition, Reply, State};
+use crate::state::{replica, system};
 use backup::BackupState;
 use bytes::Bytes;
 use holm_raft_core::{bug, limit};
+use holm_state::codec;
 use holm_transport::KeyRing;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -578,10 +579,10 @@ mod tests {
     use crate::cluster::members::{Change, LeaderResponse, MembershipError, Refusal};
     use crate::cluster::status::Status;
     use crate::driver::DriverRequest;
-    use crate::kv::store::Store;
     use crate::state::reply::RequestError;
     use crate::{Config, Node};
     use holm_raft_core::Index;
+    use holm_store::store::Store;
     use std::time::Duration;
     use tokio::sync::{mpsc, watch};
 

@@ -9,50 +9,51 @@
 extern crate madsim_tokio as tokio;
 
 pub mod cluster;
-pub mod collections;
 mod compat;
 pub mod config;
-pub mod courier;
 pub mod driver;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod handle;
-pub mod kv;
+pub mod picture;
 pub mod rendezvous;
 pub mod session;
 pub mod state;
 pub mod storage;
 
-// The `bug!` macro expects the mutations of a crate at `crate::mutation`.
-use config::mutation;
+// The `bug!` macro expects the mutations at `crate::mutation`.
+use holm_state::mutation;
 
 pub use cluster::error::Error;
-pub use cluster::members;
 pub use cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};
 pub use cluster::timeouts::{PeerTimeouts, Timeouts};
-pub use cluster::topology;
 pub use cluster::witness::{WitnessState, WitnessStatus};
-pub use collections::table::{Table, TableEntry};
+pub use cluster::{members, topology};
 pub use config::environment::{Clock, Entropy, Environment};
 pub use config::metrics::{Distribution, Metrics};
-#[cfg(feature = "mutations")]
-pub use config::mutation::{Mutation, on as mutation_is_on, with as with_mutation};
 pub use config::security::{Security, WrongKey};
 pub use config::stop::Stop;
 pub use config::{Config, Listen, Start, Storage, VerifyLog};
 pub use handle::client::Client;
-pub use handle::join;
-pub use handle::read::Watch;
-pub use handle::read::{Consistency, ReadOptions, ReadResult};
-pub use handle::{Leadership, Node, NodeBuilder, ProposeOptions, SnapshotReport};
-pub use handle::{MemberVerdict, Verdict, Verification};
+pub use handle::read::{Consistency, ReadOptions, ReadResult, Watch};
+pub use handle::{
+    Leadership, MemberVerdict, Node, NodeBuilder, ProposeOptions, SnapshotReport, Verdict,
+    Verification, join,
+};
+pub use holm_raft_core::Index;
+#[cfg(feature = "mutations")]
+pub use holm_state::mutation::{Mutation, on as mutation_is_on, with as with_mutation};
+pub use holm_state::{
+    Durable, DurableStateMachine, Position, Since, StateHasher, StateMachine, StateResult, Table,
+    TableEntry,
+};
+pub use holm_store::{courier, store};
+pub use holm_transport::{
+    Accept, BoxFuture, KeyPair, KeyRing, Listener, Network, PrivateKey, PublicKey, RelayedFrame,
+    Secret, Stream, Tcp,
+};
 pub use holm_wal::{Disk, Durability, File, Job, JobCallback, Slice};
-pub use kv::store;
-pub use state::durable::{Durable, DurableStateMachine};
-pub use state::hash::StateHasher;
-pub use state::machine::{Position, StateMachine, StateResult};
 pub use state::reply::Applied;
-pub use state::version::Since;
 pub use storage::backup::{Backup, BackupError, BackupFile, BackupHeader, BackupVerifier};
 pub use storage::open::OpenError;
 pub use storage::recover::{NodeIds, RecoverError, Recovery, RecoverySummary};

@@ -6,6 +6,5 @@ mod error;
 
 pub use crate::cluster::placement::{Affinity, Owners, Placement, WeightedMember};
 pub use crate::state::system::claims::Fence;
-pub use claim::claim_with_holder_id;
-pub use claim::{CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, Holder};
+pub use claim::{CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, Holder, claim_with_holder_id};
 pub use error::ClaimError;

@@ -4,17 +4,11 @@
 
 pub(crate) mod applier;
 pub(crate) mod capacity;
-pub mod codec;
 pub(crate) mod command_list;
-pub(crate) mod compression;
-pub mod durable;
 pub(crate) mod envelope;
-pub mod hash;
-pub mod machine;
 pub mod replica;
 pub mod reply;
 pub mod retries;
 pub(crate) mod system;
-pub mod version;
 pub(crate) mod views;
 pub(crate) mod witness;

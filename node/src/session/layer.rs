@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use holm_runtime::StateMachine;
 use holm_runtime::session::{SubjectStamp, TokenOrigin};
-use holm_runtime::state::codec;
+use holm_state::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::future::Future;

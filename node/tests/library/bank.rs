@@ -1,8 +1,10 @@
 //! A durable state machine on redb, for the tests of the library and of the simulator.
 
 use holm::{Durable, DurableStateMachine, StateHasher, StateResult};
-use redb::{Database, Durability, ReadTransaction, WriteTransaction};
-use redb::{ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{
+    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
+    WriteTransaction,
+};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use crate::core_sim::machine::Command;
 use crate::core_sim::random::Random;
 use crate::outcome::{Tracing, catch_panic};
 use bytes::Bytes;
-use holm::{Index, Position, StateMachine};
+use holm_runtime::{Index, Position, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::Any;

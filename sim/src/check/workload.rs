@@ -2,7 +2,7 @@
 //! optional reference model.
 
 use crate::core_sim::random::Random;
-use holm::{Position, StateMachine};
+use holm_runtime::{Position, StateMachine};
 use std::sync::Arc;
 
 /// The clients that drive a state machine in [`check`](crate::check()), with an optional invariant

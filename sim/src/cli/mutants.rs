@@ -232,7 +232,7 @@ fn all(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
 fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
     use holm_sim::node_sim::Bug as OfNode;
     let transport = holm_transport::Mutation::ALL.iter().map(|bug| OfNode::Transport(*bug));
-    let node = holm::Mutation::ALL.iter().map(|bug| OfNode::Node(*bug));
+    let node = holm_runtime::Mutation::ALL.iter().map(|bug| OfNode::Node(*bug));
     let mut all: Vec<_> = transport.chain(node).collect();
     if scope == Scope::All {
         all.extend(wal::Mutation::ALL.iter().map(|bug| OfNode::Log(*bug)));

@@ -4,8 +4,7 @@
 use super::progress::ShrinkDisplay;
 use super::{RunOptions, ScheduleSource, World};
 use holm_sim::node_sim::courier_plan;
-use holm_sim::{Outcome, Schedule, Shrunk, Tracing, shrink_with_progress};
-use holm_sim::{core_sim, node_sim};
+use holm_sim::{Outcome, Schedule, Shrunk, Tracing, core_sim, node_sim, shrink_with_progress};
 use std::path::Path;
 
 /// A schedule for the core simulator, the node simulator or the courier simulation.

@@ -8,8 +8,8 @@
 use super::machine::{Command, Machine};
 use crate::checkers::{Check, Violation, ensure};
 use bytes::Bytes;
-use holm::Position;
 use holm_raft_core::{Entry, EntryKind};
+use holm_runtime::Position;
 use std::any::Any;
 
 /// An application's state machine, with its types erased.

@@ -6,7 +6,7 @@
 use super::plan::{Link, Settings};
 use super::random::Random;
 use crate::schedule::WITNESS_ISLAND;
-use holm::topology::{FileError, Topology};
+use holm_runtime::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 
 /// Returns a full mesh with random latencies, as each member's island (network) number and the

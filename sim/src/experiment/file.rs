@@ -3,7 +3,7 @@
 
 use super::Experiment;
 use super::scenario::Scenario;
-use holm::topology::FileError;
+use holm_runtime::topology::FileError;
 use serde::Deserialize;
 use toml::{Table, Value};
 

@@ -2,8 +2,9 @@
 
 use super::units::{Bandwidth, Micros, Millionths, Span};
 use crate::core_sim::action::Action;
-use crate::core_sim::plan::{self, Plan};
-use holm::topology::FileError;
+use crate::core_sim::plan;
+use crate::core_sim::plan::Plan;
+use holm_runtime::topology::FileError;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 

@@ -7,8 +7,8 @@ use super::findings::{count_event, report_violation};
 use super::member::Member;
 use super::plan::Plan;
 use super::register::{Change, Command, Register};
-use holm::members::{self, NewMember};
-use holm::{Error, Node};
+use holm_runtime::members::NewMember;
+use holm_runtime::{Error, Node, members};
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -39,7 +39,8 @@ pub(super) async fn check(plan: &Plan, members: &[Member]) {
     let operator = async {
         let moved = member.address.as_ref().map(|address| address.replace(":7600", ":7601"));
         for address in [moved, member.address.clone()] {
-            let member = holm::topology::Member { address, weight: entry.weight, ..member.clone() };
+            let member =
+                holm_runtime::topology::Member { address, weight: entry.weight, ..member.clone() };
             let new = NewMember { incarnation: entry.incarnation, member, storage: entry.storage };
             if node.change_members(members::Change::Replace { new }, None).await.is_ok() {
                 count_event("changes of address");

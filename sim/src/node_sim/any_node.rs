@@ -1,10 +1,9 @@
 //! [`AnyNode`], the handle to a member's node in code that works with both state machines.
 
 use super::register::Register;
-use holm::members::{Change, MembershipError};
-use holm::status::Status;
-use holm::store::Store;
-use holm::{Index, Node};
+use holm_runtime::members::{Change, MembershipError};
+use holm_runtime::store::Store;
+use holm_runtime::{Index, Node, Status};
 use tokio::sync::watch;
 
 /// A node that replicates either registers or the built-in store. All members of a run have the

@@ -168,8 +168,9 @@ impl Plan {
 
     /// Checks the calls' values, and that all requests can run on the same cluster.
     pub(super) fn validate_calls(&self) -> Result<(), String> {
-        use CallKind::{Pipeline, ProposeAndDrop, ProposeBatch, ProposeMany};
-        use CallKind::{ProposeOverloaded, Rpc, Watch};
+        use CallKind::{
+            Pipeline, ProposeAndDrop, ProposeBatch, ProposeMany, ProposeOverloaded, Rpc, Watch,
+        };
         let uses_store = self.uses_store();
         for (time, action) in &self.happenings {
             let call = Call::from_action(action);

@@ -192,7 +192,7 @@ mod tests {
 
     use super::{Machine, Machines, check_node};
     use crate::{Class, Sweep};
-    use holm::{Node, StateMachine};
+    use holm_runtime::{Node, StateMachine};
     use std::time::Duration;
     use tokio::time::sleep;
 

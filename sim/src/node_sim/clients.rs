@@ -4,21 +4,20 @@
 
 use super::action::Action;
 use super::call::{Call, CallKind};
-use super::configurations;
 use super::findings::{
     count_action, count_event, has_violation, now, report_violation, trace_event,
 };
 use super::member::Member;
-use super::outcomes;
 use super::plan::Plan;
 use super::register::{Change, Command, Register};
 use super::witness::is_witness;
-use super::workloads;
 use super::workloads::backups::CompletedCommand;
-use crate::checkers::linearizable::{self, Handle, History, OperationKind};
+use super::{configurations, outcomes, workloads};
+use crate::checkers::linearizable;
+use crate::checkers::linearizable::{Handle, History, OperationKind};
 use crate::core_sim::random::Random;
 use crate::trace::TraceEvent as Line;
-use holm::{Error, Index, ProposeOptions};
+use holm_runtime::{Error, Index, ProposeOptions};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -45,7 +44,7 @@ pub(super) struct Observations {
 }
 
 /// A client session, with the id of the member that it was opened on.
-type ClientSession = (u64, holm::Client<Register>);
+type ClientSession = (u64, holm_runtime::Client<Register>);
 
 /// A simulated client, which has one request in flight at a time.
 pub(super) struct NodeClient {

@@ -9,8 +9,8 @@
 use super::divergence::{copy_files, restore_files};
 use super::findings::{count_event, report_violation};
 use super::witness::is_witness;
-use holm::status::Status;
 use holm_raft_core::{EntryId, Index};
+use holm_runtime::Status;
 use holm_wal::{Options, SimDisk, Snapshots, Wal};
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use super::findings::count_event;
 use super::plan::Settings;
 use super::register::{Command, Register};
 use crate::core_sim::random::Random;
-use holm::{DurableStateMachine, Position, StateHasher, StateMachine, StateResult};
+use holm_runtime::{DurableStateMachine, Position, StateHasher, StateMachine, StateResult};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

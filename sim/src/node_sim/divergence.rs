@@ -14,7 +14,7 @@ use super::register::{Change, Command, Register};
 use crate::core_sim::random::Random;
 use crate::corruption::corrupt_newest_segment;
 use bytes::Bytes;
-use holm::status::{MemberStatus, Role};
+use holm_runtime::{MemberStatus, Role};
 use holm_wal::SimDisk;
 use std::io;
 use std::ops::Range;

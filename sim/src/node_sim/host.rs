@@ -6,7 +6,7 @@
 use super::network::Net;
 use super::plan::Place;
 use crate::core_sim::random::Random;
-use holm::env::{Clock, Entropy, Environment};
+use holm_runtime::{Clock, Entropy, Environment};
 use holm_wal::{Runner, SimDisk};
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::JoinHandle;

@@ -7,7 +7,7 @@
 use super::findings::{count_event, has_violation, now, report_violation};
 use super::member::Member;
 use super::register::{Change, Command, LATEST_TTL, Register};
-use holm::Node;
+use holm_runtime::Node;
 use std::time::Duration;
 use tokio::time::sleep;
 

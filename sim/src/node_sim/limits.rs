@@ -99,8 +99,8 @@ mod drawn {
     use crate::core_sim::random::Random;
     use crate::node_sim::findings::{count_event, event_count, trace_note};
     use crate::node_sim::plan::Plan;
-    use holm::Config;
     use holm_raft_core::limit::{self, HOOKS, Hooks};
+    use holm_runtime::Config;
     use std::cell::RefCell;
     use std::collections::BTreeMap;
     use std::time::Duration;

@@ -2,25 +2,25 @@
 //! outlive the successive processes that run on it.
 
 use super::any_node::AnyNode;
-use super::database::{self, Files};
+use super::database::Files;
 use super::findings::count_event;
 use super::host::{Host, HostState};
-use super::limits;
 use super::network::Net;
 use super::plan::{Plan, Settings, address};
 use super::process::{Invitation, serve};
 use super::register::Register;
 use super::trace::record_down;
-use super::witness::{self, is_witness};
+use super::witness::is_witness;
 use super::workloads::store;
+use super::{database, limits, witness};
 use crate::core_sim::random::Random;
-use holm::config::{KeyPair, KeyRing, Listen, PublicKey, Secret, Security, Start};
-use holm::env::Environment;
-use holm::members::{NewMember, StorageKind};
-use holm::status::Status;
-use holm::store::Store;
-use holm::topology::Topology;
-use holm::{Config, Node, NodeBuilder, OpenError, StateMachine};
+use holm_runtime::members::{NewMember, StorageKind};
+use holm_runtime::store::Store;
+use holm_runtime::topology::Topology;
+use holm_runtime::{
+    Config, Environment, KeyPair, KeyRing, Listen, Node, NodeBuilder, OpenError, PublicKey, Secret,
+    Security, Start, StateMachine, Status,
+};
 use holm_wal::{MemoryDisk, SimDisk};
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -14,7 +14,7 @@ pub enum Bug {
     /// A mutation in the transport.
     Transport(holm_transport::Mutation),
     /// A mutation in the node's runtime.
-    Node(holm::Mutation),
+    Node(holm_runtime::Mutation),
     /// A mutation in the write-ahead log.
     Log(holm_wal::Mutation),
     /// A mutation in the Raft core.
@@ -63,7 +63,7 @@ impl Bug {
             // The second result of `with_mutation` is the execution count.
             let reached = match self {
                 Self::Transport(bug) => holm_transport::with_mutation(Some(bug), run).1,
-                Self::Node(bug) => holm::with_mutation(Some(bug), run).1,
+                Self::Node(bug) => holm_runtime::with_mutation(Some(bug), run).1,
                 Self::Log(bug) => holm_wal::with_mutation(Some(bug), run).1,
                 Self::Core(bug) => holm_raft_core::with_mutation(Some(bug), run).1,
             };

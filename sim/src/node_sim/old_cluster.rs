@@ -9,10 +9,9 @@ use super::member::Member;
 use super::plan::Plan;
 use super::workloads::backups::{WallClock, restore_env, single_member_config};
 use crate::core_sim::random::Random;
-use holm::env::Environment;
-use holm::store::Store;
-use holm::{Config, Node, ReadOptions, Start, StateMachine};
 use holm_runtime::handle::NodeInternals;
+use holm_runtime::store::Store;
+use holm_runtime::{Config, Environment, Node, ReadOptions, Start, StateMachine};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +69,7 @@ async fn restore(
         (founder.founding_config(), env)
     };
     let storages: Vec<_> = founders.iter().map(storage).collect();
-    holm::backup::restore(&backup, backup.cluster(), &storages).await?;
+    holm_runtime::restore(&backup, backup.cluster(), &storages).await?;
     Ok(())
 }
 
@@ -78,7 +77,7 @@ async fn restore(
 #[derive(Clone, Copy)]
 struct FixedWallClock(Duration);
 
-impl holm::env::Clock for FixedWallClock {
+impl holm_runtime::Clock for FixedWallClock {
     fn now(&self) -> u64 {
         0
     }

@@ -7,8 +7,8 @@
 
 use super::findings::{count_event, report_violation};
 use super::register::{Command, Register};
-use holm::rendezvous::ClaimError;
-use holm::{Applied, Error};
+use holm_runtime::rendezvous::ClaimError;
+use holm_runtime::{Applied, Error};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;

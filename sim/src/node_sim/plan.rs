@@ -5,8 +5,8 @@
 use super::action::Action;
 use crate::schedule::shrink::Schedule;
 use crate::schedule::{WITNESS_ISLAND, settings, summarize};
-use holm::config::PublicKey;
-use holm::topology::{Island, Link, Member, Topology};
+use holm_runtime::PublicKey;
+use holm_runtime::topology::{Island, Link, Member, Topology};
 use std::collections::BTreeSet;
 
 /// Everything that determines a run of the node simulator.

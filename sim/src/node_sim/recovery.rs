@@ -14,7 +14,7 @@ use super::nemesis::Nemesis;
 use super::process::DURABLE;
 use super::witness::is_witness;
 use crate::checkers::describe;
-use holm::topology::Topology;
+use holm_runtime::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -5,10 +5,9 @@
 
 use super::database::Connection;
 use super::findings::{count_event, report_violation};
-use super::limits;
-use super::outcomes;
+use super::{limits, outcomes};
 use crate::checkers::linearizable::OperationKind;
-use holm::{Applied, Index, Position, StateMachine, Table};
+use holm_runtime::{Applied, Index, Position, StateMachine, Table};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +30,7 @@ pub(super) struct Register {
     #[serde(skip)]
     index: Index,
     /// The latest version that `on_upgrade` has reported.
-    #[serde(with = "holm::Since::<1>")]
+    #[serde(with = "holm_runtime::Since::<1>")]
     version: u32,
     #[serde(skip)]
     pub(super) connection: Option<Connection>,
@@ -241,8 +240,8 @@ impl StateMachine for Register {
         }
     }
 
-    fn holm_database(&mut self) -> Option<holm::Database<'_, Self>> {
-        self.connection.is_some().then(|| holm::Database::new(self))
+    fn holm_database(&mut self) -> Option<holm_state::durable::Database<'_, Self>> {
+        self.connection.is_some().then(|| holm_state::durable::Database::new(self))
     }
 
     fn snapshot(&self) -> Self {
@@ -258,7 +257,7 @@ impl StateMachine for Register {
     /// within their TTL remain.
     fn advance(&mut self, position: Position) {
         outcomes::check_batches(self);
-        let is_live = |row: &holm::TableEntry<'_, u64, Latest>| {
+        let is_live = |row: &holm_runtime::TableEntry<'_, u64, Latest>| {
             row.value.is_some_and(|(_, applied_at)| position.time < *applied_at + LATEST_TTL)
         };
         let live_count = self.latest.iter().filter(is_live).count();

@@ -4,8 +4,8 @@
 use super::plan::Plan;
 use super::scenario::replay_wrapped;
 use crate::outcome::{Outcome, Tracing};
-use crate::schedule::Mode;
-use crate::schedule::shrink::{self, Shrunk};
+use crate::schedule::shrink::Shrunk;
+use crate::schedule::{Mode, shrink};
 
 /// Generates the plan of a seed and runs it.
 #[must_use]

@@ -20,7 +20,7 @@ use crate::checkers::{Violation, describe};
 use crate::core_sim::random::Random;
 use crate::outcome::{Outcome, Tracing, catch_panic};
 use crate::trace::{Place, TraceEvent, VERSION};
-use holm::ReadResult;
+use holm_runtime::ReadResult;
 use madsim::runtime::Runtime;
 use madsim::task::JoinHandle;
 use std::rc::Rc;

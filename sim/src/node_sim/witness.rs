@@ -6,19 +6,19 @@
 //!   reports redundancy, the loss of any one island stops no writes and loses none.
 
 use super::any_node::with_node;
-use super::configurations;
 use super::divergence::copy_files;
-use super::findings::{action_count, count_event, event_count, has_violation};
-use super::findings::{report_violation, trace_note, with_findings};
+use super::findings::{
+    action_count, count_event, event_count, has_violation, report_violation, trace_note,
+    with_findings,
+};
 use super::log_line::LogLine;
 use super::member::Member;
 use super::nemesis::Nemesis;
 use super::recovery::Reachability;
 use super::register::{Change, Command, Register};
-use super::trace;
+use super::{configurations, trace};
 use crate::checkers::describe;
-use holm::status::Role;
-use holm::{Node, ProposeOptions};
+use holm_runtime::{Node, ProposeOptions, Role};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;

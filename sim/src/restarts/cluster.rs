@@ -6,8 +6,11 @@ use super::directory::{Contents, Directory};
 use crate::active_member;
 use crate::checkers::{Check, Violation, describe, ensure};
 use crate::core_sim::random::Random;
-use holm::harness::{AnyHarness, Payload, SnapshotAt, interrupted_snapshot, restored_snapshot};
-use holm::{Applied, Index, Position, StateHash};
+use holm_runtime::state::replica::harness::{
+    AnyHarness, Payload, SnapshotAt, interrupted_snapshot, restored_snapshot,
+};
+use holm_runtime::{Applied, Index, Position};
+use holm_state::hash::StateHash;
 use holm_wal::MemoryDisk;
 use std::collections::BTreeMap;
 use std::sync::Arc;

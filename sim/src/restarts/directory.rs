@@ -1,8 +1,7 @@
 //! A member's temporary directory, whose contents can be copied and put back as after a crash.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 /// A directory that is removed when dropped. `tempfile` would add four crates to the tests of every
 /// program that depends on this crate.

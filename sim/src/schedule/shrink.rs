@@ -249,8 +249,9 @@ impl<P: Schedule> Shrinker<'_, P> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core_sim;
     use crate::core_sim::plan::Plan;
-    use crate::core_sim::{self, Mode, Tracing};
+    use crate::core_sim::{Mode, Tracing};
 
     #[test]
     fn progress_each_try_is_reported() {

@@ -6,8 +6,9 @@ mod shop;
 
 use bank::{Bank, Mistake};
 use holm::{Durable, Position, StateMachine};
-use holm_sim::{Build, FailedRestarts, Random, Restarted, Sweep, Workload};
-use holm_sim::{check_durable, check_upgrade};
+use holm_sim::{
+    Build, FailedRestarts, Random, Restarted, Sweep, Workload, check_durable, check_upgrade,
+};
 use shop::{new, old};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -8,8 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-const CRATE_DIRECTORIES: [&str; 6] =
-    ["raft-core", "wal", "transport", "node/runtime", "node", "sim"];
+const CRATE_DIRECTORIES: [&str; 9] = [
+    "raft-core",
+    "wal",
+    "transport",
+    "node/store",
+    "node/runtime",
+    "node/server",
+    "node/cli",
+    "node",
+    "sim",
+];
 
 /// Groups of names that denote the same item. Each name points to another one of its group, except
 /// for the group's representative.

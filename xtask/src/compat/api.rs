@@ -5,13 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 const CRATES: [&str; 5] = ["holm", "holm_raft_core", "holm_sim", "holm_transport", "holm_wal"];
+/// The crates whose items `holm` re-exports.
+const INTERNAL_CRATES: [&str; 5] =
+    ["holm_cli", "holm_runtime", "holm_server", "holm_state", "holm_store"];
 
 /// Lists every path that a program can name, with its signature. Names of parameters and values of
 /// constants are left out, because they may change. A type that users can construct or match
 /// exhaustively is one line, so that a new field or variant counts as a change.
 pub(super) fn listing(pages: &Path) -> Result<BTreeSet<String>, String> {
     let mut lister = Lister::default();
-    lister.add_runtime_pages(&pages.join("holm_runtime"))?;
+    for name in INTERNAL_CRATES {
+        lister.add_internal_pages(&pages.join(name))?;
+    }
     for name in CRATES {
         lister.add_module(&pages.join(name), name)?;
     }
@@ -21,27 +26,27 @@ pub(super) fn listing(pages: &Path) -> Result<BTreeSet<String>, String> {
 /// Collects facts while it walks the pages of modules.
 #[derive(Default)]
 struct Lister {
-    /// The rustdoc pages of the items of `holm_runtime`, keyed by source location. `holm`
+    /// The rustdoc pages of the items of internal crates, keyed by source location. `holm`
     /// re-exports these items, but rustdoc abbreviates signatures differently in a re-exporting
     /// crate, so the original pages are read too.
-    runtime_pages: BTreeMap<String, Vec<String>>,
+    internal_pages: BTreeMap<String, Vec<String>>,
     /// The modules from the crate's root to the current one. Re-exports can form cycles.
     ancestors: Vec<PathBuf>,
     facts: BTreeSet<String>,
 }
 
 impl Lister {
-    /// Reads the page of each item below `directory` into `runtime_pages`.
-    fn add_runtime_pages(&mut self, directory: &Path) -> Result<(), String> {
+    /// Reads the page of each item below `directory` into `internal_pages`.
+    fn add_internal_pages(&mut self, directory: &Path) -> Result<(), String> {
         let entries = std::fs::read_dir(directory);
         let entries = entries.map_err(|error| format!("{}: {error}", directory.display()))?;
         for path in entries.flatten().map(|entry| entry.path()) {
             if path.is_dir() {
-                self.add_runtime_pages(&path)?;
+                self.add_internal_pages(&path)?;
             } else if !path.ends_with("index.html") {
                 let page = read(&path)?;
-                if let Some(source) = runtime_source(&page) {
-                    self.runtime_pages.entry(source.to_owned()).or_default().push(page);
+                if let Some(source) = internal_source(&page) {
+                    self.internal_pages.entry(source.to_owned()).or_default().push(page);
                 }
             }
         }
@@ -74,11 +79,11 @@ impl Lister {
     }
 
     /// Adds the signatures on the rustdoc page `file` to `facts`, under the Rust path `item`. If
-    /// the item is re-exported from `holm_runtime`, also adds the signatures on its original page.
+    /// the item is defined in an internal crate, also adds the signatures on its original page.
     fn add_item(&mut self, file: &Path, item: &str) -> Result<(), String> {
         let page = read(file)?;
         item_facts(item, &page, &mut self.facts);
-        let originals = runtime_source(&page).and_then(|source| self.runtime_pages.get(source));
+        let originals = internal_source(&page).and_then(|source| self.internal_pages.get(source));
         for original in originals.into_iter().flatten() {
             item_facts(item, original, &mut self.facts);
         }
@@ -101,9 +106,10 @@ pub(super) fn is_identifier_char(char: char) -> bool {
 }
 
 /// Returns the source file and first line of the item on a rustdoc page, taken from the page's
-/// source link. Returns `None` unless the item is defined in `holm_runtime`.
-fn runtime_source(page: &str) -> Option<&str> {
-    between(page, "src/", "\"").next()?.strip_prefix("holm_runtime/")?.split('-').next()
+/// source link. Returns `None` unless the item is defined in an internal crate.
+fn internal_source(page: &str) -> Option<&str> {
+    let source = between(page, "src/", "\"").next()?.split('-').next()?;
+    INTERNAL_CRATES.contains(&source.split_once('/')?.0).then_some(source)
 }
 
 /// Parses the rustdoc `page` of `item`, and adds its declaration, methods and trait implementations

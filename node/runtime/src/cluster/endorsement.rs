@@ -12,10 +12,10 @@
 //! every configuration since the first endorser joined contains one of them. The recipient thus
 //! knows at least one endorser, whichever of those configurations its log ends with.
 
-use crate::cluster::digest;
 use crate::cluster::member_info::MemberInfo;
 use holm_raft_core as raft;
 use holm_raft_core::{Index, MemberId};
+use holm_state::digest;
 use holm_transport::{Epoch, KEY_BYTES, KeyPair, PublicKey};
 use orion::hazardous::ecc::x25519;
 use orion::util::secure_cmp;

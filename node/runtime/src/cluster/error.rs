@@ -1,5 +1,6 @@
 //! The error type of proposals and reads.
 
+use holm_state::error::ErrorMessage;
 use std::fmt;
 use std::time::Duration;
 
@@ -236,30 +237,6 @@ impl fmt::Display for Size {
         };
         let tenths = (u128::from(self.0) * 10 + (1 << (bits - 1))) >> bits;
         write!(f, "{}.{} {unit}", tenths / 10, tenths % 10)
-    }
-}
-
-/// The text of an error in two parts, so that the HTTP API can send them as separate fields.
-/// `Display` joins the parts as `detail; hint`.
-pub(crate) struct ErrorMessage {
-    pub(crate) detail: String,
-    pub(crate) hint: Option<String>,
-}
-
-impl ErrorMessage {
-    pub(crate) fn new(detail: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { detail: detail.into(), hint: Some(hint.into()) }
-    }
-
-    pub(crate) fn without_hint(detail: impl Into<String>) -> Self {
-        Self { detail: detail.into(), hint: None }
-    }
-}
-
-impl fmt::Display for ErrorMessage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.detail)?;
-        self.hint.iter().try_for_each(|hint| write!(f, "; {hint}"))
     }
 }
 

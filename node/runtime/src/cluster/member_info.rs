@@ -1,12 +1,12 @@
 //! The properties of a member that the replicated configuration stores besides its id. The Raft
 //! core treats them as opaque bytes.
 
-use crate::cluster::digest::digest;
 use crate::cluster::members::StorageKind;
 use crate::cluster::topology::{Member, WITNESS_WEIGHT};
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{Configuration, MemberId};
+use holm_state::digest::digest;
 use holm_transport::{Epoch, PublicKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -8,12 +8,12 @@
 pub use crate::compat::members::*;
 
 use crate::cluster::error::Error;
-use crate::cluster::error::ErrorMessage;
 use crate::cluster::member_info::{MemberInfo, MemberInfoError};
-use crate::cluster::topology::{self, WITNESS_WEIGHT};
+use crate::cluster::topology;
+use crate::cluster::topology::WITNESS_WEIGHT;
 use holm_raft_core::{self as raft, Incarnation, Index, MemberId, NodeId};
-use holm_transport::Epoch;
-use holm_transport::PublicKey;
+use holm_state::error::ErrorMessage;
+use holm_transport::{Epoch, PublicKey};
 use holm_wal::Durability;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;

@@ -1,40 +1,17 @@
 //! The status that a node reports about itself and about the other members.
 
 use crate::cluster::members::IncarnationNumber;
+use holm_state::extension::Extension;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The groups of key-value store commands that were added after version 0.1.0, oldest first. When a
-/// member sends its status to a peer, it appends one byte with the newest extension that it
-/// supports. Version 0.1.0 neither sends nor reads that byte.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Extension {
-    #[default]
-    None = 0,
-    Changes = 1,
-    /// The newest extension of version 0.1.1.
-    Couriers = 2,
-    /// Courier checkpoints, and snapshots that older versions refuse to load.
-    Checkpoints = 3,
-}
-
-impl Extension {
-    pub(crate) const NEWEST: Self = Self::Checkpoints;
-
-    /// Returns the extension with this number, or `None` if it was introduced by a later version.
-    pub(crate) fn from_number(number: u8) -> Option<Self> {
-        let all = [Self::None, Self::Changes, Self::Couriers, Self::Checkpoints];
-        all.get(usize::from(number)).copied()
-    }
-
-    /// Returns the newest extension of the member that sent this response to a status call. An
-    /// unknown number comes from a later version.
-    pub(crate) fn from_status(response: &[u8]) -> Self {
-        let trailer = postcard::take_from_bytes::<Status>(response).map(|(_, trailer)| trailer);
-        let number = trailer.ok().and_then(<[u8]>::first).copied().unwrap_or(0);
-        Self::from_number(number).unwrap_or(Self::NEWEST)
-    }
+/// Returns the newest extension of the member that sent this response to a status call. An
+/// unknown number comes from a later version.
+pub(crate) fn extension_from_status(response: &[u8]) -> Extension {
+    let trailer = postcard::take_from_bytes::<Status>(response).map(|(_, trailer)| trailer);
+    let number = trailer.ok().and_then(<[u8]>::first).copied().unwrap_or(0);
+    Extension::from_number(number).unwrap_or(Extension::NEWEST)
 }
 
 /// The `last_error` of a learner that the leader refuses because it lacks an extension. `holm

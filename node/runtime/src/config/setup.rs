@@ -5,6 +5,7 @@
 use crate::cluster::topology::{FileError, Island, Link, MEMBER_PORT, Member, Topology, with_port};
 use crate::config::security::Security;
 use crate::config::{Config, Listen, Storage, secrets, text};
+pub use holm_state::fs::sync_directory;
 use holm_transport::{KeyPair, PrivateKey, Secret};
 use serde::Deserialize;
 use std::fmt::Write as _;
@@ -184,12 +185,6 @@ fn private_directory_builder() -> DirBuilder {
 /// Creates a directory that only its owner can access, including any missing parents.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
     private_directory_builder().recursive(true).create(path)
-}
-
-/// Syncs a directory, which makes the names of new and renamed files in it durable. Does nothing on
-/// Windows, which cannot sync directories.
-pub fn sync_directory(path: &Path) -> io::Result<()> {
-    if cfg!(windows) { Ok(()) } else { File::open(path)?.sync_all() }
 }
 
 /// Returns the directory that contains `path`, which need not exist.

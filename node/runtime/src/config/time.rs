@@ -1,5 +1,6 @@
 //! Overflow-free conversions of durations into deadlines and milliseconds.
 
+pub(crate) use holm_state::time::millis;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -13,8 +14,4 @@ pub(crate) fn deadline_after(duration: Duration) -> Instant {
 
 pub(crate) fn saturating_add(time: Instant, duration: Duration) -> Instant {
     time + duration.min(WAIT_MAX)
-}
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

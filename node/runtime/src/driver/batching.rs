@@ -160,7 +160,8 @@ impl Batcher {
 mod tests {
     use super::*;
     use crate::driver::memory_budget::MemoryBudget;
-    use crate::state::envelope::{self, Dedup};
+    use crate::state::envelope;
+    use crate::state::envelope::Dedup;
     use crate::state::reply::ReplyTo;
     use bytes::Bytes;
     use holm_raft_core::{Body, Incarnation, Index, MemberId, Term};

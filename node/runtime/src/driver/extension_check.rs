@@ -9,9 +9,10 @@
 use super::context::Context;
 use super::rpc::{Rpc, RpcCaller};
 use crate::cluster::control::{Call, CallError};
-use crate::cluster::status::{Extension, OUTDATED};
+use crate::cluster::status::OUTDATED;
 use bytes::Bytes;
 use holm_raft_core::{MemberRole, NodeId, Outbound};
+use holm_state::extension::Extension;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
@@ -78,7 +79,7 @@ impl ExtensionCheck {
         };
         match response {
             Ok(Ok(status)) => {
-                let supported = Extension::from_status(&status);
+                let supported = crate::cluster::status::extension_from_status(&status);
                 self.learners.insert(node, Version::Known(supported));
                 return Some(supported);
             }
@@ -116,7 +117,7 @@ mod tests {
     use crate::cluster::status::Status;
     use crate::config::Config;
     use crate::handle::Node;
-    use crate::kv::store::{Command, Store};
+    use holm_store::store::{Command, Store};
     use std::time::Duration;
 
     #[tokio::test]

@@ -5,7 +5,8 @@ use crate::config::stop::Stop;
 use crate::storage::is_disk_full;
 use holm_wal::Job;
 use std::io;
-use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self};
 
 /// The number of ticks before a save is retried on a full disk.
 const RETRY_TICKS: u64 = 100;

@@ -383,12 +383,12 @@ impl PendingRequests {
 mod tests {
     use super::*;
     use crate::handle::read::SharedRead;
-    use crate::kv::store::Store;
     use crate::state::reply::ProposalOutput;
+    use holm_store::store::Store;
     use tokio::sync::oneshot;
 
     type ReplyReceiver =
-        oneshot::Receiver<Result<ProposalOutput<crate::kv::store::Reply>, RequestError>>;
+        oneshot::Receiver<Result<ProposalOutput<holm_store::store::Reply>, RequestError>>;
 
     fn add_proposal(requests: &mut PendingRequests, term: u64) -> (RequestNumber, ReplyReceiver) {
         let (reply, response) = oneshot::channel();

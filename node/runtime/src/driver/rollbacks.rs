@@ -236,7 +236,8 @@ pub(super) fn on_overview(cx: &mut Context, leader: MemberId, overview: &Overvie
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{applier::AnyReplica, replica::Replica};
+    use crate::state::applier::AnyReplica;
+    use crate::state::replica::Replica;
     use holm_raft_core::Body;
 
     const THREE: MemberId = MemberId { node: NodeId(3), incarnation: Incarnation(7) };
@@ -250,7 +251,7 @@ mod tests {
         let config = crate::Config::local_cluster(1).await.unwrap().remove(0);
         let (env, state) = (
             crate::config::environment::Environment::in_memory(),
-            crate::kv::store::Store::default(),
+            holm_store::store::Store::default(),
         );
         let make_replica = |own| Box::new(Replica::new(state, own)) as Box<dyn AnyReplica>;
         let stopped = tokio::sync::watch::channel(None).1;

@@ -12,9 +12,7 @@ use crate::cluster::control::{ControlMessage, Overview, WitnessFlags};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
 use crate::cluster::placement::Placement;
-use crate::cluster::status::{
-    DiskStatus, Extension, LinksStatus, MemberStatus, OUTDATED, Role, Status,
-};
+use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, OUTDATED, Role, Status};
 use crate::cluster::topology;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
@@ -23,6 +21,7 @@ use crate::storage::alarm::Alarm;
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{Index, MemberId, MemberRole, NodeId};
+use holm_state::extension::Extension;
 use holm_transport::{PeerStatus, Reachability};
 use std::collections::BTreeMap;
 use std::sync::Arc;

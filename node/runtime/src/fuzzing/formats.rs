@@ -2,18 +2,20 @@
 //! a member.
 
 use crate::cluster::control::ControlMessage;
-use crate::cluster::join_protocol::{self, JoinRequest, JoinResponse};
+use crate::cluster::join_protocol;
+use crate::cluster::join_protocol::{JoinRequest, JoinResponse};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::status::Status;
 use crate::cluster::topology::{Topology, with_port};
 use crate::config::{secrets, text};
 use crate::handle::join::JoinTicket;
-use crate::kv::couriers::history::History;
-use crate::state::codec;
-use crate::storage::endorsements::{self, EndorsementRecord};
+use crate::storage::endorsements;
+use crate::storage::endorsements::EndorsementRecord;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, NodeId};
+use holm_state::codec;
+use holm_store::couriers::history::History;
 use holm_transport::{KeyPair, KeyRing, Proxy, PublicKey};
 use holm_wal::{Disk, MemoryDisk};
 use serde::Serialize;

@@ -3,15 +3,15 @@
 
 use super::split_parts;
 use super::store::check_store;
-use crate::kv::store::Store;
-use crate::state::compression::compress;
-use crate::state::durable::{Durable, DurableStateMachine};
-use crate::state::hash::StateHasher;
-use crate::state::machine::{Position, StateMachine, StateResult};
 use crate::state::replica::harness::{AnyHarness, Harness, Payload, restored_snapshot};
 use crate::storage::backup::{Backup, BackupVerifier};
 use bytes::Bytes;
 use holm_raft_core::{Incarnation, Index, MemberId, NodeId};
+use holm_state::compression::compress;
+use holm_state::durable::{Durable, DurableStateMachine};
+use holm_state::hash::StateHasher;
+use holm_state::machine::{Position, StateMachine, StateResult};
+use holm_store::store::Store;
 use holm_wal::MemoryDisk;
 use orion::hazardous::hash::blake2::blake2b::Hasher;
 use std::collections::BTreeMap;

@@ -1,14 +1,14 @@
 //! The fuzz target `node_store`: the encodings of the store, of its commands, and of tables.
 
 use super::split_parts;
-use crate::cluster::status::Extension;
-use crate::collections::table::{Table, TableView};
-use crate::kv::couriers::Couriers;
-use crate::kv::store::page::KeyFilter;
-use crate::kv::store::{Command, Store, remote, upgrade};
-use crate::state::codec::{decode, encode};
-use crate::state::machine::{Position, StateMachine};
 use holm_raft_core::Index;
+use holm_state::codec::{decode, encode};
+use holm_state::collections::table::{Table, TableView};
+use holm_state::extension::Extension;
+use holm_state::machine::{Position, StateMachine};
+use holm_store::couriers::Couriers;
+use holm_store::store::page::KeyFilter;
+use holm_store::store::{Command, Store, remote, upgrade};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;

@@ -13,9 +13,10 @@ use crate::StateMachine;
 use crate::cluster::error::{Error, Size};
 use crate::handle::store_limits::Announcer;
 use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
-use crate::kv::store::Store;
-use crate::state::capacity::{Capacity, Charge, StoreUsage};
+use crate::state::capacity::{Capacity, Charge};
 use crate::state::envelope::{Body, Dedup};
+use holm_state::usage::StoreUsage;
+use holm_store::store::Store;
 use std::any::Any;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -65,7 +66,7 @@ impl<S: StateMachine> Node<S> {
                 return Ok(capacity.no_charge());
             }
             let (bytes, growth) = (store.bytes(), measure(capacity, store, body.clone()).await);
-            let usage = StoreUsage { bytes, ..capacity.usage() };
+            let usage = capacity.usage();
             let (Some(limit), Some(node), 1..) = (usage.limit_bytes, usage.limit_node, growth)
             else {
                 return Ok(capacity.no_charge());

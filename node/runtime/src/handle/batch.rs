@@ -6,12 +6,12 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::cluster::status::Extension;
 use crate::handle::{Deadline, Node, NodeInternals, ProposeOptions, check_size};
-use crate::state::codec;
 use crate::state::command_list::CommandListBuilder;
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::Applied;
+use holm_state::codec;
+use holm_state::extension::Extension;
 use std::time::Duration;
 
 /// The time for which a cluster's first batch waits for a member that is not connected yet.
@@ -127,8 +127,8 @@ mod tests {
     use crate::cluster::join_protocol::JoinResponse;
     use crate::config::Config;
     use crate::handle::join::server::check_extension;
-    use crate::kv::store::Store;
     use crate::state::system::State;
+    use holm_store::store::Store;
 
     #[tokio::test]
     async fn first_batch_blocks_old_binaries_from_joining() {

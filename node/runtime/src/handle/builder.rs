@@ -1,7 +1,5 @@
 //! [`NodeBuilder`], which starts a member, and the constructors of [`Node`].
 
-use super::Node;
-use super::WeakNode;
 use super::admission::spawn_limit_monitor;
 use super::backup::BackupState;
 use super::deadline::Settings;
@@ -10,6 +8,7 @@ use super::join::server::serve_non_members;
 use super::maintenance::spawn_maintenance;
 use super::read::WATCHES_MAX;
 use super::versions::spawn_version_raiser;
+use super::{Node, WeakNode};
 use crate::StateMachine;
 use crate::cluster::status::Status;
 use crate::config::Config;
@@ -17,10 +16,10 @@ use crate::config::environment::Environment;
 use crate::driver::LinkOptions;
 use crate::driver::memory_budget::MemoryBudget;
 use crate::driver::open::{BootstrapPolicy, DriverHandle, start};
-use crate::kv::store::Store;
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};
+use holm_store::store::Store;
 use holm_transport::Proxy;
 use std::marker::PhantomData;
 use std::sync::Arc;

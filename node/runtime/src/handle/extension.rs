@@ -11,22 +11,22 @@
 
 use crate::StateMachine;
 use crate::cluster::control::Call;
-use crate::cluster::digest::digest;
 use crate::cluster::error::Error;
 use crate::cluster::members::{Member, MemberRole};
-use crate::cluster::status::Extension;
 use crate::handle::deadline::Deadline;
 use crate::handle::survey::{LearnerResponse, join_all};
 use crate::handle::{Node, NodeInternals, ProposeOptions, WeakNode, check_size};
-use crate::kv::couriers::error::CourierError;
-use crate::kv::couriers::{Step, StepReply};
-use crate::kv::store::{Change, Changed, Store, remote, upgrade};
-use crate::state::codec;
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::Applied;
 use crate::state::system::claims::{Fence, is_valid_key};
 use bytes::{Buf, Bytes};
 use holm_raft_core::bug;
+use holm_state::codec;
+use holm_state::digest::digest;
+use holm_state::extension::Extension;
+use holm_store::couriers::error::CourierError;
+use holm_store::couriers::{Step, StepReply};
+use holm_store::store::{Change, Changed, Store, remote, upgrade};
 use serde::de::DeserializeOwned;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -346,7 +346,9 @@ impl<S: StateMachine> Node<S> {
         let assumed = if of_voters == Extension::NEWEST { assumed } else { Extension::None };
         let query = |node| async move {
             match self.call_learner((node, members), &Call::Status, deadline).await {
-                LearnerResponse::Response(status) => (node, Extension::from_status(&status)),
+                LearnerResponse::Response(status) => {
+                    (node, crate::cluster::status::extension_from_status(&status))
+                }
                 LearnerResponse::Offline => (node, assumed),
                 LearnerResponse::TimedOut => (node, Extension::None),
             }
@@ -357,7 +359,9 @@ impl<S: StateMachine> Node<S> {
     /// Returns the newest extension of the member `node`, or none if the member does not respond.
     async fn query_extension(&self, node: u64, deadline: &Deadline) -> Extension {
         let response = self.send_call(Call::Status, node, deadline.remaining()).await;
-        response.map_or(Extension::None, |status| Extension::from_status(&status))
+        response.map_or(Extension::None, |status| {
+            crate::cluster::status::extension_from_status(&status)
+        })
     }
 }
 
@@ -401,7 +405,7 @@ mod tests {
     #[tokio::test]
     async fn courier_request_retry_gets_first_reply() {
         let (node, deadline) = (single_member().await, Deadline::new(Duration::from_secs(60)));
-        let terms = crate::kv::couriers::policy::Policy::new(holm_transport::PublicKey([1; 32]));
+        let terms = holm_store::couriers::policy::Policy::new(holm_transport::PublicKey([1; 32]));
         let add = Step::Add { name: "other".into(), terms, drawn: 1, replace: false };
         node.courier(&add, ProposeOptions::default()).await.unwrap();
         let request = remote::Request::Write(remote::Write::default());

@@ -8,7 +8,6 @@
 
 use crate::StateMachine;
 use crate::cluster::control::Call;
-use crate::cluster::digest;
 use crate::cluster::error::Error;
 use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
 use crate::cluster::status::Status;
@@ -20,10 +19,11 @@ use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{BackupStream, Node, RpcError, SnapshotReport, check_size};
 use crate::state::envelope::{Body, Dedup, IdempotencyKey};
 use crate::state::replica;
-use crate::state::system::tickets::{self, TicketHash};
-use crate::state::system::{Command, Reply, SharedState};
+use crate::state::system::tickets::TicketHash;
+use crate::state::system::{Command, Reply, SharedState, tickets};
 use bytes::Bytes;
 use holm_raft_core::Index;
+use holm_state::digest;
 use holm_transport::Secret;
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use std::time::Duration;
@@ -301,7 +301,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::driver::OUTGOING_CALLS_MAX;
-    use crate::kv::store::{Command, Store};
+    use holm_store::store::{Command, Store};
 
     async fn two_members() -> Vec<Node<Store>> {
         let mut nodes = Vec::new();

@@ -11,12 +11,10 @@ pub(crate) mod server;
 pub use crate::compat::join::*;
 
 use crate::StateMachine;
-use crate::cluster::digest;
 use crate::cluster::join_protocol::{
     Admission, JoinRequest, JoinResponse, OTHER_VERSION, decode, encode,
 };
 use crate::cluster::member_info::MemberInfo;
-use crate::cluster::status::Extension;
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::config::Config;
 use crate::config::environment::Environment;
@@ -28,6 +26,8 @@ use crate::handle::maintenance::Request;
 use crate::handle::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError};
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::MemberId;
+use holm_state::digest;
+use holm_state::extension::Extension;
 use holm_transport::{self as transport, PublicKey, Timing};
 use std::collections::BTreeSet;
 use std::fmt;

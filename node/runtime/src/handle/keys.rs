@@ -2,13 +2,13 @@
 //! `Node::time_until`.
 
 use crate::cluster::error::Error;
-use crate::cluster::status::Extension;
 use crate::handle::deadline::Deadline;
 use crate::handle::{Node, ProposeOptions};
-use crate::kv::store::edit::Edit;
-use crate::kv::store::{Renewal, RenewalReply, Store, Transaction, TransactionReply};
 use crate::state::reply::Applied;
 use crate::state::system::claims::{Fence, is_valid_key};
+use holm_state::extension::Extension;
+use holm_store::store::edit::Edit;
+use holm_store::store::{Renewal, RenewalReply, Store, Transaction, TransactionReply};
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::time::Duration;

@@ -10,11 +10,11 @@ use crate::cluster::members::{
     Attempt, Change, ChangeOptions, LeaderRequest, LeaderResponse, Members, MembershipError,
     Refusal,
 };
-use crate::cluster::status::Extension;
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{Deadline, Effect, Node};
 use holm_raft_core::Index;
+use holm_state::extension::Extension;
 use tokio::sync::oneshot;
 
 impl<S: StateMachine> Node<S> {

@@ -7,7 +7,6 @@
 //! as 0, and reads `i` and `l` as 1.
 
 use crate::StateMachine;
-use crate::cluster::digest;
 use crate::cluster::error::Error;
 use crate::config::environment::Entropy;
 use crate::config::metrics::CredentialKind;
@@ -16,6 +15,7 @@ use crate::handle::read::Consistency;
 use crate::handle::{Node, check_size};
 use crate::state::system;
 use crate::state::system::tickets::{Command, RejectReason, Reply, TICKETS_MAX, TicketHash};
+use holm_state::digest;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -407,7 +407,7 @@ impl fmt::Debug for Ticket {
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::kv::store::Store;
+    use holm_store::store::Store;
 
     #[tokio::test]
     async fn idle_cluster_discards_expired_ticket() {

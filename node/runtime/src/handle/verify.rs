@@ -8,8 +8,8 @@ use super::maintenance::{Request, explain};
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::handle::{Node, NodeInternals};
-use crate::state::hash::StateHash;
 use bytes::Bytes;
+use holm_state::hash::StateHash;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -183,7 +183,12 @@ fn judge(own: &StateHash, all: &[&StateHash]) -> (Verdict, Option<&'static str>)
 mod tests {
     use super::Verdict::{Differs, Matches, NotComparable, Unavailable};
     use super::*;
-    use crate::state::hash::tests::hash;
+
+    fn hash(state: &Vec<u32>, version: u32) -> StateHash {
+        let mut hasher = crate::StateHasher::new(Default::default());
+        hasher.add_snapshot(state).unwrap();
+        hasher.finish(&(), version).unwrap()
+    }
 
     #[test]
     fn verdicts_name_only_proven_divergence() {

@@ -2,7 +2,7 @@
 
 use super::{CLAIM_TIME_MAX, CLAIM_TIME_MIN, Placement};
 use crate::cluster::error::Error;
-use crate::cluster::error::ErrorMessage;
+use holm_state::error::ErrorMessage;
 use std::time::Duration;
 
 /// The error from claiming a key or from using a claim.

@@ -2,7 +2,7 @@
 //! creating a token, and [`Refused`] for an invalid token.
 
 use crate::cluster::error::Error;
-use crate::cluster::error::ErrorMessage;
+use holm_state::error::ErrorMessage;
 use std::time::Duration;
 
 /// The session token is forged, altered, meant for another purpose, expired or revoked. The error

@@ -5,7 +5,8 @@ use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::handle::read::Consistency;
 use crate::handle::{Deadline, Effect, Node};
-use crate::state::system::{self, keys};
+use crate::state::system;
+use crate::state::system::keys;
 use holm_transport::SecretId;
 use serde::{Deserialize, Serialize};
 

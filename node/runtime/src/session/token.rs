@@ -14,7 +14,7 @@
 //! number, as well as the purpose, the cookie's name and the cluster's id, which are not part of
 //! the token. Version 1 was never released and is rejected.
 
-use crate::cluster::digest::ClusterId;
+use crate::cluster::id::ClusterId;
 use crate::state::system::wrapping::{NONCE_BYTES, TAG_BYTES};
 use base64ct::{Base64UrlUnpadded, Encoding};
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};

@@ -1,39 +1,11 @@
 //! [`Capacity`]: the size of the built-in store on this member, the members' limits on that size,
 //! and the growth that this member's writes in flight will add. None of this state is replicated.
 
-use serde::{Deserialize, Serialize};
+use holm_state::usage::StoreUsage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// The size of the built-in store on one member, and the limit that the member enforces.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct StoreUsage {
-    /// The number of keys, without counters and without the keys that couriers have imported.
-    pub keys: u64,
-    /// The store's size in bytes, as counted against the limit.
-    pub bytes: u64,
-    /// The lowest limit among the members, in bytes. `None` if this member has no limit.
-    pub limit_bytes: Option<u64>,
-    /// The id of the member that has that limit.
-    pub limit_node: Option<u64>,
-}
-
-impl StoreUsage {
-    /// Returns the size as a percentage of the limit, rounded down.
-    #[must_use]
-    pub fn percent(&self) -> Option<u64> {
-        self.limit_bytes.map(|limit| self.bytes.saturating_mul(100) / limit.max(1))
-    }
-
-    /// Returns whether the size has reached 80% of the limit.
-    #[must_use]
-    pub fn is_nearly_full(&self) -> bool {
-        self.percent().is_some_and(|percent| percent >= 80)
-    }
-}
 
 /// The size limit of each member in bytes, by member id. `None` stands for a member without a
 /// limit.
@@ -107,7 +79,10 @@ impl Capacity {
     pub(crate) fn usage(&self) -> StoreUsage {
         let (limit_bytes, limit_node) = self.limits().lowest().unzip();
         let (keys, bytes) = (self.keys.load(Relaxed), self.bytes.load(Relaxed));
-        StoreUsage { keys, bytes, limit_bytes, limit_node }
+        let mut usage = StoreUsage::default();
+        (usage.keys, usage.bytes) = (keys, bytes);
+        (usage.limit_bytes, usage.limit_node) = (limit_bytes, limit_node);
+        usage
     }
 
     pub(crate) fn known_limits(&self) -> Limits {

@@ -14,20 +14,21 @@ mod tests;
 
 pub(crate) use error::ReplicaError;
 
-use crate::cluster::digest::digest;
 use crate::state::command_list::CommandList;
-use crate::state::durable::{AnyView, ViewUse};
 use crate::state::envelope::{Body, Dedup, Envelope, IdempotencyKey};
-use crate::state::hash::{StateHash, StateHasher};
-use crate::state::machine::{Position, StateMachine};
 use crate::state::reply::{Applied, ProposalOutput, ProposalResult, RequestError};
 use crate::state::retries::CachedReply;
+use crate::state::system;
 use crate::state::system::claims::Fence;
-use crate::state::version::with_version;
-use crate::state::{codec, system};
 use bytes::Bytes;
 use database::DatabaseState;
 use holm_raft_core::{EntryId, Index, LogTime, bug};
+use holm_state::codec;
+use holm_state::digest::digest;
+use holm_state::durable::{AnyView, ViewUse};
+use holm_state::hash::{StateHash, StateHasher};
+use holm_state::machine::{Position, StateMachine};
+use holm_state::version::with_version;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::type_name;

@@ -11,12 +11,12 @@
 //!   opened it, so ids are unique. Each command acknowledges the replies up to some sequence
 //!   number, which are then dropped. A session expires if it is unused for its retention period.
 
-use crate::collections::expiring::{Entry, Expiring};
-use crate::collections::tree::Tree;
 use crate::state::envelope::{Dedup, IdempotencyKey, SessionPosition};
 use crate::state::reply::RequestError;
 use bytes::Bytes;
 use holm_raft_core::{Index, LogTime, limit};
+use holm_state::collections::expiring::{Entry, Expiring};
+use holm_state::collections::tree::Tree;
 use serde::{Deserialize, Serialize};
 
 // All members must enforce the same limits, so these limits are not configurable.

@@ -1,9 +1,9 @@
 //! [`Views`] coordinates the work that runs beside the applier on a view of the state: saving a
 //! database, and hashing the state for a verification.
 
-use crate::state::hash::StateHash;
 use bytes::Bytes;
 use holm_raft_core::Index;
+use holm_state::hash::StateHash;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -6,12 +6,10 @@ mod repair;
 
 use super::alarm::Alarm;
 use crate::StateMachine;
-use crate::cluster::digest::digest;
 use crate::cluster::member_info::epoch_of;
 use crate::config::environment::Environment;
 use crate::config::{Config, Start, Storage, VerifyLog};
 use crate::state::applier::AnyReplica;
-use crate::state::durable::receipts::Owner;
 use crate::state::replica::database::Home;
 use crate::state::replica::{Replica, ReplicaError};
 use crate::state::system;
@@ -23,6 +21,8 @@ use holm_raft_core::{
     Boot, Configuration, EntryId, Incarnation, Index, MemberId, NodeId, Partial, Raft, Restored,
     bug, limit,
 };
+use holm_state::digest::digest;
+use holm_state::durable::receipts::Owner;
 use holm_transport as transport;
 use holm_wal::{
     CommitHint, Disk, Durability, Error, Identity, Options, Recovered, Salvage, Snapshot,

@@ -9,8 +9,8 @@
 //! ```
 //! The checksum also covers the member's id and incarnation.
 
-use crate::cluster::digest;
 use holm_raft_core::MemberId;
+use holm_state::digest;
 use holm_wal::Disk;
 use std::io::{self, ErrorKind};
 

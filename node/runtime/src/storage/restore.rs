@@ -5,7 +5,6 @@
 //! they have the same ids. The log continues at a much higher index and term, so that no revision
 //! or fencing token is ever repeated.
 
-use crate::cluster::digest::digest;
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
 use crate::cluster::topology::Member;
 use crate::config::Config;
@@ -16,6 +15,7 @@ use crate::storage::backup::{Backup, BackupFile, BackupHeader};
 use crate::storage::index_jump::first_entry_of_epoch;
 use crate::storage::{FIRST_SEGMENT_BYTES, append_and_sync, save_epoch_start, save_snapshot};
 use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta};
+use holm_state::digest::digest;
 use holm_wal::{Batch, Identity, Options, Snapshots, Wal};
 use std::collections::BTreeSet;
 use std::io;

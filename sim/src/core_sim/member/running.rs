@@ -12,11 +12,11 @@ use crate::core_sim::machine::Command;
 use crate::core_sim::plan::Settings;
 use crate::core_sim::witness;
 use bytes::Bytes;
-use holm::Position;
 use holm_raft_core::{
     Body, Chunk, Configuration, Entry, EntryId, EntryKind, Event, Index, MemberId, Message, NodeId,
     Outbound, Persist, Raft, Ready, RequestNumber, SnapshotId, SnapshotMeta, WriteNumber,
 };
+use holm_runtime::Position;
 use holm_wal::{Batch, CommitHint, Disk, Error, JobCallback, Snapshot, Snapshots, SyncJob, Wal};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

@@ -9,10 +9,11 @@ use crate::node_sim::host::{Host, HostState};
 use crate::node_sim::network::{LinkSecurity, Net, RelayFaults};
 use crate::node_sim::plan::{Place, Quality, address};
 use crate::schedule::Class;
-use holm::config::{KeyRing, Listen, Secret, Security, Start};
-use holm::env::Environment;
-use holm::topology::Topology;
-use holm::{Config, Node, OpenError, StateMachine, Stop};
+use holm_runtime::topology::Topology;
+use holm_runtime::{
+    Config, Environment, KeyRing, Listen, Node, OpenError, Secret, Security, Start, StateMachine,
+    Stop,
+};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;

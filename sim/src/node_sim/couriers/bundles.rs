@@ -1,18 +1,18 @@
 //! Exports, corrupts and imports the bundles of the courier simulation. An import works like the
 //! `holm courier` command, and the receiver's replica is checked after each chunk.
 
-use super::messages;
-use super::rules::{self, COURIER_NAME, KeysAtRevision, ensure};
+use super::rules::{COURIER_NAME, KeysAtRevision, ensure};
 use super::side::Side;
+use super::{messages, rules};
 use crate::checkers::{Check, Violation, describe};
 use crate::core_sim::random::Random;
 use crate::node_sim::findings::{count_event, now, trace_note};
-use holm::config::{KeyPair, PublicKey};
-use holm::courier::{
+use holm_runtime::courier::{
     BundleError, BundleErrorKind, CourierError, ImportStatus, InMemory, Manifest, NewOrigin,
     Outcome, PART_BYTES_MIN, Step, StepReply, Writer, find,
 };
-use holm::store::remote::Chunk;
+use holm_runtime::store::remote::Chunk;
+use holm_runtime::{KeyPair, PublicKey};
 use std::time::{Duration, SystemTime};
 
 /// Selects an incremental or a full bundle.
@@ -360,7 +360,7 @@ async fn deliver(
     let before = side.model().store.clone();
     // Proposes one chunk (`delivery`) as a log entry. `Take` and `TakeChecked` are the import
     // commands without and with the sender's checkpoints, which reveal a rollback of the sender.
-    let propose = |delivery: holm::store::remote::Delivery, checkpoints| async move {
+    let propose = |delivery: holm_runtime::store::remote::Delivery, checkpoints| async move {
         if delivery.number >= power_cut_at_piece {
             return Err(ImportError::PowerCut);
         }

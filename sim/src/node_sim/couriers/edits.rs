@@ -7,7 +7,7 @@ use super::side::Side;
 use crate::checkers::Check;
 use crate::core_sim::random::Random;
 use crate::node_sim::findings::count_event;
-use holm::store::{Put, Renewal, RenewalReply, Store, Transaction};
+use holm_runtime::store::{Put, Renewal, RenewalReply, Store, Transaction};
 use std::collections::BTreeSet;
 use std::ops::Bound::Unbounded;
 
@@ -29,8 +29,9 @@ pub(super) async fn transact(side: &Side, random: &mut Random) -> Check {
         transaction.change.put.insert(key.clone(), Put { value: value.into(), ttl_ms: None });
         transaction.keep_ttl.insert(key);
     }
-    let propose =
-        async |node: holm::Node<Store>, options| node.transact(&transaction, None, options).await;
+    let propose = async |node: holm_runtime::Node<Store>, options| {
+        node.transact(&transaction, None, options).await
+    };
     let reply = side.retry_until_ok(propose).await.reply;
     let after = side.read().await;
 
@@ -74,8 +75,9 @@ pub(super) async fn renew(side: &Side, random: &mut Random) -> Check {
     let before = side.read().await;
     let (key, hours) = (pick_key(&before, random), random.between(2, 1_000));
     let renewal = Renewal::new(key.clone(), hours * HOUR_MS);
-    let propose =
-        async |node: holm::Node<Store>, options| node.renew_key(&renewal, None, options).await;
+    let propose = async |node: holm_runtime::Node<Store>, options| {
+        node.renew_key(&renewal, None, options).await
+    };
     let reply = side.retry_until_ok(propose).await.reply;
     let after = side.read().await;
 

@@ -2,9 +2,9 @@
 
 use super::bundles::ImportError;
 use crate::checkers::describe;
-use holm::courier::{CourierError, ImportStatus, Outcome, StepReply};
-use holm::store::remote::RemoteReply;
-use holm::store::{Changed, RenewalReply, Reply};
+use holm_runtime::courier::{CourierError, ImportStatus, Outcome, StepReply};
+use holm_runtime::store::remote::RemoteReply;
+use holm_runtime::store::{Changed, RenewalReply, Reply};
 use std::time::Duration;
 
 /// Lists keys in backticks.

@@ -1,14 +1,14 @@
 //! The [`Operator`] of a courier run, which performs the actions of a plan and carries the bundles
 //! between the two clusters.
 
-use super::bundles::{self, ExportedBundle, Extent, Flags, ImportError, import};
+use super::bundles::{ExportedBundle, Extent, Flags, ImportError, import};
 use super::side::Side;
-use super::{edits, messages, rules};
+use super::{bundles, edits, messages, rules};
 use crate::checkers::Check;
 use crate::core_sim::random::Random;
 use crate::node_sim::courier_plan::Action;
 use crate::node_sim::findings::count_event;
-use holm::courier::CourierError;
+use holm_runtime::courier::CourierError;
 
 /// The random stream of an action's `seed`.
 const ACTION_STREAM: u64 = 210;

@@ -12,13 +12,13 @@ use crate::node_sim::courier_plan::Settings;
 use crate::node_sim::findings::{count_event, trace_note};
 use crate::node_sim::workloads::backups::RISING_TERMS;
 use bytes::Bytes;
-use holm::backup::{Backup, Recovery};
-use holm::config::{KeyPair, PublicKey};
-use holm::courier::{CourierError, Policy, Step, StepReply};
-use holm::store::remote::{Request, Write};
-use holm::store::{Change, Put, Store, remote};
-use holm::topology::Topology;
-use holm::{Error, Node, ProposeOptions, ReadOptions};
+use holm_runtime::courier::{CourierError, Policy, Step, StepReply};
+use holm_runtime::store::remote::{Request, Write};
+use holm_runtime::store::{Change, Put, Store, remote};
+use holm_runtime::topology::Topology;
+use holm_runtime::{
+    Backup, Error, KeyPair, Node, ProposeOptions, PublicKey, ReadOptions, Recovery,
+};
 use std::cell::{Cell, RefCell, RefMut};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -438,7 +438,7 @@ impl Side {
             (config, env)
         };
         let members: Vec<_> = all.iter().map(erase_disk).collect();
-        holm::backup::restore(backup, "simulated", &members).await.expect("the disks are empty");
+        holm_runtime::restore(backup, "simulated", &members).await.expect("the disks are empty");
         self.start(all);
     }
 

@@ -166,8 +166,10 @@ impl Generator {
     /// Turns the register requests into requests to the store, removes the other requests except
     /// backups, and adds readers that list and watch keys.
     fn use_store(&mut self, plan: &mut Plan) {
-        use CallKind::{StoreAdd, StoreDelete, StoreDeletePrefix, StoreFenced, StoreFill};
-        use CallKind::{StorePut, StorePutTtl, StoreRead, StoreRenew, StoreTransact};
+        use CallKind::{
+            StoreAdd, StoreDelete, StoreDeletePrefix, StoreFenced, StoreFill, StorePut,
+            StorePutTtl, StoreRead, StoreRenew, StoreTransact,
+        };
         let weights = [
             (StorePut, 4),
             (StoreDelete, 2),

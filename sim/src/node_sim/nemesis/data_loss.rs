@@ -10,7 +10,7 @@ use crate::node_sim::configurations;
 use crate::node_sim::findings::{count_event, has_violation, report_violation};
 use crate::node_sim::member::Member;
 use crate::node_sim::trace::sync_count;
-use holm::status::Role;
+use holm_runtime::Role;
 use holm_wal::Lie;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

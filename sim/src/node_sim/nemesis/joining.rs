@@ -11,8 +11,8 @@ use crate::node_sim::findings::{count_event, has_violation, report_violation, tr
 use crate::node_sim::member::Member;
 use crate::node_sim::process::Invitation;
 use crate::node_sim::witness::is_witness;
-use holm::join::{JoinError, join};
-use holm::members::{Change, Promotion};
+use holm_runtime::join::{JoinError, join};
+use holm_runtime::members::{Change, Promotion};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

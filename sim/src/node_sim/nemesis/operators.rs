@@ -10,8 +10,8 @@ use crate::node_sim::configurations::{Configuration, ConfiguredMember};
 use crate::node_sim::findings::{count_event, has_violation, trace_note};
 use crate::node_sim::member::Member;
 use crate::node_sim::trace::leader;
-use holm::Error;
-use holm::members::{Change, MembershipError, Promotion};
+use holm_runtime::Error;
+use holm_runtime::members::{Change, MembershipError, Promotion};
 use std::time::Duration;
 use tokio::time::sleep;
 

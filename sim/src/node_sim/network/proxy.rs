@@ -10,7 +10,7 @@
 use crate::core_sim::random::Random;
 use crate::node_sim::clients::ensure;
 use crate::node_sim::findings::count_event;
-use holm::env::{BoxFuture, Environment, Listener, Network, Stream};
+use holm_runtime::{BoxFuture, Environment, Listener, Network, Stream};
 use holm_transport::{Proxy, RelayedFrame};
 use std::collections::BTreeSet;
 use std::io;

@@ -5,7 +5,7 @@
 
 use crate::core_sim::random::Random;
 use crate::node_sim::findings::{count_event, report_violation};
-use holm::env::RelayedFrame;
+use holm_runtime::RelayedFrame;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 

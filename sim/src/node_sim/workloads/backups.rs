@@ -16,13 +16,12 @@ use crate::node_sim::database::Files;
 use crate::node_sim::findings::{count_event, has_violation, now, report_violation};
 use crate::node_sim::register::{Command, Register};
 use crate::node_sim::trace::highest_term;
-use holm::StateMachine;
-use holm::backup::Backup;
-use holm::config::Security;
-use holm::env::{BoxFuture, Clock, Entropy, Environment, Listener, Network, Stream};
-use holm::store::Store;
-use holm::topology::{Island, Member, Topology};
-use holm::{Applied, Config, Consistency, Error, Node, ProposeOptions, ReadOptions, ReadResult};
+use holm_runtime::store::Store;
+use holm_runtime::topology::{Island, Member, Topology};
+use holm_runtime::{
+    Applied, Backup, BoxFuture, Clock, Config, Consistency, Entropy, Environment, Error, Listener,
+    Network, Node, ProposeOptions, ReadOptions, ReadResult, Security, StateMachine, Stream,
+};
 use holm_wal::MemoryDisk;
 use std::cell::RefCell;
 use std::io;
@@ -105,7 +104,7 @@ async fn take_backup<S: StateMachine>(
     node: &Node<S>,
     options: ReadOptions,
     choice: u64,
-) -> Result<Backup, holm::Error> {
+) -> Result<Backup, holm_runtime::Error> {
     if choice.is_multiple_of(2) {
         return node.backup(options).await;
     }
@@ -117,7 +116,7 @@ async fn take_backup<S: StateMachine>(
     };
     let message = format!("member {} wrote a backup at index {index}, but {problem}", node.id());
     report_violation(BACKUP_STATE, message);
-    Err(holm::Error::Write(problem))
+    Err(holm_runtime::Error::Write(problem))
 }
 
 /// Restores a backup of the built-in store, and compares the result with the store's model.
@@ -201,7 +200,8 @@ async fn restore_and_check(
         if retry.as_ref() == Ok(&applied) {
             count_event("commands asked for again of a backup");
         } else if !command.was_retried_late() && !matches!(retry, Err(Error::KeysFull { .. })) {
-            let describe = |it: holm::Applied<u64>| format!("{} from entry {}", it.reply, it.index);
+            let describe =
+                |it: holm_runtime::Applied<u64>| format!("{} from entry {}", it.reply, it.index);
             let (retry, first) =
                 (retry.map_or_else(|it| format!("`{it}`"), describe), describe(applied));
             report_violation(
@@ -220,7 +220,7 @@ async fn restore_and_read<S: StateMachine + Clone>(
     env: Environment,
     state: S,
 ) -> Result<(Node<S>, ReadResult<S>), Box<dyn std::error::Error>> {
-    holm::backup::restore(backup, "simulated", &[(single_member_config(), env.clone())]).await?;
+    holm_runtime::restore(backup, "simulated", &[(single_member_config(), env.clone())]).await?;
     let node = Node::open_with(single_member_config(), env, state).await?;
     let seen = node.read_with(ReadOptions::default(), S::clone).await?;
     Ok((node, seen))

@@ -10,7 +10,7 @@ use crate::node_sim::clients::{NodeClient, ensure};
 use crate::node_sim::findings::count_event;
 use crate::node_sim::outcomes::{REPLY_MATCHES, track_batch};
 use crate::node_sim::register::{Change, Command, Register};
-use holm::{Applied, Error, Node, ProposeOptions};
+use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use std::time::Duration;
 use tokio::time::timeout;
 

@@ -12,14 +12,13 @@
 
 use crate::core_sim::random::Random;
 use crate::node_sim::clients::{NodeClient, check_error, ensure};
-use crate::node_sim::configurations;
 use crate::node_sim::findings::{action_count, count_event, has_violation, now, report_violation};
-use crate::node_sim::limits;
 use crate::node_sim::member::Member;
 use crate::node_sim::outcomes::track;
 use crate::node_sim::register::{Change, Command, Register};
-use holm::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
-use holm::{Node, ProposeOptions};
+use crate::node_sim::{configurations, limits};
+use holm_runtime::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
+use holm_runtime::{Node, ProposeOptions};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -12,7 +12,7 @@ use crate::node_sim::findings::{count_event, now, report_violation};
 use crate::node_sim::outcomes::track;
 use crate::node_sim::register::{Change, Command, Register};
 use crate::node_sim::trace::first_index_of;
-use holm::{Error, Node, ProposeOptions, ReadResult};
+use holm_runtime::{Error, Node, ProposeOptions, ReadResult};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 

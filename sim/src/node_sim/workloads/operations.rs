@@ -16,10 +16,11 @@ use crate::node_sim::clients::{NodeClient, ensure};
 use crate::node_sim::configurations;
 use crate::node_sim::findings::{action_count, count_event, event_count, report_violation};
 use crate::node_sim::register::Register;
-use holm::config::{KeyRing, Secret, Security};
-use holm::members::{Change, ChangeOptions, Members};
-use holm::rendezvous::Affinity;
-use holm::{Consistency, Error, Index, Node, ReadOptions, StateMachine, Stop};
+use holm_runtime::members::{Change, ChangeOptions, Members};
+use holm_runtime::rendezvous::Affinity;
+use holm_runtime::{
+    Consistency, Error, Index, KeyRing, Node, ReadOptions, Secret, Security, StateMachine, Stop,
+};
 use std::fmt::Display;
 
 const NAME: &str = "a member describes itself correctly";

@@ -13,7 +13,7 @@ use crate::node_sim::findings::count_event;
 use crate::node_sim::member::Member;
 use crate::node_sim::outcomes::{is_applied, track};
 use crate::node_sim::register::{Change, Command, Register};
-use holm::{Applied, Client, Error, Node, ProposeOptions};
+use holm_runtime::{Applied, Client, Error, Node, ProposeOptions};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;

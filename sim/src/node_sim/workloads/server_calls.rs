@@ -8,8 +8,8 @@ use crate::node_sim::clients::ensure;
 use crate::node_sim::findings::count_event;
 use crate::node_sim::limits;
 use crate::node_sim::register::Register;
-use holm::{Error, Node};
 use holm_runtime::handle::NodeInternals;
+use holm_runtime::{Error, Node};
 use std::time::Duration;
 
 const REMOTE: &str = "remote calls reach their member";

@@ -9,13 +9,12 @@
 
 use crate::node_sim::call::Call;
 use crate::node_sim::clients::NodeClient;
-use crate::node_sim::configurations;
 use crate::node_sim::findings::{action_count, count_event, has_violation, now, report_violation};
-use crate::node_sim::limits;
 use crate::node_sim::member::Member;
 use crate::node_sim::register::Register;
-use holm::session::{TicketError, Tickets};
-use holm::{Error, Node};
+use crate::node_sim::{configurations, limits};
+use holm_runtime::session::{TicketError, Tickets};
+use holm_runtime::{Error, Node};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;

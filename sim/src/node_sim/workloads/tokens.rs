@@ -8,14 +8,13 @@
 
 use crate::node_sim::call::Call;
 use crate::node_sim::clients::{NodeClient, ensure};
-use crate::node_sim::configurations;
 use crate::node_sim::findings::{count_event, has_violation, report_violation};
-use crate::node_sim::limits;
 use crate::node_sim::member::Member;
 use crate::node_sim::register::Register;
 use crate::node_sim::trace::leader;
-use holm::Node;
-use holm::session::{KeyState, Opener, SessionError, SessionOptions, Sessions};
+use crate::node_sim::{configurations, limits};
+use holm_runtime::Node;
+use holm_runtime::session::{KeyState, Opener, SessionError, SessionOptions, Sessions};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -314,7 +313,10 @@ impl MemberSessions<'_> {
     /// reports only later.
     async fn serves_reads(&self) -> bool {
         self.member.is_running(&self.node)
-            && !matches!(self.node.read_local(|_| ()).await, Err(holm::Error::Stopped { .. }))
+            && !matches!(
+                self.node.read_local(|_| ()).await,
+                Err(holm_runtime::Error::Stopped { .. })
+            )
     }
 
     /// Presents revoked session tokens to this member again. Checks that the member accepts no

@@ -10,8 +10,7 @@ use crate::node_sim::clients::{NodeClient, check_error};
 use crate::node_sim::findings::{count_event, report_violation};
 use crate::node_sim::outcomes::track;
 use crate::node_sim::register::{Change, Command, Register};
-use holm::status::Verdict;
-use holm::{Error, Node, StateMachine};
+use holm_runtime::{Error, Node, StateMachine, Verdict};
 use std::time::Duration;
 use tokio::time::timeout;
 

@@ -8,8 +8,8 @@ use crate::node_sim::clients::{NodeClient, Observations, ensure};
 use crate::node_sim::findings::{count_event, has_violation, report_violation};
 use crate::node_sim::member::Member;
 use crate::node_sim::register::{Latest, Register};
-use holm::{Node, ReadOptions, ReadResult};
 use holm_raft_core::bug;
+use holm_runtime::{Node, ReadOptions, ReadResult};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::mpsc;
@@ -152,7 +152,7 @@ impl Mirror {
             move |register: &Register| (register.applied(), Update::since(register, revision));
         #[allow(unused_mut, reason = "a mutation assigns to it")]
         let mut options = ReadOptions::default();
-        bug!(holm::NoConfirmation => options.consistency = holm::Consistency::Local);
+        bug!(holm_runtime::NoConfirmation => options.consistency = holm_runtime::Consistency::Local);
         let Ok(ReadResult { value: (applied, update), .. }) = node.read_with(options, query).await
         else {
             return;

@@ -11,13 +11,13 @@ use crate::config::environment::Environment;
 use crate::config::security::Security;
 use crate::config::{Config, Listen};
 use crate::handle::Node;
-use crate::state::machine::StateMachine;
 use crate::storage::endorsements::EndorsementRecord;
 use holm_raft_core as raft;
 use holm_raft_core::{
     Configuration, Entry, EntryId, EntryKind, HardState, Incarnation, Index, LogTime, MemberId,
     MemberRole, NodeId, Term,
 };
+use holm_state::machine::StateMachine;
 use holm_transport::{Caller, Epoch, KeyPair, KeyRing, Secret, Tcp, Timing, request_as_non_member};
 use holm_wal::{Batch, Identity, Options, Wal};
 use std::sync::Arc;
@@ -119,7 +119,7 @@ impl TestCluster {
         listed_members: usize,
         log: &[Configuration],
     ) -> Node<EmptyState> {
-        let cluster_id = crate::cluster::digest::digest(CLUSTER.as_bytes());
+        let cluster_id = holm_state::digest::digest(CLUSTER.as_bytes());
         let identity = Identity { cluster: cluster_id, member: member(node) };
         let config = self.config(node, listed_members);
         let options = Options { segment_bytes: config.segment_bytes };

@@ -11,10 +11,12 @@ use crate::config::security::Security;
 use crate::config::{Config, Listen, Start, Storage};
 use crate::driver::CallError;
 use crate::handle::RpcError;
-use crate::kv::store::{Command, Store};
-use crate::{Environment, Error, Node, ProposeOptions, ReadOptions, RecoverError, Recovery};
-use crate::{Stop, WitnessState, restore};
+use crate::{
+    Environment, Error, Node, ProposeOptions, ReadOptions, RecoverError, Recovery, Stop,
+    WitnessState, restore,
+};
 use holm_raft_core::{Entry, EntryId, EntryKind, Index};
+use holm_store::store::{Command, Store};
 use holm_transport::{KeyPair, KeyRing, Secret};
 use holm_wal::{Batch, Options, Wal};
 use std::collections::BTreeMap;

@@ -21,7 +21,6 @@ use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{
     Change, IncarnationNumber, Members, MembershipError, NewMember, Promotion, Refusal,
 };
-use crate::cluster::status::Extension;
 use crate::cluster::topology::{Link, Member, Topology};
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
@@ -30,6 +29,7 @@ use crate::handle::{Node, WeakNode};
 use crate::state::replica::ReplicaError;
 use crate::state::system::tickets::RejectReason;
 use holm_raft_core::{Index, NodeId};
+use holm_state::extension::Extension;
 use holm_transport::NonMemberRequest;
 use std::sync::Arc;
 use std::time::Duration;
@@ -403,7 +403,7 @@ async fn find_occupant<S: StateMachine>(
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::kv::store::Store;
+    use holm_store::store::Store;
     use holm_transport::Epoch;
 
     #[test]

@@ -12,17 +12,17 @@
 //! └─────────┴──────────────┴──────────────┴───────────────────┴ ─ ─ ─ ─ ─ ─ ─┴ ─ ─ ─ ─ ─ ─ ─ ┘
 //! ```
 
-use super::frozen::{self, EncodeFn, Encoded, OwnState};
-use super::{Replica, ReplicaError};
-use crate::state::codec;
-use crate::state::compression::{self, Compressor};
-use crate::state::durable::receipts::{Ledger, Owner};
-use crate::state::durable::spool::{Spool, is_spool};
-use crate::state::durable::{AnyView, Database, ViewUse};
+use super::frozen::{EncodeFn, Encoded, OwnState};
+use super::{Replica, ReplicaError, frozen};
 use crate::state::envelope::Dedup;
-use crate::state::machine::{StateMachine, StateResult};
 use bytes::{Buf, Bytes};
 use holm_raft_core::{EntryId, Index, LogTime, Term, bug};
+use holm_state::compression::Compressor;
+use holm_state::durable::receipts::{Ledger, Owner};
+use holm_state::durable::spool::{Spool, is_spool};
+use holm_state::durable::{AnyView, Database, ViewUse};
+use holm_state::machine::{StateMachine, StateResult};
+use holm_state::{codec, compression};
 use holm_wal::Disk;
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;

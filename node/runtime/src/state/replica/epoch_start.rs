@@ -21,9 +21,9 @@
 use super::frozen::uncompressed_bytes;
 use super::{Replica, ReplicaError};
 use crate::state::envelope::Envelope;
-use crate::state::machine::StateMachine;
 use bytes::{Buf, Bytes};
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term, bug};
+use holm_state::machine::StateMachine;
 use std::io::{self, Write};
 
 /// The version byte. The value is far from the versions of ordinary snapshots, which use the same
@@ -186,10 +186,10 @@ fn read_record<'a>(bytes: &mut &'a [u8]) -> Result<Record<&'a [u8]>, ReplicaErro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::store::{Command, Store};
     use crate::state::envelope::{Body, Dedup};
     use crate::state::system::SharedState;
     use holm_raft_core::{Boot, RequestNumber};
+    use holm_store::store::{Command, Store};
 
     fn put(index: u64, key: &str) -> Entry {
         let command = Command::Put { key: key.into(), value: Bytes::new(), expect: None };

@@ -1,14 +1,15 @@
 //! Snapshots of a state in memory: their format, and how a replica takes and restores them.
 
 use super::{Replica, ReplicaError, database, epoch_start};
-use crate::cluster::status::Extension;
-use crate::state::compression::{self, Compressor};
-use crate::state::machine::StateMachine;
 use crate::state::retries::RetryCache;
-use crate::state::version::with_version;
-use crate::state::{codec, system};
+use crate::state::system;
 use bytes::Bytes;
 use holm_raft_core::{Index, LogTime, bug};
+use holm_state::compression::Compressor;
+use holm_state::extension::Extension;
+use holm_state::machine::StateMachine;
+use holm_state::version::with_version;
+use holm_state::{codec, compression};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::{self, ErrorKind, Read, Write};

@@ -6,16 +6,17 @@ use super::epoch_start::EpochStart;
 use super::frozen::EncodeFn;
 use super::{Replica, ReplicaError, idempotency_key};
 use crate::config::environment::Environment;
-use crate::state::durable::receipts::Owner;
 use crate::state::envelope::{Body, Dedup, Envelope};
-use crate::state::hash::StateHash;
-use crate::state::machine::{Position, StateMachine};
 use crate::state::reply::{Applied, ProposalOutput};
-use crate::state::{codec, compression, system};
+use crate::state::system;
 use bytes::Bytes;
 use holm_raft_core::{
     Boot, EntryId, Incarnation, Index, LogTime, MemberId, NodeId, RequestNumber, SnapshotMeta, Term,
 };
+use holm_state::durable::receipts::Owner;
+use holm_state::hash::StateHash;
+use holm_state::machine::{Position, StateMachine};
+use holm_state::{codec, compression};
 use holm_transport::Epoch;
 use holm_wal::Disk;
 use std::any::Any;

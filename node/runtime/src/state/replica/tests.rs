@@ -2,10 +2,10 @@
 
 use super::frozen::{Encoded, HEADER_BYTES, uncompressed_bytes};
 use super::*;
-use crate::cluster::status::Extension;
-use crate::state::compression;
 use crate::state::envelope::SessionPosition;
 use holm_raft_core::{Boot, RequestNumber};
+use holm_state::compression;
+use holm_state::extension::Extension;
 use serde::Deserialize;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -103,7 +103,7 @@ fn restore_rejects_corrupt_snapshot() {
 
 #[test]
 fn upgraded_store_uses_snapshot_version_4() {
-    use crate::kv::store::{Change, Store, upgrade};
+    use holm_store::store::{Change, Store, upgrade};
     let new = || Replica::new(Store::default(), system::SharedState::for_test());
     let apply = |replica: &mut Replica<Store>, command: Vec<u8>| {
         let body = Body::Command(command.into());
@@ -230,7 +230,7 @@ fn snapshot_matches_golden_bytes() {
 
 #[test]
 fn a_large_store_is_not_kept_in_memory_and_has_the_same_bytes() {
-    use crate::kv::store::{Command, Store};
+    use holm_store::store::{Command, Store};
     let mut replica = Replica::new(Store::default(), system::SharedState::for_test());
     for key in (0..20_000).map(|number: u32| number.to_string()) {
         let value = digest(key.as_bytes()).to_vec().into();

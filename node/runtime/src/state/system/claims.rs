@@ -3,9 +3,9 @@
 //! fencing token.
 
 use crate::cluster::placement::Placement;
-use crate::collections::expiring::{Entry, Expiring};
 use bytes::Bytes;
 use holm_raft_core::{Index, LogTime, bug, limit};
+use holm_state::collections::expiring::{Entry, Expiring};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of claims. All members must enforce the same limit, so it is not

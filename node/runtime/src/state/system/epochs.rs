@@ -5,8 +5,8 @@
 //! An epoch is dropped once all sessions from before it have expired. The subject's next epoch is
 //! still higher, because log indexes only increase.
 
-use crate::collections::expiring::{Entry, Expiring};
 use holm_raft_core::{Index, LogTime};
+use holm_state::collections::expiring::{Entry, Expiring};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of subjects with a stored epoch. All members must enforce the same limit, so

@@ -2,7 +2,7 @@
 //! other tasks read it under a lock without going through the applier.
 
 use super::{Command, Reply, State};
-use crate::cluster::digest::ClusterId;
+use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
 use crate::config::environment::{Clock, Entropy};
 use crate::state::capacity::Capacity;

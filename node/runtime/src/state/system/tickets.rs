@@ -5,8 +5,8 @@
 //! ticket is dropped, which happens when the ticket expires but no earlier than [`RETRY_MS`] after
 //! it was consumed.
 
-use crate::collections::expiring::{Entry, Expiring};
 use holm_raft_core::{LogTime, bug, limit};
+use holm_state::collections::expiring::{Entry, Expiring};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of tickets. All members must enforce the same limit, so it is not

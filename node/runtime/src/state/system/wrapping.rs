@@ -7,7 +7,7 @@
 //! sessions, which is necessary because the restored state may lack their revocations.
 
 use super::keys::{Command, KeyTable, WrappedKey};
-use crate::cluster::digest::ClusterId;
+use crate::cluster::id::ClusterId;
 use crate::config::environment::Entropy;
 use holm_raft_core::LogTime;
 use holm_transport::{KEY_BYTES, KeyRing, Secret};

@@ -9,7 +9,6 @@
 
 use super::repair::{PeerRepair, Repaired};
 use super::{OpenError, OpenedStorage, open_or_create};
-use crate::cluster::digest::digest;
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::status::{Role, Status};
 use crate::config::Config;
@@ -17,6 +16,7 @@ use crate::config::environment::Environment;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::storage::links::Links;
 use holm_raft_core::{Configuration, EntryId};
+use holm_state::digest::digest;
 use holm_wal::{Error, Identity, Options, Salvage, Snapshot, Snapshots, Wal};
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -8,8 +8,8 @@ use super::write::Write;
 use crate::core_sim::random::Random;
 use crate::node_sim::call::{Call, CallKind};
 use bytes::Bytes;
-use holm::store::page::KeyFilter;
-use holm::store::{Command, Put, Renewal, Transaction};
+use holm_runtime::store::page::KeyFilter;
+use holm_runtime::store::{Command, Put, Renewal, Transaction};
 
 /// The key that the final check writes.
 pub(super) const PROBE_KEY: &str = "f/probe";

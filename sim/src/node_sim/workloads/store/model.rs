@@ -6,7 +6,7 @@
 use super::write::{Response, Write};
 use crate::node_sim::findings::count_event;
 use bytes::Bytes;
-use holm::store::{Command, Put, Renewal, Transaction};
+use holm_runtime::store::{Command, Put, Renewal, Transaction};
 use std::collections::BTreeMap;
 
 /// The store's whole history.

@@ -15,9 +15,9 @@ use crate::node_sim::clients::{NodeClient, ensure};
 use crate::node_sim::findings::{count_event, report_violation};
 use crate::node_sim::limits;
 use bytes::Bytes;
-use holm::store::Store;
-use holm::store::page::{Cursor, KeyFilter};
-use holm::{Consistency, Index, Node, ReadOptions, ReadResult};
+use holm_runtime::store::Store;
+use holm_runtime::store::page::{Cursor, KeyFilter};
+use holm_runtime::{Consistency, Index, Node, ReadOptions, ReadResult};
 use std::fmt::{self, Display};
 use std::ops::Bound::Unbounded;
 use std::time::Duration;
@@ -116,7 +116,7 @@ fn compare_state(store: &Store, model: &Model, index: u64, key: &str) -> Result<
     compare("the list of keys", live_rows(store), live().cloned())?;
     compare("the revision", [store.revision()], [model.revision_at(index)])?;
     compare("the size", [store.bytes()], [model.bytes_at(index)])?;
-    let next_expiry = holm::StateMachine::due(store).map(millis);
+    let next_expiry = holm_runtime::StateMachine::due(store).map(millis);
     let expiries = live().filter_map(|row| row.expiry_ms).filter(|expiry| *expiry < u64::MAX);
     compare("the next expiry", next_expiry, expiries.min())?;
     for found in [store.get(key), store.key(key).cloned()] {
@@ -175,7 +175,8 @@ impl NodeClient {
 fn check_remaining_ttls(node: &Node<Store>, read: &ReadResult<Store>) {
     let entry_time =
         |model: &Model| Some(model.entries.range(..=read.index.0).next_back()?.1.time_ms);
-    let Some((expiry, time_ms)) = holm::StateMachine::due(&read.value).zip(with_model(entry_time))
+    let Some((expiry, time_ms)) =
+        holm_runtime::StateMachine::due(&read.value).zip(with_model(entry_time))
     else {
         return;
     };

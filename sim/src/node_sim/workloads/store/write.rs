@@ -1,8 +1,9 @@
 //! [`Write`], any command that changes the built-in store, and [`Response`], the reply to one. Both
 //! can be displayed in a violation's message.
 
-use holm::store::{Change, Changed, Command, Renewal, RenewalReply, Reply};
-use holm::store::{Transaction, TransactionReply};
+use holm_runtime::store::{
+    Change, Changed, Command, Renewal, RenewalReply, Reply, Transaction, TransactionReply,
+};
 use serde::Serialize;
 use std::fmt;
 

@@ -10,14 +10,14 @@ use crate::cluster::status::Status;
 use crate::cluster::topology::Member;
 use crate::driver::non_member_identity;
 use crate::handle::join::{JoinTicket, join};
-use crate::kv::store::{Command, Store};
 use crate::storage::links::{peers_from_file, transport_config};
 use crate::{Environment, Node, Role};
 use bytes::Bytes;
 use holm_raft_core::{
-    self as raft, Ballot, Body, Boot, Configuration, Entry, EntryId, Incarnation,
+    self as raft, Ballot, Body, Boot, Configuration, Entry, EntryId, Incarnation, Index, MemberId,
+    Message, NodeId, RequestNumber, Term,
 };
-use holm_raft_core::{Index, MemberId, Message, NodeId, RequestNumber, Term};
+use holm_store::store::{Command, Store};
 use holm_transport::{Epoch, Inbound, Tcp, Timing, Transport, request_as_non_member};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

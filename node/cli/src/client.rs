@@ -1,0 +1,481 @@
+//! The HTTP client used by the command line, the demo, the benchmark and the end-to-end tests.
+//! [`Client`] sends a request to one [`Endpoint`], or retries across several endpoints until one
+//! responds.
+
+mod endpoint;
+#[cfg(test)]
+pub(crate) mod mock;
+mod retry;
+#[cfg(test)]
+mod tests;
+
+pub use crate::compat::client::*;
+pub use endpoint::Endpoint;
+pub(crate) use retry::{Mode, Retry};
+
+use axum::http::header::{AUTHORIZATION, DATE, RETRY_AFTER};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use bytes::Bytes;
+use holm_server::http::{IDEMPOTENCY_HEADER, REVISION_HEADER, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
+use holm_server::web::access::Token;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::{HttpConnector, capture_connection};
+use hyper_util::rt::TokioExecutor;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use rustls::ClientConfig;
+use serde::Deserialize;
+use std::time::{Duration, Instant, SystemTime};
+
+/// The maximum size of a response body that is buffered in memory, in bytes.
+const RESPONSE_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
+/// The bounds of the margin by which the timeout sent to the server is shorter than the client's
+/// own. The margin covers the handshakes and a round trip.
+const TIMEOUT_MARGIN_MIN: Duration = Duration::from_millis(200);
+const TIMEOUT_MARGIN_MAX: Duration = Duration::from_secs(3);
+/// The longest timeout and the longest `Retry-After`.
+const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// The number of random bytes in a generated idempotency key.
+const KEY_RANDOM_BYTES: usize = 16;
+
+/// A client's credentials and TLS settings.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// The bearer token to send with each request.
+    pub token: Option<Token>,
+    /// The trusted CAs and the optional client certificate. If `None`, only `http://` endpoints
+    /// work.
+    pub tls: Option<ClientConfig>,
+}
+
+/// An HTTP request that can be sent to any member.
+#[derive(Clone, Debug)]
+pub struct ClientRequest {
+    /// GET, POST, PUT or DELETE.
+    pub method: Method,
+    /// The percent-encoded path and the query. The client appends `timeout_ms`.
+    pub path: String,
+    /// The `Idempotency-Key`, if any.
+    pub key: Option<String>,
+    /// The request body, which may be empty.
+    pub body: Bytes,
+}
+
+/// A member's HTTP response, with any status code.
+#[derive(Clone, Debug)]
+pub struct ClientResponse {
+    /// The HTTP status code.
+    pub status: StatusCode,
+    /// The value of the `Holm-Revision` header.
+    pub revision: Option<u64>,
+    /// The response body.
+    pub body: Bytes,
+}
+
+/// The JSON body of a member's error response.
+#[derive(Deserialize)]
+pub(crate) struct ErrorBody {
+    pub(crate) error: String,
+    pub(crate) detail: String,
+    /// The advice on how to fix the error. It is read from the legacy JSON field `mend`, which
+    /// members of all versions send.
+    #[serde(rename = "mend")]
+    pub(crate) hint: String,
+}
+
+/// The failure of a request that received no complete response.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{endpoint}: {problem}")]
+pub struct ClientError {
+    /// The endpoint that was tried last.
+    pub endpoint: Endpoint,
+    /// A description of the failure.
+    pub problem: String,
+    /// Whether the member may have received the request.
+    pub sent: Sent,
+}
+
+/// Whether a request without a response may have reached a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sent {
+    /// The request was not sent.
+    No,
+    /// The request may have arrived, so a write may have taken effect.
+    Perhaps,
+}
+
+/// An HTTP client for the Holm API, with a pool of persistent connections.
+#[derive(Clone, Debug)]
+pub struct Client {
+    http: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    token: Option<Token>,
+    /// Whether TLS is configured, which `https://` endpoints require.
+    has_tls: bool,
+}
+
+impl Default for Client {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Client {
+    /// Creates a client without a token or TLS.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::with(Access::default())
+    }
+
+    /// Creates a client with the given token and TLS settings.
+    #[must_use]
+    pub fn with(Access { token, tls }: Access) -> Self {
+        let has_tls = tls.is_some();
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        // Let the TCP connector accept `https://` URLs too, for the TLS layer that wraps it.
+        connector.enforce_http(false);
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(tls.unwrap_or_else(holm_server::tls::untrusting_config))
+            .https_or_http()
+            .enable_http1()
+            .wrap_connector(connector);
+        let http = legacy::Client::builder(TokioExecutor::new()).build(connector);
+        Self { http, token, has_tls }
+    }
+
+    /// Sends a request once, and waits up to `timeout` for the complete response.
+    ///
+    /// # Errors
+    /// Fails if the member is unreachable, the connection breaks, or the timeout expires.
+    pub async fn send(
+        &self,
+        endpoint: &Endpoint,
+        request: &ClientRequest,
+        timeout: Duration,
+    ) -> Result<ClientResponse, ClientError> {
+        let mut body = Vec::new();
+        let http_request = self.build_request(endpoint, request, server_timeout(timeout))?;
+        let start = Instant::now();
+        let head = self.send_head(endpoint, http_request, timeout).await?;
+        let response = head.stream_body(timeout, |chunk| append_limited(&mut body, chunk));
+        let response =
+            tokio::time::timeout(timeout.saturating_sub(start.elapsed()), response).await;
+        let response = response.unwrap_or_else(|_| Err(BodyError::stalled(timeout)));
+        Ok(response.map_err(|error| error.at(endpoint))?.with_streamed_body(body))
+    }
+
+    /// Sends a request once, and streams the body of a 200 response to `on_chunk`. The body of the
+    /// returned response is then empty. `timeout` applies to the response head and to each chunk
+    /// separately.
+    ///
+    /// # Errors
+    /// Fails like [`send`](Self::send), or if `on_chunk` fails. `on_chunk` may have received part
+    /// of the body by then.
+    pub async fn fetch(
+        &self,
+        endpoint: &Endpoint,
+        request: &ClientRequest,
+        timeout: Duration,
+        on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
+    ) -> Result<ClientResponse, ClientError> {
+        let http_request = self.build_request(endpoint, request, server_timeout(timeout))?;
+        let head = self.send_head(endpoint, http_request, timeout).await?;
+        head.stream_body(timeout, on_chunk).await.map_err(|error| error.at(endpoint))
+    }
+
+    /// Sends the request to the endpoints in rotation, until one gives a final response or
+    /// `timeout` expires. Broken connections, the statuses 408, 429, 502, 503 and 504, and a
+    /// proxy's other server errors are retried, with exponential backoff or after `Retry-After`.
+    /// While one attempt is slow, another is started. A write needs an idempotency key, so that it
+    /// is not applied twice.
+    ///
+    /// When the time runs out, returns the most informative result. If any attempt of a write may
+    /// have taken effect, that is the result of such an attempt.
+    ///
+    /// # Errors
+    /// Fails if the attempt whose result is returned received no response.
+    pub async fn send_with_retries(
+        &self,
+        endpoints: &[Endpoint],
+        request: &ClientRequest,
+        timeout: Duration,
+    ) -> Result<ClientResponse, ClientError> {
+        Retry::new(self, endpoints, request, Mode::Request, timeout).send().await
+    }
+
+    /// Like [`send_with_retries`](Self::send_with_retries) for one endpoint, but fails at once if
+    /// the endpoint is unreachable.
+    pub(crate) async fn probe(
+        &self,
+        endpoint: &Endpoint,
+        request: &ClientRequest,
+        timeout: Duration,
+    ) -> Result<ClientResponse, ClientError> {
+        Retry::new(self, std::slice::from_ref(endpoint), request, Mode::Probe, timeout).send().await
+    }
+
+    /// Builds the HTTP request, with the `timeout_ms` parameter, the idempotency key and the bearer
+    /// token.
+    fn build_request(
+        &self,
+        endpoint: &Endpoint,
+        request: &ClientRequest,
+        server_timeout: Duration,
+    ) -> Result<Request<Full<Bytes>>, ClientError> {
+        let to_error =
+            |problem| ClientError { endpoint: endpoint.clone(), problem, sent: Sent::No };
+        if endpoint.uses_tls() && !self.has_tls {
+            return Err(to_error("no trusted CA for https://; specify a CA file with --ca".into()));
+        }
+        let timeout_ms = server_timeout.as_millis().max(1);
+        let separator = if request.path.contains('?') { '&' } else { '?' };
+        let uri = format!("{}{}{separator}timeout_ms={timeout_ms}", endpoint.url(), request.path);
+        let mut builder = Request::builder().method(request.method.clone()).uri(uri);
+        if let Some(key) = &request.key {
+            builder = builder.header(IDEMPOTENCY_HEADER, key);
+        }
+        if let Some(token) = &self.token {
+            let bearer = HeaderValue::try_from(format!("Bearer {}", token.reveal()));
+            let mut bearer = bearer.expect("a token is ASCII");
+            bearer.set_sensitive(true);
+            builder = builder.header(AUTHORIZATION, bearer);
+        }
+        builder.body(Full::new(request.body.clone())).map_err(|error| to_error(error.to_string()))
+    }
+
+    /// Sends a request, and waits up to `timeout` for the response head and, unless the status is
+    /// 200, the body.
+    async fn send_head(
+        &self,
+        endpoint: &Endpoint,
+        mut request: Request<Full<Bytes>>,
+        timeout: Duration,
+    ) -> Result<Head, ClientError> {
+        let connection = capture_connection(&mut request);
+        let exchange = async {
+            let response = self.http.request(request).await;
+            let (parts, body) = response.map_err(|error| format_sources(&error))?.into_parts();
+            let (status, retry_after) = (parts.status, parse_retry_after(&parts.headers));
+            let revision = parts.headers.get(REVISION_HEADER);
+            let revision = revision.and_then(|value| value.to_str().ok()?.parse().ok());
+            let (stream, body) = if status == StatusCode::OK {
+                (Some(body), Bytes::new())
+            } else {
+                let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+                (None, body.map_err(truncated)?.to_bytes())
+            };
+            Ok(Head { response: ClientResponse { status, revision, body }, retry_after, stream })
+        };
+        let result = tokio::time::timeout(timeout, exchange).await;
+        result.unwrap_or_else(|_| Err(no_response(timeout))).map_err(|problem| {
+            let is_connected = connection.connection_metadata().is_some();
+            let sent = if is_connected { Sent::Perhaps } else { Sent::No };
+            ClientError { endpoint: endpoint.clone(), problem, sent }
+        })
+    }
+}
+
+/// A response whose body may not have been read yet.
+struct Head {
+    response: ClientResponse,
+    retry_after: Option<Duration>,
+    /// The body of a 200 response. Any other body is already in `response`.
+    stream: Option<Incoming>,
+}
+
+/// The reason why a response body was not read completely.
+enum BodyError {
+    /// The connection broke or stalled.
+    Interrupted(String),
+    /// The caller rejected a chunk.
+    Rejected(String),
+}
+
+impl Head {
+    /// Passes the unread body to `on_chunk`, and waits up to `timeout` for each chunk.
+    async fn stream_body(
+        self,
+        timeout: Duration,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
+    ) -> Result<ClientResponse, BodyError> {
+        let Some(mut body) = self.stream else { return Ok(self.response) };
+        let stalled = |_| BodyError::stalled(timeout);
+        while let Some(frame) =
+            tokio::time::timeout(timeout, body.frame()).await.map_err(stalled)?
+        {
+            let frame = frame.map_err(|error| BodyError::Interrupted(truncated(error)))?;
+            // Skip frames without data, such as trailers.
+            if let Some(chunk) = frame.data_ref() {
+                on_chunk(chunk).map_err(BodyError::Rejected)?;
+            }
+        }
+        Ok(self.response)
+    }
+}
+
+impl BodyError {
+    fn stalled(timeout: Duration) -> Self {
+        Self::Interrupted(no_response(timeout))
+    }
+
+    /// Converts the error of a response from `endpoint`.
+    fn at(self, endpoint: &Endpoint) -> ClientError {
+        let (Self::Interrupted(problem) | Self::Rejected(problem)) = self;
+        ClientError { endpoint: endpoint.clone(), problem, sent: Sent::Perhaps }
+    }
+}
+
+impl ClientResponse {
+    /// Returns whether the status is 503 or 504, with which a member invites a retry.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+    }
+
+    /// Returns whether the response is a failure of a member or a proxy that a retry may overcome.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self.status.as_u16() {
+            408 | 429 | 502..=504 => true,
+            // Proxies also report a failed upstream with 500, or with statuses of their own.
+            500 | 520.. => self.problem().is_none(),
+            _ => false,
+        }
+    }
+
+    /// Returns the error that a member reports, or `None` for any other body, such as a proxy's.
+    pub(crate) fn problem(&self) -> Option<ErrorBody> {
+        self.json()
+    }
+
+    /// Sets the body that was streamed, which happens only for status 200.
+    fn with_streamed_body(self, body: Vec<u8>) -> Self {
+        if self.status == StatusCode::OK { Self { body: body.into(), ..self } } else { self }
+    }
+
+    /// Returns the `value` field of a counter response.
+    pub(crate) fn counter(&self) -> Option<i64> {
+        self.json::<serde_json::Value>()?["value"].as_i64()
+    }
+
+    /// Decodes the body as JSON, or returns `None` if the body is not a valid `T`.
+    #[must_use]
+    pub fn json<T: serde::de::DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_slice(&self.body).ok()
+    }
+}
+
+impl ClientRequest {
+    /// Builds a GET request for `path`.
+    #[must_use]
+    pub fn get(path: impl Into<String>) -> Self {
+        Self { method: Method::GET, path: path.into(), key: None, body: Bytes::new() }
+    }
+
+    fn is_write(&self) -> bool {
+        !self.method.is_safe()
+    }
+
+    /// Builds a request with a random idempotency key, so that the request takes effect at most
+    /// once across retries.
+    pub(crate) fn idempotent(
+        method: Method,
+        path: impl Into<String>,
+        body: impl Into<Bytes>,
+    ) -> Self {
+        Self { method, path: path.into(), key: Some(random_key()), body: body.into() }
+    }
+
+    /// Builds a request that writes a key. With an `idempotency_key`, a retry does not write again.
+    #[must_use]
+    pub fn put(key: &str, value: impl Into<Bytes>, idempotency_key: Option<String>) -> Self {
+        let path = format!("/v1/kv/{}", percent_encode(key));
+        Self { method: Method::PUT, path, key: idempotency_key, body: value.into() }
+    }
+
+    /// Builds a request that deletes a key. With an `idempotency_key`, a retry does not delete
+    /// again.
+    #[must_use]
+    pub fn delete(key: &str, idempotency_key: Option<String>) -> Self {
+        let path = format!("/v1/kv/{}", percent_encode(key));
+        Self { method: Method::DELETE, path, key: idempotency_key, body: Bytes::new() }
+    }
+
+    /// Builds a request that adds to a counter. With the idempotency key `key`, a retry does not
+    /// add again.
+    #[must_use]
+    pub fn add(name: &str, by: i64, key: Option<String>) -> Self {
+        let path = format!("/v1/counters/{}?add={by}", percent_encode(name));
+        Self { method: Method::POST, path, key, body: Bytes::new() }
+    }
+}
+
+/// Generates a random 128-bit idempotency key, in hexadecimal.
+#[must_use]
+pub fn random_key() -> String {
+    let mut random = [0; KEY_RANDOM_BYTES];
+    getrandom::fill(&mut random).expect("the system has entropy");
+    random.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Percent-encodes a name for use as one path segment.
+#[must_use]
+pub fn percent_encode(name: &str) -> String {
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~').remove(b'.');
+    utf8_percent_encode(name, ESCAPED).to_string()
+}
+
+/// Returns the timeout to send to the server. It is shorter than the client's `timeout`, so that
+/// the server's timeout response still arrives in time.
+fn server_timeout(timeout: Duration) -> Duration {
+    let margin = (timeout / 5).clamp(TIMEOUT_MARGIN_MIN, TIMEOUT_MARGIN_MAX).min(timeout / 2);
+    (timeout - margin).min(Duration::from_millis(TIMEOUT_MS_MAX))
+}
+
+/// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, section 10.2.3). A date
+/// is compared with the response's `Date`, so that the client's clock does not matter.
+fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let delay = text.parse().map(Duration::from_secs).ok().or_else(|| {
+        let date = headers.get(DATE).and_then(|date| date.to_str().ok());
+        let now = date.and_then(|date| httpdate::parse_http_date(date).ok());
+        let retry_at = httpdate::parse_http_date(text).ok()?;
+        retry_at.duration_since(now.unwrap_or_else(SystemTime::now)).ok()
+    });
+    delay.map(|delay| delay.min(WAIT_MAX))
+}
+
+/// The part of the fuzz target `server_inputs` for `Retry-After`.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn fuzz_retry_after(headers: &HeaderMap) -> bool {
+    parse_retry_after(headers).inspect(|delay| assert!(*delay <= WAIT_MAX)).is_some()
+}
+
+/// Appends a chunk to a buffered response body, and fails if the body is then too large.
+fn append_limited(body: &mut Vec<u8>, chunk: &[u8]) -> Result<(), String> {
+    body.extend_from_slice(chunk);
+    let fits = body.len() <= RESPONSE_BYTES_MAX;
+    fits.then_some(()).ok_or_else(|| format!("the response exceeds {RESPONSE_BYTES_MAX} bytes"))
+}
+
+fn no_response(timeout: Duration) -> String {
+    format!("no response within {timeout:.1?}")
+}
+
+fn truncated(error: impl std::fmt::Display) -> String {
+    format!("the response was truncated: {error}")
+}
+
+/// Joins the messages of an error's sources. hyper's outermost error is only "client error", so
+/// that message is used only if there is no source.
+fn format_sources(error: &dyn std::error::Error) -> String {
+    let mut cause = error.source();
+    let mut messages = Vec::new();
+    while let Some(error) = cause {
+        messages.push(error.to_string());
+        cause = error.source();
+    }
+    if messages.is_empty() { error.to_string() } else { messages.join(": ") }
+}

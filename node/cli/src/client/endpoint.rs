@@ -1,0 +1,112 @@
+//! [`Endpoint`]: the URL of a member's HTTP API, or of a reverse proxy in front of the API.
+
+use holm_runtime::cluster::topology::with_port;
+use holm_runtime::config::setup::HTTP_PORT;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use std::fmt;
+
+/// The ASCII characters that a URL path can't contain (RFC 3986, section 3.3).
+const NOT_IN_PATH: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'\\')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
+
+/// The scheme, host, port and optional sub-path of a member's HTTP API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    scheme: Scheme,
+    authority: String,
+    /// The percent-encoded sub-path with a leading and no trailing slash, or empty.
+    path: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scheme {
+    Http,
+    Https,
+}
+
+impl Endpoint {
+    /// Parses `[http://|https://]HOST[:PORT][/PATH]`. The default scheme is `http`. The default
+    /// port is 7680, or the scheme's port if there is a sub-path, which only a proxy can serve.
+    ///
+    /// # Errors
+    /// Returns a description of the problem if the text is not a valid endpoint.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let (scheme, rest) = match text.split_once("://") {
+            None => (Scheme::Http, text),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (Scheme::Http, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (Scheme::Https, rest),
+            Some(_) => return Err("an endpoint's scheme must be http:// or https://".into()),
+        };
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        if path.contains(['?', '#']) {
+            return Err("an endpoint can't have a query or a fragment; end it before ? or #".into());
+        }
+        let path = utf8_percent_encode(path.trim_end_matches('/'), NOT_IN_PATH).to_string();
+        let default_port = match scheme {
+            _ if path.is_empty() => HTTP_PORT,
+            Scheme::Http => 80,
+            Scheme::Https => 443,
+        };
+        Ok(Self { scheme, authority: with_port(authority, default_port)?, path })
+    }
+
+    /// Returns a placeholder for an error that concerns no endpoint.
+    pub(super) fn none() -> Self {
+        Self { scheme: Scheme::Http, authority: "none".into(), path: String::new() }
+    }
+
+    pub(super) fn uses_tls(&self) -> bool {
+        self.scheme == Scheme::Https
+    }
+
+    /// Returns the endpoint as a URL without a trailing slash.
+    pub(super) fn url(&self) -> String {
+        let scheme = if self.uses_tls() { "https" } else { "http" };
+        format!("{scheme}://{}{}", self.authority, self.path)
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.scheme {
+            Scheme::Http => write!(f, "{}{}", self.authority, self.path),
+            Scheme::Https => f.write_str(&self.url()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoint_parses_url_address_or_host() {
+        for (text, url) in [
+            ("http://127.0.0.1:7680", "http://127.0.0.1:7680"),
+            ("http://north/", "http://north:7680"),
+            ("north:80", "http://north:80"),
+            ("[::1]", "http://[::1]:7680"),
+            ("HTTPS://north/", "https://north:7680"),
+            ("https://north/holm/", "https://north:443/holm"),
+            ("north/a/b", "http://north:80/a/b"),
+            ("[::1]:8080/ä b%2F", "http://[::1]:8080/%C3%A4%20b%2F"),
+        ] {
+            let endpoint = Endpoint::parse(text).expect(text);
+            assert_eq!(endpoint.url(), url);
+            assert_eq!(Endpoint::parse(&endpoint.to_string()), Ok(endpoint));
+        }
+        for text in ["", "/holm", "ftp://north", "north/a?b", "north/#keys", "::1", "north:x"] {
+            assert!(Endpoint::parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,500 @@
+//! The `holm` command line: the entry point [`main`], and the definitions of the commands and their
+//! flags.
+
+mod backup;
+mod client;
+mod completions;
+mod courier;
+mod init;
+mod input;
+mod inspect;
+mod join;
+mod keygen;
+mod keys;
+mod kv;
+mod members;
+mod output;
+mod recover;
+mod rendezvous;
+mod serve;
+mod snapshot;
+mod status;
+mod token;
+mod usage;
+mod verify;
+
+use crate::client::Endpoint;
+use crate::{bench, demo};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use client::ClientArgs;
+use holm_runtime::cluster::topology::{MEMBER_PORT, with_port};
+use holm_server::member_thread::ThreadLayout;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use kv::export_file::fuzz as fuzz_export;
+pub(crate) use output::print;
+use output::{StdoutWriter, print_error, print_output, print_raw, table_cell};
+use std::fmt::Display;
+use std::future::Future;
+use std::process::ExitCode;
+use tokio::runtime::Runtime;
+
+/// The exit code of a command that failed or was rejected.
+const EXIT_FAILED: u8 = 1;
+/// The exit code for an invalid command line or configuration. clap uses the same code.
+const EXIT_USAGE: u8 = 2;
+
+/// A failed command: the exit code and a one-line error message.
+pub(crate) struct Failure {
+    code: u8,
+    message: String,
+}
+
+impl<E: Display> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self { code: EXIT_FAILED, message: error.to_string() }
+    }
+}
+
+impl Failure {
+    /// Creates the failure for an invalid command line or configuration (exit code 2).
+    fn usage(error: impl Display) -> Self {
+        Self { code: EXIT_USAGE, message: error.to_string() }
+    }
+}
+
+/// Runs the command line of this process and returns its exit code.
+#[must_use]
+pub fn main() -> ExitCode {
+    main_with_version(env!("CARGO_PKG_VERSION"))
+}
+
+/// Like [`main`], with the text that `--version` prints after the name.
+#[doc(hidden)]
+#[must_use]
+pub fn main_with_version(version: &'static str) -> ExitCode {
+    let mut command = Cli::command().version(version);
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let parsed = command.try_get_matches_from_mut(&arguments).and_then(|matches| {
+        let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+        if let Command::Kv { action: kv::KvAction::Put { value, .. }, .. } = &cli.command {
+            usage::check_put_value(value, &arguments)?;
+        }
+        Ok(cli)
+    });
+    let cli = match parsed {
+        Ok(cli) => cli,
+        Err(error) => return usage::report(error, &arguments),
+    };
+    match run(cli.command) {
+        Ok(code) => code,
+        Err(Failure { code, message }) => {
+            print_error(&message);
+            ExitCode::from(code)
+        }
+    }
+}
+
+/// Dispatches a parsed command to its implementation, and returns the process exit code.
+fn run(command: Command) -> Result<ExitCode, Failure> {
+    let result = match command {
+        Command::Serve(args) => return serve::run(&args),
+        Command::Inspect { target: Inspect::Wal(args) } => return inspect::wal(&args),
+        Command::Inspect { target: Inspect::Backup(args) } => backup::inspect(&args),
+        Command::Inspect { target: Inspect::Bundle(args) } => courier::inspect::run(&args),
+        Command::Init(args) => init::run(&args),
+        Command::Keygen(args) => keygen::run(&args),
+        Command::Token { action } => token::run(&action),
+        Command::Completions(args) => completions::run(&args),
+        Command::Demo(DemoArgs { air_gap: true, .. }) => block_on(demo::air_gap::run()),
+        Command::Demo(DemoArgs { witness: true, .. }) => block_on(demo::witness::run()),
+        Command::Demo(DemoArgs { page: false, .. }) => block_on(demo::run()),
+        Command::Demo(DemoArgs { open, .. }) => block_on(demo::page::run(open)),
+        Command::Bench(args) => block_on(bench::run(&args)),
+        Command::Counter { action, client_args } => {
+            block_on(client::counter(&client_args, &action))
+        }
+        Command::Kv { action, of, client_args } => {
+            block_on(kv::run(&client_args, of.as_deref(), &action))
+        }
+        Command::Courier { action, client_args } => block_on(courier::run(&client_args, &action)),
+        Command::Rendezvous { action, client_args } => {
+            block_on(rendezvous::run(&client_args, &action))
+        }
+        Command::Backup(args) => block_on(backup::backup(&args)),
+        Command::Snapshot(args) => block_on(snapshot::run(args)),
+        Command::Verify(args) => block_on(verify::run(args)),
+        Command::Restore(args) => block_on(backup::restore(&args)),
+        Command::Recover(args) => block_on(recover::run(&args)),
+        Command::Join(args) => block_on(join::run(&args)),
+        Command::Members { action, client_args } => block_on(members::run(&client_args, &action)),
+        Command::Transfer { args, client_args } => block_on(members::transfer(&client_args, &args)),
+        Command::Keys { action, client_args } => block_on(keys::run(&client_args, &action)),
+        Command::Status { args, client_args } => block_on(status::run(&client_args, &args)),
+    };
+    result.map(|()| ExitCode::SUCCESS)
+}
+
+const AFTER_HELP: &str = "\
+Exit codes:
+  0  success, or stopped by a signal
+  1  failed or rejected; the reason is printed to standard error
+  2  invalid command line or configuration
+  3  `serve` only: the member stopped because its disk failed
+  4  `serve` only: the member stopped because it was removed from the cluster
+
+Flags override environment variables, which override the configuration file. NO_COLOR=1 turns
+colours off.
+
+Examples:
+  holm demo
+  holm init --members 3 --dir harbour
+  holm serve --bootstrap --config harbour/node1/holm.toml
+  holm status --endpoint 127.0.0.1:7681,127.0.0.1:7682,127.0.0.1:7683";
+
+/// Raft consensus for islands: replicated keys and counters for machines on isolated networks
+#[derive(Parser)]
+#[command(name = "holm", version, disable_help_subcommand = true, after_help = AFTER_HELP)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+const DEMO_USAGE: &str = "\
+holm demo
+       holm demo --page [--open]
+       holm demo --air-gap
+       holm demo --witness";
+const DEMO_EXAMPLES: &str = "\
+Examples:
+  holm demo
+  holm demo --page --open
+  holm demo --air-gap
+  holm demo --witness";
+
+#[derive(clap::Args)]
+struct DemoArgs {
+    /// Run five members, and kill, pause or partition them from a web page until Ctrl-C
+    #[arg(long)]
+    page: bool,
+    /// Open the web page in a browser
+    #[arg(long, requires = "page")]
+    open: bool,
+    /// Show two air-gapped clusters exchanging data on a USB stick
+    #[arg(long, conflicts_with = "page")]
+    air_gap: bool,
+    /// Show two sites and a witness surviving the loss of each site (under 30 seconds)
+    #[arg(long, conflicts_with_all = ["page", "air_gap"])]
+    witness: bool,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Generate the configuration files, shared secret and keys for a new cluster
+    #[command(override_usage = init::USAGE, after_help = init::EXAMPLES)]
+    Init(init::InitArgs),
+    /// Generate a key pair for a member or courier, or a shared secret
+    #[command(after_help = keygen::EXAMPLES)]
+    Keygen(keygen::KeygenArgs),
+    /// Run a cluster member
+    #[command(after_help = serve::EXAMPLES)]
+    Serve(Box<serve::ServeArgs>),
+    /// Show a three-member cluster surviving a leader crash (under 20 seconds)
+    #[command(override_usage = DEMO_USAGE, after_help = DEMO_EXAMPLES)]
+    Demo(DemoArgs),
+    /// Measure write throughput and latency of a local three-member cluster
+    #[command(after_help = bench::EXAMPLES)]
+    Bench(bench::BenchArgs),
+    /// Increment, read and list counters
+    #[command(after_help = client::COUNTER_EXAMPLES)]
+    Counter {
+        #[command(subcommand)]
+        action: CounterAction,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Write, read, list and watch keys
+    #[command(after_help = kv::EXAMPLES)]
+    Kv {
+        #[command(subcommand)]
+        action: kv::KvAction,
+        /// Access the remote cluster of this courier; writes are queued for the next bundle
+        #[arg(long, global = true, value_name = "COURIER")]
+        of: Option<String>,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Exchange keys and requests with an air-gapped cluster through files
+    #[command(after_help = courier::EXAMPLES)]
+    Courier {
+        #[command(subcommand)]
+        action: courier::CourierAction,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Save a consistent snapshot of a running cluster to a file
+    #[command(after_help = backup::BACKUP_EXAMPLES)]
+    Backup(backup::BackupArgs),
+    /// Compact the members' logs now, to free disk space
+    #[command(after_help = snapshot::EXAMPLES)]
+    Snapshot(snapshot::SnapshotArgs),
+    /// Check that all members have the same state
+    #[command(after_help = verify::EXAMPLES)]
+    Verify(verify::VerifyArgs),
+    /// Create a new cluster from a backup
+    #[command(after_help = backup::RESTORE_EXAMPLES)]
+    Restore(backup::RestoreArgs),
+    /// Recover a cluster from one stopped member after a permanent loss of quorum
+    #[command(after_help = recover::EXAMPLES)]
+    Recover(recover::RecoverArgs),
+    /// Find the member that owns a key
+    #[command(after_help = rendezvous::EXAMPLES)]
+    Rendezvous {
+        #[command(subcommand)]
+        action: rendezvous::RendezvousAction,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Verify a log, backup or bundle without modifying it
+    Inspect {
+        #[command(subcommand)]
+        target: Inspect,
+    },
+    /// List, rotate and revoke session encryption keys
+    #[command(after_help = keys::EXAMPLES)]
+    Keys {
+        #[command(subcommand)]
+        action: keys::KeysAction,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Show the cluster's health, its members and its current problems
+    #[command(after_help = status::EXAMPLES)]
+    Status {
+        #[command(flatten)]
+        args: status::StatusArgs,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Join a running cluster with a ticket, a member's address and the shared secret
+    #[command(after_help = join::EXAMPLES)]
+    Join(Box<join::JoinArgs>),
+    /// List and change the cluster membership
+    #[command(after_help = members::EXAMPLES)]
+    Members {
+        #[command(subcommand)]
+        action: members::MembersAction,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Transfer leadership to another member
+    #[command(after_help = members::TRANSFER_EXAMPLES)]
+    Transfer {
+        #[command(flatten)]
+        args: members::TransferArgs,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Create access tokens for the HTTP API
+    Token {
+        #[command(subcommand)]
+        action: token::TokenAction,
+    },
+    /// Print a shell completion script
+    #[command(after_help = completions::EXAMPLES)]
+    Completions(completions::CompletionsArgs),
+}
+
+#[derive(Subcommand)]
+enum Inspect {
+    /// Print the segments and records of a write-ahead log, and report corruption
+    #[command(after_help = inspect::EXAMPLES)]
+    Wal(inspect::WalArgs),
+    /// Verify a backup and print its cluster, index and members
+    #[command(after_help = backup::INSPECT_EXAMPLES)]
+    Backup(backup::InspectArgs),
+    /// Verify a courier bundle and summarize its contents
+    #[command(after_help = courier::inspect::EXAMPLES)]
+    Bundle(courier::inspect::BundleArgs),
+}
+
+#[derive(Subcommand)]
+enum CounterAction {
+    /// Add an amount to a counter, exactly once even if the request is retried
+    Add {
+        /// Counter name
+        name: String,
+        /// Amount to add; negative to subtract
+        #[arg(default_value_t = 1, allow_negative_numbers = true)]
+        by: i64,
+        /// Idempotency key, which makes it safe to run the command again [default: random]
+        #[arg(long)]
+        key: Option<String>,
+    },
+    /// Print a counter's value (0 if the counter does not exist)
+    Get {
+        /// Counter name
+        name: String,
+        /// Read consistency; local reads the contacted member's state, which may be stale
+        #[arg(long, value_enum, default_value = "linearizable")]
+        consistency: Consistency,
+    },
+    /// List counters with their values
+    List {
+        /// List only counters whose names start with this prefix
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+        /// Output format; json prints one object per counter
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Output,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Consistency {
+    Linearizable,
+    Lease,
+    Local,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Output {
+    Table,
+    Json,
+}
+
+fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    build_runtime(ThreadLayout::Auto)?.block_on(command)
+}
+
+/// Builds the tokio runtime: single-threaded in the shared thread layout, multi-threaded otherwise.
+fn build_runtime(layout: ThreadLayout) -> Result<Runtime, String> {
+    // `holm serve` starts a separate thread for the member, in addition to this runtime.
+    let runtime_result = if layout.is_shared() {
+        tokio::runtime::Builder::new_current_thread().enable_all().build()
+    } else {
+        tokio::runtime::Builder::new_multi_thread().enable_all().build()
+    };
+    runtime_result.map_err(|error| {
+        let hint = "raise the limits of open files and processes (ulimit -n, ulimit -u)";
+        format!("can't start threads: {error}; {hint}")
+    })
+}
+
+/// Parses a member's peer address, and adds the default port if the address has none.
+fn parse_member_address(text: &str) -> Result<String, String> {
+    with_port(text, MEMBER_PORT)
+}
+
+/// The part of the fuzz target `server_inputs` for the command line, with one argument on each line
+/// of `text`. Runs no command. Checks that a usage error has no control characters.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn fuzz_arguments(text: &str) -> bool {
+    let arguments: Vec<_> = ["holm"].into_iter().chain(text.lines()).map(Into::into).collect();
+    let Err(error) = Cli::try_parse_from(&arguments) else { return true };
+    let message = usage::render(error, &arguments).replace(['\n', '\t'], " ");
+    assert!(!message.contains(char::is_control), "{message:?}");
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    use crate::client::ClientRequest;
+
+    fn parse(line: &str) -> Result<Cli, clap::Error> {
+        Cli::try_parse_from(line.split_whitespace())
+    }
+
+    #[test]
+    fn cli_definition_is_valid() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn counter_add_amount_is_signed_default_1() {
+        for (line, expected) in [("holm counter add n -5", -5), ("holm counter add n", 1)] {
+            let Ok(Cli { command: Command::Counter { action, .. } }) = parse(line) else {
+                panic!("{line} does not parse");
+            };
+            assert!(matches!(action, CounterAction::Add { by, .. } if by == expected), "{line}");
+        }
+    }
+
+    #[test]
+    fn endpoint_flag_accepts_lists_and_repeats() {
+        let line = "holm counter get n --endpoint a,b --endpoint c:1 --timeout 500ms";
+        let Ok(Cli { command: Command::Counter { client_args, .. } }) = parse(line) else {
+            panic!("{line} does not parse");
+        };
+        let endpoints: Vec<_> = client_args.endpoints().iter().map(ToString::to_string).collect();
+        assert_eq!(endpoints, ["a:7680", "b:7680", "c:1"]);
+        let body = vec![0; 320_000].into();
+        let large = ClientRequest { body, ..ClientRequest::get("/") };
+        assert_eq!(client_args.timeout_for(&large), Duration::from_millis(500));
+        let Ok(Cli { command: Command::Counter { client_args: defaults, .. } }) =
+            parse("holm counter get n")
+        else {
+            panic!("the command does not parse");
+        };
+        assert_eq!(defaults.timeout_for(&large), Duration::from_secs(30));
+    }
+
+    #[test]
+    fn tls_flags_change_only_default_scheme() {
+        for (flags, expected) in [
+            ("--ca c", "https://127.0.0.1:7680"),
+            ("--cert c --endpoint a/holm", "https://a:443/holm"),
+            ("--ca c --endpoint http://a", "a:7680"),
+        ] {
+            let line = format!("holm counter get n {flags}");
+            let Ok(Cli { command: Command::Counter { client_args, .. } }) = parse(&line) else {
+                panic!("{line} does not parse");
+            };
+            assert_eq!(client_args.endpoints()[0].to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn invalid_arguments_exit_with_usage_code() {
+        for line in [
+            "holm",
+            "holm serve",
+            "holm counter add",
+            "holm counter add n x",
+            "holm counter get n --endpoint ftp://a",
+            "holm token",
+            "holm token new",
+            "holm token new --name a --role owner",
+            "holm token new --name é --role read",
+            "holm completions",
+            "holm completions tcsh",
+            "holm status --timeout 0",
+            "holm status --timeout 2h",
+            "holm inspect wal",
+            "holm inspect wal p --index x",
+            "holm serve --config c --data-dir d --storage memory",
+            "holm init --members 3",
+            "holm init --dir d",
+            "holm init --dir d --members 0",
+            "holm init --dir d --members 80",
+            "holm init --dir d --members 3 --topology t",
+            "holm init --dir d --address a --topology t",
+            "holm init --dir d --address ::1",
+            "holm init --dir d --address a:0",
+            "holm init --dir d --site a --site b",
+            "holm init --dir d --witness w --site a,b",
+            "holm init --dir d --witness w --site 10.0.0.1",
+            "holm init --dir d --witness w --site a=",
+            "holm init --dir d --witness w --site a --members 2",
+            "holm init --dir d --witness w --topology t",
+            "holm members add 4",
+            "holm members add 4 --witness --learner",
+            "holm members invite --witness --learner",
+        ] {
+            let error = parse(line).err().unwrap_or_else(|| panic!("{line} parses"));
+            assert_eq!(error.exit_code(), i32::from(EXIT_USAGE), "{line}");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! `holm backup`, `holm restore` and `holm inspect backup`.
+
+use super::client::consistency_query;
+use super::{ClientArgs, Consistency, Failure, print};
+use crate::client::ClientRequest;
+use crate::progress::Spinner;
+use clap::Args;
+use holm_raft_core::Index;
+use holm_runtime::config::environment::Environment;
+use holm_runtime::config::{Start, Storage};
+use holm_runtime::storage::backup::{BackupFile, BackupHeader, BackupVerifier};
+use holm_runtime::storage::index_jump::clock_warning;
+use holm_runtime::storage::open::system_environment;
+use holm_runtime::storage::recover::NodeIds;
+use holm_runtime::storage::restore;
+use holm_server::file::{Overrides, ServeConfig};
+use holm_server::setup::{parent_directory, persist};
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use tempfile::NamedTempFile;
+
+pub(super) const BACKUP_EXAMPLES: &str = "\
+Examples:
+  holm backup harbour.backup --endpoint 10.0.0.1
+  holm backup last.backup --consistency local --endpoint 10.0.0.3    # after a loss of quorum";
+pub(super) const RESTORE_EXAMPLES: &str = "\
+Examples:
+  holm restore harbour.backup --config new/node1/holm.toml --config new/node2/holm.toml \\
+      --config new/node3/holm.toml
+  holm restore harbour.backup --of harbour --config trial/node1/holm.toml";
+
+pub(super) const INSPECT_EXAMPLES: &str = "\
+Examples:
+  holm inspect backup harbour.backup";
+
+#[derive(Args)]
+pub(super) struct BackupArgs {
+    /// Backup file to create; must not exist
+    file: PathBuf,
+    /// Read consistency; local saves the contacted member's state, which may be stale, and needs no
+    /// quorum
+    #[arg(long, value_enum, default_value = "linearizable")]
+    consistency: Consistency,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+#[derive(Args)]
+pub(super) struct RestoreArgs {
+    /// Backup file
+    file: PathBuf,
+    /// Configuration file of a member of the new cluster; repeat for each member
+    #[arg(long, value_name = "FILE", required = true)]
+    config: Vec<PathBuf>,
+    /// Name of the cluster that was backed up [default: the new cluster's name]
+    #[arg(long, value_name = "NAME")]
+    of: Option<String>,
+}
+
+#[derive(Args)]
+pub(super) struct InspectArgs {
+    /// Backup file
+    file: PathBuf,
+}
+
+/// Runs `holm backup`: downloads a backup, and starts again if the download is interrupted.
+pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
+    if args.file.exists() {
+        let message = format!("{} already exists; choose another path", args.file.display());
+        return Err(message.into());
+    }
+    let request = ClientRequest::get(format!("/v1/backup{}", consistency_query(args.consistency)));
+    let mut attempts = super::client::Download::new(&args.client_args, &request)?;
+    loop {
+        let mut download = Download::create(&args.file)?;
+        if attempts.attempt(|chunk| Ok(download.write_chunk(chunk)?)).await? {
+            return download.finish(&args.file);
+        }
+    }
+}
+
+/// A backup download in progress. The data is verified and written to a temporary file as it
+/// arrives. Dropping the download deletes the file.
+struct Download {
+    file: NamedTempFile,
+    check: BackupVerifier,
+    progress: Spinner,
+    bytes: u64,
+}
+
+impl Download {
+    /// Creates the temporary file next to `path`, readable only by its owner.
+    fn create(path: &Path) -> Result<Self, Failure> {
+        let mut name = OsString::from(".");
+        name.push(path.file_name().ok_or_else(|| format!("{} is not a file", path.display()))?);
+        let file = tempfile::Builder::new()
+            .prefix(&name)
+            .suffix(".new")
+            .tempfile_in(parent_directory(path));
+        let file = file.map_err(|error| write_error(path, &error))?;
+        let progress = Spinner::for_transfer(format!("receiving {}", path.display()));
+        Ok(Self { file, check: BackupVerifier::new(), progress, bytes: 0 })
+    }
+
+    /// Verifies the next chunk of the response and appends the chunk to the temporary file.
+    fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), String> {
+        self.check.update(chunk).map_err(|error| format!("invalid response: {error}"))?;
+        let written = self.file.write_all(chunk);
+        written.map_err(|error| write_error(self.file.path(), &error))?;
+        self.bytes += chunk.len() as u64;
+        self.progress.set(self.bytes);
+        Ok(())
+    }
+
+    /// Verifies that the backup is complete, durably renames the temporary file to `path`, and
+    /// prints a summary.
+    fn finish(self, path: &Path) -> Result<(), Failure> {
+        let Self { file, check, progress, .. } = self;
+        let head = check.finish().map_err(|error| format!("invalid response: {error}"))?;
+        let result = persist(file, path);
+        drop(progress);
+        result.map_err(|error| write_error(path, &error))?;
+        print(summary(&head).as_bytes())
+    }
+}
+
+fn write_error(path: &Path, error: &io::Error) -> String {
+    format!("{} can't be written: {error}; free disk space, or choose another path", path.display())
+}
+
+/// Formats one line with a backup's cluster, index, members and size.
+fn summary(backup: &BackupHeader) -> String {
+    format!(
+        "cluster {} up to index {}, members {}, saved by member {}; {} bytes\n",
+        backup.cluster(),
+        backup.index(),
+        NodeIds(backup.members().collect()),
+        backup.source_node(),
+        backup.bytes()
+    )
+}
+
+fn read_error(path: &Path, error: &io::Error) -> String {
+    format!("{} cannot be read: {error}; specify a file created by `holm backup`", path.display())
+}
+
+/// Runs `holm inspect backup`: verifies the backup file and prints a summary.
+pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
+    print(summary(open_backup(&args.file)?.header()).as_bytes())
+}
+
+fn open_backup(path: &Path) -> Result<BackupFile, String> {
+    BackupFile::open(path).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => format!("{}: {error}", path.display()),
+        _ => read_error(path, &error),
+    })
+}
+
+/// Prints a warning to standard error if the wall clock is evidently wrong. A restore or recovery
+/// relies on the clock to continue at an unused log index, so that key revisions (which are log
+/// indexes) are not reused.
+pub(super) fn warn_if_clock_unreliable(last_index: Index, env: &Environment) {
+    if let Some(warning) = clock_warning(last_index, env.clock.wall_time()) {
+        // A failure to write to standard error can't be reported anywhere.
+        let _ = writeln!(io::stderr(), "holm: warning: {warning}");
+    }
+}
+
+/// Runs `holm restore`: creates the storage of each member of a new cluster from a backup. All
+/// inputs are validated before anything is written.
+pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
+    let mut members = Vec::new();
+    for path in &args.config {
+        let config = ServeConfig::load(path, &Overrides::default()).map_err(Failure::usage)?;
+        // `Start::Join` is the start mode that does not bootstrap a cluster. No member is started
+        // here.
+        members.push(config.into_config(Start::Join));
+    }
+    let file = open_backup(&args.file)?;
+    let backup = file.header();
+    if let Some(config) = members.iter().find(|config| config.storage == Storage::Memory) {
+        let problem =
+            "uses in-memory storage, so the restored state would be lost; set its data_dir";
+        return Err(format!("member {} {problem}", config.node).into());
+    }
+    // `--of` names the cluster that was backed up, by default the new cluster's name.
+    let source_cluster = args.of.clone().unwrap_or_else(|| members[0].cluster.clone());
+    // A member's environment gives access to its disk and clock.
+    let envs: Result<Vec<_>, _> =
+        members.iter().map(|config| system_environment(&config.storage)).collect();
+    let members: Vec<_> = members.into_iter().zip(envs?).collect();
+    let restored = restore::restore_from(&file, &source_cluster, &members).await?;
+    // The local clock is read through the first member's environment.
+    warn_if_clock_unreliable(backup.index(), &members[0].1);
+    let mut text = format!(
+        "restored cluster {source_cluster} up to index {} to a new cluster {} of members {}.\n\
+         Start them without --bootstrap. Members of the old cluster can't connect to them.\n",
+        backup.index(),
+        restored.cluster,
+        NodeIds(restored.members)
+    );
+    // `left_out` lists the ids that the restore did not include in the new membership.
+    if !restored.left_out.is_empty() {
+        let excluded = NodeIds(restored.left_out);
+        text.push_str(&format!(
+            "Not yet members; add them once the cluster is running: {excluded}.\n"
+        ));
+    }
+    print(text.as_bytes())
+}

@@ -1,0 +1,464 @@
+//! The connection flags ([`ClientArgs`]) and request helpers shared by all commands that call the
+//! HTTP API, and `holm counter`.
+
+use super::{Consistency, CounterAction, Endpoint, Failure, Output, print, table_cell};
+use crate::client::{
+    Access, Client, ClientError, ClientRequest, ClientResponse, ErrorBody, Mode, Retry,
+    percent_encode, random_key,
+};
+use axum::http::StatusCode;
+use clap::Args;
+use holm_server::file::secrets;
+use holm_server::http::IDEMPOTENCY_KEY_BYTES_MAX;
+use holm_server::terminal::{align_columns, shell_word};
+use holm_server::tls;
+use holm_server::units::parse_timeout;
+use holm_server::web::access::Token;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+pub(super) const COUNTER_EXAMPLES: &str = "\
+Examples:
+  holm counter add orders
+  holm counter add orders -5 --key cancel-4711
+  holm counter get orders --consistency local --endpoint north:7680,south:7680
+  holm counter list orders/ -o json";
+
+/// Runs a `holm counter` command.
+pub(super) async fn counter(
+    client_args: &ClientArgs,
+    action: &CounterAction,
+) -> Result<(), Failure> {
+    let request = match action {
+        CounterAction::Add { name, by, key } => {
+            let key = key.as_deref().map(parse_idempotency_key).transpose();
+            let key = key.map_err(|problem| format!("--key is invalid; {problem}"))?;
+            client_args.write_key.get_or_init(|| ("--key", client_args.key_or_default(key)));
+            ClientRequest::add(name, *by, Some(random_key()))
+        }
+        CounterAction::Get { name, consistency } => ClientRequest::get(format!(
+            "/v1/counters/{}{}",
+            percent_encode(name),
+            consistency_query(*consistency)
+        )),
+        CounterAction::List { prefix, output } => return list(client_args, prefix, *output).await,
+    };
+    let value = send_request(client_args, &request).await?.counter().ok_or(NOT_HOLM_ERROR)?;
+    print(format!("{value}\n").as_bytes())
+}
+
+/// One page of the response to `GET /v1/counters`.
+#[derive(Deserialize)]
+struct CounterPage {
+    counters: Vec<Counter>,
+    more: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Counter {
+    name: String,
+    value: i64,
+}
+
+/// Prints all counters whose names start with `prefix`, fetching them page by page.
+async fn list(client_args: &ClientArgs, prefix: &str, output: Output) -> Result<(), Failure> {
+    let (base_path, mut after) =
+        (format!("/v1/counters?prefix={}", percent_encode(prefix)), String::new());
+    loop {
+        let page: CounterPage =
+            fetch_json(client_args, &ClientRequest::get(format!("{base_path}{after}"))).await?;
+        let lines: Vec<String> = match output {
+            Output::Json => {
+                page.counters.iter().map(serde_json::to_string).collect::<Result<_, _>>()?
+            }
+            Output::Table => {
+                let row =
+                    |counter: &Counter| vec![table_cell(&counter.name), counter.value.to_string()];
+                align_columns(&page.counters.iter().map(row).collect::<Vec<_>>())
+            }
+        };
+        lines.iter().try_for_each(|line| print(format!("{line}\n").as_bytes()))?;
+        match page.counters.last() {
+            Some(last) if page.more => after = format!("&after={}", percent_encode(&last.name)),
+            _ => return Ok(()),
+        }
+    }
+}
+
+/// Like [`send_request`], but also decodes the response body as JSON.
+pub(super) async fn fetch_json<T: DeserializeOwned>(
+    client_args: &ClientArgs,
+    request: &ClientRequest,
+) -> Result<T, Failure> {
+    Ok(send_request(client_args, request).await?.json().ok_or(NOT_HOLM_ERROR)?)
+}
+
+/// Sends a request to the configured endpoints, retrying until a member responds or the timeout
+/// expires. Converts an error status into a failure.
+pub(super) async fn send_request(
+    client_args: &ClientArgs,
+    request: &ClientRequest,
+) -> Result<ClientResponse, Failure> {
+    Ok(check_status(client_args.send(request).await?)?)
+}
+
+/// A streamed download, which restarts from the beginning if it is interrupted.
+pub(super) struct Download<'a> {
+    client_args: &'a ClientArgs,
+    retry: Retry<'a>,
+}
+
+impl<'a> Download<'a> {
+    pub(super) fn new(
+        client_args: &'a ClientArgs,
+        request: &'a ClientRequest,
+    ) -> Result<Self, Failure> {
+        Ok(Self { client_args, retry: client_args.retry(request, Mode::Download)? })
+    }
+
+    /// Streams the response body to `on_chunk`, whose errors are final. Returns whether the body is
+    /// complete. If not, the caller discards the chunks and calls this method again.
+    pub(super) async fn attempt(
+        &mut self,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
+        let mut failure = None;
+        let result = self.retry.fetch(|chunk| {
+            failure = on_chunk(chunk).err();
+            if failure.is_some() { Err(String::new()) } else { Ok(()) }
+        });
+        match (result.await, failure) {
+            (_, Some(failure)) => Err(failure),
+            (None, None) => Ok(false),
+            (Some(result), None) => {
+                check_status(self.client_args.conclude(&self.retry, result, None)?)?;
+                Ok(true)
+            }
+        }
+    }
+}
+
+pub(super) const NOT_HOLM_ERROR: &str = "the response is not from a Holm member";
+
+/// Returns the response if its status is 200 or 202. Otherwise returns an error message built from
+/// the JSON body.
+pub(super) fn check_status(response: ClientResponse) -> Result<ClientResponse, String> {
+    if matches!(response.status, StatusCode::OK | StatusCode::ACCEPTED) {
+        return Ok(response);
+    }
+    let (problem, hint) = describe(&response);
+    Err(format!("{problem}; {hint}"))
+}
+
+/// Returns the problem that an error response reports, and a hint.
+fn describe(response: &ClientResponse) -> (String, String) {
+    if let Some(ErrorBody { error, detail, hint }) = response.problem() {
+        return (format!("{error}: {detail}"), hint);
+    }
+    let hint = match response.status {
+        StatusCode::PAYLOAD_TOO_LARGE => "raise the proxy's limit on request bodies",
+        StatusCode::TOO_MANY_REQUESTS => "try again later, or raise the proxy's rate limit",
+        _ if response.is_transient() => "check the proxy and the members behind it",
+        _ => "check the scheme, port and path of --endpoint",
+    };
+    (format!("received {} from a server that is not a Holm member", response.status), hint.into())
+}
+
+/// Returns whether a response settles the outcome of all earlier attempts of a write. That is the
+/// case if a member has looked up the idempotency key, and not if it rejected the token, say.
+fn is_conclusive(request: &ClientRequest, response: &ClientResponse) -> bool {
+    let is_state_error = match response.status.as_u16() {
+        // These operations are not one log entry, so a refusal applies only to its own attempt.
+        409 => !["/v1/members", "/v1/transfer"].iter().any(|path| request.path.starts_with(path)),
+        status => matches!(status, 404 | 412 | 422),
+    };
+    response.status.is_success()
+        || is_state_error && response.problem().is_some_and(|body| body.error != "no such route")
+}
+
+/// Returns the hint for a write that may have taken effect. The CLI sends a write without an
+/// idempotency key only if the write is idempotent by itself.
+fn unknown_outcome_hint(write_key: Option<&(&str, String)>) -> String {
+    let repeat = write_key.and_then(|(flag, key)| {
+        // Without `=`, a key that starts with a dash would be taken for a flag.
+        let separator = if key.starts_with('-') { '=' } else { ' ' };
+        Some(format!(" with {flag}{separator}{}", shell_word(key)?))
+    });
+    let repeat = repeat.unwrap_or_default();
+    format!("the write may or may not have taken effect: it is safe to repeat the command{repeat}")
+}
+
+fn parse_idempotency_key(text: &str) -> Result<String, String> {
+    let text = text.trim_matches([' ', '\t']);
+    let is_valid = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let invalid = || format!("use 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters");
+    is_valid.then(|| text.to_owned()).ok_or_else(invalid)
+}
+
+/// Returns the query string that selects a read consistency level. The default level needs none.
+pub(super) fn consistency_query(consistency: Consistency) -> &'static str {
+    match consistency {
+        Consistency::Linearizable => "",
+        Consistency::Lease => "?consistency=lease",
+        Consistency::Local => "?consistency=local",
+    }
+}
+
+#[derive(Args)]
+pub(super) struct ClientArgs {
+    /// Members to contact, tried in order until one responds [default port: 7680]
+    #[arg(
+        long,
+        global = true,
+        env = "HOLM_ENDPOINT",
+        value_name = "URL|HOST:PORT",
+        value_delimiter = ',',
+        value_parser = |text: &str| Endpoint::parse(text).map(|_| text.trim().to_owned()),
+        default_value = "127.0.0.1:7680"
+    )]
+    endpoint: Vec<String>,
+    /// The parsed endpoints, whose default scheme depends on the TLS flags.
+    #[arg(skip)]
+    endpoints: OnceLock<Vec<Endpoint>>,
+    // This field must precede `timeout`, which removes its value from the parsed arguments.
+    #[command(flatten)]
+    timeout_source: TimeoutSource,
+    /// Time limit including retries, such as 10s or 500ms
+    #[arg(
+        long,
+        global = true,
+        value_name = "TIME",
+        value_parser = parse_timeout,
+        default_value = "10s"
+    )]
+    pub(super) timeout: Duration,
+    /// Makes a write safe to repeat after an unknown outcome [default: random]
+    #[arg(long, global = true, value_name = "KEY", value_parser = parse_idempotency_key)]
+    idempotency_key: Option<String>,
+    /// File containing the access token; must be readable only by its owner
+    #[arg(long, global = true, env = "HOLM_TOKEN_FILE", value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// CA certificates to trust (PEM); makes https:// the default scheme
+    #[arg(long, global = true, env = "HOLM_CA", value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// Client certificate file (PEM); requires --cert-key and --ca
+    #[arg(long, global = true, env = "HOLM_CERT", value_name = "FILE")]
+    cert: Option<PathBuf>,
+    /// Private key of the client certificate (PEM); must be readable only by its owner
+    #[arg(long, global = true, env = "HOLM_CERT_KEY", value_name = "FILE")]
+    cert_key: Option<PathBuf>,
+    /// The time by which the default timeout grows because the members are far apart.
+    #[arg(skip)]
+    distance_allowance: OnceLock<Duration>,
+    /// The client, whose connections all requests of the command share.
+    #[arg(skip)]
+    client: OnceLock<Box<Client>>,
+    /// The index of the endpoint that gave the latest response, and gets the next request.
+    #[arg(skip)]
+    preferred_endpoint: AtomicUsize,
+    /// The flag that sets the command's idempotency key, and that key.
+    #[arg(skip)]
+    write_key: OnceLock<(&'static str, String)>,
+    /// The number of requests with an idempotency key so far.
+    #[arg(skip)]
+    writes: AtomicUsize,
+}
+
+/// Whether the user has set `--timeout`. The default grows with the size of the request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TimeoutSource {
+    Default,
+    Flag,
+}
+
+impl clap::FromArgMatches for TimeoutSource {
+    fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+        let is_set =
+            matches.value_source("timeout") == Some(clap::parser::ValueSource::CommandLine);
+        Ok(if is_set { Self::Flag } else { Self::Default })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|source| *self = source)
+    }
+}
+
+impl Args for TimeoutSource {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
+}
+
+const TLS_FLAGS: tls::FileLabels =
+    tls::FileLabels { cert: "--cert", key: "--cert-key", ca: "--ca" };
+
+impl ClientArgs {
+    /// Returns the endpoints. With `--ca` or `--cert`, an endpoint without a scheme uses TLS.
+    pub(super) fn endpoints(&self) -> &[Endpoint] {
+        let has_tls = self.ca.is_some() || self.cert.is_some();
+        let parse = |text: &String| {
+            let scheme = if has_tls && !text.contains("://") { "https://" } else { "" };
+            Endpoint::parse(&format!("{scheme}{text}")).expect("clap has validated the endpoint")
+        };
+        self.endpoints.get_or_init(|| self.endpoint.iter().map(parse).collect())
+    }
+
+    /// Sends a request with retries, and returns the final response, whatever its status. Fails if
+    /// the time runs out, or if the outcome of a write is unknown.
+    ///
+    /// A request's idempotency key is replaced by one that derives from the command's key, so that
+    /// the user can repeat the whole command.
+    pub(super) async fn send(&self, request: &ClientRequest) -> Result<ClientResponse, Failure> {
+        let key = request.key.as_ref().map(|_| self.next_write_key());
+        let request = ClientRequest { key, ..request.clone() };
+        let mut retry = self.retry(&request, Mode::Request)?;
+        let result = retry.send().await;
+        self.conclude(&retry, result, request.key.as_ref().and(self.write_key.get()))
+    }
+
+    /// Like [`send`](Self::send), for a read that the member may hold until a key changes.
+    pub(super) async fn long_poll(
+        &self,
+        request: &ClientRequest,
+    ) -> Result<ClientResponse, Failure> {
+        let mut retry = self.retry(request, Mode::LongPoll)?;
+        let result = retry.send().await;
+        self.conclude(&retry, result, None)
+    }
+
+    fn retry<'a>(&'a self, request: &'a ClientRequest, mode: Mode) -> Result<Retry<'a>, Failure> {
+        let timeout = self.timeout_for(request);
+        let retry = Retry::new(self.client()?, self.endpoints(), request, mode, timeout);
+        Ok(retry.starting_at(self.preferred_endpoint.load(Relaxed)))
+    }
+
+    /// Returns the time limit of a request. The default leaves time to replicate a large body over
+    /// a thin link.
+    pub(super) fn timeout_for(&self, request: &ClientRequest) -> Duration {
+        match self.timeout_source {
+            TimeoutSource::Default => {
+                let allowance = self.distance_allowance.get().copied().unwrap_or_default();
+                self.timeout + allowance + request.transmission_time()
+            }
+            TimeoutSource::Flag => self.timeout,
+        }
+    }
+
+    /// Lengthens the default timeout in proportion to the round trip between the members, as the
+    /// first endpoint reports it. For a request that takes the cluster several steps.
+    pub(super) async fn allow_for_distance(&self) -> Result<(), Failure> {
+        // The longest such request, an invitation through a follower, takes twelve round trips.
+        const ROUND_TRIPS: u64 = 16;
+        let is_default = self.timeout_source == TimeoutSource::Default;
+        let Some(endpoint) = self.endpoints().first().filter(|_| is_default) else { return Ok(()) };
+        let request = ClientRequest::get("/v1/status");
+        let response = self.client()?.probe(endpoint, &request, self.timeout / 5).await;
+        let status = response.ok().and_then(|response| response.json::<serde_json::Value>());
+        let round_trip_ms = status.and_then(|status| status["timeouts"]["round_trip_ms"].as_u64());
+        // Whole seconds only, so that the timeout stays the same on a LAN.
+        let seconds = round_trip_ms.unwrap_or(0).saturating_mul(ROUND_TRIPS) / 1_000;
+        self.distance_allowance.get_or_init(|| Duration::from_secs(seconds));
+        Ok(())
+    }
+
+    /// Returns a final response and remembers its endpoint, or else explains the failure.
+    /// `write_key` has the flag and the key with which the user can repeat a write.
+    fn conclude(
+        &self,
+        retry: &Retry<'_>,
+        result: Result<ClientResponse, ClientError>,
+        write_key: Option<&(&str, String)>,
+    ) -> Result<ClientResponse, Failure> {
+        let index = retry.endpoint_index();
+        let is_unknown = retry.is_outcome_unknown()
+            && !result.as_ref().is_ok_and(|response| is_conclusive(retry.request, response));
+        let (problem, hint) = match result {
+            Ok(response) if !response.is_transient() && !is_unknown => {
+                self.preferred_endpoint.store(index, Relaxed);
+                return Ok(response);
+            }
+            Ok(response) if response.problem().is_some() => describe(&response),
+            Ok(response) => {
+                let (problem, hint) = describe(&response);
+                (format!("{}: {problem}", self.endpoints()[index]), hint)
+            }
+            Err(error) => {
+                let hint = "is a member running there? Specify other members with --endpoint";
+                (error.to_string(), hint.to_owned())
+            }
+        };
+        let hint = match retry.retry_after() {
+            _ if is_unknown => unknown_outcome_hint(write_key),
+            Some(delay) if delay >= self.timeout => {
+                format!("{hint} (Retry-After is {} s: use a longer --timeout)", delay.as_secs())
+            }
+            _ => hint,
+        };
+        Err(format!("{problem}; {hint}").into())
+    }
+
+    /// Returns the command's idempotency key for its first write, and `KEY-N` for write `N`.
+    fn next_write_key(&self) -> String {
+        let (_, key) =
+            self.write_key.get_or_init(|| ("--idempotency-key", self.key_or_default(None)));
+        match self.writes.fetch_add(1, Relaxed) {
+            0 => key.clone(),
+            earlier => format!("{key}-{}", earlier + 1),
+        }
+    }
+
+    fn key_or_default(&self, key: Option<String>) -> String {
+        key.or_else(|| self.idempotency_key.clone()).unwrap_or_else(random_key)
+    }
+
+    /// Returns the command's HTTP client, and builds it on first use.
+    pub(super) fn client(&self) -> Result<&Client, Failure> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        let client = Box::new(self.build_client()?);
+        Ok(self.client.get_or_init(|| client))
+    }
+
+    /// Builds an HTTP client with the token and TLS files named by the flags. Fails if a file is
+    /// invalid or a required companion flag is missing.
+    fn build_client(&self) -> Result<Client, Failure> {
+        let identity = match (&self.cert, &self.cert_key) {
+            (Some(cert), Some(key)) => Some((cert.as_path(), key.as_path())),
+            (None, None) => None,
+            (Some(_), None) => return Err("--cert requires --cert-key".into()),
+            (None, Some(_)) => return Err("--cert-key requires --cert".into()),
+        };
+        let tls = match (&self.ca, identity) {
+            (Some(ca), identity) => Some(tls::client_config(&TLS_FLAGS, ca, identity)?),
+            (None, None) => None,
+            (None, Some(_)) => return Err("--cert requires --ca".into()),
+        };
+        Ok(Client::with(Access { token: self.read_token()?, tls }))
+    }
+
+    /// Reads the access token from `--token-file`: the first line that is neither blank nor a `#`
+    /// comment.
+    fn read_token(&self) -> Result<Option<Token>, Failure> {
+        let Some(path) = &self.token_file else { return Ok(None) };
+        let hint = "specify a file created by `holm token new --out`";
+        let text = secrets::read_private_file("--token-file", path, hint)?;
+        let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+        let token = lines.find(|line| !line.is_empty()).unwrap_or_default().parse();
+        let invalid = |problem| format!("--token-file: {}: {problem}", path.display()).into();
+        token.map(Some).map_err(invalid)
+    }
+}
+
+#[cfg(test)]
+mod tests;

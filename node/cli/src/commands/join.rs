@@ -1,0 +1,208 @@
+//! `holm join`: joins a cluster with a ticket, and writes the files that `holm serve` needs. After
+//! an interrupted attempt, running the command again reuses the existing files.
+
+use super::init::serve_command;
+use super::{Failure, parse_member_address, print};
+use clap::Args;
+use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
+use holm_runtime::config::environment::Environment;
+use holm_runtime::config::security::Security;
+use holm_runtime::config::setup::HTTP_PORT;
+use holm_runtime::config::{Config, Storage};
+use holm_runtime::handle::join::{JoinTicket, join};
+use holm_server::file::{ProxyOverrides, secrets};
+use holm_server::setup::{
+    ENCRYPTED_LINKS_TOML, ListenAddresses, WITNESS_NOTICE, config_text, create_private_directory,
+    key_text, sync_directory, toml_string, topology_text, write_private_file,
+};
+use holm_server::units::parse_timeout;
+use holm_transport::{KeyPair, Proxy};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  holm members invite                                        (on the cluster; prints the ticket)
+  holm join --ticket harbour/4/60rk-… --member 10.0.0.1 --secret-file secrets \\
+      --address 10.0.0.4 --dir /etc/holm/node4
+  holm serve --config /etc/holm/node4/holm.toml";
+
+/// The name of the member's copy of the file with the proxy's credentials.
+const PROXY_CREDENTIALS: &str = "proxy-credentials";
+
+#[derive(Args)]
+pub(super) struct JoinArgs {
+    /// Join ticket, as printed by `holm members invite`
+    #[arg(long, env = "HOLM_JOIN_TICKET", hide_env_values = true, value_name = "TICKET")]
+    ticket: JoinTicket,
+    /// Peer address of an existing data member; several are tried in order [default port: 7600]
+    #[arg(long, required = true, value_name = "HOST:PORT", value_delimiter = ',',
+          value_parser = parse_member_address)]
+    member: Vec<String>,
+    /// File containing the cluster's shared secrets
+    #[arg(long, value_name = "FILE", required_unless_present = "insecure")]
+    secret_file: Option<PathBuf>,
+    /// Join a cluster whose peer links are unencrypted
+    #[arg(long, conflicts_with = "secret_file")]
+    insecure: bool,
+    /// Directory for the configuration, key and data; created if needed
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// Address to advertise to other members; without it, this member only dials [default port:
+    /// 7600]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_member_address)]
+    address: Option<String>,
+    /// Address to listen on, if different from --address
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_parser = parse_member_address,
+        requires = "address"
+    )]
+    listen: Option<String>,
+    /// Address to serve HTTP on [default port: 7680]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_http_address,
+          default_value = "127.0.0.1:7680")]
+    http: String,
+    /// Island of this member [default: the contacted member's island, or a new one for a witness
+    /// or behind a proxy]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    island: String,
+    /// Fail unless the ticket is for a witness, so that this machine can't receive data by mistake
+    #[arg(long)]
+    witness: bool,
+    /// Do not relay traffic for other members
+    #[arg(long)]
+    no_relay: bool,
+    /// Use in-memory storage: each restart is a new incarnation
+    #[arg(long)]
+    memory: bool,
+    /// Time limit including retries, such as 10s or 500ms
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "30s")]
+    timeout: Duration,
+    #[command(flatten)]
+    outbound: ProxyOverrides,
+}
+
+fn parse_http_address(text: &str) -> Result<String, String> {
+    with_port(text, HTTP_PORT)
+}
+
+/// Runs `holm join`: gets this member admitted to the cluster, then writes its topology and
+/// configuration files.
+pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
+    let config_path = args.dir.join("holm.toml");
+    let start_hint = format!("start it: {}", serve_command("", &config_path));
+    if config_path.exists() {
+        let message = format!(
+            "{} already exists: this member has already joined; {start_hint}",
+            config_path.display()
+        );
+        return Err(message.into());
+    }
+    let (proxy, proxy_login) = args.outbound.load().map_err(Failure::usage)?.unzip();
+    let security = prepare_credentials(args)?;
+    let island = choose_island(args, proxy.as_ref());
+    let mut member = Member::new(args.ticket.node, &island, args.address.clone());
+    member.relay = !args.no_relay;
+    if args.witness {
+        member = member.witness();
+    }
+    // With encrypted (`Sealed`) links, the other members need this member's public key.
+    if let Security::Sealed { pair, .. } = &security {
+        member.key = Some(pair.public());
+    }
+    // The initial topology has only this member and its island (its network).
+    let islands = vec![Island { name: island }];
+    let topology = Topology { islands, members: vec![member], links: Vec::new() };
+    let (cluster, node) = (args.ticket.cluster.clone(), args.ticket.node);
+    let mut config = Config::new(cluster, node, topology, security);
+    let env = if args.memory {
+        Environment::in_memory()
+    } else {
+        let data = args.dir.join("data");
+        config.storage = Storage::Disk(data.clone());
+        Environment::in_directory(&data)?
+    };
+    let env = proxy.into_iter().fold(env, Environment::with_proxy);
+    // On success, `join` replaces `config.topology` with the topology of the whole cluster.
+    join(&mut config, &env, &args.ticket, &args.member, args.timeout).await?;
+    let is_witness = config.is_witness();
+    let (notice, kind) = if is_witness { (WITNESS_NOTICE, " as the witness") } else { ("", "") };
+    let mut text = format!("{notice}{}", render_config(args));
+    if let Some(credentials) = proxy_login {
+        text += &save_proxy(args, credentials.as_ref().map(|text| text.as_str()))?;
+    }
+    let result =
+        write_private_file(&args.dir.join("topology.toml"), &topology_text(&config.topology));
+    let result = result.and_then(|()| write_private_file(&config_path, &text));
+    result
+        .and_then(|()| sync_directory(&args.dir))
+        .map_err(|error| write_error(&args.dir, &error))?;
+    let cluster = &args.ticket.cluster;
+    let message = format!("member {node} was admitted to cluster {cluster}{kind}; {start_hint}\n");
+    print(message.as_bytes())
+}
+
+/// Returns the new member's island, where an empty name selects that of the contacted member. That
+/// default would not work behind a proxy, because members of one island dial each other directly.
+fn choose_island(args: &JoinArgs, proxy: Option<&Proxy>) -> String {
+    let is_proxied = |address: &String| proxy.is_some_and(|proxy| proxy.applies_to(address));
+    if args.island.is_empty() && args.member.iter().any(is_proxied) {
+        return format!("island-{}", args.ticket.node);
+    }
+    args.island.clone()
+}
+
+/// Copies the proxy's credentials into the member's directory, and returns the proxy's lines of
+/// `holm.toml`.
+fn save_proxy(args: &JoinArgs, credentials: Option<&str>) -> Result<String, Failure> {
+    let (flags, path) = (&args.outbound, args.dir.join(PROXY_CREDENTIALS));
+    if let Some(text) = credentials {
+        // An interrupted attempt may have left a copy. If the removal fails, so does the write.
+        let _ = std::fs::remove_file(&path);
+        write_private_file(&path, text).map_err(|error| write_error(&path, &error))?;
+    }
+    let settings = [
+        ("proxy", flags.proxy.as_deref().map(str::trim)),
+        ("proxy_credentials", credentials.map(|_| PROXY_CREDENTIALS)),
+        ("no_proxy", flags.no_proxy.as_deref()),
+    ];
+    let line = |(key, value): (_, Option<_>)| Some(format!("{key} = {}\n", toml_string(value?)));
+    Ok(settings.into_iter().filter_map(line).collect())
+}
+
+/// Creates the member's directory, private key and copy of the shared secrets, reusing files that
+/// already exist. Returns the link security settings.
+fn prepare_credentials(args: &JoinArgs) -> Result<Security, Failure> {
+    create_private_directory(&args.dir).map_err(|error| write_error(&args.dir, &error))?;
+    let Some(secret_file) = &args.secret_file else { return Ok(Security::Insecure) };
+    let (key_path, secrets_path) = (args.dir.join("member.key"), args.dir.join("secrets"));
+    if !key_path.exists() {
+        let header =
+            format!("# The private key of member {}. Do not share it.\n", args.ticket.node);
+        write_private_file(&key_path, &key_text(&header, &KeyPair::random()))
+            .map_err(|error| write_error(&key_path, &error))?;
+    }
+    if !secrets_path.exists() {
+        let hint = "specify the file containing the cluster's shared secrets";
+        let text = secrets::read_private_file("--secret-file", secret_file, hint)?;
+        write_private_file(&secrets_path, &text)
+            .map_err(|error| write_error(&secrets_path, &error))?;
+    }
+    Ok(secrets::load_security(&secrets_path, &key_path)?)
+}
+
+fn write_error(path: &Path, error: &std::io::Error) -> String {
+    format!("{} can't be written: {error}; fix the cause and join again", path.display())
+}
+
+/// Returns the contents of the new member's `holm.toml`.
+fn render_config(args: &JoinArgs) -> String {
+    let links = if args.insecure { "insecure = true" } else { ENCRYPTED_LINKS_TOML };
+    let storage = if args.memory { "storage = \"memory\"" } else { "data_dir = \"data\"" };
+    let files = format!("topology = \"topology.toml\"\n{links}\n{storage}");
+    let listen = args.listen.clone().or_else(|| args.address.clone());
+    let addresses = ListenAddresses { listen, http: args.http.clone() };
+    config_text(&args.ticket.cluster, args.ticket.node, &files, &addresses)
+}

@@ -1,0 +1,298 @@
+//! `holm kv`: reads, writes, lists, watches, exports and imports keys.
+
+mod export;
+pub(super) mod export_file;
+mod import;
+mod listing;
+mod watch;
+
+use super::client::{NOT_HOLM_ERROR, consistency_query, send_request};
+use super::input::read_limited;
+use super::{ClientArgs, Consistency, Failure, Output, print, print_error, print_raw};
+use crate::client::{ClientRequest, ClientResponse, percent_encode};
+use axum::http::{Method, StatusCode};
+use bytes::Bytes;
+use clap::Subcommand;
+use holm_server::encoding::to_utf8;
+use holm_server::http::VALUE_BYTES_MAX;
+use holm_server::units::{TTL_MAX, parse_duration};
+use listing::{list, print_ttl};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use watch::watch;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  holm kv put greeting hello --expect 0
+  holm kv put hosts/7 10.0.0.7 --ttl 30s
+  holm kv renew hosts/7 --ttl 30s
+  holm kv put motd - < motd.txt
+  holm kv get greeting
+  holm kv delete greeting
+  holm kv delete --prefix hosts/
+  holm kv list hosts/
+  holm kv watch hosts/ --endpoint north:7680,south:7680
+  holm kv apply changes.json
+  holm kv export config/ > config.jsonl
+  holm kv import config.jsonl
+  holm kv get config/dns --of harbour";
+
+const DELETE_USAGE: &str = "holm kv delete [OPTIONS] <KEY>
+       holm kv delete [OPTIONS] --prefix <PREFIX>
+       holm kv delete [OPTIONS] --all";
+
+#[derive(Subcommand)]
+pub(super) enum KvAction {
+    /// Write a key and print its new revision
+    Put {
+        /// Key name
+        key: String,
+        /// Value, or - to read it from standard input
+        #[arg(allow_hyphen_values = true)]
+        value: std::ffi::OsString,
+        /// Write only if the key has this revision (0: only if the key does not exist)
+        #[arg(long, value_name = "REVISION")]
+        expect: Option<u64>,
+        /// Delete the key after this time, such as 30s or 2h, unless it is written again
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl_ms)]
+        ttl: Option<u64>,
+        /// Keep the key's current expiry time instead of making the key permanent
+        #[arg(long, conflicts_with = "ttl")]
+        keep_ttl: bool,
+    },
+    /// Restart a key's TTL without changing its value or revision, and print the revision
+    Renew {
+        /// Key name
+        key: String,
+        /// New time to live, such as 30s or 2h
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl_ms)]
+        ttl: u64,
+        /// Renew only if the key has this revision
+        #[arg(long, value_name = "REVISION")]
+        expect: Option<u64>,
+    },
+    /// Print a key's value
+    Get {
+        /// Key name
+        key: String,
+        /// Print the revision instead of the value
+        #[arg(long)]
+        revision: bool,
+        /// Print the remaining TTL instead of the value, such as 29500ms, or none
+        #[arg(long, conflicts_with = "revision")]
+        ttl: bool,
+        /// Read consistency; local reads the contacted member's state, which may be stale
+        #[arg(long, value_enum, default_value = "linearizable")]
+        consistency: Consistency,
+    },
+    /// Delete a key, or all keys with a prefix
+    #[command(override_usage = DELETE_USAGE)]
+    Delete {
+        /// Key name, or the prefix with --prefix
+        #[arg(required_unless_present = "all")]
+        key: Option<String>,
+        /// Delete only if the key has this revision
+        #[arg(long, value_name = "REVISION")]
+        expect: Option<u64>,
+        /// Atomically delete all keys that start with the given prefix
+        #[arg(long, conflicts_with = "expect")]
+        prefix: bool,
+        /// Atomically delete all keys
+        #[arg(long, conflicts_with_all = ["key", "expect", "prefix"])]
+        all: bool,
+    },
+    /// List keys with their revisions and values
+    List {
+        /// List only keys that start with this prefix
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+        /// Output format; json prints one object per key, with the value in base64
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Output,
+        /// Read consistency; local reads the contacted member's state, which may be stale
+        #[arg(long, value_enum, default_value = "linearizable")]
+        consistency: Consistency,
+    },
+    /// List keys, then print each change as it happens
+    Watch {
+        /// Watch only keys that start with this prefix
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+        /// Output format; json prints one object per change, with the value in base64
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Output,
+    },
+    /// Change several keys atomically, and print the new revision
+    Apply {
+        /// JSON file with {"expect":{KEY:REVISION},"put":{KEY:{"text":TEXT}},"delete":[KEY]}, or -
+        /// for standard input; "delete_prefixes":[PREFIX] deletes keys by prefix
+        file: PathBuf,
+        /// Allow the empty prefix in delete_prefixes, which deletes all keys
+        #[arg(long)]
+        all: bool,
+    },
+    /// Print keys with their values and TTLs as JSON Lines, for `holm kv import`
+    Export {
+        /// Export only keys that start with this prefix
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+        /// Read consistency; local reads the contacted member's state, which may be stale
+        #[arg(long, value_enum, default_value = "linearizable")]
+        consistency: Consistency,
+    },
+    /// Write the keys of an export, overwriting keys of the same name
+    Import {
+        /// Output of `holm kv export` or `holm kv list -o json`, or - for standard input
+        #[arg(default_value = "-")]
+        file: PathBuf,
+    },
+}
+
+/// Runs a `holm kv` command. If `courier` (the `--of` flag) names an air-gapped remote cluster,
+/// reads use the keys imported from that cluster, and writes are queued for the next export to that
+/// cluster.
+pub(super) async fn run(
+    client_args: &ClientArgs,
+    courier: Option<&str>,
+    action: &KvAction,
+) -> Result<(), Failure> {
+    let send =
+        |request| async move { send_request(client_args, &with_courier(courier, request)).await };
+    match action {
+        KvAction::Put { key, .. }
+        | KvAction::Renew { key, .. }
+        | KvAction::Get { key, .. }
+        | KvAction::Delete { key: Some(key), prefix: false, .. }
+            if key.is_empty() =>
+        {
+            Err("the key is empty; specify a key of at least one byte".into())
+        }
+        KvAction::Put { key, value, expect, ttl, keep_ttl } => {
+            let params = [("expect", *expect), ("ttl_ms", *ttl)];
+            let request = write_request(Method::PUT, key, &params, read_value(value)?);
+            let request = with_param(request, "keep_ttl", keep_ttl.then_some("true"));
+            print_revision(&send(request).await?)
+        }
+        KvAction::Renew { key, ttl, expect } => {
+            let params = [("expect", *expect), ("ttl_ms", Some(*ttl))];
+            print_revision(&send(write_request(Method::PATCH, key, &params, Bytes::new())).await?)
+        }
+        KvAction::Delete { key: Some(key), expect, prefix: false, .. } => {
+            let request = write_request(Method::DELETE, key, &[("expect", *expect)], Bytes::new());
+            print_revision(&send(request).await?)
+        }
+        KvAction::Delete { key: prefix, .. } => {
+            print_deleted(&send(prefix_deletion(prefix.as_deref())?).await?)
+        }
+        KvAction::Apply { file, all } => {
+            let request = ClientRequest::idempotent(Method::POST, "/v1/kv", read_changes(file)?);
+            let response = send(with_param(request, "all", all.then_some("true"))).await?;
+            let body: serde_json::Value = response.json().unwrap_or_default();
+            body["warning"].as_str().into_iter().for_each(print_error);
+            print_revision(&response)
+        }
+        KvAction::Get { key, ttl: true, consistency, .. } => {
+            print_ttl(client_args, courier, key, *consistency).await
+        }
+        KvAction::Get { key, revision, consistency, .. } => {
+            let path = format!("/v1/kv/{}{}", percent_encode(key), consistency_query(*consistency));
+            let response = send(ClientRequest::get(path)).await?;
+            if *revision { print_revision(&response) } else { print_raw(&response.body) }
+        }
+        KvAction::List { prefix, output, consistency } => {
+            list(client_args, courier, prefix, *output, *consistency).await
+        }
+        KvAction::Watch { prefix, output } => watch(client_args, courier, prefix, *output).await,
+        KvAction::Export { prefix, consistency } => {
+            export::export(client_args, courier, prefix, *consistency).await
+        }
+        KvAction::Import { .. } if courier.is_some() => Err(Failure::usage(
+            "import can't write to a remote cluster; omit --of, or use `holm kv apply --of`",
+        )),
+        KvAction::Import { file } => import::import(client_args, file).await,
+    }
+}
+
+/// Adds `of=COURIER` to the request if `courier` is given, so that the request targets the
+/// air-gapped remote cluster of that name.
+fn with_courier(courier: Option<&str>, request: ClientRequest) -> ClientRequest {
+    with_param(request, "of", courier)
+}
+
+/// Adds a query parameter to the request if `value` is given.
+fn with_param(request: ClientRequest, name: &str, value: Option<&str>) -> ClientRequest {
+    let Some(value) = value else { return request };
+    let separator = if request.path.contains('?') { '&' } else { '?' };
+    let path = format!("{}{separator}{name}={}", request.path, percent_encode(value));
+    ClientRequest { path, ..request }
+}
+
+/// Builds a request that changes one key, with a random idempotency key. Query parameters without a
+/// value are omitted.
+fn write_request(
+    method: Method,
+    key: &str,
+    params: &[(&str, Option<u64>)],
+    body: Bytes,
+) -> ClientRequest {
+    let request =
+        ClientRequest::idempotent(method, format!("/v1/kv/{}", percent_encode(key)), body);
+    params.iter().fold(request, |request, (name, value)| {
+        with_param(request, name, value.map(|value| value.to_string()).as_deref())
+    })
+}
+
+/// Builds a request that deletes the keys with `prefix`, or all keys if `prefix` is `None`.
+fn prefix_deletion(prefix: Option<&str>) -> Result<ClientRequest, Failure> {
+    let request = ClientRequest::idempotent(Method::DELETE, "/v1/kv", Bytes::new());
+    match prefix {
+        Some("") => Err(Failure::usage("the prefix is empty; use --all alone to delete all keys")),
+        Some(_) => Ok(with_param(request, "prefix", prefix)),
+        None => Ok(with_param(request, "all", Some("true"))),
+    }
+}
+
+fn print_deleted(response: &ClientResponse) -> Result<(), Failure> {
+    let body: serde_json::Value = response.json().unwrap_or_default();
+    let count = body["deleted"].as_u64().ok_or(NOT_HOLM_ERROR)?;
+    print(format!("deleted {count} key{}\n", if count == 1 { "" } else { "s" }).as_bytes())
+}
+
+/// Reads the file of `holm kv apply`, and converts it to UTF-8.
+fn read_changes(path: &Path) -> Result<String, Failure> {
+    let hint = "specify a transaction file, or - for standard input; for an export, use \
+                `holm kv import`";
+    // In UTF-16, the largest request body takes twice as many bytes, plus a byte order mark.
+    let bytes = read_limited(path, 2 * VALUE_BYTES_MAX + 2)
+        .map_err(|Failure { message, .. }| format!("{message}; {hint}"))?;
+    if export_file::is_export(&bytes) {
+        return Err("the input is a list of keys, not a transaction; use `holm kv import`".into());
+    }
+    Ok(to_utf8(&bytes).map_err(|problem| format!("the JSON {problem}"))?.into_owned())
+}
+
+/// Returns the argument's bytes, or the contents of standard input if the argument is `-`.
+fn read_value(argument: &OsStr) -> Result<Bytes, Failure> {
+    if argument != "-" {
+        return Ok(Bytes::copy_from_slice(argument.as_bytes()));
+    }
+    Ok(read_limited("-".as_ref(), VALUE_BYTES_MAX)?.into())
+}
+
+/// Prints the revision from a response. If the write was instead queued for export to an air-gapped
+/// remote cluster (status 202), prints the request number.
+fn print_revision(response: &ClientResponse) -> Result<(), Failure> {
+    if response.status == StatusCode::ACCEPTED {
+        let body: serde_json::Value = response.json().ok_or(NOT_HOLM_ERROR)?;
+        return print(format!("request {} waits for a courier\n", body["request"]).as_bytes());
+    }
+    let revision = response.revision.ok_or("the response has no revision")?;
+    print(format!("{revision}\n").as_bytes())
+}
+
+/// Parses a TTL such as `500ms`, `30s`, `2h` or `7d` into milliseconds, up to 400 days.
+fn parse_ttl_ms(text: &str) -> Result<u64, String> {
+    let ttl = parse_duration(text, std::time::Duration::from_millis(1)..=TTL_MAX)?;
+    Ok(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
+}

@@ -1,0 +1,38 @@
+//! `holm kv export`: streams keys to standard output, holding one page in memory at a time.
+
+use super::export_file::{header_line, to_line, trailer_line};
+use super::listing::fetch_page;
+use crate::commands::output::print_error;
+use crate::commands::{ClientArgs, Consistency, Failure, StdoutWriter, print};
+
+/// Prints the keys that start with `prefix`, followed by the changes that were made meanwhile.
+/// Applied in order, the records yield the keys at the revision in the trailer.
+pub(super) async fn export(
+    client_args: &ClientArgs,
+    courier: Option<&str>,
+    prefix: &str,
+    consistency: Consistency,
+) -> Result<(), Failure> {
+    let (mut since, mut records) = (None, 0);
+    while StdoutWriter::has_reader() {
+        let page =
+            fetch_page(client_args, courier, (prefix, since.as_deref()), consistency).await?;
+        if since.is_none() {
+            print(header_line().as_bytes())?;
+        } else if page.reset {
+            return Err("the export is incomplete, because the cluster was restored or too many \
+                        keys were deleted meanwhile; run it again"
+                .into());
+        }
+        print(page.keys.iter().map(to_line).collect::<String>().as_bytes())?;
+        records += page.keys.len();
+        if !page.more {
+            if records == 0 && !prefix.is_empty() {
+                print_error(&format!("no key starts with `{prefix}`"));
+            }
+            return print(trailer_line(records, page.revision).as_bytes());
+        }
+        since = Some(page.since);
+    }
+    Ok(())
+}

@@ -1,0 +1,267 @@
+//! `holm kv list`, and the key mirror and output formats that it shares with `holm kv watch`.
+
+use super::with_courier;
+use crate::client::{ClientRequest, percent_encode};
+use crate::commands::client::{consistency_query, fetch_json};
+use crate::commands::courier::explain_empty_listing;
+use crate::commands::{ClientArgs, Consistency, Failure, Output, print, table_cell};
+use base64ct::{Base64, Encoding};
+use holm_server::terminal::align_columns;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Fetches all pages of the keys that start with `prefix` into a local mirror, then prints the
+/// keys.
+pub(super) async fn list(
+    client_args: &ClientArgs,
+    courier: Option<&str>,
+    prefix: &str,
+    output: Output,
+    consistency: Consistency,
+) -> Result<(), Failure> {
+    let mut mirror = KeyMirror::default();
+    loop {
+        let position = (prefix, mirror.since.as_deref());
+        let page = fetch_page(client_args, courier, position, consistency).await?;
+        let more = page.more;
+        // Applying a page also advances the cursor.
+        mirror.apply(page);
+        if !more {
+            if let Some(name) = courier.filter(|_| mirror.keys().next().is_none()) {
+                explain_empty_listing(client_args, name, prefix).await;
+            }
+            return print(format_changes(mirror.keys(), output)?.as_bytes());
+        }
+    }
+}
+
+/// Prints the remaining TTL of a key as a duration that `--ttl` accepts, or `none`.
+pub(super) async fn print_ttl(
+    client_args: &ClientArgs,
+    courier: Option<&str>,
+    key: &str,
+    consistency: Consistency,
+) -> Result<(), Failure> {
+    let path = format!("/v1/kv?key={}", percent_encode(key));
+    let page = fetch(client_args, courier, &path, consistency).await?;
+    let missing = || format!("no such key: there is no key `{key}`; it may have expired");
+    let ttl_ms = page.keys.first().ok_or_else(missing)?.ttl_ms;
+    print(ttl_ms.map_or_else(|| "none\n".to_owned(), |ttl_ms| format!("{ttl_ms}ms\n")).as_bytes())
+}
+
+/// Fetches the page of keys with `prefix` that follows the cursor `since`.
+pub(super) async fn fetch_page(
+    client_args: &ClientArgs,
+    courier: Option<&str>,
+    (prefix, since): (&str, Option<&str>),
+    consistency: Consistency,
+) -> Result<Changes, Failure> {
+    fetch(client_args, courier, &page_path(prefix, since), consistency).await
+}
+
+async fn fetch(
+    client_args: &ClientArgs,
+    courier: Option<&str>,
+    path: &str,
+    consistency: Consistency,
+) -> Result<Changes, Failure> {
+    // The path already has a query string, so the parameter is appended with `&`.
+    let consistency = consistency_query(consistency).replace('?', "&");
+    let request = ClientRequest::get(format!("{path}{consistency}"));
+    fetch_json(client_args, &with_courier(courier, request)).await
+}
+
+fn page_path(prefix: &str, since: Option<&str>) -> String {
+    let since = since.map(|since| format!("&since={}", percent_encode(since)));
+    format!("/v1/kv?prefix={}{}", percent_encode(prefix), since.unwrap_or_default())
+}
+
+/// One page of the response to `GET /v1/kv`.
+#[derive(Debug, Deserialize)]
+pub(super) struct Changes {
+    pub(super) revision: u64,
+    pub(super) since: String,
+    pub(super) reset: bool,
+    pub(super) more: bool,
+    pub(super) keys: Vec<Change>,
+}
+
+/// The latest change of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Change {
+    key: String,
+    revision: u64,
+    /// The value in base64, or `None` if the key was deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// The remaining TTL when the page was read, or `None` if the key is permanent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    removed: bool,
+}
+
+/// A client-side copy of the keys received so far, and the cursor for the next request.
+#[derive(Default)]
+pub(super) struct KeyMirror {
+    keys: BTreeMap<String, Change>,
+    /// The mirrored keys that the server has not sent again since it last restarted the listing
+    /// (`reset`). A key that is still in this set after the last page was deleted on the server.
+    unconfirmed: BTreeSet<String>,
+    since: Option<String>,
+}
+
+impl KeyMirror {
+    /// Returns the path and query of the request for the next page of changes.
+    pub(super) fn next_path(&self, prefix: &str) -> String {
+        page_path(prefix, self.since.as_deref())
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &Change> {
+        self.keys.values()
+    }
+
+    /// Applies a page of changes to the mirror, and returns the changes that modified the mirror.
+    ///
+    /// A page with `reset` starts a new listing of all keys. After the last page of that listing,
+    /// the mirrored keys that were not listed are removed and returned as deletions.
+    pub(super) fn apply(&mut self, changes: Changes) -> Vec<Change> {
+        let Changes { revision, since, reset, more, keys } = changes;
+        if reset {
+            self.unconfirmed = self.keys.keys().cloned().collect();
+        }
+        let mut changed = Vec::new();
+        for change in keys {
+            self.unconfirmed.remove(&change.key);
+            let current = self.keys.get(&change.key);
+            // Don't report a change that the mirror reflects: the same entry, or the deletion of an
+            // absent key. Compare values as well as revisions, because after a disaster recovery
+            // the same revision may denote a different value.
+            let is_known = current.map_or(change.removed, |current| {
+                (current.revision, &current.value) == (change.revision, &change.value)
+            });
+            if change.removed {
+                self.keys.remove(&change.key);
+            } else {
+                self.keys.insert(change.key.clone(), change.clone());
+            }
+            if !is_known {
+                changed.push(change);
+            }
+        }
+        if !more {
+            for key in std::mem::take(&mut self.unconfirmed) {
+                self.keys.remove(&key);
+                changed.push(Change { key, revision, value: None, ttl_ms: None, removed: true });
+            }
+        }
+        self.since = Some(since);
+        changed
+    }
+}
+
+/// Formats changes as an aligned table, or as one JSON object per line.
+pub(super) fn format_changes<'a>(
+    changes: impl Iterator<Item = &'a Change>,
+    output: Output,
+) -> Result<String, Failure> {
+    let lines = match output {
+        Output::Json => changes.map(serde_json::to_string).collect::<Result<Vec<_>, _>>()?,
+        Output::Table => align_columns(&changes.map(row).collect::<Vec<_>>()),
+    };
+    Ok(lines.into_iter().map(|line| line + "\n").collect())
+}
+
+/// Formats a change as a table row. A value that is not printable text is shown as its length.
+fn row(change: &Change) -> Vec<String> {
+    let value = match &change.value {
+        None => "(removed)".to_owned(),
+        Some(value) => {
+            let bytes = Base64::decode_vec(value).unwrap_or_default();
+            let length = bytes.len();
+            let text = String::from_utf8(bytes).ok();
+            let text = text.filter(|text| !text.trim_end().contains(char::is_control));
+            text.map_or_else(|| format!("({length} bytes)"), |text| table_cell(text.trim_end()))
+        }
+    };
+    let expiry = change.ttl_ms.map(|ttl_ms| format!("(expires in {})", format_ttl(ttl_ms)));
+    // A key is never shortened, because keys often differ only at the end.
+    vec![change.key.clone(), change.revision.to_string(), value, expiry.unwrap_or_default()]
+}
+
+/// Formats a TTL in its two largest units, such as `1h 59m`, after rounding up to whole seconds.
+fn format_ttl(ttl_ms: u64) -> String {
+    let seconds = ttl_ms.div_ceil(1000);
+    match seconds {
+        ..60 => format!("{seconds}s"),
+        60..3600 => format!("{}m {}s", seconds / 60, seconds % 60),
+        3600..86_400 => format!("{}h {}m", seconds / 3600, seconds / 60 % 60),
+        _ => format!("{}d {}h", seconds / 86_400, seconds / 3600 % 24),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::slice::from_ref;
+
+    fn change(key: &str, revision: u64, value: Option<&str>) -> Change {
+        let value = value.map(|value| Base64::encode_string(value.as_bytes()));
+        Change { key: key.into(), revision, removed: value.is_none(), value, ttl_ms: None }
+    }
+
+    fn page(revision: u64, reset: bool, more: bool, keys: &[Change]) -> Changes {
+        Changes { revision, since: format!("a{revision}"), reset, more, keys: keys.to_vec() }
+    }
+
+    #[test]
+    fn reset_reports_only_differences() {
+        let mut mirror = KeyMirror::default();
+        let (a, b, c) =
+            (change("a", 1, Some("x")), change("b", 2, Some("y")), change("c", 3, None));
+        let keys = [a.clone(), b.clone(), c];
+        assert_eq!(mirror.apply(page(3, true, false, &keys)), [a.clone(), b]);
+        assert_eq!(mirror.next_path("a/"), "/v1/kv?prefix=a%2F&since=a3");
+        let d = change("d", 9, Some("z"));
+        assert_eq!(mirror.apply(page(9, true, true, from_ref(&a))), []);
+        let expected = [d.clone(), change("b", 9, None)];
+        assert_eq!(mirror.apply(page(9, false, false, from_ref(&d))), expected);
+        assert_eq!(mirror.keys().cloned().collect::<Vec<_>>(), [a, d]);
+    }
+
+    #[test]
+    fn reset_reports_new_value_at_same_revision() {
+        let mut mirror = KeyMirror::default();
+        mirror.apply(page(1, true, false, &[change("a", 1, Some("lost"))]));
+        let new = [change("a", 1, Some("new"))];
+        assert_eq!(mirror.apply(page(1, true, false, &new)), new);
+    }
+
+    #[test]
+    fn ttl_is_shown_but_is_not_a_change() {
+        let expiring = |ttl_ms| [Change { ttl_ms: Some(ttl_ms), ..change("a", 1, Some("x")) }];
+        let mut mirror = KeyMirror::default();
+        mirror.apply(page(1, true, false, &expiring(9_000_000)));
+        assert_eq!(mirror.apply(page(1, true, false, &expiring(7_139_001))), []);
+        let text = format_changes(mirror.keys(), Output::Table).ok().expect("text");
+        assert_eq!(text, "a  1  x  (expires in 1h 59m)\n");
+    }
+
+    #[test]
+    fn table_shows_text_or_byte_length() {
+        let keys = [
+            change("dns", 812, Some("10.0.0.2\n")),
+            change("long", 9, Some(&"x".repeat(60))),
+            change("two", 13, Some("a\nb")),
+            change("ntp", 831, None),
+        ];
+        let text = format_changes(keys.iter(), Output::Table).ok().expect("text");
+        let long = "x".repeat(60);
+        let expected = format!(
+            "dns   812  10.0.0.2\nlong  9    {long}\ntwo   13   (3 bytes)\nntp   831  (removed)\n"
+        );
+        assert_eq!(text, expected);
+        let json = format_changes(keys[3..].iter(), Output::Json).ok().expect("JSON");
+        assert_eq!(json, "{\"key\":\"ntp\",\"revision\":831,\"removed\":true}\n");
+    }
+}

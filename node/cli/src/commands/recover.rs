@@ -1,0 +1,89 @@
+//! `holm recover`: rebuilds a cluster from one surviving member after a permanent loss of quorum.
+
+use super::backup::warn_if_clock_unreliable;
+use super::{Failure, print};
+use clap::Args;
+use holm_runtime::config::Start;
+use holm_runtime::config::environment::Environment;
+use holm_runtime::storage::open::system_environment;
+use holm_runtime::storage::recover::Recovery;
+use holm_server::file;
+use holm_server::file::{HttpOverrides, Overrides, ProxyOverrides};
+use holm_server::units::parse_timeout;
+use std::io::{BufRead, IsTerminal, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  holm recover --config /etc/holm/node1/holm.toml --members 1,2,3
+  holm recover --config /etc/holm/node1/holm.toml --members 1 --yes";
+
+#[derive(Args)]
+pub(super) struct RecoverArgs {
+    /// Configuration file of the surviving member, which must be stopped
+    #[arg(long, env = "HOLM_CONFIG", value_name = "FILE")]
+    config: PathBuf,
+    /// Members to keep: this one as the only voter, and others that will rejoin with an empty
+    /// data_dir
+    #[arg(long, value_name = "ID,ID", value_delimiter = ',', required = true)]
+    members: Vec<u64>,
+    /// Time to spend checking that no quorum is reachable
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "5s")]
+    wait: Duration,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    outbound: ProxyOverrides,
+}
+
+/// Runs `holm recover`, which rebuilds a cluster from one surviving member after a permanent loss
+/// of quorum. Prints the recovery plan, asks for confirmation unless `--yes` is set, and executes
+/// the plan.
+pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
+    let flags = HttpOverrides { outbound: args.outbound.clone(), ..HttpOverrides::default() };
+    let loaded = file::load(&args.config, &Overrides::default(), &flags);
+    let (config, options) = loaded.map_err(Failure::usage)?;
+    // `Start::Join` is the start mode that does not bootstrap a cluster.
+    let config = config.into_config(Start::Join);
+    let env = system_environment(&config.storage)?;
+    let env = options.proxy.into_iter().fold(env, Environment::with_proxy);
+    // Planning spends up to `--wait` checking that no quorum is reachable.
+    let plan = Recovery::plan(config, env.clone(), &args.members, args.wait).await?;
+    print(plan.corruption().unwrap_or_default().as_bytes())?;
+    print(plan.summary().to_string().as_bytes())?;
+    // The recovery uses the wall clock to pick an unused log index after `last`, the last index of
+    // the log.
+    warn_if_clock_unreliable(plan.summary().last, &env);
+    if !args.yes {
+        confirm(&plan.summary().cluster)?;
+    }
+    let member = plan.summary().member;
+    let file = plan.execute().await?;
+    print(
+        format!(
+            "Recovery complete; the report is in {file}, next to the log. Start member \
+             {member} without --bootstrap.\nNever start the other members with their old \
+             data: move their data_dir aside, then readmit them.\n"
+        )
+        .as_bytes(),
+    )
+}
+
+/// Prompts for the cluster name as confirmation. Fails if the input differs or standard input is
+/// not a terminal.
+fn confirm(cluster: &str) -> Result<(), Failure> {
+    let abort_message = "nothing was changed; pass --yes to proceed";
+    if !std::io::stdin().is_terminal() {
+        return Err(abort_message.into());
+    }
+    let mut stderr = std::io::stderr();
+    // Ignore a failure to print the prompt: the recovery still requires the correct input.
+    let _ = write!(stderr, "Type the cluster name to continue: ").and_then(|()| stderr.flush());
+    let mut input = String::new();
+    match std::io::stdin().lock().read_line(&mut input) {
+        Ok(_) if input.trim() == cluster => Ok(()),
+        _ => Err(abort_message.into()),
+    }
+}

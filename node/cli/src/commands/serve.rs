@@ -1,0 +1,177 @@
+//! `holm serve`: runs a member or, with `--check`, only checks that the member can start.
+
+use super::{Failure, build_runtime, print};
+use clap::Args;
+use holm_runtime::config::Start;
+use holm_runtime::config::stop::Stop;
+use holm_server::file::{HttpOptions, HttpOverrides, Overrides, ServeConfig};
+use holm_server::log::Log;
+use holm_server::serve::{ServeError, check, serve};
+use holm_server::signals::Control;
+use holm_server::{file, limits, log};
+use std::io::{IsTerminal, Read};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use tokio::sync::oneshot;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+/// The exit code of a member that stopped because its disk failed.
+const EXIT_DISK_FAILED: u8 = 3;
+/// The exit code of a member that stopped because it was removed from the cluster.
+const EXIT_REMOVED: u8 = 4;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  holm serve --config harbour/node1/holm.toml --bootstrap    (once, to form the cluster)
+  holm serve --config harbour/node1/holm.toml
+  holm serve --config harbour/node1/holm.toml --check        (before a restart)
+  HOLM_LOG=debug holm serve --config harbour/node1/holm.toml --http 127.0.0.1:8080
+
+SIGTERM and SIGINT shut the member down gracefully; a second signal exits immediately. SIGHUP
+reloads the secrets, tokens and certificates.";
+
+#[derive(Args)]
+pub(super) struct ServeArgs {
+    /// Configuration file (TOML; see docs/reference/configuration.md)
+    #[arg(long, env = "HOLM_CONFIG", value_name = "FILE")]
+    config: PathBuf,
+    /// Form a new cluster; use only for the first start of the initial members
+    #[arg(long)]
+    bootstrap: bool,
+    /// Validate the configuration and data directory without starting
+    #[arg(long)]
+    check: bool,
+    /// Stop when standard input is closed
+    #[arg(long, hide = true)]
+    stop_with_stdin: bool,
+    #[command(flatten)]
+    overrides: Overrides,
+    #[command(flatten)]
+    http: HttpOverrides,
+}
+
+/// Runs `holm serve`: sets up logging, runs the member, and flushes the log before returning the
+/// exit code.
+pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
+    if args.check {
+        let (config, _) = load_config(args)?;
+        print(check(config, start_mode(args)).map_err(to_failure)?.as_bytes())?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let log = Log::start().map_err(|error| format!("can't start the log thread: {error}"))?;
+    log.log_panics();
+    let log_writer = log.clone();
+    let filter = log_filter(&log);
+    // The targets are module paths, which matter only for debugging.
+    let levels = filter.iter().map(|(_, level)| level).chain(filter.default_level());
+    let is_debugging = levels.max() > Some(LevelFilter::INFO);
+    let fmt_layer = tracing_subscriber::fmt::layer()
+        .fmt_fields(log::escaped_fields())
+        .with_target(is_debugging)
+        .with_writer(move || log_writer.clone())
+        .with_ansi(std::io::stderr().is_terminal() && !is_color_disabled());
+    tracing_subscriber::registry().with(fmt_layer).with(filter).init();
+    let exit_code = match run_member(args, &log) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(Failure { code, message: reason }) => {
+            log.add_text(&super::output::error_line(&reason));
+            ExitCode::from(code)
+        }
+    };
+    log.flush();
+    Ok(exit_code)
+}
+
+/// Loads the configuration, installs the signal handlers, and runs the member until it stops.
+fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
+    limits::raise_open_files_limit();
+    // Without this handler, an unreadable sector under the memory-mapped log would kill the process
+    // with SIGBUS and no message.
+    holm_wal::exit_on_unreadable_page(EXIT_DISK_FAILED.into())
+        .map_err(|error| format!("can't install a signal handler: {error}"))?;
+    let config = load_config(args)?;
+    let reload = || ServeConfig::load(&args.config, &args.overrides);
+    // With `--stop-with-stdin`, the end of standard input stops the member like a signal.
+    let stdin_eof = args.stop_with_stdin.then(watch_stdin_eof);
+    let stop_trigger = async move {
+        match stdin_eof {
+            Some(eof) => drop(eof.await),
+            None => std::future::pending().await,
+        }
+    };
+    let control = Control::listen(stop_trigger, log.clone());
+    let signal_error =
+        |error| format!("can't install the signal handlers: {error}; please report this as a bug");
+    let control = control.map_err(signal_error)?;
+    // `config` is a pair of the member's configuration and the HTTP options.
+    let runtime = build_runtime(config.1.thread_layout)?;
+    runtime.block_on(serve(config, reload, start_mode(args), control)).map_err(to_failure)
+}
+
+fn load_config(args: &ServeArgs) -> Result<(ServeConfig, HttpOptions), Failure> {
+    file::load(&args.config, &args.overrides, &args.http).map_err(Failure::usage)
+}
+
+const fn start_mode(args: &ServeArgs) -> Start {
+    if args.bootstrap { Start::Bootstrap } else { Start::Join }
+}
+
+/// Maps a serve error to a failure with the matching exit code.
+fn to_failure(error: ServeError) -> Failure {
+    let code = match &error {
+        // `Log` is a failure of the write-ahead log or the snapshots, not of the log output.
+        ServeError::Log(_) | ServeError::Stopped { stop: Stop::Disk(_), .. } => EXIT_DISK_FAILED,
+        ServeError::Stopped { stop: Stop::Removed(_), .. } => EXIT_REMOVED,
+        ServeError::Start(_) | ServeError::Stopped { .. } => return error.into(),
+    };
+    Failure { code, message: error.to_string() }
+}
+
+/// Builds the log filter from `HOLM_LOG`, with `info` as the default. A misspelt level parses as a
+/// target name, and the resulting filter hides all log lines. Warnings about the variable are
+/// therefore written directly to `log`, bypassing the filter.
+fn log_filter(log: &Log) -> Targets {
+    let info = Targets::new().with_default(LevelFilter::INFO);
+    let spec = std::env::var("HOLM_LOG").unwrap_or_default();
+    let directives = || spec.split(',').map(str::trim).filter(|directive| !directive.is_empty());
+    let (filter, problem) = match directives().collect::<Vec<_>>().join(",").parse::<Targets>() {
+        // `HOLM_LOG` is unset or empty.
+        _ if directives().next().is_none() => (info, None),
+        Ok(filter) => {
+            let unknown = directives().find(|directive| {
+                let is_plain = directive.bytes().all(|byte| byte.is_ascii_alphanumeric());
+                // A bare word that is not a level is probably a typo, except for the crate name
+                // `holm`.
+                is_plain && directive.parse::<LevelFilter>().is_err() && *directive != "holm"
+            });
+            let warning = |directive| format!("`{directive}` is treated as a target, not a level");
+            (filter, unknown.map(warning))
+        }
+        Err(error) => (info, Some(format!("{error}; using info"))),
+    };
+    if let Some(problem) = problem {
+        let hint = "use error, warn, info, debug, trace or off, or TARGET=LEVEL";
+        log.add_text(&format!("holm: HOLM_LOG: {problem}; {hint}"));
+    }
+    filter
+}
+
+/// Returns whether the `NO_COLOR` variable disables colours (<https://no-color.org>).
+fn is_color_disabled() -> bool {
+    std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
+}
+
+/// Returns a receiver that completes when standard input reaches end of file. The read runs on a
+/// dedicated thread because it can't be cancelled.
+fn watch_stdin_eof() -> oneshot::Receiver<()> {
+    let (eof_sender, stdin_eof) = oneshot::channel();
+    std::thread::spawn(move || {
+        let mut buffer = [0; 256];
+        while std::io::stdin().read(&mut buffer).is_ok_and(|count| count > 0) {}
+        // The receiver has been dropped if the member has already stopped.
+        let _ = eof_sender.send(());
+    });
+    stdin_eof
+}

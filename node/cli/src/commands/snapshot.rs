@@ -1,0 +1,95 @@
+//! `holm snapshot`: compacts the members' logs, and reports the disk space that was freed.
+
+use super::client::{fetch_json, send_request};
+use super::{ClientArgs, Failure, Output, print_output};
+use crate::client::ClientRequest;
+use axum::http::Method;
+use bytesize::ByteSize;
+use clap::Args;
+use holm_runtime::handle::SnapshotReport;
+use holm_server::terminal::escape;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The longest wait for a first response. Only the work itself deserves the long `--timeout`.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  holm snapshot
+  holm snapshot --node 2 --endpoint 10.0.0.1
+
+Members also compact by themselves as their logs grow. To save the data to a file, use
+`holm backup`.";
+
+#[derive(Args)]
+#[command(mut_arg("timeout", |timeout| timeout.default_value("10m")))]
+pub(super) struct SnapshotArgs {
+    /// Compact only this member [default: all members]
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
+    node: Option<u64>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Output,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+/// The response to `POST /v1/snapshot`.
+#[derive(Serialize, Deserialize)]
+struct Results {
+    members: Vec<MemberResult>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MemberResult {
+    node: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    snapshot: Option<SnapshotReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+/// Runs `holm snapshot`. Fails unless every member has compacted completely.
+pub(super) async fn run(mut args: SnapshotArgs) -> Result<(), Failure> {
+    let query = args.node.map(|node| format!("?node={node}")).unwrap_or_default();
+    let results: Results = post_slow(&mut args.client_args, format!("/v1/snapshot{query}")).await?;
+    print_output(args.output, &results, || results.members.iter().map(describe).collect())?;
+    let is_incomplete =
+        |member: &&MemberResult| member.snapshot.as_ref().is_none_or(|report| !report.complete);
+    match results.members.iter().filter(is_incomplete).count() {
+        0 => Ok(()),
+        count => {
+            let total = results.members.len();
+            let problem = format!("{count} of {total} members did not compact completely");
+            Err(format!("{problem}; check `holm status`, and try again").into())
+        }
+    }
+}
+
+/// Sends a request whose response may take minutes, but fails quickly if no member responds at all.
+pub(super) async fn post_slow<T: DeserializeOwned>(
+    client_args: &mut ClientArgs,
+    path: String,
+) -> Result<T, Failure> {
+    let timeout = client_args.timeout;
+    client_args.timeout = timeout.min(CONTACT_TIMEOUT);
+    send_request(client_args, &ClientRequest::get("/health/live")).await?;
+    client_args.timeout = timeout;
+    fetch_json(client_args, &ClientRequest { method: Method::POST, ..ClientRequest::get(path) })
+        .await
+}
+
+/// Returns one line about a member's result.
+fn describe(MemberResult { node, snapshot, error }: &MemberResult) -> String {
+    let Some(report) = snapshot else {
+        return format!("member {node}: failed: {}\n", escape(error.as_deref().unwrap_or("")));
+    };
+    let [snapshot, before, after] =
+        [report.snapshot_bytes, report.disk_bytes_before, report.disk_bytes_after].map(ByteSize);
+    let note = if report.complete { "" } else { " (incomplete: the member can't commit entries)" };
+    let index = report.index;
+    let disk = format!("disk usage went from {before} to {after}");
+    format!("member {node}: snapshot of {snapshot} at index {index}; {disk}{note}\n")
+}

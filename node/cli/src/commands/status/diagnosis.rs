@@ -1,0 +1,500 @@
+//! Derives a verdict and the current problems from a [`Survey`].
+//!
+//! A cluster is healthy only if every member has responded and follows the same leader. A status
+//! also holds counters and errors since startup, which count only if they describe the present.
+
+use super::survey::{Reporter, Survey, authority};
+use bytesize::ByteSize;
+use holm_runtime::cluster::members::MemberRole;
+use holm_runtime::cluster::status::{DiskState, MemberStatus, Role, Status};
+use holm_runtime::store::StoreUsage;
+use holm_runtime::{WitnessState, WitnessStatus};
+use holm_server::http::VALUE_BYTES_MAX;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of entries by which a member that makes progress may be behind the leader.
+const LAG_ENTRIES_MAX: u64 = 10_000;
+/// The warning while the cluster is not redundant.
+pub(in crate::commands) const NOT_REDUNDANT: &str = "recent writes exist at one site only";
+/// The reason under which a member counts the connections of a peer's second process.
+const RUNS_TWICE: &str = "runs_twice";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Healthy,
+    /// The cluster commits entries, but has problems.
+    Degraded,
+    /// The members that responded can't commit entries.
+    Unavailable,
+}
+
+pub(super) struct Problem {
+    pub(super) severity: Severity,
+    pub(super) description: String,
+    /// What the operator should do.
+    pub(super) hint: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Severity {
+    /// Needs attention, but does not affect the verdict.
+    Warning,
+    /// Also occurs briefly in a healthy cluster, so the survey waits for it to pass.
+    Transient,
+    Persistent,
+}
+
+impl Severity {
+    fn problem(self, description: impl Into<String>, hint: impl Into<String>) -> Problem {
+        Problem { severity: self, description: description.into(), hint: hint.into() }
+    }
+}
+
+/// Returns whether a later survey might change the verdict.
+pub(super) fn is_unsettled(survey: &Survey) -> bool {
+    let Some(cluster) = Cluster::new(survey) else { return false };
+    let (_, problems) = cluster.diagnose();
+    // Only a rising count shows that a second process still runs.
+    let has_seen_clone = |status: &&Status| status.refused.contains_key(RUNS_TWICE);
+    // A new leader has not announced the witness's state yet.
+    let awaits_witness = cluster.latest.leader.is_some()
+        && cluster.witness().is_some_and(|witness| witness.state == WitnessState::Unknown);
+    problems.iter().any(|problem| problem.severity == Severity::Transient)
+        || awaits_witness
+        || (cluster.statuses.values().any(has_seen_clone) && cluster.find_clone().is_none())
+}
+
+/// Returns a problem for each endpoint that did not return a status.
+pub(super) fn find_endpoint_errors(survey: &Survey) -> Vec<Problem> {
+    let hint = "check the endpoint, and that its member is running";
+    let errors = survey.endpoints.iter().filter_map(|(endpoint, status)| {
+        Some(format!("{endpoint} did not respond: {}", status.as_ref().err()?))
+    });
+    errors.map(|description| Severity::Persistent.problem(description, hint)).collect()
+}
+
+/// A survey in which at least one member has responded.
+pub(super) struct Cluster<'a> {
+    survey: &'a Survey,
+    pub(super) statuses: BTreeMap<u64, &'a Status>,
+    /// The status that supplies the cluster-wide facts, such as the leader and the member list.
+    pub(super) latest: &'a Status,
+}
+
+impl<'a> Cluster<'a> {
+    pub(super) fn new(survey: &'a Survey) -> Option<Self> {
+        let statuses = survey.statuses();
+        let latest = statuses.values().copied().max_by_key(|status| authority(status))?;
+        Some(Self { survey, statuses, latest })
+    }
+
+    /// Returns the verdict and the problems, those of the whole cluster first.
+    pub(super) fn diagnose(&self) -> (Verdict, Vec<Problem>) {
+        let outage = self.find_outage();
+        let is_unavailable = outage.is_some();
+        let mut problems = Vec::from_iter(outage);
+        problems.extend(self.find_witness_problems());
+        let members = self.latest.members.iter();
+        problems.extend(members.filter_map(|member| self.find_absence(member)));
+        for status in self.statuses.values() {
+            problems.extend(self.find_role_problem(status).or_else(|| self.find_lag(status)));
+            problems.extend(find_disk_problem(status));
+        }
+        problems.extend(self.survey.store.as_ref().and_then(find_full_store));
+        problems.extend(self.find_missing_routes());
+        problems.extend(self.find_broken_links());
+        problems.extend(self.find_clone());
+        problems.extend(self.find_secret_mismatch());
+        problems.extend(self.find_foreign_endpoints());
+        problems.extend(find_endpoint_errors(self.survey));
+        let verdict = if is_unavailable {
+            Verdict::Unavailable
+        } else if problems.iter().any(|problem| problem.severity != Severity::Warning) {
+            Verdict::Degraded
+        } else {
+            Verdict::Healthy
+        };
+        (verdict, problems)
+    }
+
+    pub(super) fn member(&self, id: u64) -> Option<&'a MemberStatus> {
+        peer(self.latest, id)
+    }
+
+    /// Returns the newest report on the witness, if the cluster has one.
+    pub(super) fn witness(&self) -> Option<&'a WitnessStatus> {
+        self.survey.witness_seen_by(self.survey.collector.unwrap_or(self.latest.node))
+    }
+
+    /// Returns a member's role in the configuration. An unknown role counts as that of a voter.
+    pub(super) fn role(&self, id: u64) -> MemberRole {
+        self.survey.roles.get(&id).copied().unwrap_or(MemberRole::Voter)
+    }
+
+    /// Returns whether a member has responded, or could not be asked but has a route to the leader.
+    pub(super) fn is_up(&self, id: u64) -> bool {
+        let collector = self.survey.collector.and_then(|id| self.statuses.get(&id));
+        let was_asked = collector.is_some_and(|collector| has_route(collector, id));
+        self.statuses.contains_key(&id)
+            || (!was_asked && self.latest.leader.is_some() && has_route(self.latest, id))
+    }
+
+    fn follows_leader(&self, status: &Status) -> bool {
+        matches!(status.role(), Role::Leader | Role::Follower)
+            && (status.term, status.leader) == (self.latest.term, self.latest.leader)
+            && recovered_epoch(status) == recovered_epoch(self.latest)
+    }
+
+    /// Checks that the voters that satisfy `counts` are a quorum, in both halves of a joint
+    /// configuration. The error is the number of such voters and of all voters in a half.
+    fn check_quorum(&self, counts: impl Fn(u64) -> bool) -> Result<(), (usize, usize)> {
+        use MemberRole::{Demoted, Incoming, Outgoing, Voter};
+        for half in [&[Voter, Incoming][..], &[Voter, Outgoing, Demoted]] {
+            let ids = self.latest.members.iter().map(|member| member.node);
+            let voters: Vec<u64> = ids.filter(|id| half.contains(&self.role(*id))).collect();
+            let count = voters.iter().filter(|id| counts(**id)).count();
+            if count <= voters.len() / 2 {
+                return Err((count, voters.len()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why the cluster can't commit entries, if there is one.
+    fn find_outage(&self) -> Option<Problem> {
+        if !self.latest.formed && self.latest.role() != Role::Repairing {
+            return Some(Severity::Persistent.problem(
+                "no member that responded belongs to a formed cluster",
+                "to form a new cluster, start all members with --bootstrap; to join an existing \
+                 one, see `holm members add --help`",
+            ));
+        }
+        if let Err((up, voters)) = self.check_quorum(|id| self.is_up(id)) {
+            return Some(Severity::Persistent.problem(
+                format!("only {up} of {voters} voters can be reached, which is no quorum"),
+                "start the other members; if they are running, check the network, and ask them \
+                 with --endpoint; if they are permanently lost, see `holm recover --help`",
+            ));
+        }
+        if !self.latest.leader.is_some_and(|leader| self.is_up(leader)) {
+            return self.find_missing_writes().or_else(|| {
+                Some(Severity::Transient.problem(
+                    "a quorum of the voters is running, but has no leader",
+                    "fix any other problems, and wait for an election; if the term keeps rising, \
+                 raise election_timeout_ms",
+                ))
+            });
+        }
+        let can_acknowledge = |id| match self.statuses.get(&id) {
+            Some(status) => self.follows_leader(status) && status.disk.state != DiskState::Full,
+            None => self.is_up(id),
+        };
+        let (count, voters) = self.check_quorum(can_acknowledge).err()?;
+        Some(Severity::Transient.problem(
+            format!("only {count} of {voters} voters accept new entries, which is no quorum"),
+            "fix the members' problems below",
+        ))
+    }
+
+    /// Reports a witness that refuses its vote, because its log is ahead of all data members that
+    /// have responded.
+    fn find_missing_writes(&self) -> Option<Problem> {
+        let witness = self.statuses.get(&self.witness()?.node)?;
+        let others = self.statuses.values().filter(|status| status.node != witness.node);
+        (others.map(|status| status.last).max()? < witness.last).then(|| {
+            Severity::Transient.problem(
+                "the running members lack writes that the witness has acknowledged, so none of \
+                 them can lead",
+                "start the site that failed last; if it is permanently lost, see \
+                 `holm recover --help`, which discards those writes",
+            )
+        })
+    }
+
+    /// Reports an active witness, and writes that a quorum of the data voters does not have yet.
+    fn find_witness_problems(&self) -> Vec<Problem> {
+        let Some(witness) = self.witness() else { return Vec::new() };
+        let is_exposed = witness.redundant == Some(false);
+        if witness.state != WitnessState::Active && !is_exposed {
+            return Vec::new();
+        }
+        let all_up = self.latest.members.iter().all(|member| self.is_up(member.node));
+        let severity = if all_up { Severity::Transient } else { Severity::Persistent };
+        let mut problems = vec![severity.problem(
+            "too few data voters are up to date, so the cluster depends on the witness",
+            "start the data voters that are down, and wait until they have caught up",
+        )];
+        let hint = "keep that site running: if it fails too, the cluster stops until it returns";
+        problems.extend(is_exposed.then(|| Severity::Warning.problem(NOT_REDUNDANT, hint)));
+        problems
+    }
+
+    /// Reports a member that its peers ignore, or that did not respond.
+    fn find_absence(&self, member: &MemberStatus) -> Option<Problem> {
+        let id = member.node;
+        // Unlike other errors, a rollback is reported only while it lasts.
+        let mut errors = self.statuses.values().filter_map(|status| last_error(status, id));
+        if errors.any(|error| error.contains("has lost data that it acknowledged")) {
+            return Some(Severity::Persistent.problem(
+                format!("member {id} has lost data that it acknowledged, and is ignored"),
+                format!("start it on the newest copy of its storage, or {}", replace_hint(id)),
+            ));
+        }
+        let mut errors = self.statuses.values().filter_map(|status| last_error(status, id));
+        // The hint names the version of the member that refuses, which may differ from this build.
+        let refusal = errors.find(|error| error.starts_with("its binary is too old"));
+        if let Some((reason, hint)) = refusal.and_then(|error| error.split_once("; ")) {
+            let problem = format!("member {id} is refused: {reason}");
+            return Some(Severity::Persistent.problem(problem, hint.to_owned()));
+        }
+        if self.statuses.contains_key(&id) {
+            return None;
+        }
+        if self.is_up(id) {
+            return Some(Severity::Persistent.problem(
+                format!("member {id} is connected, but its status could not be requested"),
+                "ask that member or the leader with --endpoint",
+            ));
+        }
+        let is_member = |reporter: &Reporter| matches!(reporter, Reporter::Member(n) if *n == id);
+        let view = self.survey.members.iter().find(|(reporter, _)| is_member(reporter));
+        let call_error = view.and_then(|(_, status)| status.as_ref().err());
+        // While a route exists, the last error belongs to an earlier connection.
+        let link_error = member.last_error.as_ref().filter(|_| !has_route(self.latest, id));
+        let error = link_error.or(call_error).map_or("it is not connected", String::as_str);
+        Some(Severity::Persistent.problem(
+            format!("member {id} is unreachable: {error}"),
+            "start it, or check its log output, its address and the network",
+        ))
+    }
+
+    /// Reports a responding member that does not take part in the cluster.
+    fn find_role_problem(&self, status: &Status) -> Option<Problem> {
+        use Severity::{Persistent, Transient};
+        let (id, latest) = (status.node, self.latest);
+        let (severity, state, hint): (_, String, String) = match status.role() {
+            Role::Diverged => (
+                Persistent,
+                "has diverged: its log contradicts the leader's, so it refuses reads and writes"
+                    .into(),
+                format!(
+                    "it may have the only copy of some writes; recover from it, or {}",
+                    replace_hint(id)
+                ),
+            ),
+            Role::Repairing => (
+                Persistent,
+                "has lost entries to corruption, and waits for a repair".into(),
+                "start all members, since one of them has the lost entries".into(),
+            ),
+            Role::Stopped => (
+                Persistent,
+                format!("has stopped: {}", status.stopped.as_deref().unwrap_or_default()),
+                "check its log output, fix the cause and restart it".into(),
+            ),
+            _ if !latest.formed => return None,
+            _ if self.member(id).is_none() => (
+                Persistent,
+                "is not in the cluster".into(),
+                "add it (see `holm members add --help`), or stop it".into(),
+            ),
+            Role::Waiting | Role::Forming => (
+                Transient,
+                "has empty storage, and does not vote".into(),
+                format!("if it has lost its disk, run `holm members replace {id}`"),
+            ),
+            _ if recovered_epoch(status) != recovered_epoch(latest) => (
+                Persistent,
+                format!("and member {} are in different epochs", latest.node),
+                "one of them missed a recovery or restore; move its data_dir aside and readmit it"
+                    .into(),
+            ),
+            _ if latest.leader.is_some() && !self.follows_leader(status) => (
+                Transient,
+                "does not follow the leader".into(),
+                "check its log output, and its route to the leader".into(),
+            ),
+            _ => return None,
+        };
+        Some(severity.problem(format!("member {id} {state}"), hint))
+    }
+
+    /// Reports a member that is far behind the leader, or that is behind and makes no progress.
+    fn find_lag(&self, status: &Status) -> Option<Problem> {
+        self.latest.leader?;
+        let (id, lag) = (status.node, self.latest.commit.saturating_sub(status.applied));
+        // Under load, the statuses differ merely because they are from different moments.
+        let baseline = |id| self.survey.baseline.get(&id);
+        let is_stuck = baseline(id).zip(baseline(self.latest.node)).is_some_and(|(own, leader)| {
+            own.applied < leader.commit && own.applied == status.applied
+        });
+        let progress = if is_stuck { ", and makes no progress" } else { "" };
+        let noun = if lag == 1 { "entry" } else { "entries" };
+        (is_stuck || lag > LAG_ENTRIES_MAX).then(|| {
+            Severity::Transient.problem(
+                format!("member {id} is {lag} {noun} behind{progress}"),
+                "wait if it is catching up; otherwise check its log output, its disk and its link",
+            )
+        })
+    }
+
+    /// Reports the pairs of running members that have no route to each other. The members with the
+    /// most missing routes come first, so that an isolated member is a single problem.
+    fn find_missing_routes(&self) -> Vec<Problem> {
+        let missing = |status: &&'a Status| {
+            let peers = self.latest.members.iter().map(|member| member.node);
+            let is_cut = |id: &u64| self.is_up(*id) && peer(status, *id).is_some_and(is_unrouted);
+            (status.node, peers.filter(is_cut).collect::<Vec<_>>())
+        };
+        let members = self.statuses.values().filter(|status| self.member(status.node).is_some());
+        let members = members.filter(|status| status.role() != Role::Repairing);
+        let mut cuts: Vec<_> = members.map(missing).collect();
+        cuts.sort_by_key(|(_, peers)| std::cmp::Reverse(peers.len()));
+        let (mut reported, mut problems) = (BTreeSet::new(), Vec::new());
+        for (id, mut peers) in cuts {
+            peers.retain(|other| reported.insert((id.min(*other), id.max(*other))));
+            if !peers.is_empty() {
+                problems.push(Severity::Transient.problem(
+                    format!("member {id} has no route to {}", name_members(&peers)),
+                    "check the network and the firewall; --verbose shows each link's last error",
+                ));
+            }
+        }
+        problems
+    }
+
+    /// Reports relayed routes within an island, whose members should all be linked directly.
+    /// Between islands, relays are normal.
+    fn find_broken_links(&self) -> Vec<Problem> {
+        let (mut reported, mut problems) = (BTreeSet::new(), Vec::new());
+        for (&id, status) in &self.statuses {
+            let island = peer(status, id).map(|own| &own.island);
+            for other in &status.members {
+                if Some(&other.island) == island
+                    && other.address.is_some()
+                    && other.reached.starts_with("via ")
+                    && self.is_up(other.node)
+                    && reported.insert((id.min(other.node), id.max(other.node)))
+                {
+                    let (to, route) = (other.node, &other.reached);
+                    let error = other.last_error.as_deref().unwrap_or("the direct link is down");
+                    problems.push(Severity::Transient.problem(
+                        format!("member {id} reaches member {to} only {route}: {error}"),
+                        "check the addresses and the firewall, since both are on one island",
+                    ));
+                }
+            }
+        }
+        problems
+    }
+
+    /// Reports a member whose second process was refused during the survey.
+    fn find_clone(&self) -> Option<Problem> {
+        let observer = self.statuses.values().find(|status| {
+            let baseline = self.survey.baseline.get(&status.node);
+            baseline.is_some_and(|old| old.refused.get(RUNS_TWICE) < status.refused.get(RUNS_TWICE))
+        })?;
+        let runs_twice =
+            |id: &u64| last_error(observer, *id).is_some_and(|error| error.contains("runs twice"));
+        let clone = observer.members.iter().map(|member| member.node).find(runs_twice);
+        let member = clone.map_or("a member".into(), |id| format!("member {id}"));
+        Some(Severity::Persistent.problem(
+            format!("{member} runs twice, on two copies of the same storage"),
+            "stop one of the two processes permanently",
+        ))
+    }
+
+    /// Reports a secret that one member uses and another does not accept. Their link stays open,
+    /// but can't be renewed from that side.
+    fn find_secret_mismatch(&self) -> Option<Problem> {
+        // A member that repairs its log at startup reports no secrets.
+        let statuses = || self.statuses.values().filter(|status| !status.secrets.is_empty());
+        statuses().find_map(|user| {
+            let refusers = statuses().filter(|other| !other.secrets.contains(&user.secrets[0]));
+            let refusers: Vec<u64> = refusers.map(|status| status.node).collect();
+            (!refusers.is_empty()).then(|| {
+                let (id, refusers) = (user.node, name_members(&refusers));
+                Severity::Persistent.problem(
+                    format!("the secret that member {id} uses is unknown to {refusers}"),
+                    "give all members the same secrets file, and send them SIGHUP",
+                )
+            })
+        })
+    }
+
+    /// Reports the endpoints whose status is not part of the member table.
+    fn find_foreign_endpoints(&self) -> impl Iterator<Item = Problem> {
+        self.survey.endpoints.iter().filter_map(|(endpoint, status)| {
+            let status = status.as_ref().ok()?;
+            let listed = self.statuses.get(&status.node);
+            let is_listed = listed.is_some_and(|listed| {
+                (&listed.cluster, listed.incarnation) == (&status.cluster, status.incarnation)
+            });
+            let (id, name) = (status.node, &status.cluster);
+            let description = format!("{endpoint} is member {id} of another cluster, named {name}");
+            (!is_listed).then(|| Severity::Persistent.problem(description, "correct --endpoint"))
+        })
+    }
+}
+
+/// Warns about a store that is nearly full. Once a value of the maximum size no longer fits, writes
+/// may fail, which is a problem.
+fn find_full_store(store: &StoreUsage) -> Option<Problem> {
+    let free_bytes = store.limit_bytes?.saturating_sub(store.bytes);
+    let is_full = free_bytes < VALUE_BYTES_MAX as u64;
+    let severity = if is_full { Severity::Persistent } else { Severity::Warning };
+    let hint = "delete keys, or raise store_bytes_max; writes beyond the limit are rejected";
+    store.is_nearly_full().then(|| severity.problem(describe_store(store), hint))
+}
+
+/// Describes the size of the store, and its limit.
+pub(super) fn describe_store(store: &StoreUsage) -> String {
+    let size = ByteSize(store.bytes);
+    match (store.percent(), store.limit_bytes.map(ByteSize), store.limit_node) {
+        (Some(percent), Some(limit), Some(id)) => {
+            format!("the store is {percent} % full ({size} of {limit}, the limit of member {id})")
+        }
+        _ => format!("the store holds {size}, and has no limit"),
+    }
+}
+
+fn find_disk_problem(status: &Status) -> Option<Problem> {
+    let (severity, hint) = match status.disk.state {
+        DiskState::Ok => return None,
+        DiskState::Stalled => (Severity::Transient, "check the device and its load"),
+        DiskState::Full => (Severity::Persistent, "free disk space; the member resumes by itself"),
+    };
+    Some(severity.problem(format!("member {}: disk {}", status.node, status.disk), hint))
+}
+
+fn peer(status: &Status, id: u64) -> Option<&MemberStatus> {
+    status.members.iter().find(|member| member.node == id)
+}
+
+fn is_unrouted(member: &MemberStatus) -> bool {
+    member.reached == "not connected"
+}
+
+/// Returns the member's epoch, or `None` before the first recovery or restore. Until then the first
+/// four digits are 0, and versions 0.1.0 and 0.1.1 report random digits after them.
+fn recovered_epoch(status: &Status) -> Option<&str> {
+    status.epoch.as_deref().filter(|epoch| !epoch.starts_with("0000"))
+}
+
+fn has_route(status: &Status, id: u64) -> bool {
+    peer(status, id).is_some_and(|member| !is_unrouted(member))
+}
+
+fn last_error(status: &Status, id: u64) -> Option<&str> {
+    peer(status, id)?.last_error.as_deref()
+}
+
+fn replace_hint(id: u64) -> String {
+    format!("move its data_dir aside, start it, and run `holm members replace {id}`")
+}
+
+/// Formats ids as `member 1` or `members 1, 2`.
+pub(super) fn name_members(ids: &[u64]) -> String {
+    let noun = if ids.len() == 1 { "member" } else { "members" };
+    format!("{noun} {}", ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", "))
+}

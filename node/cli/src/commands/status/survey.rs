@@ -1,0 +1,230 @@
+//! Collects the reports on which `holm status` bases its verdict.
+//!
+//! One member's status does not show whether its peers work, so a [`Survey`] also asks the
+//! best-informed endpoint for the status of all members, and for their roles in the configuration.
+
+use crate::client::{ClientRequest, Endpoint};
+use crate::commands::client::{check_status, fetch_json};
+use crate::commands::{ClientArgs, Failure};
+use futures_util::future::join_all;
+use holm_runtime::WitnessStatus;
+use holm_runtime::cluster::members::{MemberRole, Members};
+use holm_runtime::cluster::status::{Role, Status};
+use holm_runtime::cluster::timeouts::Timeouts;
+use holm_runtime::store::StoreUsage;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const CLUSTER_PATH: &str = "/v1/cluster";
+/// The time for which a cluster is watched before a state that may pass counts as a problem.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The reports of a cluster's members.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The response of each endpoint. Empty with `--cluster`.
+    pub(super) endpoints: Vec<StatusView>,
+    /// The response of each member to the member `collector`.
+    pub(super) members: Vec<StatusView>,
+    pub(super) collector: Option<u64>,
+    /// Each member's role in the configuration. Empty if the collector does not know the roles.
+    pub(super) roles: BTreeMap<u64, MemberRole>,
+    /// The size of the collector's store. Members of older versions do not report it.
+    pub(super) store: Option<StoreUsage>,
+    /// The collector's timeouts in effect. Members of older versions do not report them.
+    pub(super) timeouts: Option<Timeouts>,
+    /// The state of the witness according to each endpoint and the collector, by member id.
+    pub(super) witness_reports: BTreeMap<u64, WitnessStatus>,
+    /// The timeouts in effect on each endpoint that reports them, by member id.
+    pub(super) endpoint_timeouts: BTreeMap<u64, Timeouts>,
+    /// The statuses at the start of the survey, against which progress is measured.
+    pub(super) baseline: BTreeMap<u64, Status>,
+}
+
+pub(super) type StatusView = (Reporter, Result<Status, String>);
+
+/// The source of a status report.
+#[derive(Clone, Debug)]
+pub(super) enum Reporter {
+    Endpoint(Endpoint),
+    Member(u64),
+}
+
+impl fmt::Display for Reporter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Endpoint(endpoint) => endpoint.fmt(f),
+            Self::Member(id) => write!(f, "member {id}"),
+        }
+    }
+}
+
+/// The response to `GET /v1/cluster`.
+#[derive(Deserialize)]
+struct ClusterStatus {
+    /// The id of the member that served the request.
+    asked: u64,
+    members: Vec<MemberView>,
+    timeouts: Option<Timeouts>,
+    store: Option<StoreUsage>,
+    witness: Option<WitnessStatus>,
+}
+
+/// The response to `GET /v1/status`.
+#[derive(Deserialize)]
+struct EndpointStatus {
+    #[serde(flatten)]
+    status: Status,
+    witness: Option<WitnessStatus>,
+    timeouts: Option<Timeouts>,
+}
+
+#[derive(Deserialize)]
+struct MemberView {
+    node: u64,
+    status: Option<Status>,
+    error: Option<String>,
+}
+
+impl Survey {
+    /// Requests the status of all endpoints concurrently.
+    pub(super) async fn of_endpoints(client_args: &ClientArgs) -> Result<Self, Failure> {
+        // An unusable token or certificate is an error of the command, not of an endpoint.
+        client_args.client()?;
+        let endpoints = client_args.endpoints();
+        let requests = endpoints.iter().map(|endpoint| get(client_args, endpoint, "/v1/status"));
+        let mut survey = Self::default();
+        for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
+            let status = response.map(|EndpointStatus { status, witness, timeouts }| {
+                survey.witness_reports.extend(witness.map(|witness| (status.node, witness)));
+                survey.endpoint_timeouts.extend(timeouts.map(|timeouts| (status.node, timeouts)));
+                status
+            });
+            survey.endpoints.push((Reporter::Endpoint(endpoint.clone()), status));
+        }
+        Ok(survey)
+    }
+
+    /// Requests the status of all members from the first endpoint that responds.
+    pub(super) async fn of_cluster(client_args: &ClientArgs) -> Result<Self, Failure> {
+        let mut survey = Self::default();
+        survey.set_members(fetch_json(client_args, &ClientRequest::get(CLUSTER_PATH)).await?);
+        Ok(survey)
+    }
+
+    /// Adds what a verdict needs, and then refreshes the members' statuses while `is_unsettled`
+    /// holds, for a limited time. A failed request only leaves the survey incomplete.
+    pub(super) async fn complete(
+        &mut self,
+        client_args: &ClientArgs,
+        is_unsettled: impl Fn(&Self) -> bool,
+    ) {
+        let source = self.best_endpoint().map(|(endpoint, _)| endpoint.clone());
+        let source = source.as_ref();
+        if source.is_some()
+            && let Some(cluster) = get_from(client_args, source, CLUSTER_PATH).await
+        {
+            self.set_members(cluster);
+        }
+        let statuses = self.statuses();
+        let Some(collector) = self.collector.and_then(|id| statuses.get(&id)) else { return };
+        // A member that repairs its log at startup serves nothing but its status.
+        let knows_roles = collector.formed && collector.role() != Role::Repairing;
+        self.baseline = statuses.iter().map(|(id, status)| (*id, Status::clone(status))).collect();
+        if knows_roles {
+            let list: Option<Members> =
+                get_from(client_args, source, "/v1/members?consistency=local").await;
+            let members = list.iter().flat_map(|list| &list.members);
+            self.roles = members.map(|member| (member.node, member.standing)).collect();
+        }
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        while is_unsettled(self) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            let Some(cluster) = get_from(client_args, source, CLUSTER_PATH).await else { return };
+            self.set_members(cluster);
+        }
+    }
+
+    fn set_members(&mut self, cluster: ClusterStatus) {
+        let view = |MemberView { node, status, error }| {
+            (Reporter::Member(node), status.ok_or_else(|| error.unwrap_or_default()))
+        };
+        self.members = cluster.members.into_iter().map(view).collect();
+        (self.collector, self.store) = (Some(cluster.asked), cluster.store);
+        self.timeouts = cluster.timeouts;
+        self.witness_reports.extend(cluster.witness.map(|witness| (cluster.asked, witness)));
+    }
+
+    /// Returns the state of the witness according to the member `id`, or else to the collector.
+    pub(super) fn witness_seen_by(&self, id: u64) -> Option<&WitnessStatus> {
+        self.witness_reports.get(&id).or_else(|| self.witness_reports.get(&self.collector?))
+    }
+
+    /// Iterates over the responses of the endpoints, and then over those of the members.
+    pub(super) fn views(&self) -> impl Iterator<Item = &StatusView> {
+        self.endpoints.iter().chain(&self.members)
+    }
+
+    /// Returns the newest status of each member that has responded. If the endpoints belong to
+    /// several clusters, only the cluster of the first one counts.
+    pub(super) fn statuses(&self) -> BTreeMap<u64, &Status> {
+        let statuses = self.views().filter_map(|(_, status)| status.as_ref().ok());
+        let statuses = statuses.filter(|status| self.is_same_cluster(status));
+        statuses.map(|status| (status.node, status)).collect()
+    }
+
+    /// Returns the timeouts in effect on the member `id`, if that member has reported them.
+    pub(super) fn timeouts_of(&self, id: u64) -> Option<&Timeouts> {
+        let collected = self.timeouts.as_ref().filter(|_| self.collector == Some(id));
+        self.endpoint_timeouts.get(&id).or(collected)
+    }
+
+    fn is_same_cluster(&self, status: &Status) -> bool {
+        let first = self.views().find_map(|(_, status)| status.as_ref().ok());
+        first.is_some_and(|first| first.cluster == status.cluster)
+    }
+
+    fn best_endpoint(&self) -> Option<(&Endpoint, &Status)> {
+        let responses = self.endpoints.iter().filter_map(|view| match view {
+            (Reporter::Endpoint(endpoint), Ok(status)) => Some((endpoint, status)),
+            _ => None,
+        });
+        let responses = responses.filter(|(_, status)| self.is_same_cluster(status));
+        responses.max_by_key(|(_, status)| authority(status))
+    }
+}
+
+/// Orders statuses by how well they describe the cluster. The newest leader's status is the best.
+pub(super) fn authority(status: &Status) -> impl Ord + use<> {
+    (status.formed, status.leader.is_some(), status.term, status.role() == Role::Leader)
+}
+
+/// Requests a JSON document from `source`, or else from the first endpoint that responds.
+async fn get_from<T: DeserializeOwned>(
+    client_args: &ClientArgs,
+    source: Option<&Endpoint>,
+    path: &str,
+) -> Option<T> {
+    match source {
+        Some(endpoint) => get(client_args, endpoint, path).await.ok(),
+        None => fetch_json(client_args, &ClientRequest::get(path)).await.ok(),
+    }
+}
+
+async fn get<T: DeserializeOwned>(
+    client_args: &ClientArgs,
+    endpoint: &Endpoint,
+    path: &str,
+) -> Result<T, String> {
+    let client = client_args.client().map_err(|failure| failure.message)?;
+    let response = client.probe(endpoint, &ClientRequest::get(path), client_args.timeout).await;
+    let response = response.map_err(|error| error.problem)?;
+    let code = response.status;
+    let response = check_status(response).map_err(|error| format!("{code}: {error}"))?;
+    response.json().ok_or_else(|| format!("{code}: not a Holm status response"))
+}

@@ -1,0 +1,419 @@
+//! Tests of the text and JSON output of `holm status`, on constructed surveys.
+
+use super::diagnosis::is_unsettled;
+use super::survey::{Reporter, Survey};
+use super::text::{Detail, WIDTH, append_wrapped, format_report};
+use super::to_json;
+use crate::client::Endpoint;
+use holm_runtime::cluster::members::{IncarnationNumber, MemberRole};
+use holm_runtime::cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Status};
+use serde_json::json;
+
+/// Returns the status of member `node` in a healthy cluster of `count` members that member 2 leads.
+/// Each link has errors in its history.
+fn status(node: u64, count: u64) -> Status {
+    let member = |other| MemberStatus {
+        node: other,
+        island: "north".into(),
+        address: (other != 3).then(|| format!("10.0.0.{other}:7600")),
+        reached: if other == node { "self" } else { "direct" }.into(),
+        trails: Some(0),
+        owns_ppm: 333_333,
+        last_error: (other != node).then(|| "Connection refused".into()),
+        ..MemberStatus::default()
+    };
+    Status {
+        cluster: "c".into(),
+        node,
+        formed: true,
+        epoch: Some("0".repeat(16)),
+        role: if node == 2 { "leader" } else { "follower" }.into(),
+        term: 3,
+        leader: Some(2),
+        commit: 40,
+        applied: 40,
+        members: (1..=count).map(member).collect(),
+        secrets: vec!["5f00c0ffee".into()],
+        ..Status::default()
+    }
+}
+
+fn endpoint(text: &str) -> Reporter {
+    Reporter::Endpoint(Endpoint::parse(text).expect("valid"))
+}
+
+/// Builders for the faults of a three-member cluster that is surveyed through member 1.
+impl Survey {
+    fn healthy() -> Self {
+        let members = (1..=3).map(|id| (Reporter::Member(id), Ok(status(id, 3)))).collect();
+        let baseline = (1..=3).map(|id| (id, status(id, 3))).collect();
+        Self { members, collector: Some(1), baseline, ..Self::default() }
+    }
+
+    fn with(mut self, id: usize, change: impl FnOnce(&mut Status)) -> Self {
+        if let Ok(status) = &mut self.members[id - 1].1 {
+            change(status);
+        }
+        self
+    }
+
+    fn route(self, one: usize, other: usize, route: &str) -> Self {
+        let set = |to: usize| move |own: &mut Status| own.members[to - 1].reached = route.into();
+        self.with(one, set(other)).with(other, set(one))
+    }
+
+    /// The member does not respond, but its links have not timed out.
+    fn frozen(mut self, id: usize) -> Self {
+        self.members[id - 1].1 = Err("it did not respond within 2s".into());
+        self
+    }
+
+    fn killed(self, id: usize) -> Self {
+        (1..=3).fold(self.frozen(id), |survey, other| survey.route(other, id, NO_ROUTE))
+    }
+
+    /// Makes member 3 the witness.
+    fn witness(self, state: &str, redundant: Option<bool>) -> Self {
+        let report = json!({ "node": 3, "state": state, "redundant": redundant });
+        let report = serde_json::from_value(report).expect("a status");
+        Self { witness_reports: [(1, report)].into(), ..self }
+    }
+
+    fn summary(&self) -> String {
+        format_report(self, Detail::Summary)
+    }
+
+    /// Asserts the verdict, and the start of each problem.
+    #[track_caller]
+    fn assert(&self, verdict: &str, expected: &[&str]) {
+        let text = self.summary().replace("\n    ", " ");
+        assert!(text.starts_with(&format!("cluster c is {verdict}: ")), "{text}");
+        let problems: Vec<_> =
+            text.lines().filter_map(|line| line.strip_prefix("problem: ")).collect();
+        assert_eq!(problems.len(), expected.len(), "{text}");
+        assert!(problems.iter().zip(expected).all(|(one, start)| one.starts_with(start)), "{text}");
+    }
+}
+
+const NO_ROUTE: &str = "not connected";
+
+fn lose_leader(status: &mut Status) {
+    (status.role, status.leader) = ("pre-candidate".into(), None);
+}
+
+#[test]
+fn healthy_summary_omits_history() {
+    let survey = Survey::healthy().with(2, |two| two.refused = [("secret".into(), 12)].into());
+    let expected = "\
+cluster c is healthy: member 2 leads, 3 of 3 members up
+
+MEMBER  ISLAND  ROLE      TERM  COMMIT  APPLIED  LAG  ADDRESS
+1       north   follower  3     40      40       0    10.0.0.1:7600
+2       north   leader    3     40      40       0    10.0.0.2:7600
+3       north   follower  3     40      40       0    only dials
+";
+    assert_eq!(survey.summary(), expected);
+    assert!(!is_unsettled(&survey));
+}
+
+#[test]
+fn verbose_report_adds_links_and_history() {
+    let survey = Survey::healthy().killed(3).with(1, |one| {
+        let [_, two, three] = &mut one.members[..] else { panic!("three members") };
+        (two.round_trip_us, two.sent_bytes, two.last_error) = (Some(417), 1_234_567, None);
+        three.lost = [("no_link".into(), 3), ("queue_full".into(), 2)].into();
+    });
+    let survey = survey.with(2, |two| {
+        two.refused = [("garbage".into(), 3), ("secret".into(), 12)].into();
+        two.secrets.push("8a00c0ffee".into());
+        two.links = vec![LinksStatus { node: 3, links: vec![2] }];
+    });
+    let expected = "\
+cluster c is degraded: member 2 leads, 2 of 3 members up
+
+MEMBER  ISLAND  ROLE         TERM  COMMIT  APPLIED  LAG  ADDRESS
+1       north   follower     3     40      40       0    10.0.0.1:7600
+2       north   leader       3     40      40       0    10.0.0.2:7600
+3       north   unreachable  -     -       -        -    only dials
+
+problem: member 3 is unreachable: Connection refused
+hint: start it, or check its log output, its address and the network
+
+FROM  TO  REACHED        ROUND TRIP  SENT    RECEIVED  LOST
+1     2   direct         0.41 ms     1.2 MB  0 B       0
+1     3   not connected  -           0 B     0 B       5
+2     1   direct         -           0 B     0 B       0
+2     3   not connected  -           0 B     0 B       0
+
+FROM\\TO  1  2  3
+1        .  =  -
+2        =  .  -
+3        ?  =  .
+= direct link, N relayed by member N, - unreachable, ? unknown (not contacted)
+
+1 to 3 since startup: lost no_link 3, queue_full 2; last error: Connection
+    refused
+2 to 1 since startup: last error: Connection refused
+2 to 3 since startup: last error: Connection refused
+member 2 refused connections: garbage 3, secret 12
+member 1: links are encrypted, secret 5f00c0ffee
+member 2: links are encrypted, secret 5f00c0ffee, also 8a00c0ffee
+keys owned by member 1 33.3 %, 2 33.3 %, 3 33.3 %
+";
+    assert_eq!(format_report(&survey, Detail::Verbose), expected);
+}
+
+#[test]
+fn lost_quorum_or_leader_is_unavailable() {
+    let (two, three) = ("member 2 is unreachable", "member 3 is unreachable");
+    // Member 1 still believes in its leader.
+    let cut_off = Survey::healthy().frozen(2).frozen(3);
+    cut_off.assert("unavailable", &["only 1 of 3 voters can be reached", two, three]);
+    let no_leader = "a quorum of the voters is running, but has no leader";
+    Survey::healthy().killed(2).assert("unavailable", &[no_leader, two]);
+    let electing = (1..=3).fold(Survey::healthy(), |survey, id| survey.with(id, lose_leader));
+    electing.assert("unavailable", &[no_leader]);
+    assert!(is_unsettled(&electing));
+    let full = |one: &mut Status| one.disk = DiskStatus { state: DiskState::Full, for_ms: 1500 };
+    let problems = ["only 1 of 3 voters accept", three, "member 1: disk full for 1500 ms"];
+    Survey::healthy().killed(3).with(1, full).assert("unavailable", &problems);
+    let forming = Survey::healthy().killed(2).killed(3).with(1, |one| {
+        (one.formed, one.role, one.leader) = (false, "forming".into(), None);
+    });
+    forming.assert("unavailable", &["no member that responded belongs to a formed", two, three]);
+}
+
+#[test]
+fn quorum_counts_voters_in_both_halves() {
+    let with_roles = |roles: [MemberRole; 3]| Survey {
+        roles: (1..).zip(roles).collect(),
+        ..Survey::healthy().killed(3)
+    };
+    let (voter, three) = (MemberRole::Voter, "member 3 is unreachable");
+    with_roles([voter, voter, MemberRole::Learner]).assert("degraded", &[three]);
+    for role in [MemberRole::Learner, MemberRole::Incoming, MemberRole::Outgoing] {
+        with_roles([role, voter, voter]).assert("unavailable", &["only 1 of 2 voters", three]);
+    }
+    let learner = Survey { roles: [(3, MemberRole::Learner)].into(), ..Survey::healthy() };
+    learner.assert("healthy", &[]);
+    assert!(learner.summary().contains("3       north   learner "));
+}
+
+#[test]
+fn faulty_member_degrades_the_cluster() {
+    type Fault = fn(&mut Status);
+    let faults: [(Fault, &str); 10] = [
+        (|own| own.role = "diverged".into(), "member 3 has diverged"),
+        (|own| own.role = "repairing".into(), "member 3 has lost entries to corruption"),
+        (|own| own.role = "stopped".into(), "member 3 has stopped"),
+        (|own| (own.role, own.formed) = ("waiting".into(), false), "member 3 has empty storage"),
+        (|own| own.epoch = Some("1".repeat(16)), "member 3 and member 2 are in different epochs"),
+        (|own| (own.term, own.leader) = (9, None), "member 3 does not follow the leader"),
+        (|own| own.disk.state = DiskState::Stalled, "member 3: disk stalled"),
+        (|own| own.secrets.insert(0, "8a".into()), "the secret that member 3 uses is unknown"),
+        (
+            |own| own.members[0].last_error = Some("has lost data that it acknowledged".into()),
+            "member 1 has lost data",
+        ),
+        (
+            |own| own.members[0].last_error = Some("its binary is too old; upgrade it".into()),
+            "member 1 is refused: its binary is too old",
+        ),
+    ];
+    for (fault, problem) in faults {
+        Survey::healthy().with(3, fault).assert("degraded", &[problem]);
+    }
+    let problem = "member 3 is unreachable: it did not respond";
+    Survey::healthy().frozen(3).assert("degraded", &[problem]);
+}
+
+#[test]
+fn first_epoch_of_old_member_is_healthy() {
+    let survey = Survey::healthy().with(3, |old| old.epoch = Some("00003fa2c1d05b7e".into()));
+    survey.assert("healthy", &[]);
+}
+
+#[test]
+fn lag_counts_if_large_or_stuck() {
+    let mut survey = Survey::healthy().with(3, |three| three.applied = 30);
+    survey.baseline.get_mut(&3).expect("listed").applied = 20;
+    survey.assert("healthy", &[]);
+    survey.baseline.get_mut(&3).expect("listed").applied = 30;
+    survey.assert("degraded", &["member 3 is 10 entries behind, and makes no progress"]);
+    let survey = Survey::healthy().with(1, |one| one.applied = 20_000);
+    let survey = survey.with(2, |two| (two.commit, two.applied) = (20_040, 20_040));
+    survey.assert("degraded", &["member 3 is 20000 entries behind"]);
+}
+
+#[test]
+fn filling_store_warns_then_degrades() {
+    let with_mib = |mib: u64| {
+        let store =
+            json!({ "keys": 1, "bytes": mib << 20, "limit_bytes": 100 << 20, "limit_node": 2 });
+        Survey { store: serde_json::from_value(store).expect("valid"), ..Survey::healthy() }
+    };
+    assert_eq!(with_mib(79).summary(), Survey::healthy().summary());
+    assert!(format_report(&with_mib(79), Detail::Verbose).contains("the store is 79 % full"));
+    with_mib(80).assert("healthy", &[]);
+    let warning = "warning: the store is 80 % full (80.0 MiB of 100.0 MiB, the limit of member 2)";
+    assert!(with_mib(80).summary().contains(warning), "{}", with_mib(80).summary());
+    with_mib(100).assert("degraded", &["the store is 100 % full"]);
+}
+
+#[test]
+fn relays_are_normal_only_between_islands() {
+    let relayed = || Survey::healthy().route(1, 3, "via 2");
+    relayed().assert("degraded", &["member 3 reaches member 1 only via 2"]);
+    let move_three = |own: &mut Status| own.members[2].island = "south".into();
+    (1..=3).fold(relayed(), |survey, id| survey.with(id, move_three)).assert("healthy", &[]);
+    let problems = ["member 3 is connected, but", "member 1 has no route to member 3"];
+    Survey::healthy().route(1, 3, NO_ROUTE).frozen(3).assert("degraded", &problems);
+}
+
+#[test]
+fn partitioned_endpoint_is_reported() {
+    let mut three = status(3, 3);
+    lose_leader(&mut three);
+    three.members[..2].iter_mut().for_each(|member| member.reached = NO_ROUTE.into());
+    let survey = Survey { endpoints: vec![(endpoint("c"), Ok(three))], ..Survey::healthy() };
+    let problems = ["member 3 does not follow", "member 3 has no route to members 1, 2"];
+    survey.killed(3).assert("degraded", &problems);
+}
+
+#[test]
+fn second_process_counts_while_refused() {
+    let mut survey = Survey::healthy().with(1, |one| {
+        one.refused = [("runs_twice".into(), 5)].into();
+        one.members[2].last_error = Some("member 3 runs twice".into());
+    });
+    survey.assert("degraded", &["member 3 runs twice"]);
+    survey.baseline.get_mut(&1).expect("listed").refused = [("runs_twice".into(), 5)].into();
+    survey.assert("healthy", &[]);
+    assert!(is_unsettled(&survey), "the count may rise");
+}
+
+#[test]
+fn wrong_endpoints_are_reported() {
+    let endpoints = vec![
+        (endpoint("a"), Ok(Status { incarnation: IncarnationNumber(7), ..status(1, 3) })),
+        (endpoint("b"), Ok(Status { cluster: "other".into(), term: 9, ..status(2, 3) })),
+        (endpoint("c"), Err("gone".into())),
+        (endpoint("d"), Ok(Status { leader: None, ..status(4, 3) })),
+    ];
+    let problems = [
+        "member 4 is not in the cluster",
+        "a:7680 is member 1 of another cluster",
+        "b:7680 is member 2 of another cluster, named other",
+        "c:7680 did not respond: gone",
+    ];
+    Survey { endpoints, ..Survey::healthy() }.assert("degraded", &problems);
+    // Without the members' statuses, one endpoint proves nothing about the others.
+    let alone = Survey { endpoints: vec![(endpoint("b"), Ok(status(2, 3)))], ..Survey::default() };
+    alone.assert("degraded", &["member 1 is connected, but", "member 3 is connected, but"]);
+}
+
+#[test]
+fn names_from_the_cluster_are_escaped() {
+    let text = || "a\nforged\x1b[2J\u{9b}\u{202e}".to_owned();
+    let mut own = Status { cluster: text(), role: text(), epoch: Some(text()), ..status(1, 3) };
+    (own.secrets, own.refused) = (vec![text()], [(text(), 1)].into());
+    for member in &mut own.members {
+        (member.island, member.address) = (text(), Some(text()));
+        (member.last_error, member.reached) = (Some(text()), format!("via {}", text()));
+    }
+    let endpoints = vec![(endpoint("a"), Ok(own)), (endpoint("b"), Err(text()))];
+    let report = format_report(&Survey { endpoints, ..Survey::default() }, Detail::Verbose);
+    assert!(report.contains("forged") && report.is_ascii(), "{report}");
+    assert!(!report.contains("\nforged") && !report.contains('\x1b'), "{report}");
+}
+
+#[test]
+fn large_cluster_fits_80_columns() {
+    let mut one = Status { role: "pre-candidate".into(), ..status(1, 60) };
+    for member in &mut one.members {
+        member.reached = format!("via {}", member.node % 60 + 1);
+        member.last_error = Some("a reason of some length, ".repeat(12));
+        (member.sent_bytes, member.round_trip_us) = (u64::MAX, Some(9_999_999));
+    }
+    one.secrets = (0..8).map(|number| format!("{number:016x}")).collect();
+    let survey = Survey { endpoints: vec![(endpoint("a"), Ok(one))], ..Survey::default() };
+    let report = format_report(&survey, Detail::Verbose);
+    let long: Vec<_> = report.lines().filter(|line| line.chars().count() > WIDTH).collect();
+    assert!(long.is_empty(), "{long:#?}");
+    let heads: Vec<_> = report.lines().filter(|line| line.starts_with("FROM\\TO")).collect();
+    let columns: Vec<_> = heads.iter().flat_map(|head| head.split_whitespace().skip(1)).collect();
+    assert!(heads.len() > 1);
+    assert_eq!(columns, (1..=60).map(|id| id.to_string()).collect::<Vec<_>>());
+}
+
+#[test]
+fn single_member_has_no_link_table() {
+    let own = Status { role: "leader".into(), leader: Some(1), secrets: vec![], ..status(1, 1) };
+    let survey = Survey { endpoints: vec![(endpoint("a"), Ok(own))], ..Survey::default() };
+    let details = "\nmember 1: links are insecure\nkeys owned by member 1 33.3 %\n";
+    assert_eq!(format_report(&survey, Detail::Verbose), survey.summary() + details);
+}
+
+#[test]
+fn epochs_are_shown_after_recovery() {
+    let survey = Survey::healthy().with(2, |two| two.epoch = Some("0001c0ffee000000".into()));
+    let report = format_report(&survey, Detail::Verbose);
+    let expected = "epoch 0000000000000000: members 1, 3\nepoch 0001c0ffee000000: member 2\n";
+    assert!(report.ends_with(expected), "{report}");
+}
+
+#[test]
+fn wrapping_keeps_words_and_commands() {
+    let words: Vec<String> = (0..60).map(|number| format!("`holm word{number}`")).collect();
+    let mut text = String::new();
+    append_wrapped(&mut text, &words.join(" "));
+    assert!(text.lines().count() > 1 && text.lines().all(|line| line.len() <= WIDTH), "{text}");
+    assert!(text.lines().skip(1).all(|line| line.starts_with("    `holm")), "{text}");
+    assert_eq!(text.replace("\n    ", " "), words.join(" ") + "\n");
+}
+
+#[test]
+fn json_names_each_endpoint_or_member() {
+    let views = [
+        (endpoint("a"), Ok(status(2, 3))),
+        (endpoint("b"), Err("gone".into())),
+        (Reporter::Member(2), Err("it is not connected".into())),
+    ];
+    let (timeouts, mut with_timeouts) = (holm_runtime::Timeouts::default(), json!(status(2, 3)));
+    with_timeouts["timeouts"] = json!(timeouts);
+    let expected = json!([
+        { "endpoint": "a:7680", "status": with_timeouts },
+        { "endpoint": "b:7680", "error": "gone" },
+        { "member": 2, "error": "it is not connected" },
+    ]);
+    let endpoint_timeouts = [(2, timeouts)].into();
+    let survey = Survey { endpoints: views.into(), endpoint_timeouts, ..Survey::default() };
+    assert_eq!(to_json(&survey), expected);
+    let witness = json!({ "node": 3, "state": "standby", "redundant": true });
+    let survey = Survey::healthy().witness("standby", Some(true));
+    assert_eq!(to_json(&survey)[1]["status"]["witness"], witness);
+}
+
+#[test]
+fn active_witness_degrades_and_warns() {
+    let standby = Survey::healthy().witness("standby", Some(true));
+    standby.assert("healthy", &[]);
+    let text = standby.summary();
+    assert!(text.contains("\nmember 3 is the witness, and is on standby\n"), "{text}");
+    assert!(text.contains("north   witness ") && !text.contains("warning"), "{text}");
+    let catching_up = Survey::healthy().witness("active", Some(false));
+    catching_up.assert("degraded", &["too few data voters"]);
+    assert!(is_unsettled(&catching_up) && !is_unsettled(&standby));
+    assert!(is_unsettled(&Survey::healthy().witness("unknown", None)));
+    assert!(catching_up.summary().contains("warning: recent writes exist at one site only"));
+}
+
+#[test]
+fn witness_ahead_explains_missing_leader() {
+    let survey = |last| {
+        let survey = Survey::healthy().witness("unknown", None).killed(2).with(1, lose_leader);
+        survey.with(3, |witness| (witness.leader, witness.last) = (None, last))
+    };
+    survey(9).assert("unavailable", &["the running members lack writes", "member 2 is unreach"]);
+    survey(0).assert("unavailable", &["a quorum of the voters is", "member 2 is unreachable"]);
+}

@@ -1,0 +1,154 @@
+//! The text output of `holm status`: the verdict, the member table and the problems.
+
+use super::details::{format_details, format_timeouts};
+use super::diagnosis::{Cluster, Problem, Severity, Verdict, describe_store, find_endpoint_errors};
+use super::survey::Survey;
+use holm_runtime::cluster::members::MemberRole;
+use holm_runtime::cluster::status::Role;
+use holm_runtime::{WitnessState, WitnessStatus};
+use holm_server::terminal::{align_columns, escape};
+use std::collections::BTreeSet;
+
+/// The columns of the member table. LAG is the number of log entries by which a member is behind
+/// the leader.
+const COLUMNS: [&str; 8] =
+    ["MEMBER", "ISLAND", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "ADDRESS"];
+/// The placeholder for a value that no member reported.
+pub(super) const UNKNOWN: &str = "-";
+/// The width to which sentences are wrapped, in characters.
+pub(super) const WIDTH: usize = 80;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Detail {
+    Summary,
+    Verbose,
+}
+
+pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
+    let mut text = String::new();
+    let Some(cluster) = Cluster::new(survey) else {
+        append_problems(&mut text, &find_endpoint_errors(survey));
+        return text;
+    };
+    let (verdict, problems) = cluster.diagnose();
+    append_wrapped(&mut text, &format_verdict(&cluster, verdict));
+    if let Some(witness) = cluster.witness() {
+        append_wrapped(&mut text, &describe_witness(witness));
+    }
+    let members = cluster.latest.members.iter().map(|member| member.node);
+    let ids: BTreeSet<u64> = members.chain(cluster.statuses.keys().copied()).collect();
+    let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
+    rows.extend(ids.into_iter().map(|id| row(&cluster, id)));
+    append_table(&mut text, &rows);
+    append_problems(&mut text, &problems);
+    if detail == Detail::Verbose {
+        text.push_str(&format_details(&cluster.statuses, cluster.latest));
+        if let Some((id, timeouts)) = survey.collector.zip(survey.timeouts.as_ref()) {
+            text.push_str(&format_timeouts(id, timeouts));
+        }
+        if let Some(store) = &survey.store {
+            append_wrapped(&mut text, &describe_store(store));
+        }
+    }
+    text
+}
+
+fn format_verdict(cluster: &Cluster<'_>, verdict: Verdict) -> String {
+    let latest = cluster.latest;
+    let state = match verdict {
+        Verdict::Healthy => "healthy",
+        Verdict::Degraded => "degraded",
+        Verdict::Unavailable => "unavailable",
+    };
+    let leader = match latest.leader {
+        Some(id) if verdict == Verdict::Unavailable => format!("member {id} was the last leader"),
+        Some(id) => format!("member {id} leads"),
+        None => "no leader is known".into(),
+    };
+    let up = latest.members.iter().filter(|member| cluster.is_up(member.node)).count();
+    let total = latest.members.len();
+    format!("cluster {} is {state}: {leader}, {up} of {total} members up", latest.cluster)
+}
+
+/// Names the witness and its state.
+pub(in crate::commands) fn describe_witness(witness: &WitnessStatus) -> String {
+    let state = match witness.state {
+        WitnessState::Standby => "is on standby",
+        WitnessState::Active => "is active",
+        _ => "its state is unknown",
+    };
+    format!("member {} is the witness, and {state}", witness.node)
+}
+
+fn row(cluster: &Cluster<'_>, id: u64) -> Vec<String> {
+    let number = |number: Option<u64>| number.map_or(UNKNOWN.into(), |number| number.to_string());
+    let (member, status) = (cluster.member(id), cluster.statuses.get(&id));
+    let is_witness = cluster.witness().is_some_and(|witness| witness.node == id);
+    let role = match (status, cluster.role(id)) {
+        (Some(status), MemberRole::Learner) if status.role() == Role::Follower => "learner",
+        (Some(status), MemberRole::Joining) if status.role() == Role::Follower => "joining",
+        (Some(status), _) if is_witness && status.role() == Role::Follower => "witness",
+        (Some(status), _) => status.role.as_str(),
+        (None, _) if cluster.is_up(id) => UNKNOWN,
+        (None, _) => "unreachable",
+    };
+    // In an idle cluster, a member that is down has no lag, which would look like good health.
+    let lag = member.and_then(|member| member.trails).filter(|_| cluster.is_up(id));
+    let address = member.map(|member| member.address.as_deref().unwrap_or("only dials"));
+    vec![
+        id.to_string(),
+        member.map_or(UNKNOWN, |member| member.island.as_str()).into(),
+        role.into(),
+        number(status.map(|status| status.term)),
+        number(status.map(|status| status.commit)),
+        number(status.map(|status| status.applied)),
+        number(lag),
+        address.unwrap_or(UNKNOWN).into(),
+    ]
+}
+
+fn append_problems(text: &mut String, problems: &[Problem]) {
+    for Problem { severity, description, hint } in problems {
+        if !text.is_empty() {
+            append_line(text, "");
+        }
+        let label = if *severity == Severity::Warning { "warning" } else { "problem" };
+        append_wrapped(text, &format!("{label}: {description}"));
+        append_wrapped(text, &format!("hint: {hint}"));
+    }
+}
+
+/// Appends an empty line and a table with escaped cells.
+pub(super) fn append_table(text: &mut String, rows: &[Vec<String>]) {
+    append_line(text, "");
+    for row in align_columns(rows) {
+        append_line(text, &row);
+    }
+}
+
+/// Appends an escaped sentence, wrapped to [`WIDTH`] with indented continuation lines. A command in
+/// backticks stays on one line.
+pub(super) fn append_wrapped(text: &mut String, sentence: &str) {
+    let (mut row, mut is_in_command) = (String::new(), false);
+    let is_break = |character: char| {
+        is_in_command ^= character == '`';
+        character == ' ' && !is_in_command
+    };
+    for word in escape(sentence).split(is_break) {
+        if !row.trim().is_empty() && row.chars().count() + 1 + word.chars().count() > WIDTH {
+            append_line(text, &row);
+            // These three spaces and the separator added below indent the next line by four.
+            row = "   ".into();
+        }
+        if !row.is_empty() {
+            row.push(' ');
+        }
+        row.push_str(word);
+    }
+    append_line(text, &row);
+}
+
+pub(super) fn append_line(text: &mut String, line: &str) {
+    text.push_str(line);
+    text.push('\n');
+}

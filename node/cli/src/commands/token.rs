@@ -1,0 +1,99 @@
+//! `holm token`: creates access tokens for the HTTP API.
+
+use super::{Failure, print};
+use clap::{Args, Subcommand};
+use holm_server::setup::{toml_string, write_new};
+use holm_server::web::access::{Grant, InvalidGrant, Token, TokenRole};
+use std::path::PathBuf;
+use zeroize::Zeroizing;
+
+#[derive(Subcommand)]
+pub(super) enum TokenAction {
+    /// Create a token, and print its entry for the members' configuration files
+    #[command(after_help = EXAMPLES)]
+    New(NewArgs),
+}
+
+#[derive(Args)]
+pub(super) struct NewArgs {
+    /// Name of the token's holder: 1 to 64 visible ASCII characters
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    name: String,
+    /// Role to grant
+    #[arg(long, value_enum)]
+    role: TokenRole,
+    /// Limit a read or write token to the keys, counters and claims that start with this prefix;
+    /// repeat the flag for several prefixes
+    #[arg(long, alias = "prefixes", value_name = "PREFIX", value_parser = parse_prefix)]
+    prefix: Option<Vec<String>>,
+    /// Limit a courier token to this courier; repeat the flag for several couriers
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    courier: Option<Vec<String>>,
+    /// Write the token to this new file, readable only by its owner, instead of printing it
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  holm token new --name alice --role write --out alice.token
+  holm counter add orders --token-file alice.token
+  holm token new --name billing --role write --prefix billing/ --out billing.token
+  holm token new --name diode --role courier --courier office --out courier.token
+
+Append the printed entry to each member's configuration file. The entry holds only the token's hash;
+the token itself is shown once.";
+
+/// Generates a token, prints it or writes it to `--out`, and prints its `[[tokens]]` entry.
+pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
+    let TokenAction::New(NewArgs { name, role, prefix, courier, out }) = action;
+    let grant = Grant::new(*role, prefix.clone(), courier.clone());
+    let grant = grant.map_err(|InvalidGrant { problem, hint }| format!("{problem}; {hint}"))?;
+    let token = Token::generate();
+    let token =
+        token.map_err(|error| format!("can't get random bytes from the system: {error}"))?;
+    let entry = format!(
+        "[[tokens]]\nname = {}\nrole = \"{role}\"\n{}{}hash = \"{}\"\n",
+        toml_string(name),
+        toml_list("prefixes", grant.prefixes()),
+        toml_list("couriers", grant.couriers()),
+        token.hash()
+    );
+    let token_text = Zeroizing::new(format!(
+        "# The access token of {name}. Keep it secret.\n{}\n",
+        token.reveal()
+    ));
+    match out {
+        Some(path) => {
+            write_new(path, token_text.as_bytes())?;
+            print(entry.as_bytes())
+        }
+        None => print(Zeroizing::new(format!("{}\n{entry}", *token_text)).as_bytes()),
+    }
+}
+
+/// Returns the TOML line that sets `key` to `values`, or nothing if there are no values.
+fn toml_list(key: &str, values: Option<&[String]>) -> String {
+    let Some(values) = values else { return String::new() };
+    let values: Vec<_> = values.iter().map(|value| toml_string(value)).collect();
+    format!("{key} = [{}]\n", values.join(", "))
+}
+
+/// Rejects a comma. Splitting there could grant more than intended, and not splitting would
+/// silently grant nothing.
+fn parse_prefix(text: &str) -> Result<String, String> {
+    if text.contains(',') {
+        let hint = "repeat --prefix for several prefixes, or add a prefix that contains a comma \
+                    to the printed entry";
+        return Err(hint.into());
+    }
+    Ok(text.into())
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    let is_visible = text.bytes().all(|byte| byte.is_ascii_graphic());
+    if (1..=64).contains(&text.len()) && is_visible {
+        return Ok(text.into());
+    }
+    Err("expected 1 to 64 visible ASCII characters".into())
+}

@@ -1,0 +1,99 @@
+//! `holm verify`: compares the members' states, and names a member that has diverged.
+
+use super::snapshot::post_slow;
+use super::{ClientArgs, Failure, Output, print_output};
+use clap::Args;
+use holm_runtime::{MemberVerdict, NodeIds, Verdict, Verification};
+use holm_server::terminal::escape;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  holm verify
+  holm verify --output json --endpoint 10.0.0.1
+
+Each member hashes its state at the same log index, while writes continue. The exit code is 0 only
+if all members match.";
+
+#[derive(Args)]
+#[command(mut_arg("timeout", |timeout| timeout.default_value("10m")))]
+pub(super) struct VerifyArgs {
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Output,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+/// Runs `holm verify`. Fails unless all members have the same state.
+pub(super) async fn run(mut args: VerifyArgs) -> Result<(), Failure> {
+    let verification: Verification = post_slow(&mut args.client_args, "/v1/verify".into()).await?;
+    let conclusion = conclude(&verification);
+    print_output(args.output, &verification, || {
+        let lines = verification.members.iter().map(describe);
+        lines.chain(conclusion.clone().ok()).collect()
+    })?;
+    Ok(conclusion.map(drop)?)
+}
+
+/// Returns one line about a member.
+fn describe(MemberVerdict { node, verdict, hash, reason, .. }: &MemberVerdict) -> String {
+    let verdict = match verdict {
+        Verdict::Matches => "matches",
+        Verdict::Differs => "DIFFERS",
+        Verdict::NotComparable => "not comparable",
+        _ => "unavailable",
+    };
+    let hash = hash.as_deref().map(|hash| format!(" (hash {})", escape(hash)));
+    let reason = reason.as_deref().map(|reason| format!(": {}", escape(reason)));
+    format!("member {node}: {verdict}{}{}\n", hash.unwrap_or_default(), reason.unwrap_or_default())
+}
+
+/// Returns the last line of the output, or the error.
+fn conclude(verification: &Verification) -> Result<String, String> {
+    let (index, members) = (verification.index, &verification.members);
+    let matching = members.iter().filter(|member| member.verdict == Verdict::Matches).count();
+    match (&verification.differing()[..], matching) {
+        ([], _) if verification.all_match() => {
+            Ok(format!("all members have the same state at index {index}\n"))
+        }
+        ([], _) => Err(format!(
+            "{} of {} members could not be compared; no divergence was found",
+            members.len() - matching,
+            members.len()
+        )),
+        ([node], 1..) => Err(format!(
+            "the state of member {node} differs at index {index}; stop that member, keep a copy of \
+             its data directory, and replace it"
+        )),
+        (nodes, _) => Err(format!(
+            "the states of members {} differ at index {index}; take a backup from each with \
+             `--consistency local` before you replace any",
+            NodeIds(nodes.to_vec())
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn verification(verdicts: [&str; 3]) -> Verification {
+        let member = |(node, verdict)| json!({ "node": node, "verdict": verdict });
+        let members: Vec<_> = (1..=3).zip(verdicts).map(member).collect();
+        serde_json::from_value(json!({ "index": 9, "members": members })).unwrap()
+    }
+
+    #[test]
+    fn conclusion_names_differing_members() {
+        for (verdicts, expected) in [
+            (["matches", "differs", "matches"], "the state of member 2 differs at index 9"),
+            (["differs", "differs", "unavailable"], "the states of members 1, 2 differ"),
+            (["matches", "matches", "not_comparable"], "1 of 3 members could not be compared"),
+        ] {
+            let error = conclude(&verification(verdicts)).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+        assert!(conclude(&verification(["matches"; 3])).is_ok());
+    }
+}

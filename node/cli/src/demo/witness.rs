@@ -1,0 +1,204 @@
+//! `holm demo --witness`: two sites reach each other only through a witness. Each site fails in
+//! turn while clients write. The demo then verifies that no write was lost, and searches the files
+//! of all members for the data.
+
+use super::{
+    CLIENTS, Clients, Display, STEP_TIMEOUT, format_millis, format_seconds, run_with_timeout,
+    verify_counter,
+};
+use crate::client::{ClientRequest, Endpoint, random_key};
+use crate::cluster::{Cluster, Plan, free_ports};
+use crate::commands::Failure;
+use axum::http::StatusCode;
+use bytesize::ByteSize;
+use holm_runtime::cluster::topology::Topology;
+use holm_runtime::{WitnessState, WitnessStatus};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// The id and the site of each data member.
+const SITES: [(u64, &str); 2] = [(1, "north"), (2, "south")];
+const WITNESS: u64 = 3;
+/// The timeout of the whole demo.
+const DEMO_TIMEOUT: Duration = Duration::from_secs(28);
+/// The time for which the clients run in each state of the cluster.
+const RUN_TIME: Duration = Duration::from_millis(1000);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The smallest log segments keep the search short.
+const SETTINGS: &str = "segment_bytes = 8388608";
+
+/// Runs the demo. All processes and temporary files are cleaned up on return, even after a failure
+/// or signal.
+pub(crate) async fn run() -> Result<(), Failure> {
+    run_with_timeout(DEMO_TIMEOUT, run_steps).await
+}
+
+async fn run_steps(display: &Display) -> Result<(), Failure> {
+    let start = Instant::now();
+    display.print_line("starting member 1 (north), member 2 (south) and member 3 (the witness)");
+    let mut cluster = start_cluster().await?;
+    wait_for_witness(&cluster, 1, WitnessState::Standby).await?;
+    let route = cluster.status(1).await.and_then(|status| status.members.into_iter().nth(1));
+    let route = route.ok_or("member 1 does not respond")?.reached;
+    display.print_line(&format!("neither site accepts connections: north reaches south {route}"));
+    display.print_line("the witness is on standby: each write is stored at both sites");
+
+    // Every name and value contains this marker.
+    let marker = format!("secret-{}", random_key());
+    let endpoints = SITES.map(|(id, _)| cluster.endpoint(id).clone());
+    display.print_line(&format!("{CLIENTS} clients increment the counter {marker}"));
+    let clients = Clients::start(&endpoints, CLIENTS, &marker);
+    for (site, survivor) in [(SITES[0], SITES[1]), (SITES[1], SITES[0])] {
+        display.show_count(RUN_TIME, &clients).await;
+        display.print_line("");
+        fail_site(&mut cluster, (site, survivor), &clients, display).await?;
+        let key = format!("{marker}/{}", site.1);
+        put(&cluster, &endpoints, &key, &marker).await?;
+        display.show_count(RUN_TIME, &clients).await;
+        restore_site(&mut cluster, site, &clients, display).await?;
+        check_value(&cluster, site.0, &key, &marker).await?;
+        display.print_line(&format!("{} has the key that was written while it was down", site.1));
+    }
+    let totals = clients.finish(STEP_TIMEOUT).await?;
+    display.finish();
+    let ids = SITES.map(|(id, _)| id);
+    verify_counter(&mut cluster, (&marker, &ids), totals.acknowledged, display).await?;
+    search_files(&mut cluster, &marker, display).await?;
+    display.print_line(&format!("done after {}", format_seconds(start.elapsed())));
+    Ok(())
+}
+
+async fn start_cluster() -> Result<Cluster, Failure> {
+    // Without addresses, the members of the sites don't listen for connections.
+    let sites = Topology::from_sites(&SITES.map(|(_, name)| (name, &[][..])));
+    let topology = sites.with_witness(&format!("127.0.0.1:{}", free_ports(1)?[0]));
+    let plan = Plan { topology, listens: BTreeMap::new(), settings: SETTINGS.into() };
+    Ok(Cluster::start_with_plan(&std::env::current_exe()?, plan, STEP_TIMEOUT).await?)
+}
+
+/// Kills the member at one site, and waits until writes continue at the other.
+async fn fail_site(
+    cluster: &mut Cluster,
+    ((id, site), (other_id, other_site)): ((u64, &str), (u64, &str)),
+    clients: &Clients,
+    display: &Display,
+) -> Result<(), Failure> {
+    let role = if cluster.leader(STEP_TIMEOUT).await? == id { "the leader" } else { "a follower" };
+    let count = clients.acknowledged();
+    cluster.kill(id)?;
+    let killed_at = Instant::now();
+    display.print_line(&format!(
+        "{site} fails: killed member {id}, {role} (SIGKILL), after {count} increments"
+    ));
+    let pause = format_millis(clients.time_to_next_ack(killed_at, STEP_TIMEOUT).await?);
+    wait_for_witness(cluster, other_id, WitnessState::Active).await?;
+    display.print_line(&format!("writes continue at {other_site} after {pause}"));
+    display.print_line("the witness is active: new writes exist at one site only");
+    Ok(())
+}
+
+/// Restarts the member at a site, and waits until the cluster can lose a site again.
+async fn restore_site(
+    cluster: &mut Cluster,
+    (id, site): (u64, &str),
+    clients: &Clients,
+    display: &Display,
+) -> Result<(), Failure> {
+    cluster.restart(id)?;
+    let restarted_at = Instant::now();
+    display.print_line(&format!("{site} returns after {} increments", clients.acknowledged()));
+    wait_for_witness(cluster, id, WitnessState::Standby).await?;
+    let elapsed = format_millis(restarted_at.elapsed());
+    display.print_line(&format!("the witness is on standby again after {elapsed}"));
+    Ok(())
+}
+
+/// Waits until member `id` reports this state, with the redundancy that belongs to the state.
+async fn wait_for_witness(cluster: &Cluster, id: u64, state: WitnessState) -> Result<(), Failure> {
+    #[derive(serde::Deserialize)]
+    struct Report {
+        witness: WitnessStatus,
+    }
+    let expected = (state, Some(state == WitnessState::Standby));
+    let start = Instant::now();
+    while start.elapsed() < STEP_TIMEOUT {
+        let response = cluster.send(id, &ClientRequest::get("/v1/status"), STEP_TIMEOUT).await;
+        let report = response.ok().and_then(|response| response.json::<Report>());
+        if report.is_some_and(|Report { witness }| (witness.state, witness.redundant) == expected) {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err(format!("the witness did not reach the state {state:?} within {STEP_TIMEOUT:?}").into())
+}
+
+async fn put(cluster: &Cluster, to: &[Endpoint], key: &str, value: &str) -> Result<(), Failure> {
+    let request = ClientRequest::put(key, value.to_owned(), Some(key.into()));
+    match cluster.client().send_with_retries(to, &request, STEP_TIMEOUT).await?.status {
+        StatusCode::OK => Ok(()),
+        status => Err(format!("a write failed with {status}").into()),
+    }
+}
+
+/// Fails unless the state of member `id` has this value.
+async fn check_value(cluster: &Cluster, id: u64, key: &str, value: &str) -> Result<(), Failure> {
+    let (request, endpoint) = (ClientRequest::get(format!("/v1/kv/{key}")), cluster.endpoint(id));
+    let endpoints = std::slice::from_ref(endpoint);
+    let response = cluster.client().send_with_retries(endpoints, &request, STEP_TIMEOUT).await?;
+    if response.body == value.as_bytes() {
+        return Ok(());
+    }
+    Err(format!("member {id} has lost a key: it responded with {}", response.status).into())
+}
+
+/// Counts the marker in the files of each member. Fails unless the marker is found on both data
+/// members, which proves that the search works, and nowhere on the witness.
+async fn search_files(
+    cluster: &mut Cluster,
+    marker: &str,
+    display: &Display,
+) -> Result<(), Failure> {
+    let commit = cluster.status(1).await.ok_or("member 1 does not respond")?.commit;
+    let last = cluster.caught_up(WITNESS, commit, STEP_TIMEOUT).await?.last;
+    display.print_line(&format!("the witness's log has {last} entries"));
+    display.print_line(&format!("searching each member's files for {marker}"));
+    let members = [SITES[0], SITES[1], (WITNESS, "witness")];
+    members.iter().try_for_each(|(id, _)| cluster.kill(*id))?;
+    for (id, name) in members {
+        let paths = [format!("node{id}"), format!("node{id}.log")];
+        let mut found = Matches::default();
+        paths.iter().try_for_each(|path| found.search(&cluster.directory().join(path), marker))?;
+        let (Matches { count, files, bytes }, member) = (found, format!("member {id} ({name})"));
+        let size = ByteSize(bytes);
+        display.print_line(&format!("{member:<26}{count:>8} matches in {files} files ({size})"));
+        if (count == 0) != (id == WITNESS) {
+            return Err(format!("{member} has {count} matches; please report this as a bug").into());
+        }
+    }
+    display.print_line("the witness's files contain none of the data");
+    display.print_line("");
+    Ok(())
+}
+
+/// The totals of a search.
+#[derive(Default)]
+struct Matches {
+    count: usize,
+    files: usize,
+    bytes: u64,
+}
+
+impl Matches {
+    /// Searches a file, or all files below a directory.
+    fn search(&mut self, path: &Path, marker: &str) -> std::io::Result<()> {
+        if path.is_dir() {
+            return path.read_dir()?.try_for_each(|entry| self.search(&entry?.path(), marker));
+        }
+        let content = std::fs::read(path)?;
+        self.count += String::from_utf8_lossy(&content).matches(marker).count();
+        self.files += 1;
+        self.bytes += content.len() as u64;
+        Ok(())
+    }
+}

@@ -1,0 +1,15 @@
+//! Holm's command line, with its HTTP client, its demonstrations and a launcher of local clusters.
+//!
+//! This crate is internal. Depend on `holm`, which re-exports the public API.
+#![forbid(unsafe_code)]
+
+mod bench;
+pub mod client;
+pub mod cluster;
+pub mod commands;
+mod compat;
+mod demo;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
+mod interrupt;
+mod progress;

@@ -1,0 +1,752 @@
+//! The HTTP server's accept loop. [`HttpServer`] accepts connections up to the configured limits,
+//! performs the TLS handshake if TLS is enabled, and serves each connection in its own task. A
+//! connection over a limit is closed, after a 503 response if possible.
+//!
+//! Each connection starts on the `fast_path` module, which serves simple reads and writes. At the
+//! first other request, hyper takes over the connection. A request head that is malformed or
+//! exceeds a limit never reaches a route, so this module rejects it, with the same JSON body as all
+//! other errors.
+//!
+//! A response after which the member closes the connection always has `Connection: close`.
+
+mod abort;
+mod fast_path;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
+mod request_body;
+mod stream;
+
+use crate::http::{ClientInfo, Dispatcher, Gate, RepairRoutes, may_long_poll};
+use crate::limits;
+use crate::limits::{Descriptor, HEAD_BYTES_MAX, HEADERS_MAX, Slot, Slots, accounting_address};
+use crate::web::response::{LimitReached, Problem};
+use abort::{Abort, mark_last};
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::StatusCode;
+use axum::response::Response;
+use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use request_body::RequestBody;
+use rustls::ServerConfig;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::hash::{BuildHasher, RandomState};
+use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use stream::{Activity, TimedStream, Timeouts};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio_rustls::TlsAcceptor;
+
+/// The delay after a failed `accept`, for example when file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The maximum number of over-limit connections that are being sent a 503 response at a time.
+/// Further ones are closed without a response.
+const REJECTIONS_MAX: usize = 64;
+/// The time allowed for closing a connection, including sending an error response.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The maximum number of bytes drained from a rejected connection. Draining is needed because
+/// closing a socket with unread data sends a TCP reset, and the client would lose the response.
+const DRAIN_BYTES_MAX: u64 = 64 * 1024;
+/// The time for which the rest of a rejected request body is drained. Many clients send the whole
+/// body before they read the response.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of queued connections that are still accepted when shutdown begins.
+const BACKLOG_MAX: usize = 1024;
+
+/// The state shared by all HTTP connections of a member.
+#[derive(Clone)]
+pub(crate) struct HttpServer {
+    pub(crate) http: Routes,
+    pub(crate) gate: Arc<Gate>,
+    /// The TLS settings for new connections; `None` without TLS.
+    pub(crate) tls: Option<watch::Receiver<Arc<ServerConfig>>>,
+    /// Becomes true when the member shuts down.
+    pub(crate) stop: watch::Receiver<bool>,
+    /// The time for which requests may continue after `stop`, before they are aborted.
+    pub(crate) drain_timeout: Duration,
+}
+
+/// The state of the accept loop.
+struct Acceptor {
+    server: HttpServer,
+    slots: Arc<Slots>,
+    rejections: Arc<Semaphore>,
+    /// Each connection task holds a clone, so the channel closes after the last connection.
+    open_guard: mpsc::Sender<Infallible>,
+    lowest_descriptor: usize,
+    count: u64,
+    id_hasher: RandomState,
+}
+
+/// The request handler: the full API of a running member, or the reduced API of a member that is
+/// repairing its log.
+#[derive(Clone)]
+pub(crate) enum Routes {
+    Member(Dispatcher),
+    Repairing(RepairRoutes),
+}
+
+impl HttpServer {
+    /// Accepts and serves connections until shutdown begins, then waits for the open connections to
+    /// close.
+    pub(crate) async fn serve(self, listener: TcpListener) {
+        let thread = std::thread::current();
+        tracing::debug!("accepting HTTP on thread {}", thread.name().unwrap_or_default());
+        let (open_guard, mut all_closed) = mpsc::channel(1);
+        let (mut stop, mut failures, mut has_warned) = (self.stop.clone(), 0_u64, false);
+        let mut acceptor = Acceptor {
+            slots: Slots::new(self.gate.limits()),
+            server: self,
+            rejections: Arc::new(Semaphore::new(REJECTIONS_MAX)),
+            open_guard,
+            lowest_descriptor: usize::MAX,
+            count: 0,
+            id_hasher: RandomState::new(),
+        };
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => break,
+                accepted = listener.accept() => accepted,
+            };
+            let (stream, peer) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) if error.kind() == ErrorKind::ConnectionAborted => continue,
+                Err(error) => {
+                    failures += 1;
+                    // Successes and failures may alternate, so the warnings must also thin out.
+                    if !has_warned && failures.is_power_of_two() {
+                        has_warned = true;
+                        tracing::warn!(
+                            "can't accept HTTP connections: {error}; check the limit of open files"
+                        );
+                    }
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                }
+            };
+            if std::mem::take(&mut has_warned) {
+                tracing::info!("accepting HTTP connections again");
+            }
+            acceptor.admit(stream, peer.ip());
+        }
+        // Closing the listener would reset the queued connections, whose requests are already sent.
+        if let Ok(listener) = listener.into_std() {
+            let queued = std::iter::from_fn(|| listener.accept().ok());
+            for (stream, peer) in queued.take(BACKLOG_MAX) {
+                let stream =
+                    stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream));
+                stream.into_iter().for_each(|stream| acceptor.admit(stream, peer.ip()));
+            }
+        }
+        drop(acceptor);
+        all_closed.recv().await;
+    }
+
+    /// Performs the TLS handshake, if TLS is enabled, and then serves the connection.
+    async fn handshake(mut self, stream: TcpStream, caller: ClientInfo, slot: Arc<Slot>) {
+        let Some(tls) = &self.tls else { return self.serve_connection(stream, caller, slot).await };
+        let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
+        let handshake =
+            tokio::time::timeout(self.gate.limits().header_timeout, acceptor.accept(stream));
+        let accepted = tokio::select! {
+            accepted = handshake => accepted,
+            _ = self.stop.wait_for(|stop| *stop) => return,
+        };
+        match accepted {
+            Ok(Ok(stream)) => self.serve_connection(stream, caller, slot).await,
+            Ok(Err(error)) => {
+                tracing::debug!(from = %caller.address, "http: TLS handshake failed: {error}")
+            }
+            Err(_) => self.gate.count_rejection("http_header_timeout_ms"),
+        }
+    }
+}
+
+impl Acceptor {
+    /// Serves a new connection in its own task, or rejects the connection if a limit is reached.
+    fn admit(&mut self, stream: TcpStream, address: IpAddr) {
+        // Disable Nagle's algorithm, which could delay a small response until an ACK arrives.
+        // The call fails only on a broken connection, where the first read fails as well.
+        let _ = stream.set_nodelay(true);
+        // The error is the limit's name and the 503 response.
+        let slot = match limits::classify_descriptor(&stream, &mut self.lowest_descriptor) {
+            Descriptor::Reserved => Err(("http_connections_max", descriptors_exhausted())),
+            descriptor => (self.slots.acquire(accounting_address(address), descriptor))
+                .map_err(|limit| (limit, limit_reached(limit))),
+        };
+        match slot {
+            Ok(slot) => {
+                let (server, open_guard) = (self.server.clone(), self.open_guard.clone());
+                self.count += 1;
+                // The id is randomized so that it does not collide with those of other members or
+                // earlier processes.
+                let connection = self.id_hasher.hash_one(self.count);
+                tokio::task::spawn(async move {
+                    server.handshake(stream, ClientInfo { address, connection }, slot).await;
+                    drop(open_guard);
+                });
+            }
+            Err((limit, problem)) => {
+                self.server.gate.count_rejection(limit);
+                let permit = Arc::clone(&self.rejections).try_acquire_owned();
+                // A TLS client could not read a plaintext response, so its connection is just
+                // closed.
+                if let (Ok(permit), None) = (permit, &self.server.tls) {
+                    tokio::task::spawn(async move {
+                        close(stream, Some(problem)).await;
+                        drop(permit);
+                    });
+                }
+            }
+        }
+    }
+}
+
+/// Completes when the server is told to stop, or its owner is dropped.
+async fn stopping(stop: &mut watch::Receiver<bool>) {
+    drop(stop.wait_for(|stop| *stop).await);
+}
+
+/// Returns whether [`stopping`] has completed or would complete.
+fn is_stopping(stop: &watch::Receiver<bool>) -> bool {
+    *stop.borrow() || stop.has_changed().is_err()
+}
+
+/// Closes a connection. If `rejection` is set, first sends that error response and drains the
+/// client's remaining input.
+async fn close<I: AsyncRead + AsyncWrite + Unpin>(mut io: I, rejection: Option<Problem>) {
+    let closing = async {
+        if let Some(problem) = &rejection {
+            io.write_all(&problem.to_raw_response()).await?;
+        }
+        io.shutdown().await?;
+        if rejection.is_some() {
+            let mut buffer = [0; 1024];
+            let mut io = io.take(DRAIN_BYTES_MAX);
+            while io.read(&mut buffer).await? > 0 {}
+        }
+        std::io::Result::Ok(())
+    };
+    // Errors are ignored, because the client may already have disconnected.
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
+}
+
+/// Builds the 503 response for a connection that would use one of the file descriptors reserved for
+/// the log and peer links.
+fn descriptors_exhausted() -> Problem {
+    let detail = "the member has no file descriptor available for another connection";
+    let hint = "close other connections, try again later, or raise the member's limit of open \
+                files (ulimit -n, or LimitNOFILE= of a systemd unit)";
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail, hint)
+        .with_limit("http_connections_max")
+}
+
+fn limit_reached(limit: &'static str) -> Problem {
+    let detail = format!("the connection limit {limit} is reached");
+    let hint = format!("close other connections, try again later, or raise {limit}");
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail, hint).with_limit(limit)
+}
+
+impl HttpServer {
+    /// Serves one connection until it closes, and counts any limit that the connection exceeded.
+    async fn serve_connection<I>(mut self, io: I, caller: ClientInfo, slot: Arc<Slot>)
+    where
+        I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let limits = self.gate.limits().clone();
+        let state = Arc::new(Activity::default());
+        let timeouts = Timeouts {
+            head: limits.header_timeout,
+            idle: self.gate.idle_timeout(),
+            write: limits.body_timeout,
+        };
+        let mut stream = TimedStream::new(io, Arc::clone(&state), timeouts);
+        let mut error = None;
+        // The fast path serves simple reads and writes. At the first other request, it returns the
+        // bytes that it has not processed, and hyper takes over.
+        if let Some(unread) = self.serve_fast_path(&mut stream, caller).await {
+            stream.unread = unread.into();
+            (stream, error) = Box::pin(self.serve_with_hyper(stream, caller, &slot)).await;
+        }
+        let problem = state.closing_error(error.as_ref());
+        if let Some(limit) = problem.as_ref().and_then(Problem::limit) {
+            self.gate.count_rejection(limit);
+        }
+        if state.write_timed_out.load(Relaxed) {
+            self.gate.count_rejection("http_body_timeout_ms");
+        }
+        close(&mut stream.io, problem).await;
+        if state.has_unread_body.load(Relaxed) {
+            let mut sink = tokio::io::sink();
+            let drain = tokio::io::copy(&mut stream.io, &mut sink);
+            let shutdown = async {
+                stopping(&mut self.stop).await;
+                tokio::time::sleep(CLOSE_TIMEOUT / 4).await;
+            };
+            tokio::select! {
+                _ = tokio::time::timeout(LINGER_TIMEOUT, drain) => {}
+                () = shutdown => {}
+            }
+        }
+    }
+
+    /// Serves the remaining requests of a connection with hyper. Returns the stream and hyper's
+    /// error, if any, so that the caller can send an error response.
+    async fn serve_with_hyper<I>(
+        &self,
+        stream: TimedStream<I>,
+        caller: ClientInfo,
+        slot: &Arc<Slot>,
+    ) -> (TimedStream<I>, Option<hyper::Error>)
+    where
+        I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let state = Arc::clone(&stream.state);
+        let requests_before = state.requests.load(Relaxed);
+        let service = service_fn(|request| Box::pin(self.respond(request, caller, slot, &state)));
+        let mut connection = hyper_builder().serve_connection(TokioIo::new(stream), service);
+        let (mut stop, mut drain) = (self.stop.clone(), self.stop.clone());
+        let input_closed = async {
+            state.input_closed.notified().await;
+            slot.close_input();
+        };
+        let mut abort = pin!(Abort::wait(stopping(&mut drain), self.drain_timeout, input_closed));
+        let mut is_draining = false;
+        let result = loop {
+            tokio::select! {
+                biased;
+                result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => break result,
+                // On shutdown, let hyper finish the current request and then close the connection.
+                () = stopping(&mut stop), if !is_draining => {
+                    is_draining = true;
+                    Pin::new(&mut connection).graceful_shutdown();
+                    // If hyper has not seen a request yet, its graceful shutdown would wait for
+                    // one.
+                    if state.requests.load(Relaxed) == requests_before {
+                        break Ok(());
+                    }
+                }
+                // The next poll of the connection makes the pending request respond.
+                abort = &mut abort, if state.abort.get().is_none() => {
+                    state.abort.get_or_init(|| abort);
+                }
+            }
+        };
+        (connection.into_parts().io.into_inner(), result.err())
+    }
+
+    /// Handles one request for hyper.
+    fn respond(
+        &self,
+        request: hyper::Request<Incoming>,
+        caller: ClientInfo,
+        slot: &Arc<Slot>,
+        state: &Arc<Activity>,
+    ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<> {
+        state.start_request();
+        let (mut request, body) = RequestBody::share(request);
+        request.extensions_mut().insert(caller);
+        if may_long_poll(&request) {
+            request.extensions_mut().insert(Arc::clone(slot));
+        }
+        let (method, state, stop) =
+            (request.method().clone(), Arc::clone(state), self.stop.clone());
+        let mut handler = match &self.http {
+            Routes::Member(http) => http.dispatch(request),
+            Routes::Repairing(http) => Box::pin(std::future::ready(http.respond(&request))),
+        };
+        async move {
+            let mut response = poll_fn(|cx| match (handler.as_mut().poll(cx), state.abort.get()) {
+                (Poll::Pending, Some(abort)) => Poll::Ready(abort.response(&method)),
+                (response, _) => response,
+            })
+            .await;
+            drop(handler);
+            let is_body_read = match body {
+                Some(body) => body.finish().await,
+                None => true,
+            };
+            state.has_unread_body.store(!is_body_read, Relaxed);
+            // A rejected watcher must not keep one of the connections that are left for writes.
+            let is_excess_watcher = matches!(
+                response.extensions().get(),
+                Some(LimitReached("http_waiting_requests_max"))
+            );
+            let is_too_slow = response.status() == StatusCode::REQUEST_TIMEOUT;
+            if !is_body_read || is_excess_watcher || is_too_slow || is_stopping(&stop) {
+                mark_last(&mut response);
+            }
+            Ok(response.map(|inner| ResponseBody { inner, state }))
+        }
+    }
+}
+
+impl Activity {
+    /// Returns the error response to send before closing the connection, if the request head was
+    /// too large, too slow or malformed. `hyper_error_status` is the status of hyper's own error
+    /// response, which was suppressed, or 0 if there was none.
+    fn closing_error(&self, error: Option<&hyper::Error>) -> Option<Problem> {
+        match self.hyper_error_status.load(Relaxed) {
+            // 431: the headers are too large. 414: the URI is too long.
+            431 | 414 => Some(head_too_large()),
+            0 if self.head_timed_out.load(Relaxed) => Some(head_too_slow()),
+            // hyper sent no error response and saw no parse error, so there is nothing to report.
+            0 if !error.is_some_and(hyper::Error::is_parse) => None,
+            _ => Some(malformed(error)),
+        }
+    }
+}
+
+fn head_too_large() -> Problem {
+    let detail = format!(
+        "the request line and headers exceed http_head_bytes_max = {HEAD_BYTES_MAX} bytes or \
+         {HEADERS_MAX} headers"
+    );
+    let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+    Problem::new(status, "too large", detail, "send fewer or shorter headers")
+        .with_limit("http_head_bytes_max")
+}
+
+fn head_too_slow() -> Problem {
+    let detail = "the request line and headers took longer than http_header_timeout_ms";
+    let hint = "send them without delay, or raise http_header_timeout_ms";
+    Problem::new(StatusCode::REQUEST_TIMEOUT, "too slow", detail, hint)
+        .with_limit("http_header_timeout_ms")
+}
+
+fn malformed(error: Option<&hyper::Error>) -> Problem {
+    let reason = error.map_or_else(String::new, |error| format!(": {error}"));
+    Problem::bad_request(format!("malformed HTTP request{reason}"), "send HTTP/1.1")
+}
+
+/// A response body that marks the response as complete in the connection's [`Activity`] when
+/// dropped.
+struct ResponseBody {
+    inner: Body,
+    state: Arc<Activity>,
+}
+
+impl Drop for ResponseBody {
+    fn drop(&mut self) {
+        self.state.finish_response();
+    }
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.inner).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}
+
+/// Returns hyper's settings for a client's connection.
+fn hyper_builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    // `HEADERS_MAX` equals hyper's default. Setting the limit explicitly would slow down every
+    // request.
+    builder
+        // hyper's timeout can't distinguish a slow request head from an idle connection, so
+        // `TimedStream` enforces both timeouts.
+        .header_read_timeout(None)
+        // `TimedStream` notices a half-closed connection, and `Abort` limits its lifetime.
+        .half_close(true)
+        .max_buf_size(HEAD_BYTES_MAX);
+    builder
+}
+
+#[cfg(test)]
+mod tests {
+    use super::stream::{TimedStream, Timeouts};
+    use super::*;
+    use crate::http::Guarded;
+    use crate::limits::Limits;
+    use holm_runtime::config::{Config, Start};
+    use holm_runtime::handle::Node;
+    use holm_runtime::store::Store;
+    use std::net::{IpAddr, Ipv4Addr};
+    use tokio::io::{DuplexStream, duplex};
+
+    const CALLER: ClientInfo =
+        ClientInfo { address: IpAddr::V4(Ipv4Addr::LOCALHOST), connection: 1 };
+    const PUT: &str = "PUT /v1/kv/a?expect=0 HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nvalue";
+    /// A request that the fast path does not handle, so that hyper serves all later requests.
+    const LIVE: &str = "GET /health/live HTTP/1.1\r\nhost: h\r\n\r\n";
+    const LAST: &str = "GET /health/live HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n";
+
+    struct Member {
+        server: HttpServer,
+        node: Node<Store>,
+        stop: watch::Sender<bool>,
+    }
+
+    impl Member {
+        /// Opens a single member. With `Start::Join` the member never has a leader, so writes
+        /// block.
+        async fn open(start: Start, gate: Gate) -> Self {
+            let mut config = Config::local_cluster(1).await.expect("a port").remove(0);
+            config.start = start;
+            let node = Node::open(config, Store::default()).await.expect("it opens");
+            let (gate, stop) = (Arc::new(gate), watch::Sender::new(false));
+            let http = Dispatcher::new(Arc::clone(&gate), node.clone());
+            let http = super::Routes::Member(http);
+            Self {
+                server: HttpServer {
+                    http,
+                    gate,
+                    tls: None,
+                    stop: stop.subscribe(),
+                    drain_timeout: Duration::from_millis(50),
+                },
+                node,
+                stop,
+            }
+        }
+
+        async fn open_leader() -> Self {
+            Self::open(Start::Bootstrap, Gate::default()).await
+        }
+
+        /// Sends bytes on a new connection.
+        async fn send(&self, bytes: &[u8]) -> DuplexStream {
+            let (mut client, io) = duplex(1 << 20);
+            client.write_all(bytes).await.expect("there is space");
+            let slot =
+                Slots::new(&Limits::default()).acquire(CALLER.address, Descriptor::Plentiful);
+            tokio::spawn(self.server.clone().serve_connection(io, CALLER, slot.expect("free")));
+            client
+        }
+
+        async fn wait_for_proposal(&self) {
+            self.node.status().wait_for(|status| status.proposals > 0).await.expect("it runs");
+        }
+    }
+
+    /// Reads all responses until the connection closes, and blanks their `Date` headers.
+    async fn read_responses(mut client: DuplexStream) -> String {
+        let mut bytes = Vec::new();
+        client.read_to_end(&mut bytes).await.expect("in memory");
+        let text = String::from_utf8_lossy(&bytes);
+        let strip_date = |line| match str::strip_prefix(line, "date: ") {
+            Some(date) => httpdate::parse_http_date(date).map(|_| "date:").expect("a date"),
+            None => line,
+        };
+        text.split("\r\n").map(strip_date).collect::<Vec<_>>().join("\r\n")
+    }
+
+    /// Returns typical and unusual requests, plus `PUT` with each byte removed or replaced in turn.
+    fn requests() -> Vec<Vec<u8>> {
+        let put =
+            |headers: &str, body: &str| format!("PUT /v1/kv/b HTTP/1.1\r\n{headers}\r\n{body}");
+        let get = |headers: &str| format!("GET /v1/kv/b HTTP/1.1\r\nhost: h\r\n{headers}\r\n");
+        let sized = |len| put(&format!("host: h\r\ncontent-length: {len}\r\n"), &"v".repeat(len));
+        let mut all = vec![get(""), sized(0), get("if-none-match: *\r\n"), sized(8_000), get("")];
+        all.extend([
+            sized(20_000),
+            get(""),
+            get("content-length: 2\r\n") + "ab",
+            sized(1).repeat(200),
+        ]);
+        all.extend([put("", ""), format!("\r\n{PUT}"), PUT.replace("1.1", "1.0")]);
+        all.extend(
+            ["POST", "GET"].map(|method| {
+                LIVE.replace("GET /health/live", &format!("{method} /v1/counters/n"))
+            }),
+        );
+        for header in [
+            "content-length: 5\r\ncontent-length: 5",
+            "content-length: 5\r\ncontent-length: 10",
+            "content-length: 5, 5",
+            "content-length: +5",
+            "content-length:",
+            "content-length: 99999999999999999999",
+            "content-length: 5\r\ntransfer-encoding: chunked",
+            "content-length: 5\r\nexpect: 100-continue",
+            "content-length: 5\r\nconnection: Keep-Alive",
+            "content-length: 5\r\nconnection: keep-alive, close",
+            "content-length: 5\r\nconnection: upgrade\r\nupgrade: h2c",
+            "content-length: 5\r\nidempotency-key: k",
+            "content-length: 5\r\norigin: http://elsewhere",
+            "x: folded\r\n content-length: 5",
+            &format!("{}content-length: 5", "x: y\r\n".repeat(40)),
+        ] {
+            all.push(put(&format!("host: h\r\n{header}\r\n"), "0\r\n\r\n"));
+        }
+        let mut all: Vec<_> = all.into_iter().map(String::into_bytes).collect();
+        for position in 0..PUT.len() {
+            for replacement in
+                [&b""[..], b" ", b"\t", b"\r", b"\n", b":", b"0", b"+", b"\0", b"\xff"]
+            {
+                all.push(
+                    [&PUT.as_bytes()[..position], replacement, &PUT.as_bytes()[position + 1..]]
+                        .concat(),
+                );
+            }
+        }
+        all
+    }
+
+    #[tokio::test]
+    async fn fast_path_responses_match_hyper() {
+        let (fast_member, hyper_member) =
+            (Member::open_leader().await, Member::open_leader().await);
+        let live =
+            read_responses(hyper_member.send(format!("{LIVE}{LAST}").as_bytes()).await).await;
+        let live = &live[..live.rfind("HTTP/1.1").expect("two answers")];
+        for request in requests() {
+            // Append two closing requests, in case the mutated request consumes part of the first
+            // as its body.
+            let request = [&request, LAST.as_bytes(), LAST.as_bytes()].concat();
+            let actual = read_responses(fast_member.send(&request).await).await;
+            let expected =
+                read_responses(hyper_member.send(&[LIVE.as_bytes(), &request].concat()).await)
+                    .await;
+            assert_eq!(format!("{live}{actual}"), expected, "{}", request.escape_ascii());
+        }
+    }
+
+    #[tokio::test]
+    async fn fast_path_leaves_other_requests_unread() {
+        let member = Member::open_leader().await;
+        for other in [LIVE, &PUT[..20], &PUT[..PUT.len() - 1]] {
+            let (mut client, io) = duplex(1 << 20);
+            client
+                .write_all(format!("{PUT}{PUT}{other}").as_bytes())
+                .await
+                .expect("there is space");
+            let long = Duration::from_secs(3600);
+            let timeouts = Timeouts { head: long, idle: long, write: long };
+            let mut stream = TimedStream::new(io, Arc::default(), timeouts);
+            assert_eq!(
+                member.server.serve_fast_path(&mut stream, CALLER).await,
+                Some(other.into())
+            );
+            drop(stream);
+            assert_eq!(read_responses(client).await.matches("HTTP/1.1 ").count(), 2);
+        }
+    }
+
+    /// Returns the last of the responses on a connection.
+    async fn last_response(client: DuplexStream) -> String {
+        let responses = read_responses(client).await;
+        responses.rsplit("HTTP/1.1 ").next().unwrap_or_default().to_owned()
+    }
+
+    fn assert_last(response: &str, status: &str) {
+        assert!(response.starts_with(status), "{response}");
+        assert!(response.contains("\r\nconnection: close\r\n"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn half_closed_client_gets_response() {
+        let member = Member::open_leader().await;
+        for first in ["", LIVE] {
+            let request = format!("{first}POST /v1/counters/n HTTP/1.1\r\nhost: h\r\n\r\n");
+            let mut client = member.send(request.as_bytes()).await;
+            client.shutdown().await.expect("in memory");
+            let response = last_response(client).await;
+            assert!(response.starts_with("200") && response.contains("value"), "{response}");
+        }
+    }
+
+    #[tokio::test]
+    async fn half_close_ends_long_poll() {
+        let member = Member::open_leader().await;
+        let list = LAST.replace("/health/live", "/v1/kv");
+        let list = last_response(member.send(list.as_bytes()).await).await;
+        let since = list.split("\"since\":\"").nth(1).and_then(|rest| rest.split('"').next());
+        let path = format!("/v1/kv?timeout_ms=60000&since={}", since.expect(&list));
+        let mut client = member.send(LIVE.replace("/health/live", &path).as_bytes()).await;
+        client.shutdown().await.expect("in memory");
+        let response = last_response(client).await;
+        assert!(response.starts_with("503") && response.contains("long poll"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn shutdown_responds_to_waiting_requests() {
+        let member = Member::open(Start::Join, Gate::default()).await;
+        let mut waiting = Vec::new();
+        for (line, status) in [
+            ("PUT /v1/kv/a", "504"),
+            ("GET /v1/kv/a", "503"),
+            ("DELETE /v1/kv/a", "504"),
+            ("PUT /v1/claims/a", "504"),
+            ("GET /v1/members", "503"),
+        ] {
+            let request = format!("{line}?timeout_ms=60000 HTTP/1.1\r\nhost: h\r\n\r\n");
+            waiting.push((member.send(request.repeat(2).as_bytes()).await, status));
+        }
+        waiting.push((member.send(&PUT.as_bytes()[..PUT.len() - 1]).await, "504"));
+        let idle = member.send(b"").await;
+        member.wait_for_proposal().await;
+        member.stop.send_replace(true);
+        assert_eq!(read_responses(idle).await, "");
+        for (client, status) in waiting {
+            let response = read_responses(client).await;
+            assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "{response}");
+            assert_last(&response, &format!("HTTP/1.1 {status}"));
+        }
+    }
+
+    #[tokio::test]
+    async fn rejected_body_is_drained_or_closes() {
+        let member = Member::open_leader().await;
+        let head = |headers: &str| format!("PUT /v1/kv/a HTTP/1.1\r\nhost: h\r\n{headers}\r\n\r\n");
+        for (headers, status) in [
+            ("origin: http://elsewhere\r\ncontent-length: 5", "403"),
+            ("expect: 100-continue\r\ncontent-length: 2000000000", "413"),
+            ("transfer-encoding: gzip, chunked", "501"),
+        ] {
+            let response = read_responses(member.send(head(headers).as_bytes()).await).await;
+            assert_last(&response, &format!("HTTP/1.1 {status}"));
+        }
+        // The client reads only after it has sent more than the connection can buffer.
+        let mut client = member.send(head("content-length: 4000000").as_bytes()).await;
+        client.write_all(&vec![0; 4_000_000]).await.expect("the member drains the body");
+        assert_last(&last_response(client).await, "413");
+        for first in ["", LIVE] {
+            let compressed = head("content-encoding: gzip\r\ncontent-length: 1");
+            let client = member.send(format!("{first}{compressed}x{LAST}").as_bytes()).await;
+            let responses = read_responses(client).await;
+            let (_, rest) = responses.split_once("HTTP/1.1 415").expect(&responses);
+            assert!(rest.contains("HTTP/1.1 200"), "{responses}");
+        }
+    }
+
+    #[tokio::test]
+    async fn timeouts_apply_after_fast_path_request() {
+        let short = Duration::from_millis(50);
+        let member = Member::open(Start::Bootstrap, Gate::default().with_idle_timeout(short)).await;
+        let idle = read_responses(member.send(PUT.as_bytes()).await).await;
+        assert_eq!(idle.matches("HTTP/1.1 ").count(), 1, "{idle}");
+        let limits = Limits { header_timeout: short, ..Limits::default() };
+        let member =
+            Member::open(Start::Bootstrap, Gate::new(<_>::default(), Guarded::No, limits)).await;
+        let mut client = member.send(PUT.as_bytes()).await;
+        client.read_u8().await.expect("an answer");
+        client.write_all(&PUT.as_bytes()[..20]).await.expect("there is space");
+        assert!(read_responses(client).await.contains("http_header_timeout_ms"));
+    }
+}

@@ -1,0 +1,175 @@
+//! The HTTP fast path. It serves a connection without hyper as long as the requests are *simple*: a
+//! fully received HTTP/1.1 read or write of one key or counter. For such requests, hyper's overhead
+//! would exceed the cost of the request itself.
+//!
+//! The fast path never rejects a request. The first request that is not simple, and all later ones,
+//! are passed to hyper unchanged.
+
+use super::abort::{Abort, mark_last};
+use super::stream::TimedStream;
+use super::{HttpServer, Routes};
+use crate::http::ClientInfo;
+use axum::body::{Body, Bytes};
+use axum::extract::Request;
+use axum::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING, UPGRADE};
+use axum::http::response::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http_body_util::BodyExt;
+use std::mem::MaybeUninit;
+use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+/// The size of the input buffer, and the largest response body that is sent in one write with its
+/// head.
+const BYTES_MAX: usize = 8 * 1024;
+/// The time for which a new connection waits for its first request during shutdown.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(100);
+/// The maximum number of headers in a simple request.
+const HEADERS_MAX: usize = 32;
+
+impl HttpServer {
+    /// Serves simple requests (reads and writes of one key or counter) without hyper. At the first
+    /// request that is not simple, returns the unprocessed input, with which hyper continues.
+    /// Returns `None` if the connection must be closed.
+    pub(super) async fn serve_fast_path<I: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: &mut TimedStream<I>,
+        caller: ClientInfo,
+    ) -> Option<Vec<u8>> {
+        // A member that is repairing its log has no fast path, so hyper takes over at once.
+        let Routes::Member(http) = &self.http else { return Some(Vec::new()) };
+        let (mut input, mut encoder) = (Vec::with_capacity(BYTES_MAX), ResponseEncoder::default());
+        let mut request = Request::new(Body::empty());
+        request.extensions_mut().insert(caller);
+        let mut stop = self.stop.clone();
+        let mut stopped = pin!(super::stopping(&mut stop));
+        loop {
+            if input.is_empty() {
+                let read = tokio::select! {
+                    biased;
+                    read = stream.read_buf(&mut input) => read,
+                    () = &mut stopped => {
+                        // Clients retry if a reused connection closes, but not if a new one does.
+                        // hyper takes over, because `stopped` can't be polled again.
+                        (stream.state.requests.load(Relaxed) == 0).then_some(())?;
+                        let read = timeout(FIRST_REQUEST_GRACE, stream.read_buf(&mut input));
+                        return read.await.is_ok().then_some(input);
+                    }
+                };
+                // A read error or the end of the stream (0 bytes) closes the connection.
+                read.ok().filter(|bytes| *bytes > 0)?;
+            }
+            let Some((body, end)) = parse_simple_request(&input, &mut request) else {
+                return Some(input);
+            };
+            let method = request.method().clone();
+            let (mut response, mut is_last) = {
+                // Pin the future here, because `select!` would otherwise move (copy) it.
+                let handler = pin!(http.dispatch_fast(&mut request, body));
+                // `None`: the request needs the router or another member, so hyper takes over.
+                let Some(handler) = handler.as_pin_mut() else { return Some(input) };
+                input.drain(..end);
+                stream.state.start_request();
+                let abort =
+                    Abort::wait(&mut stopped, self.drain_timeout, input_closed(stream, &mut input));
+                tokio::select! {
+                    biased;
+                    response = handler => (response, false),
+                    abort = abort => (abort.response(&method), true),
+                }
+            };
+            // If the member is shutting down, this response is the last on the connection.
+            is_last |= super::is_stopping(&self.stop);
+            if is_last {
+                mark_last(&mut response);
+            }
+            let (head, body) = response.into_parts();
+            let body = body.collect().await.ok()?.to_bytes();
+            stream.state.finish_response();
+            for bytes in encoder.encode(&head, &body) {
+                stream.write_all(bytes).await.ok()?;
+            }
+            stream.flush().await.ok().filter(|()| !is_last)?;
+        }
+    }
+}
+
+/// Completes when the client closes its side of the connection. If the client pipelines another
+/// request instead, the bytes are appended to `input` and the future never completes.
+async fn input_closed(stream: &mut (impl AsyncRead + Unpin), input: &mut Vec<u8>) {
+    if !input.is_empty() || stream.read_buf(input).await.is_ok_and(|bytes| bytes > 0) {
+        std::future::pending().await
+    }
+}
+
+/// Parses the first request in `input` into `request`. Returns the body and the total length of the
+/// request. Returns `None` if the request is incomplete or malformed, or uses a feature that the
+/// fast path lacks, such as chunked encoding or `Connection: close`.
+pub(super) fn parse_simple_request(input: &[u8], request: &mut Request) -> Option<(Bytes, usize)> {
+    let (mut head, mut header_slots) =
+        (httparse::Request::new(&mut []), [MaybeUninit::uninit(); HEADERS_MAX]);
+    let httparse::Status::Complete(head_len) =
+        head.parse_with_uninit_headers(input, &mut header_slots).ok()?
+    else {
+        return None;
+    };
+    let (mut headers, mut length) = (HeaderMap::with_capacity(head.headers.len()), None);
+    for &mut httparse::Header { name, value } in head.headers {
+        let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
+        match name {
+            CONTENT_LENGTH if length.is_none() && value.iter().all(u8::is_ascii_digit) => {
+                length = Some(str::from_utf8(value).ok()?.parse().ok()?);
+            }
+            CONNECTION if value.eq_ignore_ascii_case(b"keep-alive") => {}
+            // This arm also catches a repeated or non-numeric `Content-Length`.
+            CONTENT_LENGTH | CONNECTION | EXPECT | TRANSFER_ENCODING | UPGRADE => return None,
+            _ => {}
+        }
+        headers.append(name, HeaderValue::from_bytes(value).ok()?);
+    }
+    // `httparse` reports the minor version, so `Some(1)` means HTTP/1.1.
+    let body = input[head_len..].get(..length.unwrap_or(0)).filter(|_| head.version == Some(1))?;
+    *request.method_mut() = head.method?.parse().ok()?;
+    *request.uri_mut() = head.path?.parse().ok()?;
+    *request.headers_mut() = headers;
+    Some((Bytes::copy_from_slice(body), head_len + body.len()))
+}
+
+/// Encodes responses byte for byte as hyper does.
+#[derive(Default)]
+pub(super) struct ResponseEncoder {
+    bytes: Vec<u8>,
+    /// The cached `Date` header: the Unix time in seconds, and its formatted text.
+    date: (u64, String),
+}
+
+impl ResponseEncoder {
+    /// Encodes a response as two buffers. The second buffer is empty unless the body is too large
+    /// to copy into the first.
+    pub(super) fn encode<'a>(&'a mut self, head: &Parts, body: &'a [u8]) -> [&'a [u8]; 2] {
+        let seconds = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs());
+        // `date` caches the `Date` header as (Unix time in seconds, formatted text).
+        if self.date.0 != seconds || self.date.1.is_empty() {
+            let now = UNIX_EPOCH + Duration::from_secs(seconds);
+            self.date = (seconds, httpdate::fmt_http_date(now));
+        }
+        self.bytes.clear();
+        let mut append = |parts: &[&[u8]]| parts.iter().for_each(|part| self.bytes.extend(*part));
+        let (code, reason) = (head.status.as_str(), head.status.canonical_reason().unwrap_or(""));
+        append(&[b"HTTP/1.1 ", code.as_bytes(), b" ", reason.as_bytes(), b"\r\n"]);
+        for (name, value) in &head.headers {
+            append(&[name.as_ref(), b": ", value.as_bytes(), b"\r\n"]);
+        }
+        if ![StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&head.status) {
+            let mut digits = itoa::Buffer::new();
+            append(&[b"content-length: ", digits.format(body.len()).as_bytes(), b"\r\n"]);
+        }
+        let (inline_body, large_body) =
+            body.split_at(if body.len() <= BYTES_MAX { body.len() } else { 0 });
+        append(&[b"date: ", self.date.1.as_bytes(), b"\r\n\r\n", inline_body]);
+        [&self.bytes, large_body]
+    }
+}

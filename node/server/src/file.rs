@@ -1,0 +1,336 @@
+//! The configuration of `holm serve`. [`ServeConfig`] merges the TOML file, environment variables
+//! and flags, and validates the result. The `settings` module defines all settings.
+
+mod proxy;
+mod serving;
+mod settings;
+
+use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Topology, with_port};
+pub use holm_runtime::config::secrets;
+use holm_runtime::config::security::{Security, WrongKey};
+pub use holm_runtime::config::setup::check_cluster_name;
+pub use holm_runtime::config::text::{self, read};
+use holm_runtime::config::{Config, VerifyLog};
+use secrets::load_security;
+use serde::Deserialize;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use serving::fuzz_settings;
+pub use serving::{HttpOptions, Serving};
+pub use settings::{
+    ELECTION_TIMEOUT_MS, HEARTBEAT_MS, HttpOverrides, IDEMPOTENCY_RETENTION_S, Overrides,
+    ProxyOverrides, REQUEST_TIMEOUT_MS, SEGMENT_BYTES, SNAPSHOT_ENTRIES, SNAPSHOT_LOG_BYTES,
+    ServingOverrides,
+};
+use settings::{Settings, env_var_name};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The maximum length of a cluster name, in bytes.
+pub const CLUSTER_BYTES_MAX: usize = holm_runtime::config::setup::CLUSTER_BYTES_MAX;
+
+/// The validated configuration of one `holm serve` member. A tuning field that is `None` uses the
+/// library's default.
+#[derive(Clone, Debug)]
+pub struct ServeConfig {
+    /// The cluster name. Connections from members of another cluster are rejected.
+    pub cluster: String,
+    /// This member's id in the topology.
+    pub node: u64,
+    /// The storage for the log and the snapshots.
+    pub storage: Storage,
+    /// Whether a cluster may be formed although a majority of voters use in-memory storage.
+    pub allow_memory_majority: bool,
+    /// The `host:port` on which peer connections are accepted, or `None` if this member only dials.
+    pub listen: Option<String>,
+    /// The `host:port` of the HTTP API.
+    pub http: String,
+    /// The authentication, TLS and limit settings of the HTTP API.
+    pub serving: Serving,
+    /// The cluster's islands, members and links.
+    pub topology: Topology,
+    /// The authentication and encryption of peer links.
+    pub security: Security,
+    /// The file from which the shared secrets were read, or `None` if peer links are insecure.
+    pub secrets: Option<PathBuf>,
+    /// The time without contact from a leader after which the member starts an election.
+    pub election_timeout: Option<Duration>,
+    /// The interval between the leader's heartbeats.
+    pub heartbeat: Option<Duration>,
+    /// The timeout of a request that does not specify its own.
+    pub request_timeout: Option<Duration>,
+    /// The time for which an idempotency key is remembered. Only time during which the cluster has
+    /// a leader counts.
+    pub idempotency_retention: Option<Duration>,
+    /// The number of entries after which a snapshot is taken and the log is compacted.
+    pub snapshot_entries: Option<u64>,
+    /// The number of entry bytes after which a snapshot is taken, if reached before
+    /// `snapshot_entries`.
+    pub snapshot_log_bytes: Option<u64>,
+    /// The rate limit for sending a snapshot to one member, in bytes per second. `None` means no
+    /// limit.
+    pub snapshot_bytes_per_second: Option<u64>,
+    /// The rate limit for relaying between one pair of other members, in bytes per second.
+    pub relay_bytes_per_second: Option<u64>,
+    /// The size of the relay queue for one pair of other members, in bytes.
+    pub relay_queue_bytes: Option<usize>,
+    /// The maximum size of a frame on a peer link, in bytes.
+    pub frame_bytes_max: Option<usize>,
+    /// The size of a log segment, in bytes.
+    pub segment_bytes: Option<u64>,
+    /// Whether the whole log or only its tail is verified at startup.
+    pub verify_log: VerifyLog,
+}
+
+/// The storage for a member's log and snapshots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Storage {
+    /// In-memory storage. Each restart creates a new incarnation of the member.
+    Memory,
+    /// Durable storage in the given directory.
+    Directory(PathBuf),
+}
+
+impl ServeConfig {
+    /// Loads the configuration file at `path` and the files that it references. `overrides` take
+    /// precedence over the file.
+    ///
+    /// # Errors
+    /// Returns the first unreadable file, unknown key, missing key or conflict between settings.
+    pub fn load(path: &Path, overrides: &Overrides) -> Result<Self, FileError> {
+        load(path, overrides, &HttpOverrides::default()).map(|(config, _)| config)
+    }
+
+    /// Builds and validates the configuration from merged settings, reading the topology, key and
+    /// certificate files.
+    fn from_settings(settings: &Settings) -> Result<Self, FileError> {
+        let topology = settings.read_topology()?;
+        let cluster = settings.cluster.clone();
+        let cluster = cluster.ok_or_else(|| missing_setting("cluster", "cluster = \"NAME\""))?;
+        check_cluster_name(&cluster)?;
+        let security = settings.read_security()?;
+        let http = with_default_port(
+            "http",
+            settings.http.as_deref(),
+            holm_runtime::config::setup::HTTP_PORT,
+        )?
+        .ok_or_else(|| missing_setting("http", "http = \"127.0.0.1:7680\""))?;
+        let config = Self {
+            cluster,
+            node: settings.node.ok_or_else(|| missing_setting("node", "node = ID"))?,
+            storage: settings.choose_storage()?,
+            allow_memory_majority: settings.allow_memory_majority,
+            listen: with_default_port("listen", settings.listen.as_deref(), MEMBER_PORT)?,
+            serving: settings.read_serving(&http)?,
+            http,
+            topology,
+            security,
+            secrets: settings.secrets.clone(),
+            election_timeout: settings.election_timeout_ms.map(Duration::from_millis),
+            heartbeat: settings.heartbeat_ms.map(Duration::from_millis),
+            request_timeout: settings.request_timeout_ms.map(Duration::from_millis),
+            idempotency_retention: settings.idempotency_retention_s.map(Duration::from_secs),
+            snapshot_entries: settings.snapshot_entries,
+            snapshot_log_bytes: settings.snapshot_log_bytes,
+            snapshot_bytes_per_second: settings.snapshot_bytes_per_second,
+            relay_bytes_per_second: settings.relay_bytes_per_second,
+            relay_queue_bytes: settings.relay_queue_bytes,
+            frame_bytes_max: settings.frame_bytes_max,
+            segment_bytes: settings.segment_bytes,
+            verify_log: settings.verify_log.unwrap_or_default(),
+        };
+        config.check_consistency()?;
+        config.check_against_topology()?;
+        Ok(config)
+    }
+
+    /// Checks that a relay queue holds at least one frame, and that the heartbeat interval is at
+    /// most half the election timeout.
+    fn check_consistency(&self) -> Result<(), FileError> {
+        // This placeholder configuration only supplies the library's defaults.
+        let default = Config::new("", self.node, Topology::default(), Security::Insecure);
+        let queue = self.relay_queue_bytes.unwrap_or(default.relay_queue_bytes_max);
+        let frame = self.frame_bytes_max.unwrap_or(default.frame_bytes_max);
+        if queue < frame {
+            let problem = format!("{queue} is less than frame_bytes_max = {frame}");
+            let hint = "raise it, or lower frame_bytes_max";
+            return Err(FileError::new("relay_queue_bytes", problem, hint));
+        }
+        let election = self.election_timeout.unwrap_or(default.tick * default.election_ticks);
+        let heartbeat = self.heartbeat.unwrap_or(default.tick * default.heartbeat_ticks);
+        if heartbeat.saturating_mul(2) > election {
+            let problem = "is more than half of election_timeout_ms: one late heartbeat would \
+                           trigger an election";
+            let hint = "lower it, or raise election_timeout_ms";
+            return Err(FileError::new("heartbeat_ms", problem, hint));
+        }
+        Ok(())
+    }
+
+    /// Checks that the topology contains this member with a matching public key, that the member
+    /// listens if it has an advertised address, and that the peer and HTTP addresses differ.
+    fn check_against_topology(&self) -> Result<(), FileError> {
+        let Some(member) = self.topology.member(self.node) else {
+            let problem = format!("there is no member {} in the topology", self.node);
+            let hint = "add a [[members]] entry with this id, or correct it";
+            return Err(FileError::new("node", problem, hint));
+        };
+        self.security.check(&self.topology, self.node).map_err(key_error)?;
+        match (&self.listen, &member.address) {
+            (None, Some(address)) => {
+                let problem = format!(
+                    "is missing, but the topology tells others to dial member {} at {address}",
+                    self.node
+                );
+                let hint =
+                    format!("add listen = \"{address}\", or remove member {}'s address", self.node);
+                Err(FileError::new("listen", problem, hint))
+            }
+            (Some(listen), _) if *listen == self.http => {
+                let hint = "use different ports for members and HTTP";
+                Err(FileError::new("http", "is the same address as listen", hint))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Like [`ServeConfig::load`], but also returns the HTTP options for which `ServeConfig` has no
+/// fields.
+pub fn load(
+    path: &Path,
+    overrides: &Overrides,
+    http: &HttpOverrides,
+) -> Result<(ServeConfig, HttpOptions), FileError> {
+    let text = read(path)?;
+    let directory = path.parent().unwrap_or(Path::new(""));
+    let result = Settings::parse(&text, directory, overrides, http).and_then(|settings| {
+        let config = ServeConfig::from_settings(&settings)?;
+        let options = HttpOptions::from_settings(&settings, &config)?;
+        Ok((config, options))
+    });
+    // Attribute the error to the configuration file, unless it already names another file.
+    result.map_err(|error| if error.file.is_some() { error } else { error.in_file(path) })
+}
+
+/// Converts a missing or mismatched public key into an error that names the configuration key to
+/// fix.
+fn key_error(mismatch: WrongKey) -> FileError {
+    match mismatch {
+        WrongKey::Missing { member } => {
+            let problem = "is missing, but links are encrypted";
+            let hint = "add key = \"holm-public-…\", as printed by the member's `holm keygen`";
+            FileError::new(format!("members {member}: key"), problem, hint)
+        }
+        // The member's key file does not match the public key in the topology.
+        WrongKey::Other { member, own: actual, named: expected } => {
+            let problem =
+                format!("belongs to {actual}, but the topology gives member {member} {expected}");
+            FileError::new(
+                "key",
+                problem,
+                "specify that member's key file, or correct the topology",
+            )
+        }
+    }
+}
+
+/// Builds the error for a missing required setting, with a hint that names its TOML key, flag and
+/// variable.
+fn missing_setting(key: &str, example: &str) -> FileError {
+    let (flag, variable) = (key.replace('_', "-"), env_var_name(key));
+    FileError::new(key, "is missing", format!("add {example} (or --{flag}, or {variable})"))
+}
+
+/// Appends the default `port` to an address that has none. `key` names the setting in errors.
+fn with_default_port(
+    key: &str,
+    address: Option<&str>,
+    port: u16,
+) -> Result<Option<String>, FileError> {
+    let address = address.map(|text| with_port(text, port)).transpose();
+    address.map_err(|problem| FileError::new(key, problem, ""))
+}
+
+/// The only value of the `storage` setting. Disk storage is selected with `data_dir` instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Memory {
+    /// Keep nothing on disk.
+    Memory,
+}
+
+impl Settings {
+    /// Selects disk or in-memory storage from the `data_dir` and `storage` settings.
+    fn choose_storage(&self) -> Result<Storage, FileError> {
+        let path = match (&self.data_dir, self.storage) {
+            (Some(path), _) => path,
+            (None, Some(Memory::Memory)) => return Ok(Storage::Memory),
+            (None, None) => {
+                return Err(missing_setting(
+                    "data_dir",
+                    "data_dir = \"DIR\" or storage = \"memory\"",
+                ));
+            }
+        };
+        if path.as_os_str().is_empty() {
+            return Err(FileError::new("data_dir", "is empty", "specify a directory"));
+        }
+        // If `data_dir` comes from an environment file with CRLF line endings, the path ends with a
+        // carriage return, and the member would start without its data in a new directory. Accept
+        // such a path only if the directory already exists.
+        if path.as_os_str().as_encoded_bytes().ends_with(b"\r") && !path.exists() {
+            let problem = format!("{path:?} ends with a carriage return");
+            let hint = "save the file that sets it with Unix line endings";
+            return Err(FileError::new("data_dir", problem, hint));
+        }
+        Ok(Storage::Directory(path.clone()))
+    }
+
+    /// Loads the shared secrets and private key for peer links, unless `insecure = true` is set.
+    fn read_security(&self) -> Result<Security, FileError> {
+        match (self.insecure, &self.secrets, &self.key) {
+            (true, None, None) => Ok(Security::Insecure),
+            (true, secrets, _) => {
+                let key = if secrets.is_some() { "secrets" } else { "key" };
+                let problem = "contradicts insecure = true, which disables encryption";
+                Err(FileError::new(key, problem, "remove one of the two"))
+            }
+            (false, Some(secrets), Some(key)) => load_security(secrets, key),
+            (false, None, _) => {
+                let missing = missing_setting("secrets", "secrets = \"FILE\"");
+                // `mend` is the error's hint.
+                let hint =
+                    format!("{}, as generated by `holm init`; or {INSECURE_HINT}", missing.mend);
+                Err(FileError { mend: hint, ..missing })
+            }
+            (false, Some(_), None) => Err(missing_setting("key", "key = \"FILE\"")),
+        }
+    }
+
+    /// Returns the topology, which is either inline in the configuration file or in the file named
+    /// by `topology`.
+    fn read_topology(&self) -> Result<Topology, FileError> {
+        let inline = Topology {
+            islands: self.islands.clone(),
+            members: self.members.clone(),
+            links: self.links.clone(),
+        };
+        let has_entries = inline != Topology::default();
+        match &self.topology {
+            Some(_) if has_entries => {
+                let problem = "names a file, but [[islands]], [[members]] or [[links]] are also \
+                               defined inline";
+                Err(FileError::new("topology", problem, "keep one of the two"))
+            }
+            Some(path) => Topology::parse(&read(path)?).map_err(|error| error.in_file(path)),
+            None if has_entries => inline.check().map(|()| inline),
+            None => {
+                let example = "topology = \"FILE\" or [[islands]] and [[members]] entries";
+                Err(missing_setting("topology", example))
+            }
+        }
+    }
+}
+
+const INSECURE_HINT: &str = "add insecure = true to accept that anyone who can reach `listen` or \
+                             intercept the traffic can read and change all data";

@@ -1,0 +1,314 @@
+//! The settings of the HTTP API: authentication, TLS, limits, and routing by host name.
+//!
+//! Most of these settings are in [`Serving`]. Newer settings are in [`HttpOptions`], because a new
+//! field in the public `Serving` would break programs that construct it with a struct literal.
+
+use super::ServeConfig;
+use super::settings::Settings;
+use crate::http::{Gate, Guarded, KnownHosts, WebOrigin};
+use crate::limits::Limits;
+use crate::member_thread::ThreadLayout;
+use crate::routing::{Hosts, Options, Redirect};
+use crate::tls;
+use crate::web::access::{Grant, InvalidGrant, TokenEntry, TokenHash, TokenRole, Tokens};
+use holm_runtime::cluster::topology::FileError;
+use holm_runtime::config::setup::is_loopback;
+use holm_runtime::courier::CHUNK_BYTES_MAX;
+use holm_runtime::store::Store;
+use holm_runtime::{Config, Node, NodeBuilder};
+use holm_transport::Proxy;
+use rustls::ServerConfig;
+use serde::Deserialize;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The authentication, TLS, limit and routing settings of a member's HTTP API.
+#[derive(Clone, Debug, Default)]
+pub struct Serving {
+    /// The accepted access tokens. If there are none, requests need no token.
+    pub tokens: Tokens,
+    /// The TLS configuration, or `None` for plain HTTP.
+    pub tls: Option<Arc<ServerConfig>>,
+    /// Whether clients must present a certificate.
+    pub guarded: Guarded,
+    /// Limits on connections and requests.
+    pub limits: Limits,
+    /// The options for routing requests between members, if `hosts_domain` is set.
+    pub points: Option<Options>,
+}
+
+/// The value of a setting whose only valid value is `"off"`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Off {
+    Off,
+}
+
+/// One `[[tokens]]` entry of the configuration file.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FileToken {
+    name: String,
+    role: TokenRole,
+    prefixes: Option<Vec<String>>,
+    couriers: Option<Vec<String>>,
+    hash: String,
+}
+
+const TLS_SETTINGS: tls::FileLabels =
+    tls::FileLabels { cert: "tls_cert", key: "tls_key", ca: "tls_client_ca" };
+
+impl Settings {
+    /// Validates the HTTP settings for the listen address `http`, and loads the certificate and key
+    /// files.
+    pub(super) fn read_serving(&self, http: &str) -> Result<Serving, FileError> {
+        let (cert, key, ca) = (&self.tls_cert, &self.tls_key, &self.tls_client_ca);
+        let tokens = parse_tokens(&self.tokens)?;
+        self.origins()?;
+        self.check_access(&tokens, http)?;
+        self.check_encryption(&tokens, http)?;
+        let tls = match (cert, key) {
+            (Some(cert), Some(key)) => {
+                Some(tls::server_config(&TLS_SETTINGS, cert, key, ca.as_deref())?)
+            }
+            (None, None) if ca.is_none() => None,
+            (None, _) => return Err(missing_tls_file("tls_cert")),
+            (Some(_), None) => return Err(missing_tls_file("tls_key")),
+        };
+        // `guarded` records whether clients must present a certificate.
+        let guarded = if ca.is_some() { Guarded::ByCertificates } else { Guarded::No };
+        // `points` holds the options for routing requests between members.
+        Ok(Serving { tokens, tls, guarded, limits: self.limits(), points: self.routing()? })
+    }
+
+    /// Rejects a configuration that lets other machines send requests without a token or client
+    /// certificate, unless `auth = "off"` is set. Also rejects `auth = "off"` combined with
+    /// authentication.
+    fn check_access(&self, tokens: &Tokens, http: &str) -> Result<(), FileError> {
+        let needs_certificate = self.tls_client_ca.is_some();
+        let has_auth = needs_certificate || !tokens.is_empty();
+        match self.auth {
+            Some(Off::Off) if has_auth => {
+                let other = if needs_certificate { "tls_client_ca" } else { "[[tokens]]" };
+                let problem = format!("contradicts {other}, which enables authentication");
+                Err(FileError::new("auth", problem, "remove one of the two"))
+            }
+            None if !has_auth && !is_loopback(http) => {
+                let problem = format!(
+                    "other machines can reach http = \"{http}\", and can read and change all \
+                     data without authentication"
+                );
+                let hint = "add [[tokens]] (`holm token new` generates one), or tls_client_ca; or \
+                            add auth = \"off\" to accept that";
+                Err(FileError::new("auth", problem, hint))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Rejects a configuration that sends tokens over the network without TLS, unless `tls = "off"`
+    /// is set. Also rejects `tls = "off"` combined with a certificate.
+    fn check_encryption(&self, tokens: &Tokens, http: &str) -> Result<(), FileError> {
+        let is_encrypted = self.tls_cert.is_some();
+        match self.tls {
+            Some(Off::Off) if is_encrypted => {
+                let problem = "contradicts tls_cert, which encrypts HTTP";
+                Err(FileError::new("tls", problem, "remove one of the two"))
+            }
+            None if !is_encrypted && !tokens.is_empty() && !is_loopback(http) => {
+                let problem = format!(
+                    "is missing: anyone who can intercept the traffic of http = \"{http}\" \
+                     could read the tokens"
+                );
+                let hint = "add tls_cert and tls_key; or add tls = \"off\" if something else \
+                            encrypts the connection";
+                Err(FileError::new("tls_cert", problem, hint))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Parses `http_origins`.
+    fn origins(&self) -> Result<Vec<WebOrigin>, FileError> {
+        let parse = |text: &String| {
+            WebOrigin::parse(text).ok_or_else(|| {
+                let problem = format!("`{}` is not an origin", text.escape_debug());
+                let hint = "use a scheme, a host and optionally a port, without a path, such as \
+                            https://holm.example.com";
+                FileError::new("http_origins", problem, hint)
+            })
+        };
+        self.http_origins.iter().map(parse).collect()
+    }
+
+    /// Returns the HTTP limits, with defaults for those that are not set.
+    fn limits(&self) -> Limits {
+        let default = Limits::default();
+        let timeout = |ms: Option<u64>, default| ms.map_or(default, Duration::from_millis);
+        Limits {
+            connections_max: self.http_connections_max.unwrap_or(default.connections_max),
+            connections_per_address_max: self
+                .http_connections_per_address_max
+                .unwrap_or(default.connections_per_address_max),
+            requests_per_second: self.http_requests_per_second,
+            header_timeout: timeout(self.http_header_timeout_ms, default.header_timeout),
+            body_timeout: timeout(self.http_body_timeout_ms, default.body_timeout),
+        }
+    }
+}
+
+/// Parses the `[[tokens]]` entries, and checks that their names and hashes are valid and unique.
+fn parse_tokens(tokens: &[FileToken]) -> Result<Tokens, FileError> {
+    let parse_token = |token: &FileToken| {
+        let hash: Result<TokenHash, String> = token.hash.parse();
+        let hash = hash.map_err(|problem| {
+            let key = format!("tokens {}: hash", token.name.escape_debug());
+            FileError::new(key, problem, "use the holm-hash-… value printed by `holm token new`")
+        })?;
+        let grant = Grant::new(token.role, token.prefixes.clone(), token.couriers.clone());
+        let grant = grant.map_err(|InvalidGrant { problem, hint }| {
+            FileError::new(format!("tokens {}", token.name.escape_debug()), problem, hint)
+        })?;
+        Ok(TokenEntry { name: token.name.clone(), grant, hash })
+    };
+    let entries = tokens.iter().map(parse_token).collect::<Result<_, _>>()?;
+    Tokens::from_entries(entries).map_err(|problem| {
+        let hint =
+            "give each token a unique name of 1 to 64 visible ASCII characters, and a unique hash";
+        FileError::new("tokens", problem, hint)
+    })
+}
+
+fn missing_tls_file(key: &str) -> FileError {
+    let problem = "is missing: TLS requires both a certificate and its private key";
+    let flag = key.replace('_', "-");
+    FileError::new(key, problem, format!("add {key} = \"FILE\" (or --{flag})"))
+}
+
+impl Settings {
+    /// Returns the options for routing requests between members, or `None` if `hosts_domain` is not
+    /// set.
+    pub(super) fn routing(&self) -> Result<Option<Options>, FileError> {
+        let Some(domain) = &self.hosts_domain else {
+            return match self.hosts_redirect {
+                None => Ok(None),
+                Some(_) => {
+                    let hint = "add hosts_domain = \"DOMAIN\", or remove it";
+                    Err(FileError::new("hosts_redirect", "needs hosts_domain", hint))
+                }
+            };
+        };
+        let hosts = Hosts::new(domain)
+            .map_err(|error| FileError::new("hosts_domain", error.detail(), error.hint()))?;
+        let redirect = self.hosts_redirect.as_deref().map(parse_redirect).transpose()?;
+        // Routing acquires no claim (exclusive lease) on the key. The data is replicated, so it is
+        // harmless if two members briefly serve the same key.
+        let options = Options { hosts: Some(hosts), redirect, claim: None, ..Options::default() };
+        // The limit fits a chunk of a bundle, and a listing with the largest value in base64.
+        Ok(Some(Options { body_bytes_max: CHUNK_BYTES_MAX, ..options }))
+    }
+}
+
+/// Parses `hosts_redirect`: `http` or `https`, optionally with a port, such as `https:8443`.
+fn parse_redirect(text: &str) -> Result<Redirect, FileError> {
+    let (scheme, port) = match text.split_once(':') {
+        None => (text, Ok(None)),
+        Some((scheme, port)) => (scheme, port.parse().map(Some)),
+    };
+    match port {
+        Ok(port) if ["http", "https"].contains(&scheme) && port != Some(0) => {
+            Ok(Redirect { scheme: scheme.to_owned(), port })
+        }
+        _ => {
+            let problem = format!("`{text}` is not a valid scheme and port");
+            let hint = "use https or http, optionally with a port, such as https:8443";
+            Err(FileError::new("hosts_redirect", problem, hint))
+        }
+    }
+}
+
+/// The newer options of the HTTP server and of the member.
+#[derive(Debug)]
+pub struct HttpOptions {
+    priority: Option<u8>,
+    adaptive_timeouts: bool,
+    idle_timeout: Option<Duration>,
+    known_hosts: KnownHosts,
+    /// Set by `auth = "off"`: a request without an `Origin` header may use any host name.
+    allows_any_host: bool,
+    /// Whether the member and the HTTP server share a thread.
+    pub thread_layout: ThreadLayout,
+    pub(crate) store_bytes_max: Option<u64>,
+    /// The proxy for outbound connections to other members.
+    pub proxy: Option<Proxy>,
+}
+
+impl HttpOptions {
+    /// Collects the options. The allowed host names are those of the HTTP address, the member's
+    /// peer address, `hosts_domain` and `http_origins`.
+    pub(super) fn from_settings(
+        settings: &Settings,
+        config: &ServeConfig,
+    ) -> Result<Self, FileError> {
+        let member = config.topology.member(config.node);
+        let addresses = [Some(&config.http), member.and_then(|member| member.address.as_ref())];
+        let host = |address: &String| {
+            address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).to_owned()
+        };
+        let known_hosts = KnownHosts {
+            configured: addresses.into_iter().flatten().map(host).collect(),
+            // `points` holds the routing options, which include the host names under
+            // `hosts_domain`.
+            hosts: config.serving.points.as_ref().and_then(|points| points.hosts.clone()),
+            // `read_serving` has rejected invalid origins.
+            origins: settings.origins().unwrap_or_default(),
+        };
+        Ok(Self {
+            idle_timeout: settings.http_idle_timeout_ms.map(Duration::from_millis),
+            known_hosts,
+            // `Settings::parse` has checked the bounds.
+            priority: settings.priority.and_then(|priority| priority.try_into().ok()),
+            adaptive_timeouts: settings.adaptive_timeouts.unwrap_or(true),
+            allows_any_host: settings.auth == Some(Off::Off),
+            thread_layout: settings.thread_layout.unwrap_or_default(),
+            store_bytes_max: settings.store_bytes_max,
+            proxy: settings.read_proxy()?,
+        })
+    }
+
+    /// Returns a builder for the member, with the options for which `Config` has no fields.
+    pub(crate) fn node_builder(&self, config: Config) -> NodeBuilder<Store> {
+        let builder = Node::builder(config).adaptive_timeouts(self.adaptive_timeouts);
+        let builder = self.proxy.iter().cloned().fold(builder, NodeBuilder::proxy);
+        self.priority.into_iter().fold(builder, NodeBuilder::priority)
+    }
+
+    /// Applies the idle timeout and the allowed host names to `gate`, the HTTP access check. If the
+    /// listen `address` is a loopback address, the host names apply to every request. Otherwise
+    /// they apply only to browser requests with an `Origin` header.
+    pub(crate) fn apply(self, gate: Gate, address: Option<SocketAddr>) -> Gate {
+        // The fold calls `with_idle_timeout` only if the timeout is set.
+        let gate = self.idle_timeout.into_iter().fold(gate, Gate::with_idle_timeout);
+        if !self.allows_any_host && address.is_some_and(|address| address.ip().is_loopback()) {
+            gate.require_known_hosts(self.known_hosts)
+        } else {
+            gate.with_known_hosts(self.known_hosts)
+        }
+    }
+}
+
+/// The part of the fuzz target `server_inputs` for the configuration file. Opens none of the files
+/// that the settings name. Checks that the line endings don't affect the verdict.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn fuzz_settings(text: &str) -> bool {
+    let is_valid = |text: &str| {
+        let settings = Settings::parse(text, "".as_ref(), &<_>::default(), &<_>::default());
+        settings.is_ok_and(|it| {
+            parse_tokens(&it.tokens).is_ok() & it.origins().is_ok() & it.routing().is_ok()
+        })
+    };
+    let verdict = is_valid(text);
+    assert!(text.contains('\r') || is_valid(&text.replace('\n', "\r\n")) == verdict);
+    verdict
+}

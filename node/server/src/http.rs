@@ -1,0 +1,275 @@
+//! A member's HTTP API: the routes of [`router`], behind a [`Gate`] that enforces authentication
+//! and limits. Any data member can serve any request. docs/reference/http.md documents the API.
+
+mod body;
+mod changes;
+mod conditions;
+mod counters;
+#[doc(hidden)]
+pub mod couriers;
+mod dispatch;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
+mod gate;
+mod idempotency;
+mod input;
+mod keys;
+mod long_polls;
+mod members;
+mod metrics;
+mod monitoring;
+mod openapi;
+mod origin;
+#[doc(hidden)]
+pub mod page;
+mod permissions;
+mod quotas;
+mod rendezvous;
+mod selection;
+mod session_keys;
+mod snapshots;
+mod transactions;
+mod witness;
+
+use crate::routing::ClaimCache;
+#[doc(hidden)]
+pub use crate::web::response::{INDEX_HEADER, RETRY_AFTER_S, REVISION_HEADER};
+use crate::web::response::{LimitReached, NO_STORE, Problem};
+use axum::Router;
+use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};
+use axum::http::{Method, StatusCode};
+use axum::middleware::{self, Next};
+use axum::response::Response;
+use axum::routing::{MethodRouter, delete, get, post, put};
+use couriers::{bundles, details};
+pub(crate) use dispatch::Dispatcher;
+pub(crate) use gate::ClientInfo;
+pub use gate::{Gate, Guarded};
+use holm_runtime::courier::CHUNK_BYTES_MAX;
+use holm_runtime::handle::Node;
+use holm_runtime::handle::read::{ReadOptions, ReadResult};
+use holm_runtime::store::Store;
+pub(crate) use long_polls::may_long_poll;
+#[doc(hidden)]
+pub use members::MemberList;
+use metrics::HttpMetrics;
+pub(crate) use monitoring::RepairRoutes;
+use openapi::document;
+pub(crate) use origin::{KnownHosts, WebOrigin};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+#[doc(hidden)]
+pub use transactions::KEYS_MAX as CHANGED_KEYS_MAX;
+
+/// The maximum length of a counter name, in bytes after percent-decoding.
+#[doc(hidden)]
+pub const NAME_BYTES_MAX: usize = 256;
+/// The maximum length of a key, in bytes after percent-decoding.
+#[doc(hidden)]
+pub const KEY_BYTES_MAX: usize = 1024;
+/// The maximum size of a value, in bytes.
+#[doc(hidden)]
+pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
+/// The maximum length of an `Idempotency-Key`, in bytes.
+#[doc(hidden)]
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
+/// The name of the header that gives a retried write exactly-once semantics.
+#[doc(hidden)]
+pub const IDEMPOTENCY_HEADER: &str = "idempotency-key";
+/// The maximum value of the `timeout_ms` parameter.
+#[doc(hidden)]
+pub const TIMEOUT_MS_MAX: u64 = 60_000;
+
+/// Returns the HTTP API of `node` as an axum router, without authentication. The router does not
+/// open a socket.
+pub fn router(node: Node<Store>) -> Router {
+    router_behind(Arc::default(), node)
+}
+
+/// Like [`router`], but `gate` authenticates and limits every request.
+pub fn router_behind(gate: Arc<Gate>, node: Node<Store>) -> Router {
+    build_router(Context::new(gate, node))
+}
+
+/// The state shared by all handlers, cloned for each request.
+type App = Arc<Context>;
+
+struct Context {
+    node: Arc<Node<Store>>,
+    metrics: Arc<HttpMetrics>,
+    gate: Arc<Gate>,
+    claims: Arc<ClaimCache<Store>>,
+    shares: Arc<quotas::Quotas>,
+    waits: Arc<long_polls::LongPolls>,
+    history: Arc<page::History>,
+    pages: Arc<page::PeerPages>,
+}
+
+/// Returns all routes. The files in `openapi/` document each route's responses and required role.
+fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
+    vec![
+        ("/v1/counters", get(counters::list)),
+        ("/v1/counters/{name}", get(counters::read).post(counters::add)),
+        ("/v1/kv", get(changes::changes).post(transactions::apply).delete(transactions::delete)),
+        ("/v1/kv/{key}", get(keys::read).put(keys::put).patch(keys::renew).delete(keys::delete)),
+        ("/v1/couriers", get(couriers::list)),
+        ("/v1/couriers/{name}", get(details::read).put(couriers::add).delete(couriers::remove)),
+        ("/v1/couriers/{name}/key", put(couriers::replace_key)),
+        ("/v1/couriers/{name}/requests", get(couriers::requests::list)),
+        ("/v1/couriers/{name}/requests/{number}", get(couriers::get_response)),
+        ("/v1/couriers/{name}/bundle", get(bundles::export)),
+        ("/v1/bundles/packed", post(bundles::record_full_export)),
+        ("/v1/bundles/pieces", post(bundles::import).layer(DefaultBodyLimit::max(CHUNK_BYTES_MAX))),
+        ("/v1/backup", get(snapshots::backup)),
+        ("/v1/snapshot", post(snapshots::take)),
+        ("/v1/verify", post(snapshots::verify)),
+        ("/v1/rendezvous/{key}", get(rendezvous::locate)),
+        (
+            "/v1/claims/{key}",
+            get(rendezvous::get_claim).put(rendezvous::claim).delete(rendezvous::release),
+        ),
+        ("/v1/members", get(members::list).post(members::change)),
+        ("/v1/members/invite", post(members::invite)),
+        ("/v1/transfer", post(members::transfer)),
+        ("/v1/session-keys", get(session_keys::list).post(session_keys::rotate)),
+        ("/v1/session-keys/{key}", delete(session_keys::revoke)),
+        ("/v1/status", get(monitoring::status)),
+        ("/v1/cluster", get(monitoring::cluster)),
+        ("/v1/history", get(page::history)),
+        ("/health/live", get(monitoring::live)),
+        ("/health/ready", get(monitoring::ready)),
+        ("/metrics", get(monitoring::metrics)),
+        ("/openapi.json", get(monitoring::openapi)),
+        ("/", get(page::index).options(monitoring::ready_without_details)),
+        ("/page.css", get(page::asset)),
+        ("/page.js", get(page::asset)),
+        ("/cluster.js", get(page::asset)),
+        ("/picture.js", get(page::asset)),
+        ("/icon.svg", get(page::asset)),
+        ("/modules/{name}", get(page::asset)),
+    ]
+}
+
+/// The routes whose last parameter is the rest of the path, so that names may contain slashes. Each
+/// route is paired with its pattern in the router.
+const WILDCARD_ROUTES: [(&str, &str); 4] = [
+    ("/v1/kv/{key}", "/v1/kv/{*key}"),
+    ("/v1/counters/{name}", "/v1/counters/{*name}"),
+    ("/v1/claims/{key}", "/v1/claims/{*key}"),
+    ("/v1/rendezvous/{key}", "/v1/rendezvous/{*key}"),
+];
+
+/// Returns the router's pattern for a route of [`route_table`].
+fn router_pattern(route: &str) -> &str {
+    WILDCARD_ROUTES.iter().find(|(label, _)| *label == route).map_or(route, |(_, pattern)| pattern)
+}
+
+/// Returns the matched route as the metrics and the OpenAPI document spell it.
+fn route_label(matched: &MatchedPath) -> &str {
+    let route = matched.as_str();
+    WILDCARD_ROUTES.iter().find(|(_, pattern)| *pattern == route).map_or(route, |(label, _)| label)
+}
+
+impl Context {
+    /// Creates the state that all handlers share. `shares` holds the clients' quotas for
+    /// idempotency keys, `waits` the long polls, `history` the samples for the web page's charts,
+    /// and `pages` the URLs of the other members' web pages.
+    fn new(gate: Arc<Gate>, node: Node<Store>) -> App {
+        let node = Arc::new(node);
+        let (metrics, claims) = (Arc::default(), Arc::default());
+        let (shares, waits) = (Arc::default(), Arc::default());
+        let (history, pages) = (Arc::default(), Arc::default());
+        Arc::new(Self { node, metrics, gate, claims, shares, waits, history, pages })
+    }
+
+    /// Returns a node handle that uses the request's `timeout`, or the default handle if the
+    /// request has none.
+    fn node_with_timeout(&self, timeout: Option<Duration>) -> Arc<Node<Store>> {
+        timeout.map_or_else(
+            || Arc::clone(&self.node),
+            |time| Arc::new(self.node.with_request_timeout(time)),
+        )
+    }
+
+    /// Reads the store with a client's read options.
+    async fn read<R: Send + 'static>(
+        &self,
+        options: ReadOptions,
+        read: impl FnOnce(&Store) -> R + Send + 'static,
+    ) -> Result<ReadResult<R>, Problem> {
+        let result = self.node.read_with(options, read).await;
+        result.map_err(|error| Problem::from_read_error_at(&error, options.consistency))
+    }
+
+    /// Returns the remaining TTL, in milliseconds, of a key that expires at the log time `expiry`.
+    fn ttl_ms(&self, expiry: Duration) -> u64 {
+        u64::try_from(self.node.time_until(expiry).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Records a response in the metrics, and adds `Cache-Control: no-store` unless the header
+    /// is set. `route` is the route pattern rather than the path, so that names in paths don't
+    /// create new time series.
+    fn record_response(
+        &self,
+        route: &str,
+        method: &Method,
+        response: &mut Response,
+        elapsed: Duration,
+    ) {
+        let (name, no_store) = NO_STORE;
+        response.headers_mut().entry(name).or_insert(no_store);
+        self.metrics.record(route, method, response.status(), elapsed);
+        // If the response is a rejection by a limit, count the rejection under that limit's name.
+        if let Some(LimitReached(limit)) = response.extensions().get() {
+            self.gate.count_rejection(limit);
+        }
+    }
+}
+
+/// Builds the router, with middleware for metrics, access checks and the body size limit.
+fn build_router(app: App) -> Router {
+    route_table()
+        .into_iter()
+        .fold(Router::new(), |router, (path, route)| router.route(router_pattern(path), route))
+        .fallback(unknown_route)
+        .method_not_allowed_fallback(method_not_allowed)
+        .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
+        .layer(middleware::from_fn_with_state(app.clone(), gate::gate_middleware))
+        .layer(middleware::from_fn_with_state(app.clone(), metrics_middleware))
+        .with_state(app)
+}
+
+/// Middleware that records every response of the router in the metrics.
+async fn metrics_middleware(State(app): State<App>, request: Request, next: Next) -> Response {
+    let matched = request.extensions().get::<MatchedPath>().cloned();
+    let method = request.method().clone();
+    let started = Instant::now();
+    let mut response = next.run(request).await;
+    let route = matched.as_ref().map_or("unknown", route_label);
+    app.record_response(route, &method, &mut response, started.elapsed());
+    response
+}
+
+async fn unknown_route(request: Request) -> Problem {
+    let path = request.uri().path();
+    let lacks_name =
+        |(route, _): &(&str, &str)| route.split_once('{').is_some_and(|(start, _)| start == path);
+    let (detail, hint) = if WILDCARD_ROUTES.iter().any(lacks_name) {
+        (format!("the name after {path} is empty"), "specify a name of at least one byte")
+    } else {
+        (format!("no route matches {path}"), "GET /openapi.json lists the routes")
+    };
+    Problem::new(StatusCode::NOT_FOUND, "no such route", detail, hint)
+}
+
+/// Builds the 405 response, with a hint that lists the route's methods from the OpenAPI document.
+async fn method_not_allowed(matched: Option<MatchedPath>, request: Request) -> Problem {
+    let (method, path) = (request.method(), request.uri().path());
+    let methods = document().methods(matched.as_ref().map(route_label));
+    let detail = format!("{method} is not allowed for {path}");
+    let hint = format!("use {}", methods.as_deref().unwrap_or("GET"));
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", detail, hint)
+}
+
+#[cfg(test)]
+mod tests;

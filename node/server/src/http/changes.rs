@@ -1,0 +1,532 @@
+//! `GET /v1/kv`: lists keys, or returns the changes since the cursor of an earlier response. If
+//! there are no changes, the request long-polls until a key changes or the timeout approaches.
+
+use super::App;
+use super::input::Query;
+use super::long_polls::LongPoll;
+use super::monitoring::diverged_error;
+use super::selection::Selection;
+use crate::limits::Slot;
+use crate::web::access::Grant;
+use crate::web::response::{Problem, index_header, json_response};
+use axum::extract::{Extension, RawQuery, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use base64ct::{Base64, Base64UrlUnpadded, Encoding};
+use holm_runtime::cluster::status::Role;
+use holm_runtime::courier::CourierError;
+use holm_runtime::handle::NodeInternals;
+use holm_runtime::handle::read::{Consistency, ReadOptions, ReadResult};
+use holm_runtime::store::Store;
+use holm_runtime::store::page::{Cursor, Page, PageEntry};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The maximum time reserved at the end of a long poll for the final read, which confirms at the
+/// requested consistency level that no change was missed. The reserved time is a quarter of the
+/// timeout, up to this limit. On a follower the read takes two round trips, perhaps over a slow
+/// link.
+const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The JSON response. The fields are serialized in this order.
+#[derive(Serialize)]
+struct ChangesJson {
+    revision: u64,
+    since: String,
+    reset: bool,
+    more: bool,
+    keys: Vec<KeyJson>,
+}
+
+/// A key in the response. A deleted key has no value.
+#[derive(Serialize)]
+struct KeyJson {
+    key: String,
+    revision: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// The remaining TTL, unless the key is permanent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    removed: bool,
+}
+
+/// The parameters of one attempt to serve a request.
+struct ChangesQuery {
+    selection: Selection,
+    consistency: Consistency,
+    deadline: Instant,
+    /// The time at which to stop long-polling and perform the final confirming read.
+    final_read_at: Instant,
+    /// This member's epoch, or `None` while the member belongs to no cluster.
+    epoch: Option<u64>,
+    /// The revision at which the client's previous page was read. The next page must not come from
+    /// an older state.
+    min_revision: u64,
+    /// The courier whose imported keys are requested, or `None` for the cluster's own keys.
+    courier: Option<String>,
+    /// The generation of the courier's keys, which changes with each reset. 0 for the cluster's own
+    /// keys.
+    generation: u64,
+    /// The client's connection, unless another member has forwarded the request.
+    connection: Option<Arc<Slot>>,
+}
+
+/// The reason why an attempt produced no response.
+enum AttemptError {
+    Problem(Problem),
+    /// The courier was reset or removed, or the member's epoch changed, during the attempt. The
+    /// request must be restarted.
+    HistoryChanged,
+}
+
+impl From<Problem> for AttemptError {
+    fn from(problem: Problem) -> Self {
+        Self::Problem(problem)
+    }
+}
+
+/// A page of keys and the log index at which it was read. The page is `None` if this member is
+/// behind the client's cursor.
+type PageRead = ReadResult<Option<(Page, Expiries)>>;
+
+/// The expiry times of the keys on a page that have a TTL, in log time.
+type Expiries = BTreeMap<String, Duration>;
+
+/// Handles `GET /v1/kv`: lists keys, or long-polls for the changes after the client's cursor
+/// `since`. With `of`, serves the keys imported from a remote cluster.
+///
+/// Revisions are comparable only within one epoch, which changes when this cluster is recovered or
+/// restored, and one generation, which changes when the imported keys are replaced. If either
+/// changes during the request, the attempt is restarted.
+pub(super) async fn changes(
+    State(app): State<App>,
+    connection: Option<Extension<Arc<Slot>>>,
+    RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
+) -> Result<Response, Problem> {
+    let allowed_params = ["prefix", "key", "since", "of", "consistency", "at_least", "timeout_ms"];
+    let query = Query::parse(query.as_deref(), &allowed_params)?;
+    let selection = Selection::new(&grant, query.key_filter()?)?;
+    let since = query.since()?.and_then(|since| selection.import_cursor(since));
+    let ReadOptions { consistency, timeout } = query.read_options()?;
+    // Changes after a cursor are read from local state without ReadIndex. A member whose log has
+    // diverged from the leader's would serve wrong data, so reject the request here.
+    if consistency != Consistency::Local && app.node.status().borrow().role() == Role::Diverged {
+        return Err(diverged_error(app.node.id()));
+    }
+    let (time_limit, now) = (timeout.unwrap_or_else(|| app.node.request_timeout()), Instant::now());
+    // A long poll ends early enough to leave time for a final read at the requested consistency.
+    let final_read_at = now + time_limit.saturating_sub(FINAL_READ_TIME_MAX.min(time_limit / 4));
+    // `courier` is the `of` parameter. `min_revision` is the revision at which the client's
+    // previous page was read, or 0 for the first page.
+    let (courier, deadline, min_revision) =
+        (query.courier(), now + time_limit, since.as_ref().map_or(0, |cursor| cursor.min_revision));
+    loop {
+        // `history()` returns the epoch, or `None` while this member belongs to no cluster.
+        let epoch = app.node.system().history();
+        let consistency = match &since {
+            // The cursor is from another epoch, so the listing restarts, which may need a stronger
+            // consistency level.
+            Some(since) if epoch.is_some_and(|epoch| epoch != since.epoch) => {
+                consistency_for_reset(&app, since, consistency)
+            }
+            _ => consistency,
+        };
+        let (selection, courier) = (selection.clone(), courier.clone());
+        let mut attempt_query = ChangesQuery {
+            selection,
+            consistency,
+            deadline,
+            final_read_at,
+            epoch,
+            min_revision,
+            courier,
+            // A placeholder: the real generation is read next.
+            generation: 0,
+            connection: connection.as_deref().cloned(),
+        };
+        attempt_query.generation = attempt_query.read_generation(&app).await?;
+        match attempt_query.attempt(&app, since.clone()).await {
+            Ok(response) => return Ok(response),
+            Err(AttemptError::Problem(problem)) => return Err(problem),
+            Err(AttemptError::HistoryChanged) => {}
+        }
+    }
+}
+
+/// Returns the consistency level for a client whose cursor is from another epoch (cluster history),
+/// and whose listing must therefore restart.
+///
+/// Each recovery or restore starts a new epoch. Epochs are partly random, so this member can't be
+/// sure whether the cursor or its own state is the outdated one.
+fn consistency_for_reset(app: &App, since: &SinceCursor, requested: Consistency) -> Consistency {
+    match requested {
+        // The `at_least` index belongs to the other epoch too, and this log may never reach it.
+        Consistency::From(_) => Consistency::Linearizable,
+        // This member may be left over from before a recovery. A read through a leader prevents it
+        // from replacing the client's newer data with stale data.
+        Consistency::Local if app.node.system().may_precede(since.epoch) => {
+            Consistency::Linearizable
+        }
+        other => other,
+    }
+}
+
+/// Returns the generation of the keys that `courier` has imported from a remote cluster, or 0 if no
+/// courier is given. The generation increases each time a reset replaces those keys.
+fn courier_generation(store: &Store, courier: Option<&str>) -> Result<u64, CourierError> {
+    courier.map_or(Ok(0), |name| Ok(store.couriers().get(name)?.generation()))
+}
+
+fn member_behind_error() -> Problem {
+    let detail = "this member is behind the response that `since` came from";
+    Problem::unavailable(detail, "try another member, or omit consistency")
+}
+
+impl ChangesQuery {
+    /// Reads the generation of the requested keys: the number that increases each time the keys
+    /// imported from a remote cluster are replaced. Returns 0 for the cluster's own keys.
+    async fn read_generation(&self, app: &App) -> Result<u64, Problem> {
+        let Some(courier) = self.courier.clone() else { return Ok(0) };
+        let read = move |store: &Store| courier_generation(store, Some(&courier));
+        Ok(app.read(self.options(self.consistency), read).await?.value?)
+    }
+
+    /// Serves the request from the client's cursor `since`, long-polling if nothing has changed.
+    ///
+    /// Lists the keys from the beginning if there is no cursor, or if the cursor's revisions are
+    /// obsolete: the cluster was recovered or restored (another epoch), or the imported keys were
+    /// replaced (another generation). Returns 503 if a local read finds that this member is behind
+    /// the cursor.
+    async fn attempt(
+        &self,
+        app: &App,
+        since: Option<SinceCursor>,
+    ) -> Result<Response, AttemptError> {
+        let Some(since) = since else { return self.read_and_respond(app, None).await };
+        // `self.epoch` is `None` while this member belongs to no cluster. A cursor records that as
+        // 0.
+        if since.epoch != self.epoch.unwrap_or(0) {
+            if self.epoch.is_none() && self.consistency == Consistency::Local {
+                return Err(member_behind_error().into());
+            }
+            return self.read_and_respond(app, None).await;
+        }
+        // The cursor is from a later generation. Unless the read went through the leader, this
+        // member may merely not have applied the latest replacement yet.
+        if since.generation > self.generation && !self.reads_through_leader() {
+            return Err(member_behind_error().into());
+        }
+        if since.generation != self.generation {
+            return self.read_and_respond(app, None).await;
+        }
+        let mut cursor = since.position;
+        match self.wait_for_changes(app, &mut cursor).await? {
+            Some(read_result) => Ok(self.page_response(app, read_result)),
+            None => self.read_and_respond(app, Some(cursor)).await,
+        }
+    }
+
+    fn options(&self, consistency: Consistency) -> ReadOptions {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        ReadOptions { consistency, timeout: Some(remaining) }
+    }
+
+    /// Long-polls this member's state, and returns the first page of matching keys that changed
+    /// after `cursor`. Advances `cursor` past changes to other keys.
+    ///
+    /// Returns `None` if the wait timed out, the listing must restart, or this member is behind the
+    /// cursor. The caller must then do a final read at the requested consistency level.
+    async fn wait_for_changes(
+        &self,
+        app: &App,
+        cursor: &mut Cursor,
+    ) -> Result<Option<PageRead>, AttemptError> {
+        // Register for wake-ups only if the cursor is complete, meaning that the client has seen
+        // all changes up to its revision. A client that is still paging through the keys needs an
+        // immediate response, even an empty one.
+        let connection = self.connection.as_ref();
+        let register = || app.waits.register(&app.node, self.selection.filters.clone(), connection);
+        let watcher = cursor.is_complete().then(register).transpose()?;
+        // While polling, read local state. `From` is already a local read, with a minimum index.
+        let local_consistency = match self.consistency {
+            Consistency::From(index) => Consistency::From(index),
+            _ => Consistency::Local,
+        };
+        // In the middle of a listing, this member must be at least as current as the client's
+        // previous page. A cursor issued by Holm 0.1.1 does not record that page's revision, so the
+        // first read uses the requested consistency level instead of a local read.
+        let may_lack_min_revision = !cursor.is_complete() && self.min_revision == cursor.revision();
+        let mut consistency =
+            if may_lack_min_revision { self.consistency } else { local_consistency };
+        loop {
+            watcher.iter().for_each(LongPoll::clear_changed);
+            let read_result = self.read_page(app, consistency, Some(cursor.clone())).await?;
+            match read_result.value.as_ref().map(|(page, _)| page) {
+                // `page.reset` means that the listing must restart.
+                Some(page) if page.reset => return Ok(None),
+                Some(page) if !page.keys.is_empty() => return Ok(Some(read_result)),
+                Some(page) => (*cursor, consistency) = (page.next.clone(), local_consistency),
+                // This member is behind the cursor. A read through the leader makes it catch up.
+                None if consistency == local_consistency && self.reads_through_leader() => {
+                    consistency = self.consistency;
+                    continue;
+                }
+                None => return Ok(None),
+            }
+            let Some(wait) = &watcher else { return Ok(None) };
+            tokio::select! {
+                woken = wait.wait_for_change() => woken?,
+                () = tokio::time::sleep_until(self.final_read_at) => {
+                    // The watcher's revision refers to the cluster's own keys, so it does not apply
+                    // to a courier's keys.
+                    cursor.skip_to(wait.unchanged_until().filter(|_| self.courier.is_none()));
+                    return Ok(None);
+                }
+            }
+        }
+    }
+
+    const fn reads_through_leader(&self) -> bool {
+        matches!(self.consistency, Consistency::Linearizable | Consistency::Lease)
+    }
+
+    /// Reads the page after `cursor` at the requested consistency level, and responds with it even
+    /// if it is empty.
+    async fn read_and_respond(
+        &self,
+        app: &App,
+        cursor: Option<Cursor>,
+    ) -> Result<Response, AttemptError> {
+        let read_result = self.read_page(app, self.consistency, cursor).await?;
+        if read_result.value.is_some() {
+            return Ok(self.page_response(app, read_result));
+        }
+        if self.reads_through_leader() {
+            // Even the leader is behind the cursor, so the cursor is from another cluster. Restart
+            // the listing.
+            return Ok(self.page_response(app, self.read_page(app, self.consistency, None).await?));
+        }
+        Err(member_behind_error().into())
+    }
+
+    /// Reads pages starting at `cursor`, skipping empty ones, and returns the first page with keys
+    /// or the last page. The page is `None` if this member is behind the cursor. Fails with
+    /// `HistoryChanged` if the cluster's epoch or the generation of the imported keys has changed,
+    /// because the cursor's revisions are then obsolete.
+    async fn read_page(
+        &self,
+        app: &App,
+        consistency: Consistency,
+        mut cursor: Option<Cursor>,
+    ) -> Result<PageRead, AttemptError> {
+        let mut reset = false;
+        loop {
+            let (filters, start) = (self.selection.filters.clone(), cursor.take());
+            let (courier, generation) = (self.courier.clone(), self.generation);
+            // `page.reset` means that the listing has restarted, so the revision of the client's
+            // previous page is no longer a lower bound.
+            let min_revision = if reset { 0 } else { self.min_revision };
+            // The read returns `None` if the imported keys were removed or replaced, and
+            // `Some(None)` if this member is behind the cursor.
+            let read = move |store: &Store| {
+                let keys = store.keys_of(courier.as_deref()).ok()?;
+                let is_same_generation =
+                    courier_generation(store, courier.as_deref()) == Ok(generation);
+                let page = is_same_generation
+                    .then(|| keys.page_from(&filters, start.as_ref(), min_revision))?;
+                Some(page.map(|page| with_expiries(store, courier.as_deref(), page)))
+            };
+            let ReadResult { value, index } = app.read(self.options(consistency), read).await?;
+            // `history()` returns the cluster's current epoch.
+            let is_same_epoch = app.node.system().history() == self.epoch;
+            let mut value = value.filter(|_| is_same_epoch).ok_or(AttemptError::HistoryChanged)?;
+            if let Some((page, _)) = &mut value {
+                reset |= page.reset;
+                page.reset = reset;
+                if page.keys.is_empty() && page.more {
+                    cursor = Some(page.next.clone());
+                    continue;
+                }
+            }
+            return Ok(ReadResult { value, index });
+        }
+    }
+
+    /// Builds the JSON response for a page, including the cursor for the client's next request.
+    fn page_response(&self, app: &App, ReadResult { value, index }: PageRead) -> Response {
+        let (Page { reset, keys, more, next, revision }, expiries) = value.expect("a page");
+        // Epoch 0 stands for a member that belongs to no cluster yet.
+        let (epoch, generation) = (self.epoch.unwrap_or(0), self.generation);
+        let since = SinceCursor { epoch, generation, position: next, min_revision: revision };
+        let since = self.selection.export_cursor(since, &keys).to_string();
+        let to_json = |PageEntry { key, revision, value }| {
+            let value = value.map(|value| Base64::encode_string(&value));
+            let ttl_ms = expiries.get(&key).map(|expiry| app.ttl_ms(*expiry));
+            KeyJson { key, revision, removed: value.is_none(), value, ttl_ms }
+        };
+        let keys = keys.into_iter().map(to_json).collect();
+        let body = ChangesJson { revision, since, reset, more, keys };
+        let mut response = json_response(StatusCode::OK, &body);
+        response.headers_mut().extend([index_header(index)]);
+        response
+    }
+}
+
+/// Pairs a page with the expiry times of its keys. Keys that a courier has imported never expire.
+fn with_expiries(store: &Store, courier: Option<&str>, page: Page) -> (Page, Expiries) {
+    let own_keys = page.keys.iter().filter(|_| courier.is_none()).map(|entry| &entry.key);
+    let expiries = own_keys.filter_map(|key| store.expires_at(key).map(|at| (key.clone(), at)));
+    let expiries = expiries.collect();
+    (page, expiries)
+}
+
+const VERSION: char = 'a';
+/// The low bits of the generation field, which hold the generation itself.
+const GENERATION_BITS: u32 = 32;
+
+/// A client's position in the stream of key changes. Clients receive the position as the opaque
+/// text `since`, in one of these forms:
+///
+/// ```text
+/// a830            the client has seen all changes up to revision 830
+/// a830.Y29uZmln   within revision 830, only the changes up to the key `config`, in base64url
+/// a830~Y29uZmln   the client has listed the keys up to `config`, and has seen no later changes
+/// ```
+///
+/// The revision may be followed by two numbers, each omitted if 0:
+///
+/// - The cluster's epoch, which changes with each recovery or restore: `a830-1f00c0de`.
+/// - The generation field: `a830_2`. The lower 32 bits hold the generation, which changes when the
+///   keys imported from a remote cluster are replaced. The upper 32 bits hold `min_revision` minus
+///   the position's revision.
+///
+/// `min_revision` has no field of its own for the sake of rolling upgrades. A member that runs Holm
+/// 0.1.1 would reject a new field with status 400, but only restarts the listing for an unknown
+/// generation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SinceCursor {
+    /// The cluster's epoch when the cursor was issued. Revisions of different epochs are not
+    /// comparable.
+    pub(super) epoch: u64,
+    /// The generation of a courier's imported keys, or 0 for the cluster's own keys.
+    pub(super) generation: u64,
+    pub(super) position: Cursor,
+    /// The revision at which the last page was read, or the revision of `position` if that is
+    /// unknown.
+    pub(super) min_revision: u64,
+}
+
+impl SinceCursor {
+    /// Parses a cursor of the form `aREVISION[-EPOCH][_FIELD][.KEY|~KEY]`. The lower 32 bits of
+    /// `FIELD` are the generation, and the upper bits are `min_revision` minus `REVISION`. `.KEY`
+    /// is a position within the changes of `REVISION`, and `~KEY` a position within the initial
+    /// listing of keys. Returns `None` unless the text is exactly what a member would have issued.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let text = text.strip_prefix(VERSION)?;
+        let (numbers, key) = match text.find(['.', '~']) {
+            Some(separator) => (
+                &text[..separator],
+                Some((&text[separator..=separator], decode_key(&text[separator + 1..])?)),
+            ),
+            None => (text, None),
+        };
+        let (numbers, generation) = numbers.split_once('_').unwrap_or((numbers, "0"));
+        let (revision, epoch) = match numbers.split_once('-') {
+            Some((revision, epoch)) => (revision, u64::from_str_radix(epoch, 16).ok()?),
+            None => (numbers, 0),
+        };
+        let (revision, field): (u64, u64) = (revision.parse().ok()?, generation.parse().ok()?);
+        let min_revision = revision.checked_add(field >> GENERATION_BITS)?;
+        let position = match key {
+            None => Cursor::Seen { revision, key: None },
+            Some((".", key)) => Cursor::Seen { revision, key: Some(key) },
+            Some((_, key)) => Cursor::Listed { revision, key },
+        };
+        let since =
+            Self { epoch, generation: field % (1 << GENERATION_BITS), position, min_revision };
+        // Accept only the canonical spelling.
+        (since.to_string() == format!("{VERSION}{text}")).then_some(since)
+    }
+}
+
+impl fmt::Display for SinceCursor {
+    /// Formats the cursor as `aREVISION[-EPOCH][_FIELD][.KEY|~KEY]`. The lower 32 bits of `FIELD`
+    /// are the generation, and the upper bits are `min_revision` minus `REVISION`. `.KEY` is a
+    /// position within the changes of `REVISION`, and `~KEY` a position within the initial listing
+    /// of keys.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (revision, key) = match &self.position {
+            Cursor::Seen { revision, key } => (revision, key.as_ref().map(|key| ('.', key))),
+            Cursor::Listed { revision, key } => (revision, Some(('~', key))),
+        };
+        write!(f, "{VERSION}{revision}")?;
+        if self.epoch != 0 {
+            write!(f, "-{:x}", self.epoch)?;
+        }
+        // A difference that does not fit in 32 bits is omitted.
+        let revisions_ahead =
+            u32::try_from(self.min_revision.saturating_sub(*revision)).unwrap_or(0);
+        let field = u64::from(revisions_ahead) << GENERATION_BITS | self.generation;
+        if field != 0 {
+            write!(f, "_{field}")?;
+        }
+        match key {
+            Some((kind, key)) => {
+                write!(f, "{kind}{}", Base64UrlUnpadded::encode_string(key.as_bytes()))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn decode_key(text: &str) -> Option<String> {
+    String::from_utf8(Base64UrlUnpadded::decode_vec(text).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_forms_round_trip() {
+        let seen_at =
+            |key: Option<&str>| Cursor::Seen { revision: 830, key: key.map(String::from) };
+        for (epoch, position, text) in [
+            (0, seen_at(None), "a830"),
+            (0, seen_at(Some("config")), "a830.Y29uZmln"),
+            (0, Cursor::Listed { revision: 830, key: String::new() }, "a830~"),
+            (0x1f, Cursor::Listed { revision: 0, key: "ü".into() }, "a0-1f~w7w"),
+            (u64::MAX, seen_at(None), "a830-ffffffffffffffff"),
+        ] {
+            let since =
+                SinceCursor { epoch, generation: 0, min_revision: position.revision(), position };
+            assert_eq!(since.to_string(), text);
+            assert_eq!(SinceCursor::parse(text), Some(since));
+        }
+        let courier_cursor = SinceCursor {
+            epoch: 0x1f,
+            generation: 2,
+            position: seen_at(Some("???")),
+            min_revision: 830,
+        };
+        assert_eq!(SinceCursor::parse("a830-1f_2.Pz8_"), Some(courier_cursor.clone()));
+        let newer = SinceCursor { min_revision: 831, ..courier_cursor };
+        assert_eq!(newer.to_string(), "a830-1f_4294967298.Pz8_");
+        assert_eq!(SinceCursor::parse(&newer.to_string()), Some(newer));
+    }
+
+    #[test]
+    fn malformed_cursors_are_rejected() {
+        for text in ["", "a", "830", "b830", "a-1", "a+1", "a01", "a1-", "a1-0", "a1-0x1", "a1.!"] {
+            assert_eq!(SinceCursor::parse(text), None, "{text}");
+        }
+        assert_eq!(SinceCursor::parse("a1.w7"), None, "a key that is cut off");
+    }
+}

@@ -1,0 +1,121 @@
+//! The handlers of `/v1/counters` and `/v1/counters/{name}`.
+
+use super::idempotency::{IdempotencyKey, resolve_key};
+use super::input::{BodyInput, PathInput, Query};
+use super::{App, NAME_BYTES_MAX, conditions, input};
+use crate::web::access::Grant;
+use crate::web::response::{Problem, index_header, json_response};
+use axum::extract::{Extension, RawQuery, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use holm_runtime::handle::ProposeOptions;
+use holm_runtime::store::page::PAGE_KEYS_MAX;
+use holm_runtime::store::{Command, Reply, Store};
+use serde::Serialize;
+use serde_json::json;
+
+/// The JSON response to an increment. The fields are serialized in this order.
+#[derive(Serialize)]
+struct AddResponse {
+    value: i64,
+    index: u64,
+}
+
+/// Handles `POST /v1/counters/{name}`: adds to the counter and returns the new value, or 409 on
+/// overflow.
+pub(super) async fn add(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let name = input::path_name(path, NAME_BYTES_MAX)?;
+    let query = Query::parse(query.as_deref(), &["add", "timeout_ms"])?;
+    let by = query.add()?;
+    let timeout = query.timeout()?;
+    let key = IdempotencyKey::from_headers(&headers)?;
+    conditions::reject_conditional_headers(&headers)?;
+    input::require_empty_body(body)?;
+    let key = resolve_key(&app.node_with_timeout(timeout), key.as_ref()).await?;
+    let command = Command::Add { name, by };
+    let applied = app.node.propose_with(command, ProposeOptions { key, timeout }).await;
+    let applied = applied.map_err(|error| Problem::from_write_error(&error))?;
+    match applied.reply {
+        Reply::Added { value } => {
+            Ok(json_response(StatusCode::OK, &AddResponse { value, index: applied.index.0 }))
+        }
+        Reply::Overflow { value } => Err(Problem::new(
+            StatusCode::CONFLICT,
+            "overflow",
+            format!(
+                "the counter is {value}; adding {by} would overflow 64 bits, so the counter is \
+             unchanged"
+            ),
+            "add a smaller amount, or use another counter",
+        )
+        .with_field("value", value)),
+        reply => Err(unexpected_reply(&reply)),
+    }
+}
+
+/// Handles `GET /v1/counters`: returns one page of counters, ordered by name.
+pub(super) async fn list(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
+) -> Result<Response, Problem> {
+    let allowed_params = ["prefix", "after", "consistency", "at_least", "timeout_ms"];
+    let query = Query::parse(query.as_deref(), &allowed_params)?;
+    let (prefixes, after) = (grant.narrow(query.prefix()?)?, query.after().map(String::from));
+    let options = query.read_options()?;
+    let read_result =
+        app.read(options, move |store| page(store, &prefixes, after.as_deref())).await?;
+    let (counters, more) = read_result.value;
+    let counter = |(name, value): (String, i64)| json!({ "name": name, "value": value });
+    let counters: Vec<_> = counters.into_iter().map(counter).collect();
+    let mut response =
+        json_response(StatusCode::OK, &json!({ "counters": counters, "more": more }));
+    response.headers_mut().extend([index_header(read_result.index)]);
+    Ok(response)
+}
+
+/// Returns the page of counters after `after` under the sorted, disjoint `prefixes`, and whether
+/// more counters follow.
+fn page(store: &Store, prefixes: &[String], after: Option<&str>) -> (Vec<(String, i64)>, bool) {
+    let mut page = Vec::new();
+    for prefix in prefixes {
+        let (counters, more) = store.counters(prefix, after);
+        page.extend(counters);
+        if more || page.len() > PAGE_KEYS_MAX {
+            page.truncate(PAGE_KEYS_MAX);
+            return (page, true);
+        }
+    }
+    (page, false)
+}
+
+/// Handles `GET /v1/counters/{name}`: returns the counter's value.
+pub(super) async fn read(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    let name = input::path_name(path, NAME_BYTES_MAX)?;
+    let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
+    let read_result = app.read(options, move |store| store.counter(&name)).await?;
+    let mut response = json_response(StatusCode::OK, &json!({ "value": read_result.value }));
+    response.headers_mut().extend([index_header(read_result.index)]);
+    Ok(response)
+}
+
+/// Builds the 500 response for a state machine reply that does not match the command, which
+/// indicates a bug.
+pub(super) fn unexpected_reply(reply: &impl std::fmt::Debug) -> Problem {
+    Problem::new(
+        StatusCode::INTERNAL_SERVER_ERROR,
+        "unexpected reply",
+        format!("the store replied {reply:?}"),
+        "please report this as a bug in Holm",
+    )
+}

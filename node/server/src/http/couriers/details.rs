@@ -1,0 +1,117 @@
+//! Explains why keys are missing from an export or from the imported keys.
+
+use crate::http::input::{PathInput, Query};
+use crate::http::{App, NAME_BYTES_MAX, input};
+use crate::web::access::Grant;
+use crate::web::response::{Problem, json_response};
+use axum::extract::{Extension, RawQuery, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use holm_runtime::courier::{CourierError, Summary};
+use holm_runtime::handle::NodeInternals;
+use holm_runtime::store::Store;
+use serde::{Deserialize, Serialize};
+use std::ops::Bound::Included;
+
+/// A courier's status, and the keys that its exports omit.
+#[derive(Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct CourierDetails {
+    #[serde(flatten)]
+    #[doc(hidden)]
+    pub summary: Summary,
+    /// The number of keys under the exported prefixes that have a TTL.
+    #[doc(hidden)]
+    pub ttl_keys: u64,
+    #[doc(hidden)]
+    pub first_ttl_key: Option<String>,
+    /// The exported prefixes under which this cluster has no keys of its own.
+    #[doc(hidden)]
+    pub empty_prefixes: Vec<EmptyPrefix>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct EmptyPrefix {
+    #[doc(hidden)]
+    pub prefix: String,
+    /// Another courier that has imported keys under the prefix.
+    #[doc(hidden)]
+    pub imported_from: Option<String>,
+}
+
+/// Handles `GET /v1/couriers/{name}`.
+pub(in crate::http) async fn read(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
+) -> Result<Response, Problem> {
+    let name = input::path_name(path, NAME_BYTES_MAX)?;
+    let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
+    let store = app.read(options, Store::clone).await?.value;
+    let epoch = app.node.system().epoch();
+    // Counting the keys with a TTL scans all exported keys.
+    let details = tokio::task::spawn_blocking(move || inspect(&store, name, epoch, &grant)).await;
+    Ok(json_response(StatusCode::OK, &details.map_err(|error| Problem::unexpected(&error))??))
+}
+
+fn inspect(
+    store: &Store,
+    name: String,
+    epoch: u64,
+    grant: &Grant,
+) -> Result<CourierDetails, CourierError> {
+    let mut others = store.couriers().list(epoch);
+    others.retain(|courier| grant.allows_courier(&courier.name));
+    let position = others.iter().position(|courier| courier.name == name);
+    let summary = others.remove(position.ok_or(CourierError::NoSuchCourier { name })?);
+    let (own_keys, mut empty_prefixes) = (store.keys_of(None)?, Vec::new());
+    let (mut ttl_keys, mut first_ttl_key) = (0, None);
+    for prefix in summary.terms.exported_prefixes() {
+        let keys = own_keys.rows(Included(prefix)).map(|(key, ..)| key);
+        let mut keys = keys.take_while(|key| key.starts_with(prefix)).peekable();
+        if keys.peek().is_none() {
+            let has_prefix = |other: &&Summary| {
+                let first = store.keys_of(Some(&other.name)).ok();
+                let first = first.and_then(|keys| keys.rows(Included(prefix)).next());
+                first.is_some_and(|(key, ..)| key.starts_with(prefix))
+            };
+            let imported_from = others.iter().find(has_prefix).map(|other| other.name.clone());
+            empty_prefixes.push(EmptyPrefix { prefix: prefix.to_owned(), imported_from });
+        }
+        for key in keys.filter(|key| own_keys.has_expiry(key)) {
+            ttl_keys += 1;
+            first_ttl_key.get_or_insert_with(|| key.to_owned());
+        }
+    }
+    Ok(CourierDetails { summary, ttl_keys, first_ttl_key, empty_prefixes })
+}
+
+/// Returns the error for a `key` that is not among the keys imported through the named `courier`,
+/// or among the store's own keys.
+pub(in crate::http) fn missing_key(store: &Store, courier: Option<&str>, key: &str) -> Problem {
+    let Some(name) = courier else { return Problem::no_such_key(key) };
+    let courier = match store.couriers().get(name) {
+        Ok(courier) => courier,
+        Err(error) => return error.into(),
+    };
+    let is_exported = |prefixes: &[String]| prefixes.iter().any(|prefix| key.starts_with(prefix));
+    let (detail, hint) = if !courier.has_imported() {
+        (
+            format!("no bundle from `{name}` has been imported yet"),
+            "export a bundle there, and run `holm courier import` here",
+        )
+    } else if courier.remote_gives().is_none_or(is_exported) {
+        (
+            format!("the keys imported from `{name}` do not include `{key}`"),
+            "import a newer bundle; keys with a TTL are never exported",
+        )
+    } else {
+        (
+            format!("`{name}` does not export `{key}`"),
+            "add the key's prefix to --gives there; --accepts allows writes, but not reads",
+        )
+    };
+    Problem::new(StatusCode::NOT_FOUND, "no such key", detail, hint)
+}

@@ -1,0 +1,128 @@
+//! `GET /v1/couriers/{name}/requests`: lists the writes that were queued for a remote cluster, with
+//! their keys and outcomes.
+
+use super::to_http_result;
+use crate::http::input::{PathInput, Query};
+use crate::http::{App, NAME_BYTES_MAX, input};
+use crate::web::response::{Problem, json_response};
+use axum::extract::{RawQuery, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use holm_runtime::courier::{Courier, Outcome};
+use holm_runtime::store::remote::{RemoteReply, Request};
+use holm_runtime::store::{Store, Versioned};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// A page ends once its requests name this many keys. A request counts as at least one key.
+const PAGE_KEYS_MAX: usize = 1_000;
+
+/// One page of requests, in the order of their numbers.
+#[derive(Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct RequestPage {
+    #[doc(hidden)]
+    pub requests: Vec<RequestEntry>,
+    #[doc(hidden)]
+    pub more: bool,
+}
+
+/// A request to the remote cluster, and its response.
+#[derive(Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct RequestEntry {
+    #[doc(hidden)]
+    pub request: u64,
+    /// Absent from the responses of version 0.1.1.
+    #[serde(default)]
+    #[doc(hidden)]
+    pub outcome: RequestOutcome,
+    /// `None` if the request is no longer stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub keys: Option<RequestKeys>,
+    /// The status that a direct client of the remote cluster would have received.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub status: Option<u16>,
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    #[doc(hidden)]
+    pub body: Value,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[doc(hidden)]
+pub enum RequestOutcome {
+    Pending,
+    Applied,
+    Refused,
+    /// The response was lost, or is no longer stored.
+    #[default]
+    Unknown,
+}
+
+/// The keys that a request changes.
+#[derive(Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct RequestKeys {
+    #[doc(hidden)]
+    pub put: Vec<String>,
+    #[doc(hidden)]
+    pub delete: Vec<String>,
+}
+
+impl RequestEntry {
+    pub(super) fn new(courier: &Courier<Versioned, Request, RemoteReply>, number: u64) -> Self {
+        let keys = courier.request(number).map(|request| {
+            let (put, delete) = request.keys();
+            let [put, delete] =
+                [put, delete].map(|keys| keys.into_iter().map(Into::into).collect());
+            RequestKeys { put, delete }
+        });
+        let (outcome, status, body) = match courier.outcome(number) {
+            Outcome::Open => (RequestOutcome::Pending, None, Value::Null),
+            Outcome::Answered(reply) => match to_http_result(reply) {
+                Ok(body) => (RequestOutcome::Applied, Some(StatusCode::OK), body),
+                Err(problem) => (RequestOutcome::Refused, Some(problem.status()), json!(problem)),
+            },
+            Outcome::NotMade | Outcome::Forgotten => (RequestOutcome::Unknown, None, Value::Null),
+        };
+        Self { request: number, outcome, keys, status: status.map(u16::from), body }
+    }
+
+    /// Returns the number of keys that the entry names, but at least 1.
+    fn weight(&self) -> usize {
+        let changed = self.keys.as_ref().map_or(0, |keys| keys.put.len() + keys.delete.len());
+        let conflicting = self.body["keys"].as_object().map_or(0, serde_json::Map::len);
+        (changed + conflicting).max(1)
+    }
+}
+
+/// Handles `GET /v1/couriers/{name}/requests`: returns the first page of the requests whose numbers
+/// are above `after`.
+pub(in crate::http) async fn list(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    let name = input::path_name(path, NAME_BYTES_MAX)?;
+    let params = ["after", "consistency", "at_least", "timeout_ms"];
+    let query = Query::parse(query.as_deref(), &params)?;
+    let after: u64 = query.after().unwrap_or("0").parse().map_err(|_| {
+        Problem::bad_request("after is not a number", "use the number of the last request received")
+    })?;
+    let read = move |store: &Store| store.couriers().get(&name).cloned();
+    let courier = app.read(query.read_options()?, read).await?.value?;
+    let (first, last) = courier.request_numbers().into_inner();
+    let (mut numbers, mut weight) = (first.max(after.saturating_add(1))..=last, 0);
+    let mut requests = Vec::new();
+    while weight < PAGE_KEYS_MAX
+        && let Some(number) = numbers.next()
+    {
+        let entry = RequestEntry::new(&courier, number);
+        weight += entry.weight();
+        requests.push(entry);
+    }
+    Ok(json_response(StatusCode::OK, &RequestPage { requests, more: !numbers.is_empty() }))
+}

@@ -1,0 +1,280 @@
+//! Request dispatch for HTTP connections. [`Dispatcher`] calls the handlers for single-key and
+//! single-counter requests directly, because the router would cost more than those handlers. All
+//! other requests may be slow, so they go through the router, on a separate runtime if one is set.
+//! If members have their own host names, requests for another member are forwarded.
+
+use super::quotas::check_key_quota;
+use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, counters, input, keys, page};
+use crate::member_thread::run_on;
+use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
+use crate::web::access::{ForwardedClient, Role};
+use crate::web::response::Problem;
+use axum::Router;
+use axum::body::{Bytes, HttpBody};
+use axum::extract::{DefaultBodyLimit, FromRequest, Path, RawQuery, Request, State};
+use axum::http::Method;
+use axum::http::header::AUTHORIZATION;
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use holm_runtime::handle::Node;
+use holm_runtime::store::Store;
+use percent_encoding::percent_decode_str;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::runtime::Handle;
+use tower::ServiceExt;
+
+type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
+
+/// Dispatches requests to their handlers, bypassing the router for the most frequent ones. The
+/// responses are identical to the router's.
+#[derive(Clone)]
+pub(crate) struct Dispatcher {
+    app: App,
+    router: Router,
+    /// The runtime on which the router runs, or `None` to use the connection's runtime.
+    slow_runtime: Option<Handle>,
+    /// The routing between members, present if `hosts_domain` is set.
+    forwarder: Option<Points<Store>>,
+}
+
+/// The frequent request types that bypass the router.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FastRoute {
+    ReadKey,
+    PutKey,
+    ReadCounter,
+    AddToCounter,
+}
+
+impl FastRoute {
+    /// Classifies a request, and returns its type and the decoded name from its path. Returns
+    /// `None` for requests that need the router, including names that are not UTF-8 and bodies of
+    /// unknown or excessive length.
+    fn classify(request: &Request) -> Option<(Self, String)> {
+        let path = request.uri().path();
+        // 7 and 13 are the lengths of the prefixes `/v1/kv/` and `/v1/counters/`.
+        let (fast_route, name) = match (request.method(), path.get(..7), path.get(..13)) {
+            (&Method::GET, Some("/v1/kv/"), _) => (Self::ReadKey, &path[7..]),
+            (&Method::PUT, Some("/v1/kv/"), _) => (Self::PutKey, &path[7..]),
+            (&Method::GET, _, Some("/v1/counters/")) => (Self::ReadCounter, &path[13..]),
+            (&Method::POST, _, Some("/v1/counters/")) => (Self::AddToCounter, &path[13..]),
+            _ => return None,
+        };
+        let fits_limit = request.body().size_hint().exact().is_some_and(|bytes| {
+            usize::try_from(bytes).is_ok_and(|bytes| bytes <= VALUE_BYTES_MAX)
+        });
+        let name = percent_decode_str(name).decode_utf8().ok()?;
+        (!name.is_empty() && fits_limit).then(|| (fast_route, name.into_owned()))
+    }
+
+    /// Returns the route pattern, as used in metrics and the OpenAPI document.
+    const fn route(self) -> &'static str {
+        match self {
+            Self::ReadKey | Self::PutKey => "/v1/kv/{key}",
+            Self::ReadCounter | Self::AddToCounter => "/v1/counters/{name}",
+        }
+    }
+}
+
+/// Middleware that assigns an access role to a request forwarded by a member of an older Holm
+/// version, which does not pass on the client's role. A request with a token gets the read role,
+/// because the token's role is unknown. A request without a token comes from a member without
+/// authentication, and gets the admin role.
+pub(super) async fn assign_legacy_role(mut request: Request, next: Next) -> Response {
+    let is_forwarded = request.headers().contains_key(FORWARDED_BY);
+    if is_forwarded && request.extensions().get::<ForwardedClient>().is_none() {
+        let has_token = request.headers().contains_key(AUTHORIZATION);
+        let role = if has_token { Role::Read } else { Role::Admin };
+        // Connection id 0 means that the client's connection is unknown.
+        request.extensions_mut().insert(ForwardedClient { grant: role.into(), connection: 0 });
+    }
+    next.run(request).await
+}
+
+impl Dispatcher {
+    pub(crate) fn new(gate: Arc<Gate>, node: Node<Store>) -> Self {
+        let app = super::Context::new(gate, node);
+        let router = build_router(app.clone());
+        Self { app, router, slow_runtime: None, forwarder: None }
+    }
+
+    /// Starts recording samples for the charts on the web page.
+    pub(crate) fn with_history(self) -> Self {
+        page::start_recording(&self.app.history, Node::clone(&self.app.node));
+        self
+    }
+
+    /// Runs all requests that go through the router on `runtime`.
+    pub(crate) fn with_slow_runtime(self, runtime: Handle) -> Self {
+        Self { slow_runtime: Some(runtime), ..self }
+    }
+
+    /// Enables forwarding of requests that are addressed to other members.
+    pub(crate) async fn with_forwarding(mut self, node: Node<Store>, options: Options) -> Self {
+        // Requests forwarded to this member also go through the router, including its access
+        // checks.
+        let router = self.router.clone().layer(middleware::from_fn(assign_legacy_role));
+        self.forwarder = Some(Points::new(node, options, router).await);
+        self
+    }
+
+    #[cfg(test)]
+    pub(super) const fn app(&self) -> &App {
+        &self.app
+    }
+
+    /// Ends all long polls, because the member is shutting down.
+    pub(crate) fn end_long_polls(&self) {
+        self.app.waits.shut_down();
+    }
+
+    /// Serves a request locally, or forwards it if it is addressed to another member.
+    ///
+    /// This is not an `async fn`, because that future would be as large as the rarest path's, and
+    /// each level of nesting would copy the request again.
+    pub(crate) fn dispatch(&self, request: Request) -> ResponseFuture {
+        let Some(forwarder) = &self.forwarder else { return self.serve_locally(request) };
+        match forwarder.locate(&request) {
+            Location::Anywhere => self.serve_locally(request),
+            Location::Here(member) => {
+                let future = self.serve_locally(request);
+                Box::pin(async move { with_served_by(Some(member), future.await) })
+            }
+            Location::Elsewhere => Box::pin(self.clone().forward(forwarder.clone(), request)),
+        }
+    }
+
+    /// Like [`Self::dispatch`], for a request whose body has already been read. Returns `None`
+    /// unless the request bypasses the router and is served by this member.
+    pub(crate) fn dispatch_fast(
+        &self,
+        request: &mut Request,
+        body: Bytes,
+    ) -> Option<impl Future<Output = Response>> {
+        let fast_route = FastRoute::classify(request)?;
+        let member = match self.forwarder.as_ref().map(|forwarder| forwarder.locate(request)) {
+            None | Some(Location::Anywhere) => None,
+            Some(Location::Here(member)) => Some(member),
+            Some(Location::Elsewhere) => return None,
+        };
+        Some(async move {
+            let response = handle_fast_route(&self.app, fast_route, request, Some(body)).await;
+            with_served_by(member, response)
+        })
+    }
+
+    /// Forwards a request to another member, and records the response in the metrics.
+    async fn forward(self, forwarder: Points<Store>, request: Request) -> Response {
+        let (method, started) = (request.method().clone(), Instant::now());
+        let mut response = self.try_forward(forwarder, request).await.into_response();
+        // In the metrics, all forwarded requests share the route label `handed over`.
+        self.app.record_response("handed over", &method, &mut response, started.elapsed());
+        response
+    }
+
+    /// Authenticates the client, reads the body and forwards the request. The target member checks
+    /// the client's permissions.
+    async fn try_forward(
+        &self,
+        forwarder: Points<Store>,
+        mut request: Request,
+    ) -> Result<Response, Problem> {
+        let grant = self.app.gate.admit(&mut request, None)?;
+        // A forwarded long poll also occupies a connection of this member.
+        let _permit = super::long_polls::acquire_permit(request.extensions().get())?;
+        // Connection id 0 means that the client's connection is unknown.
+        let connection = request.extensions().get::<ClientInfo>().map_or(0, |info| info.connection);
+        request.extensions_mut().insert(ForwardedClient { grant, connection });
+        // Reject a write if the cluster's idempotency table has no space for this client's key.
+        if let Some(rejection) = check_key_quota(&self.app, &request).await {
+            return Ok(rejection);
+        }
+        // The body counts against the shared memory budget until the response is ready.
+        let (request, _reservation) = self.app.gate.limit_body(request);
+        // Read the body as the target's router would, so that the limits give the same errors.
+        let (parts, body) = request.into_parts();
+        let mut body = Request::new(body);
+        DefaultBodyLimit::max(super::body::bytes_max(parts.uri.path())).apply(&mut body);
+        let body = input::read_body(Bytes::from_request(body, &()).await)?;
+        let request = Request::from_parts(parts, body.into());
+        let Ok(response) = self.run_slow(forwarder.oneshot(request)).await;
+        Ok(response)
+    }
+
+    /// Serves a request on this member, directly if the request type allows it and through the
+    /// router otherwise.
+    fn serve_locally(&self, mut request: Request) -> ResponseFuture {
+        let Some(fast_route) = FastRoute::classify(&request) else {
+            let this = self.clone();
+            return Box::pin(async move {
+                let Ok(response) = this.run_slow(this.router.clone().oneshot(request)).await;
+                response
+            });
+        };
+        let app = Arc::clone(&self.app);
+        Box::pin(async move { handle_fast_route(&app, fast_route, &mut request, None).await })
+    }
+
+    /// Runs a possibly slow future on the runtime for slow requests, or inline if there is none.
+    async fn run_slow<T: Send + 'static>(
+        &self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        match &self.slow_runtime {
+            None => future.await,
+            Some(runtime) => run_on(runtime, future).await,
+        }
+    }
+}
+
+/// Adds the header that identifies the serving member, if the request was addressed to a specific
+/// member.
+fn with_served_by(member: Option<u64>, mut response: Response) -> Response {
+    if let Some(member) = member {
+        response.headers_mut().insert(SERVED_BY, member.into());
+    }
+    response
+}
+
+/// Serves a request without the router: checks access, calls the handler and records the metrics.
+/// The body is `buffered_body` if given, and is otherwise read from `request`.
+async fn handle_fast_route(
+    app: &App,
+    (fast_route, name): (FastRoute, String),
+    request: &mut Request,
+    buffered_body: Option<Bytes>,
+) -> Response {
+    let (method, started) = (request.method().clone(), Instant::now());
+    let mut response = 'answer: {
+        if let Err(problem) = app.admit(request, Some(fast_route.route())) {
+            break 'answer problem.into_response();
+        }
+        // Reject a write if the cluster's idempotency table has no space for this client's key.
+        if let Some(rejection) = check_key_quota(app, request).await {
+            break 'answer rejection;
+        }
+        let (state, path) = (State(Arc::clone(app)), Ok(Path(name)));
+        let query = RawQuery(request.uri().query().map(str::to_owned));
+        let headers = std::mem::take(request.headers_mut());
+        // The body counts against the shared memory budget until the response is ready.
+        let (body, _reservation) = match buffered_body {
+            // Only a write has a body to read. A safe method such as GET gets an empty body.
+            None if !method.is_safe() => {
+                let (request, reservation) = app.gate.limit_body(std::mem::take(request));
+                (Bytes::from_request(request, &()).await, reservation)
+            }
+            buffered_body => (Ok(buffered_body.unwrap_or_default()), None),
+        };
+        match fast_route {
+            FastRoute::ReadKey => keys::read(state, path, query, Method::GET, headers).await,
+            FastRoute::ReadCounter => counters::read(state, path, query).await,
+            FastRoute::PutKey => keys::put(state, path, query, headers, body).await,
+            FastRoute::AddToCounter => counters::add(state, path, query, headers, body).await,
+        }
+        .into_response()
+    };
+    app.record_response(fast_route.route(), &method, &mut response, started.elapsed());
+    response
+}

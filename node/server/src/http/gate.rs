@@ -1,0 +1,280 @@
+//! Access control and limits for HTTP requests. Before a handler runs, [`Gate`] checks the client's
+//! request rate, the `Host` and `Origin` headers, and the token's permissions. The gate also limits
+//! the time and memory that request bodies may use.
+
+use super::body::{BodyBudget, BodyReservation, check_announced_body};
+use super::idempotency::IdempotencyKey;
+use super::long_polls::may_long_poll;
+use super::openapi::document;
+use super::origin::{KnownHosts, check_host_header};
+use super::permissions::authorize;
+use super::quotas::check_key_quota;
+use super::{App, Context, IDEMPOTENCY_HEADER, witness};
+use crate::limits::{IDLE_TIMEOUT, KEY_NAMES, Limits, NAMES, RateLimiter};
+use crate::web::access::{
+    Denied, ForwardedClient, Grant, RequiredAccess, Role, Tokens, private_idempotency_key,
+};
+use crate::web::response::Problem;
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::StatusCode;
+use axum::http::header::AUTHORIZATION;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+/// The authentication settings and limits shared by all HTTP connections of a member.
+#[derive(Debug, Default)]
+pub struct Gate {
+    /// The accepted tokens, which a reload can replace.
+    tokens: RwLock<Tokens>,
+    limits: Limits,
+    guarded: Guarded,
+    /// The host names under which a browser may load this member's own web page.
+    known_hosts: KnownHosts,
+    /// Whether every request must use one of `known_hosts` when there are no tokens.
+    requires_known_host: bool,
+    /// The timeout for idle connections, or `None` for the default.
+    idle_timeout: Option<Duration>,
+    rate_limiter: RateLimiter,
+    /// A separate allowance, so that busy watchers can't use up that of writes and health checks.
+    long_poll_rate_limiter: RateLimiter,
+    body_budget: Arc<BodyBudget>,
+    rejections: Mutex<BTreeMap<&'static str, u64>>,
+}
+
+/// Whether clients are authenticated by TLS certificates, independently of tokens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Guarded {
+    /// No client certificate is required.
+    #[default]
+    No,
+    /// Clients must present a certificate.
+    ByCertificates,
+}
+
+/// The client connection on which a request arrived.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientInfo {
+    pub(crate) address: IpAddr,
+    /// A random id of the connection, unique across the cluster.
+    pub(crate) connection: u64,
+}
+
+impl Gate {
+    /// Creates a gate with the given tokens and limits. If `tokens` is empty, requests need no
+    /// token.
+    #[must_use]
+    pub fn new(tokens: Tokens, guarded: Guarded, limits: Limits) -> Self {
+        Self { tokens: RwLock::new(tokens), limits, guarded, ..Self::default() }
+    }
+
+    /// Restricts all requests to `known_hosts` when there are no tokens. This protects a loopback
+    /// listener from DNS rebinding.
+    pub(crate) fn require_known_hosts(self, known_hosts: KnownHosts) -> Self {
+        Self { known_hosts, requires_known_host: true, ..self }
+    }
+
+    /// Sets the host names under which this member's own web page may send writes when there are no
+    /// tokens.
+    pub(crate) fn with_known_hosts(self, known_hosts: KnownHosts) -> Self {
+        Self { known_hosts, ..self }
+    }
+
+    /// Sets the timeout for idle connections.
+    pub(crate) fn with_idle_timeout(self, idle_timeout: Duration) -> Self {
+        Self { idle_timeout: Some(idle_timeout), ..self }
+    }
+
+    pub(crate) fn idle_timeout(&self) -> Duration {
+        self.idle_timeout.unwrap_or(IDLE_TIMEOUT)
+    }
+
+    /// Returns whether clients must present a token.
+    pub(super) fn requires_token(&self) -> bool {
+        !self.tokens.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+    }
+
+    /// Replaces the memory budget for request bodies.
+    pub(crate) fn with_bodies_bytes_max(self, bytes_max: usize) -> Self {
+        Self { body_budget: Arc::new(BodyBudget::new(bytes_max)), ..self }
+    }
+
+    /// Replaces the accepted tokens. The change applies to all later requests, including those on
+    /// open connections. If `tokens` is empty, requests no longer need a token.
+    pub fn change_tokens(&self, tokens: Tokens) {
+        *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = tokens;
+    }
+
+    /// Like [`Self::change_tokens`], but fails if a removal would widen any client's permissions.
+    pub(crate) fn reload_tokens(&self, tokens: Tokens) -> Result<(), String> {
+        self.tokens.read().unwrap_or_else(PoisonError::into_inner).check_reload(&tokens)?;
+        self.change_tokens(tokens);
+        Ok(())
+    }
+
+    pub(crate) const fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// Counts one rejection caused by the named limit.
+    pub(crate) fn count_rejection(&self, limit: &'static str) {
+        debug_assert!(NAMES.iter().chain(&KEY_NAMES).any(|name| *name == limit), "{limit}");
+        let mut rejections = self.rejections.lock().unwrap_or_else(PoisonError::into_inner);
+        *rejections.entry(limit).or_default() += 1;
+    }
+
+    /// Returns the number of rejections for each limit.
+    pub(super) fn rejections(&self) -> BTreeMap<&'static str, u64> {
+        let rejections = self.rejections.lock().unwrap_or_else(PoisonError::into_inner);
+        let limit_names = NAMES.into_iter().chain(KEY_NAMES);
+        limit_names.map(|name| (name, rejections.get(name).copied().unwrap_or_default())).collect()
+    }
+
+    /// Like [`Self::check`], and gives a token with prefixes its own namespace of idempotency keys.
+    /// Such a token can then neither replay the responses of other tokens, nor occupy their keys.
+    pub(super) fn admit(
+        &self,
+        request: &mut Request,
+        path: Option<&str>,
+    ) -> Result<Grant, Problem> {
+        let grant = self.check(request, path)?;
+        if grant.prefixes().is_some()
+            // A forwarding member that knows the token's prefixes has replaced the key already.
+            && forwarded_grant(request).is_none_or(|grant| !grant.is_restricted())
+            // The handler rejects a malformed key.
+            && let Ok(Some(key)) = IdempotencyKey::from_headers(request.headers())
+            && let Some(token) = request.headers().get(AUTHORIZATION)
+        {
+            let key = private_idempotency_key(token.as_bytes(), &key.into_bare());
+            let key = key.try_into().expect("hexadecimal digits");
+            request.headers_mut().insert(IDEMPOTENCY_HEADER, key);
+        }
+        Ok(grant)
+    }
+
+    /// Checks a request's rate limit, `Host` header, token and origin, and returns the client's
+    /// permissions. `path` is the pattern of the matched route. Without a route, the client is only
+    /// authenticated.
+    pub(super) fn check(&self, request: &Request, path: Option<&str>) -> Result<Grant, Problem> {
+        // A browser loads all of the page's public modules at once, and never retries after a 429.
+        if path == Some("/modules/{name}") && request.method() == axum::http::Method::GET {
+            return Ok(Role::Read.into());
+        }
+        // Only a request that comes directly from a client connection has a `ClientInfo`.
+        if let Some(ClientInfo { address, .. }) = request.extensions().get() {
+            let is_poll = may_long_poll(request);
+            let limiter = if is_poll { &self.long_poll_rate_limiter } else { &self.rate_limiter };
+            if !limiter.try_acquire(&self.limits, *address, Instant::now()) {
+                return Err(Problem::rate_limited());
+            }
+            check_host_header(request.version(), request.headers())?;
+        }
+        let RequiredAccess::Role(required_role) = document().required_role(path, request.method())
+        else {
+            // The route is public, so no token is needed.
+            return Ok(Role::Read.into());
+        };
+        let grant = self.authenticate(request)?;
+        if let Some(route) = path {
+            authorize(&grant, request, (route, required_role))?;
+        }
+        check_announced_body(request)?;
+        Ok(grant)
+    }
+
+    /// Returns the permissions of the request's client. Without tokens, rejects cross-origin
+    /// browser requests and DNS rebinding, through which any website could control the cluster.
+    fn authenticate(&self, request: &Request) -> Result<Grant, Problem> {
+        let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
+        let forwarded = forwarded_grant(request);
+        if let Some(grant) = forwarded.filter(|_| tokens.is_empty()) {
+            // The forwarding member has already checked the token and the origin.
+            return Ok(grant.clone());
+        }
+        let token = request.headers().get(AUTHORIZATION).map(|value| value.as_bytes());
+        let grant = tokens.grant(token).map_err(Problem::unauthorized)?;
+        if forwarded.is_some_and(|forwarded| forwarded.is_restricted() && *forwarded != grant) {
+            let detail = "the token has different limits on the forwarding member and on this one";
+            let hint = "give the token the same entry in [[tokens]] on all members, and reload";
+            return Err(Problem::unavailable(detail, hint));
+        }
+        // The member requires neither tokens nor client certificates (`Guarded::No`).
+        if tokens.is_empty() && self.guarded == Guarded::No {
+            self.known_hosts.check_origin(request.headers())?;
+            // `requires_known_host` is set on a loopback listener, and only a direct (not
+            // forwarded) request has a `ClientInfo`.
+            if self.requires_known_host && request.extensions().get::<ClientInfo>().is_some() {
+                self.known_hosts.check_host(request)?;
+            }
+        }
+        Ok(grant)
+    }
+
+    /// Applies the timeout and memory budget to the request's body. The caller must keep the
+    /// returned reservation until the response is ready.
+    pub(super) fn limit_body(&self, request: Request) -> (Request, Option<Arc<BodyReservation>>) {
+        self.body_budget.limit_body(request, self.limits.body_timeout)
+    }
+}
+
+/// Returns the client's permissions on the forwarding member, if the request was forwarded.
+fn forwarded_grant(request: &Request) -> Option<&Grant> {
+    request.extensions().get::<ForwardedClient>().map(|client| &client.grant)
+}
+
+impl Context {
+    /// Like [`Gate::admit`], and rejects the routes that a witness does not serve.
+    pub(super) fn admit(
+        &self,
+        request: &mut Request,
+        route: Option<&str>,
+    ) -> Result<Grant, Problem> {
+        let grant = self.gate.admit(request, route)?;
+        route.map_or(Ok(()), |route| witness::check_route(self, request.method(), route))?;
+        Ok(grant)
+    }
+}
+
+/// Middleware that runs the access checks and body limits before passing a request to its handler.
+pub(super) async fn gate_middleware(
+    State(app): State<App>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let matched = request.extensions().get::<MatchedPath>().cloned();
+    match app.admit(&mut request, matched.as_ref().map(super::route_label)) {
+        Ok(grant) => drop(request.extensions_mut().insert(grant)),
+        Err(problem) => return problem.into_response(),
+    }
+    // Reject a write if the cluster's idempotency table has no space for this client's key.
+    if let Some(rejection) = check_key_quota(&app, &request).await {
+        return rejection;
+    }
+    // The body counts against the shared memory budget until the response is ready.
+    let (request, _reservation) = app.gate.limit_body(request);
+    next.run(request).await
+}
+
+impl Problem {
+    /// Builds the 401 response for a missing or unknown token.
+    fn unauthorized(denied: Denied) -> Self {
+        let detail = match denied {
+            Denied::Missing => "the request has no token",
+            Denied::Unknown => "this member does not know the token",
+        };
+        let hint = "send `Authorization: Bearer TOKEN` (on the command line: --token-file); \
+                    `holm token new` generates a token and the entry for [[tokens]] in the \
+                    member's configuration";
+        Self::new(StatusCode::UNAUTHORIZED, "unauthorized", detail, hint)
+    }
+
+    fn rate_limited() -> Self {
+        let detail = "this address has exceeded http_requests_per_second";
+        let hint = "reduce the request rate, or raise http_requests_per_second";
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "too often", detail, hint)
+            .with_limit("http_requests_per_second")
+    }
+}

@@ -1,0 +1,296 @@
+//! Long polling for key changes: [`LongPolls`]. One task watches the store on behalf of all waiting
+//! requests, and wakes only the requests whose keys have changed.
+
+use crate::limits::{LongPollPermit, Slot};
+use crate::web::response::Problem;
+use axum::extract::Request;
+use axum::http::Method;
+use holm_runtime::Watch;
+use holm_runtime::handle::Node;
+use holm_runtime::store::Store;
+use holm_runtime::store::page::{ChangedKeys, KeyFilter};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
+
+/// `http_waiting_requests_max`: the maximum number of concurrent long polls.
+const WAITING_REQUESTS_MAX: usize = 512;
+
+/// Returns whether a request may become a long poll, which requires a cursor.
+pub(crate) fn may_long_poll(request: &Request) -> bool {
+    let is_cursor = |pair: &str| pair.starts_with("since=");
+    request.uri().path() == "/v1/kv"
+        && matches!(*request.method(), Method::GET | Method::HEAD)
+        && request.uri().query().is_some_and(|query| query.split('&').any(is_cursor))
+}
+
+/// Reserves a share of the connection limits for a long poll. A request that another member has
+/// forwarded has no `connection`, and needs no permit.
+pub(super) fn acquire_permit(
+    connection: Option<&Arc<Slot>>,
+) -> Result<Option<LongPollPermit>, Problem> {
+    connection.map(Slot::acquire_long_poll).transpose().map_err(|limit| {
+        too_many_error(format!("waiting requests may use only three quarters of {limit}"))
+    })
+}
+
+/// The registry of requests that are waiting for a key change on this member.
+#[derive(Default)]
+pub(super) struct LongPolls(Mutex<Registry>);
+
+#[derive(Default)]
+struct Registry {
+    /// The waiting requests, by watched key or prefix and then by id.
+    requests: BTreeMap<String, BTreeMap<u64, Arc<Waiter>>>,
+    count: usize,
+    last_id: u64,
+    /// Whether the task that watches the store is running.
+    is_watching: bool,
+    /// The revision up to which all affected requests have been woken.
+    notified_revision: u64,
+    /// Whether the member is shutting down, so that no request may wait.
+    is_shutting_down: bool,
+}
+
+struct Waiter {
+    filters: Arc<[KeyFilter]>,
+    /// Stores a wake-up until the request next waits.
+    notify: Notify,
+    /// Whether the request has been woken since it last started to read changes.
+    changed: AtomicBool,
+}
+
+/// The registration of one waiting request. Dropping it unregisters the request.
+pub(super) struct LongPoll {
+    long_polls: Arc<LongPolls>,
+    id: u64,
+    waiter: Arc<Waiter>,
+    /// The share of the connection limits; `None` if another member has forwarded the request.
+    permit: Option<LongPollPermit>,
+}
+
+impl LongPolls {
+    /// Registers a request, which is then woken by every later change to a key that matches
+    /// one of `filters`. Starts the watcher task if needed. Fails with 503 during shutdown or if
+    /// too many requests are waiting.
+    pub(super) fn register(
+        self: &Arc<Self>,
+        node: &Node<Store>,
+        filters: Arc<[KeyFilter]>,
+        connection: Option<&Arc<Slot>>,
+    ) -> Result<LongPoll, Problem> {
+        let mut registry = self.lock();
+        if registry.is_shutting_down {
+            return Err(shutting_down_error());
+        }
+        if registry.count >= WAITING_REQUESTS_MAX {
+            let detail =
+                format!("{WAITING_REQUESTS_MAX} requests are already waiting on this member");
+            return Err(too_many_error(detail));
+        }
+        let permit = acquire_permit(connection)?;
+        if !registry.is_watching {
+            // The watch can't tell which keys changed before it started. Starting from `u64::MAX`
+            // makes its first result wake all requests.
+            let (mut last_revision, mut courier_changes) = (u64::MAX, 0);
+            let changes =
+                // `changed` returns the keys changed after `last_revision`, and advances
+                // `last_revision`.
+                node.watch(move |store: &Store| match store.changed(&mut last_revision) {
+                    // Keys were imported from a remote cluster. Imports are rare, so wake all
+                    // requests, as if too many keys had changed to list them.
+                    _ if courier_changes != store.couriers().changes() => {
+                        courier_changes = store.couriers().changes();
+                        Some(ChangedKeys::TooMany)
+                    }
+                    // No key has changed, so the watch yields nothing.
+                    ChangedKeys::UpTo(_, names) if names.is_empty() => None,
+                    names => Some(names),
+                });
+            let changes = changes.map_err(|error| Problem::from_read_error(&error))?;
+            tokio::spawn(Arc::clone(self).watch(changes));
+            registry.is_watching = true;
+        }
+        registry.last_id += 1;
+        registry.count += 1;
+        let id = registry.last_id;
+        let waiter = registry.insert(id, filters);
+        Ok(LongPoll { long_polls: Arc::clone(self), id, waiter, permit })
+    }
+
+    /// The watcher task: wakes the affected requests after each store change. Exits when the watch
+    /// ends or no request is waiting.
+    async fn watch(self: Arc<Self>, mut changes: Watch<Store, ChangedKeys>) {
+        loop {
+            let changed = changes.next().await;
+            let mut registry = self.lock();
+            match &changed {
+                // `names` are the keys that changed up to `revision`.
+                Some(ChangedKeys::UpTo(revision, names)) => {
+                    names.iter().for_each(|name| registry.wake(name));
+                    registry.notified_revision = *revision;
+                }
+                // Too many keys changed to list them, or the watch has ended.
+                Some(ChangedKeys::TooMany) | None => registry.wake_all(),
+            }
+            if changed.is_none() || registry.count == 0 {
+                registry.is_watching = false;
+                return;
+            }
+        }
+    }
+
+    /// Wakes all waiting requests with an error and rejects new ones, because the member is
+    /// shutting down.
+    pub(super) fn shut_down(&self) {
+        let mut registry = self.lock();
+        registry.is_shutting_down = true;
+        registry.wake_all();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Registry> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Registry {
+    /// Adds a request under each of its watched keys and prefixes.
+    fn insert(&mut self, id: u64, filters: Arc<[KeyFilter]>) -> Arc<Waiter> {
+        let waiter = Arc::new(Waiter::new(filters));
+        for text in waiter.filter_texts() {
+            self.requests.entry(text.to_owned()).or_default().insert(id, Arc::clone(&waiter));
+        }
+        waiter
+    }
+
+    fn wake_all(&self) {
+        self.requests.values().flat_map(BTreeMap::values).for_each(|waiter| waiter.wake());
+    }
+
+    /// Wakes the requests whose filter matches `key`. The map is sorted by watched key or prefix,
+    /// so the loop walks backwards from `key`, and skips ranges that contain no prefix of `key`.
+    fn wake(&self, key: &str) {
+        let mut end = Included(key);
+        while let Some((text, waiters)) =
+            self.requests.range::<str, _>((Unbounded, end)).next_back()
+        {
+            if key.starts_with(text.as_str()) {
+                let matching = waiters.values().filter(|waiter| waiter.matches(key));
+                matching.for_each(|waiter| waiter.wake());
+                end = Excluded(text.as_str());
+            } else {
+                // Any prefix of `key` that sorts before `text` is also a prefix of `text`, so
+                // continue from their common prefix.
+                let common_prefix =
+                    key.bytes().zip(text.bytes()).take_while(|(one, other)| one == other);
+                end = Included(&key[..key.floor_char_boundary(common_prefix.count())]);
+            }
+        }
+    }
+}
+
+impl Waiter {
+    fn new(filters: Arc<[KeyFilter]>) -> Self {
+        Self { filters, notify: Notify::new(), changed: AtomicBool::new(false) }
+    }
+
+    /// Marks the request as changed and wakes it. The registry's lock must be held.
+    fn wake(&self) {
+        self.changed.store(true, Ordering::Relaxed);
+        self.notify.notify_one();
+    }
+
+    fn matches(&self, key: &str) -> bool {
+        self.filters.iter().any(|filter| filter.matches(key))
+    }
+
+    fn filter_texts(&self) -> impl Iterator<Item = &str> {
+        self.filters.iter().map(|(KeyFilter::Key(text) | KeyFilter::Prefix(text))| text.as_str())
+    }
+}
+
+impl LongPoll {
+    /// Waits until a watched key may have changed since the previous call. Fails if the member is
+    /// shutting down, or the client has probably departed.
+    pub(super) async fn wait_for_change(&self) -> Result<(), Problem> {
+        let input_closed = async {
+            self.permit.as_ref()?.input_closed().await;
+            Some(())
+        };
+        tokio::select! {
+            biased;
+            () = self.waiter.notify.notified() => {}
+            Some(()) = input_closed => {
+                let detail = "the client closed its side of the connection during a long poll";
+                return Err(Problem::unavailable(detail, "keep the connection open"));
+            }
+        }
+        if self.long_polls.lock().is_shutting_down { Err(shutting_down_error()) } else { Ok(()) }
+    }
+}
+
+impl LongPoll {
+    /// Clears the changed flag. Call this before reading changes from the store.
+    pub(super) fn clear_changed(&self) {
+        self.waiter.changed.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns the revision up to which no watched key has changed since [`Self::clear_changed`],
+    /// or `None` if a key may have changed. The caller can advance its cursor to that revision
+    /// without scanning.
+    pub(super) fn unchanged_until(&self) -> Option<u64> {
+        let registry = self.long_polls.lock();
+        (!self.waiter.changed.load(Ordering::Relaxed)).then_some(registry.notified_revision)
+    }
+}
+
+impl Drop for LongPoll {
+    fn drop(&mut self) {
+        let mut registry = self.long_polls.lock();
+        registry.count -= 1;
+        for text in self.waiter.filter_texts() {
+            if let Some(waiters) = registry.requests.get_mut(text) {
+                waiters.remove(&self.id);
+                if waiters.is_empty() {
+                    registry.requests.remove(text);
+                }
+            }
+        }
+    }
+}
+
+fn too_many_error(detail: String) -> Problem {
+    Problem::unavailable(detail, "try another member, or try again later")
+        .with_limit("http_waiting_requests_max")
+}
+
+fn shutting_down_error() -> Problem {
+    Problem::unavailable("the member is shutting down", "try another member")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_wakes_only_matching_requests() {
+        let mut registry = Registry::default();
+        let prefixes = ["", "a", "a/", "a/b", "a/b/c", "a/d", "b", "ä", "äß", "ü"];
+        let filter = prefixes.map(|text| KeyFilter::Prefix(text.into())).into_iter();
+        let keys = ["a", "a/b", "äß"].map(|text| KeyFilter::Key(text.into()));
+        for (id, filter) in (0..).zip(filter.chain(keys)) {
+            registry.insert(id, [filter].into());
+        }
+        registry.insert(99, ["a/b", "c"].map(|text| KeyFilter::Prefix(text.into())).into());
+        for key in ["a", "a/b", "a/b/x", "a/c", "ab", "b/", "c", "äß/", "äß", "å", "z", "ÿ"] {
+            registry.wake(key);
+            let waiters: BTreeMap<_, _> = registry.requests.values().flatten().collect();
+            for (id, waiter) in waiters {
+                let woken = waiter.changed.swap(false, Ordering::Relaxed);
+                assert_eq!(woken, waiter.matches(key), "{key} and {id}");
+            }
+        }
+    }
+}

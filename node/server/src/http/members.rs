@@ -1,0 +1,264 @@
+//! The handlers of `/v1/members` and `/v1/transfer`, which list and change the membership and
+//! transfer leadership.
+
+use super::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
+use super::input::{BodyInput, Query};
+use super::{App, conditions, input};
+use crate::encoding;
+use crate::web::response::{Problem, json_response};
+use axum::extract::{RawQuery, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use holm_raft_core::Index;
+use holm_runtime::WitnessStatus;
+use holm_runtime::cluster::members::{
+    Change, ChangeOptions, IncarnationNumber, Members, MembershipError, NewMember, Promotion,
+    Refusal, StorageKind,
+};
+use holm_runtime::cluster::topology::Member;
+use holm_runtime::handle::NodeInternals;
+use holm_runtime::handle::read::{Consistency, ReadOptions};
+use holm_runtime::session::TicketError;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// The response to `GET /v1/members`.
+#[derive(Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct MemberList {
+    #[serde(flatten)]
+    #[doc(hidden)]
+    pub members: Members,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub witness: Option<WitnessStatus>,
+}
+
+/// The JSON body of a membership change.
+#[derive(Deserialize)]
+#[serde(tag = "change", rename_all = "lowercase", deny_unknown_fields)]
+enum ChangeBody {
+    Add {
+        incarnation: IncarnationNumber,
+        member: Member,
+        #[serde(default)]
+        storage: StorageKind,
+        #[serde(default)]
+        votes: Promotion,
+    },
+    Promote {
+        node: u64,
+    },
+    Demote {
+        node: u64,
+    },
+    Remove {
+        node: u64,
+    },
+    Replace {
+        incarnation: IncarnationNumber,
+        member: Member,
+        #[serde(default)]
+        storage: StorageKind,
+    },
+    Readmit {
+        node: u64,
+    },
+}
+
+impl From<ChangeBody> for Change {
+    fn from(body: ChangeBody) -> Self {
+        match body {
+            ChangeBody::Add { incarnation, member, storage, votes } => {
+                Self::Add { new: NewMember { incarnation, member, storage }, votes }
+            }
+            ChangeBody::Promote { node } => Self::Promote { node },
+            ChangeBody::Demote { node } => Self::Demote { node },
+            ChangeBody::Remove { node } => Self::Remove { node },
+            ChangeBody::Replace { incarnation, member, storage } => {
+                Self::Replace { new: NewMember { incarnation, member, storage } }
+            }
+            ChangeBody::Readmit { node } => Self::Readmit { node },
+        }
+    }
+}
+
+/// Handles `GET /v1/members`: returns the membership at the requested consistency level.
+pub(super) async fn list(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    let query = Query::parse(query.as_deref(), &["consistency", "timeout_ms"])?;
+    let options = query.read_options()?;
+    let members =
+        app.node.members_with(options).await.map_err(|error| Problem::from_read_error(&error))?;
+    Ok(json_response(StatusCode::OK, &MemberList { members, witness: app.node.witness() }))
+}
+
+/// Handles `POST /v1/members`: applies one membership change. With an idempotency key, a retry
+/// detects whether an earlier attempt has already changed the membership.
+pub(super) async fn change(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let query = Query::parse(query.as_deref(), &["expect", "allow", "timeout_ms"])?;
+    let key = IdempotencyKey::from_headers(&headers)?;
+    conditions::reject_conditional_headers(&headers)?;
+    let options = ChangeOptions {
+        expect: query.expected_index()?,
+        allow: query.allowed_risks()?,
+        timeout: query.timeout()?,
+    };
+    let body = input::read_body(body)?;
+    let change: ChangeBody = encoding::from_json(&body).map_err(|error| {
+        let hint = "send one change as JSON, such as {\"change\":\"promote\",\"node\":4}";
+        Problem::bad_request(format!("the body is not a valid membership change: {error}"), hint)
+    })?;
+    let node = app.node_with_timeout(options.timeout);
+    // `request` describes this request, so that reuse of the idempotency key for a different
+    // request is detected. The first attempt records the membership's log index, from which a retry
+    // can tell whether the membership has changed since.
+    let fingerprint = query.fingerprint();
+    let request = [&b"change members"[..], fingerprint.as_bytes(), &body];
+    let membership_index = async {
+        let local_read = ReadOptions { consistency: Consistency::Local, timeout: None };
+        node.members_with(local_read).await.map(|members| members.index)
+    };
+    let operation = IdempotentOperation::begin(&node, key, &request, membership_index).await?;
+    let result = match &operation.attempt {
+        Attempt::Completed(response_body) => {
+            return Ok(json_response(StatusCode::OK, response_body));
+        }
+        Attempt::Retry { baseline: initial_index } => {
+            node.retry_change_members(change.into(), options, Index(*initial_index)).await
+        }
+        Attempt::First => node.change_members_with(change.into(), options).await,
+    };
+    let index = result.map_err(|error| Problem::from_membership_error(&error))?;
+    Ok(operation.complete(&json!({ "index": index.0 })).await)
+}
+
+/// Handles `POST /v1/members/invite`: creates a single-use join ticket.
+pub(super) async fn invite(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let params = ["node", "learner", "witness", "ttl_s", "timeout_ms"];
+    let query = Query::parse(query.as_deref(), &params)?;
+    let key = IdempotencyKey::from_headers(&headers)?;
+    conditions::reject_conditional_headers(&headers)?;
+    let node = app.node_with_timeout(query.timeout()?);
+    input::require_empty_body(body)?;
+    let ttl = query.ttl()?;
+    let (member, is_learner) = (query.member("node")?, query.flag("learner")?);
+    let is_witness = query.flag("witness")?;
+    if is_learner && is_witness {
+        let hint = "specify either learner or witness";
+        return Err(Problem::bad_request("a witness votes, so it can't stay a learner", hint));
+    }
+    // `request` describes this request, so that reuse of the idempotency key for a different
+    // request is detected.
+    let fingerprint = query.fingerprint();
+    let request = [&b"invite"[..], fingerprint.as_bytes()];
+    // An invitation has no earlier state for a retry to compare with, so the baseline is a dummy 0.
+    let operation = IdempotentOperation::begin(&node, key, &request, async { Ok(0) }).await?;
+    if let Attempt::Completed(response_body) = &operation.attempt {
+        return Ok(json_response(StatusCode::OK, response_body));
+    }
+    // The join would be refused too, but only after the operator has set up the new machine.
+    let members = node.members_local().await.unwrap_or_default();
+    let exists = |id| members.members.iter().any(|member| member.node == id);
+    let witness = members.members.iter().find(|member| member.is_witness());
+    let refuse = |detail, hint| Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint));
+    match (witness.map(|witness| witness.node), member) {
+        (Some(id), _) if is_witness != (member == Some(id)) => {
+            let hint = format!("to replace it, invite a witness with its id (--witness --id {id})");
+            return refuse(format!("member {id} is already the witness"), hint);
+        }
+        (None, Some(id)) if is_witness && exists(id) => {
+            let hint = "invite the witness under a new id, and then remove this member".into();
+            return refuse(format!("member {id} holds data, and can't become a witness"), hint);
+        }
+        _ => {}
+    }
+    // If an earlier attempt created a ticket but did not store its response, no client holds that
+    // ticket, so creating another one is safe.
+    let ticket = if is_learner {
+        node.invite_learner(member, ttl).await
+    } else if is_witness {
+        node.invite_witness(member, ttl).await
+    } else {
+        node.invite(member, ttl).await
+    };
+    let ticket = ticket.map_err(|error| match error {
+        TicketError::Node(error) => Problem::from_write_error(&error),
+        error => Problem::unavailable(error.to_string(), "wait until some tickets expire"),
+    })?;
+    let response_body = json!({ "ticket": *ticket.reveal(), "node": ticket.node,
+        "ttl_s": ttl.as_secs() });
+    Ok(operation.complete(&response_body).await)
+}
+
+/// Handles `POST /v1/transfer`: transfers leadership to the member `to`, or to a member that the
+/// leader chooses.
+pub(super) async fn transfer(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let query = Query::parse(query.as_deref(), &["to", "timeout_ms"])?;
+    let key = IdempotencyKey::from_headers(&headers)?;
+    conditions::reject_conditional_headers(&headers)?;
+    let node = app.node_with_timeout(query.timeout()?);
+    input::require_empty_body(body)?;
+    let to = query.member("to")?;
+    // 0 stands for no known leader, because member ids start at 1.
+    let initial_leader = async { Ok(node.status().borrow().leader.unwrap_or(0)) };
+    // `request` describes this request, so that reuse of the idempotency key for a different
+    // request is detected.
+    let fingerprint = query.fingerprint();
+    let request = [&b"transfer"[..], fingerprint.as_bytes()];
+    let operation = IdempotentOperation::begin(&node, key, &request, initial_leader).await?;
+    let current_leader = node.status().borrow().leader;
+    let leader = match (&operation.attempt, current_leader) {
+        (Attempt::Completed(response_body), _) => {
+            return Ok(json_response(StatusCode::OK, response_body));
+        }
+        // The client did not name a target, and the leader has changed since the first attempt, so
+        // the transfer is complete.
+        (Attempt::Retry { baseline: first_leader }, Some(leader))
+            if to.is_none() && leader != *first_leader =>
+        {
+            leader
+        }
+        _ => node.transfer(to).await.map_err(|error| Problem::from_membership_error(&error))?,
+    };
+    Ok(operation.complete(&json!({ "leader": leader })).await)
+}
+
+impl Problem {
+    /// Converts a failed or rejected membership change into an HTTP error.
+    fn from_membership_error(error: &MembershipError) -> Self {
+        let refusal = match error {
+            MembershipError::Failed(error) => return Self::from_write_error(error),
+            MembershipError::Refused(refusal) => refusal,
+        };
+        let detail = refusal.detail();
+        let hint = refusal.hint().unwrap_or_else(|| "list the members".into());
+        match refusal {
+            Refusal::Unknown { .. } => {
+                Self::new(StatusCode::NOT_FOUND, "no such member", detail, hint)
+            }
+            // The request expected another membership index. `now` is the current index.
+            Refusal::Moved { now } => {
+                Self::new(StatusCode::CONFLICT, "conflict", detail, hint).with_field("index", *now)
+            }
+            _ => Self::new(StatusCode::CONFLICT, "refused", detail, hint),
+        }
+    }
+}

@@ -1,0 +1,492 @@
+//! The Prometheus output of `/metrics`. [`HttpMetrics`] records HTTP requests, and all other values
+//! come from the node. Metric names follow etcd's where etcd has an equivalent.
+
+use super::couriers::{imported_keys_age, now_ms};
+use crate::log;
+use axum::http::{Method, StatusCode};
+use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};
+use holm_runtime::cluster::timeouts::Timeouts;
+use holm_runtime::config::metrics::{Distribution, Metrics};
+use holm_runtime::courier::Summary;
+use holm_runtime::store::StoreUsage;
+use holm_runtime::{WitnessState, WitnessStatus};
+use std::collections::BTreeMap;
+use std::fmt::{Display, Write};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// The bucket bounds of the request duration histogram, in microseconds: from 256 µs to 67 s, in
+/// steps of a factor of four.
+const DURATION_BOUNDS_US: [u64; 10] =
+    [256, 1024, 4096, 16_384, 65_536, 262_144, 1_048_576, 4_194_304, 16_777_216, 67_108_864];
+
+/// HTTP response counts by route, method and status, and request durations by route. Routes are
+/// router patterns and methods come from a fixed list, so clients can't create new time series.
+#[derive(Default)]
+pub(super) struct HttpMetrics {
+    routes: Mutex<BTreeMap<String, RouteMetrics>>,
+}
+
+struct RouteMetrics {
+    /// The number of responses by method and status code.
+    responses: BTreeMap<(&'static str, u16), u64>,
+    durations: Distribution,
+}
+
+impl HttpMetrics {
+    /// Records one response and its duration.
+    pub(super) fn record(
+        &self,
+        route: &str,
+        method: &Method,
+        status: StatusCode,
+        elapsed: Duration,
+    ) {
+        let method = match *method {
+            Method::GET => "GET",
+            Method::HEAD => "HEAD",
+            Method::POST => "POST",
+            Method::PUT => "PUT",
+            Method::PATCH => "PATCH",
+            Method::DELETE => "DELETE",
+            _ => "other",
+        };
+        let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        if !routes.contains_key(route) {
+            // One bucket per bound, plus one for longer durations.
+            let counts = vec![0; DURATION_BOUNDS_US.len() + 1];
+            let durations = Distribution { bounds: &DURATION_BOUNDS_US, counts, sum: 0 };
+            routes.insert(route.to_owned(), RouteMetrics { responses: BTreeMap::new(), durations });
+        }
+        let RouteMetrics { responses, durations } = routes.get_mut(route).expect("added above");
+        *responses.entry((method, status.as_u16())).or_default() += 1;
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        durations.counts[DURATION_BOUNDS_US.partition_point(|bound| *bound < micros)] += 1;
+        durations.sum += micros;
+    }
+
+    /// Renders all metrics of a member in the Prometheus text format.
+    pub(super) fn render(
+        &self,
+        (status, timeouts, witness): (&Status, &Timeouts, Option<&WitnessStatus>),
+        node_metrics: &Metrics,
+        proposal_latency: &Distribution,
+        rejections: &BTreeMap<&'static str, u64>,
+        corruptions: &[(&str, u64)],
+        (store, couriers): (&StoreUsage, &[Summary]),
+    ) -> String {
+        let mut text = PrometheusWriter::default();
+        write_gauges(&mut text, status);
+        write_timeouts(&mut text, timeouts);
+        write_witness(&mut text, status, witness);
+        write_counters(&mut text, status, node_metrics);
+        write_corruptions(&mut text, corruptions);
+        write_histograms(&mut text, node_metrics, proposal_latency);
+        write_peers(&mut text, status, node_metrics);
+        write_links(&mut text, status);
+        write_store(&mut text, store);
+        write_couriers(&mut text, couriers);
+        self.write_http_metrics(&mut text, rejections);
+        let help = "Log lines dropped because standard error was blocked.";
+        text.single("holm_log_lines_dropped_total", "counter", help, log::dropped_lines());
+        text.finish()
+    }
+
+    /// Appends the metrics for HTTP responses, request durations and rejections.
+    fn write_http_metrics(
+        &self,
+        text: &mut PrometheusWriter,
+        rejections: &BTreeMap<&'static str, u64>,
+    ) {
+        text.family(
+            "holm_http_answers_total",
+            "counter",
+            "HTTP responses, by route, method and status.",
+        );
+        let routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        for (route, RouteMetrics { responses, .. }) in routes.iter() {
+            for ((method, status), count) in responses {
+                let status = status.to_string();
+                text.sample(
+                    &[("route", route.as_str()), ("method", method), ("status", &status)],
+                    count,
+                );
+            }
+        }
+        let help = "Latency of HTTP requests, from the request head to the response.";
+        text.family("holm_http_request_duration_seconds", "histogram", help);
+        for (route, RouteMetrics { durations, .. }) in routes.iter() {
+            text.duration_histogram(&[("route", route)], durations);
+        }
+        text.family(
+            "holm_http_refused_total",
+            "counter",
+            "HTTP requests and connections rejected, by limit.",
+        );
+        for (limit, count) in rejections {
+            text.sample(&[("limit", limit)], count);
+        }
+    }
+}
+
+/// Appends the gauges of the couriers (file-based links to air-gapped remote clusters), with one
+/// sample per courier.
+fn write_couriers(text: &mut PrometheusWriter, couriers: &[Summary]) {
+    let mut gauge = |name, help, value: fn(&Summary) -> Option<u64>| {
+        text.family(name, "gauge", help);
+        for courier in couriers {
+            if let Some(value) = value(courier) {
+                text.sample(&[("courier", &courier.name)], value);
+            }
+        }
+    };
+    let help = "Time since the imported keys were exported, and at least since their import.";
+    gauge("holm_courier_held_age_seconds", help, |summary| imported_keys_age(summary, now_ms()));
+    let help = "Time since the newest bundle was imported; independent of the sender's clock.";
+    gauge("holm_courier_last_import_age_seconds", help, |summary| {
+        Some(now_ms().abs_diff(summary.imported_at_ms?) / 1000)
+    });
+    gauge("holm_courier_held_keys", "Keys imported from the remote cluster.", |summary| {
+        Some(summary.held_keys)
+    });
+    let help = "Requests awaiting a response from the remote cluster.";
+    gauge("holm_courier_open_requests", help, |summary| Some(summary.open_requests));
+    let help = "Responses that the remote cluster has not acknowledged.";
+    gauge("holm_courier_unconfirmed_answers", help, |summary| Some(summary.unconfirmed_answers));
+}
+
+/// Appends the gauges for the member's identity, role, disk state, log indexes and replication lag.
+fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
+    text.family("holm_info", "gauge", "The member's cluster, id and version, as labels.");
+    let (node, version) = (status.node.to_string(), env!("CARGO_PKG_VERSION"));
+    text.sample(&[("cluster", &status.cluster), ("node", &node), ("version", version)], 1);
+    text.family("holm_role", "gauge", "1 for the member's current Raft role.");
+    text.sample(&[("role", &status.role)], 1);
+    text.family("holm_disk", "gauge", "1 for the current state of the member's disk.");
+    let disk = match status.disk.state {
+        DiskState::Ok => "ok",
+        DiskState::Stalled => "stalled",
+        DiskState::Full => "full",
+    };
+    text.sample(&[("state", disk)], 1);
+    let help = "Time for which the disk has been stalled or full; 0 if it is healthy.";
+    // Three decimal places convert milliseconds to seconds.
+    let trouble_seconds = Decimal { value: status.disk.for_ms, digits: 3 };
+    text.single("holm_disk_trouble_seconds", "gauge", help, trouble_seconds);
+    let is_leader = status.leader == Some(status.node);
+    let gauges = [
+        ("holm_has_leader", "1 if the member knows a leader.", u64::from(status.leader.is_some())),
+        ("holm_is_leader", "1 if the member is the leader.", u64::from(is_leader)),
+        ("holm_leader", "The leader's id; 0 if none is known.", status.leader.unwrap_or(0)),
+        ("holm_term", "The current term.", status.term),
+        ("holm_commit_index", "The highest index known to be committed.", status.commit),
+        ("holm_applied_index", "The highest index applied.", status.applied),
+        ("holm_last_index", "The last index of this member's log.", status.last),
+        ("holm_snapshot_index", "The last index included in the snapshot.", status.snapshot),
+        ("holm_log_bytes", "Size of the log, in bytes.", status.log_bytes),
+    ];
+    for (name, help, value) in gauges {
+        text.single(name, "gauge", help, value);
+    }
+    text.family("holm_trails_entries", "gauge", "Replication lag of a member, in log entries.");
+    for member in &status.members {
+        if let Some(lag) = member.trails {
+            text.sample(&[("node", &member.node.to_string())], lag);
+        }
+    }
+}
+
+/// Appends the timeouts in effect, the round-trip time that they follow, and the priority.
+fn write_timeouts(text: &mut PrometheusWriter, timeouts: &Timeouts) {
+    let mut gauge =
+        |name, help, value| text.single(name, "gauge", help, Decimal { value, digits: 3 });
+    let help = "Round-trip time to the farthest voter that a quorum may need, or to the leader.";
+    gauge("holm_quorum_round_trip_time_seconds", help, timeouts.round_trip_ms);
+    let help = "The configured election timeout.";
+    gauge("holm_base_election_timeout_seconds", help, timeouts.base_election_timeout_ms);
+    let help = "The election timeout in effect.";
+    gauge("holm_election_timeout_seconds", help, timeouts.election_timeout_ms);
+    let help = "The heartbeat interval that the member requests.";
+    gauge("holm_heartbeat_interval_seconds", help, timeouts.heartbeat_ms);
+    let help = "The default request timeout in effect.";
+    gauge("holm_request_timeout_seconds", help, timeouts.request_timeout_ms);
+    text.single("holm_priority", "gauge", "The member's priority as leader.", timeouts.priority);
+}
+
+/// Appends the state of the witness. The samples are absent if the cluster has no witness, or if no
+/// leader reports the state.
+fn write_witness(text: &mut PrometheusWriter, status: &Status, witness: Option<&WitnessStatus>) {
+    let id = witness.map(|witness| witness.node);
+    let is_witness = u8::from(id == Some(status.node));
+    text.single("holm_is_witness", "gauge", "1 if the member is the witness.", is_witness);
+    text.single("holm_witness", "gauge", "The witness's id; 0 if there is none.", id.unwrap_or(0));
+    text.family("holm_witness_active", "gauge", "1 if the witness is active; 0 on standby.");
+    let state = witness.map(|witness| witness.state);
+    if let Some(state) = state.filter(|state| *state != WitnessState::Unknown) {
+        text.sample(&[], u8::from(state == WitnessState::Active));
+    }
+    let help = "1 if a quorum of data voters has all writes; 0 if some exist at one site only.";
+    text.family("holm_witness_redundant", "gauge", help);
+    if let Some(is_redundant) = witness.and_then(|witness| witness.redundant) {
+        text.sample(&[], u8::from(is_redundant));
+    }
+}
+
+/// Appends the store's number of keys, size and size limit.
+fn write_store(text: &mut PrometheusWriter, store: &StoreUsage) {
+    text.single("holm_store_keys", "gauge", "Keys in the store.", store.keys);
+    let help = "Size of the store, as counted against its limit.";
+    text.single("holm_store_bytes", "gauge", help, store.bytes);
+    text.family("holm_store_limit_bytes", "gauge", "The lowest store_bytes_max of any member.");
+    store.limit_bytes.iter().for_each(|limit| text.sample(&[], limit));
+}
+
+/// Appends the number of pending proposals, and the counters of events since the member started.
+fn write_counters(text: &mut PrometheusWriter, status: &Status, metrics: &Metrics) {
+    let pending = metrics.proposals_pending;
+    let help = "Proposals in flight on this member.";
+    text.single("holm_proposals_pending", "gauge", help, pending);
+    let counters = [
+        ("holm_leader_changes_seen_total", "Leader changes seen.", metrics.leader_changes),
+        ("holm_elections_total", "Elections this member started.", status.elections),
+        ("holm_proposals_total", "Commands proposed to this member.", status.proposals),
+        (
+            "holm_proposals_failed_total",
+            "Proposals on this member that failed.",
+            metrics.proposals_failed,
+        ),
+        // The next two metrics report log indexes. They are counters only for compatibility: an
+        // index can decrease when a member restarts from its snapshot.
+        (
+            "holm_proposals_committed_total",
+            "Equal to holm_commit_index; prefer that gauge.",
+            status.commit,
+        ),
+        (
+            "holm_proposals_applied_total",
+            "Equal to holm_applied_index; prefer that gauge.",
+            status.applied,
+        ),
+        (
+            "holm_snapshots_installed_total",
+            "Snapshots received from a leader and installed.",
+            metrics.snapshots_installed,
+        ),
+    ];
+    for (name, help, value) in counters {
+        text.single(name, "counter", help, value);
+    }
+    let help = "Credentials presented to this member and rejected, by kind.";
+    text.family("holm_presented_refused_total", "counter", help);
+    for (kind, count) in &metrics.refused {
+        text.sample(&[("what", kind)], count);
+    }
+    let help = "Messages that the protocol dropped, by reason.";
+    text.family("holm_messages_dropped_total", "counter", help);
+    for (reason, count) in &metrics.messages_dropped {
+        text.sample(&[("reason", reason)], count);
+    }
+}
+
+/// Appends the number of corruptions detected since the member started, by file type.
+fn write_corruptions(text: &mut PrometheusWriter, counts: &[(&str, u64)]) {
+    text.family("holm_corruptions_total", "counter", "Corruption found in this member's files.");
+    counts.iter().for_each(|(file, count)| text.sample(&[("file", file)], count));
+}
+
+/// Appends the latency histograms and the histogram of inputs per driver iteration.
+fn write_histograms(
+    text: &mut PrometheusWriter,
+    metrics: &Metrics,
+    proposal_latency: &Distribution,
+) {
+    let durations = [
+        (
+            "holm_proposal_duration_seconds",
+            "Latency of proposals on this member, until the reply.",
+            proposal_latency,
+        ),
+        (
+            "holm_wal_fsync_duration_seconds",
+            "Latency of syncing log writes to disk.",
+            &metrics.syncs,
+        ),
+        (
+            "holm_apply_duration_seconds",
+            "Time to apply a batch of committed commands.",
+            &metrics.applies,
+        ),
+        (
+            "holm_snapshot_save_duration_seconds",
+            "Time to encode and save a snapshot.",
+            &metrics.snapshot_saves,
+        ),
+        (
+            "holm_turn_duration_seconds",
+            "Duration of one driver iteration, from its first input to its last action.",
+            &metrics.turns,
+        ),
+    ];
+    for (name, help, histogram) in durations {
+        text.family(name, "histogram", help);
+        text.duration_histogram(&[], histogram);
+    }
+    text.family("holm_turn_inputs", "histogram", "Inputs processed per driver iteration.");
+    text.value_histogram(&[], &metrics.turn_inputs);
+}
+
+/// Appends the route, round-trip time and traffic of each peer. Each metric family has its own
+/// loop, because the samples of a family must be adjacent.
+fn write_peers(text: &mut PrometheusWriter, status: &Status, metrics: &Metrics) {
+    let peers: Vec<(String, &MemberStatus)> = status
+        .members
+        .iter()
+        .filter(|member| member.node != status.node)
+        .map(|member| (member.node.to_string(), member))
+        .collect();
+    text.family("holm_peer_reached", "gauge", "1 if the peer is reachable, by route; else 0.");
+    for (peer, member) in &peers {
+        // `reached` is `direct`, `inbound`, `via N` or `not connected`. Only the first word becomes
+        // the label, so that each relay does not create a new time series.
+        let route = member.reached.split(' ').next().unwrap_or_default();
+        text.sample(&[("peer", peer), ("how", route)], u8::from(route != "not"));
+    }
+    let help = "Round-trip time to the peer, over its current route.";
+    text.family("holm_peer_round_trip_time_seconds", "histogram", help);
+    for (peer, member) in &peers {
+        if let Some(round_trips) = metrics.round_trips.get(&member.node) {
+            text.duration_histogram(&[("peer", peer)], round_trips);
+        }
+    }
+    text.family("holm_peer_sent_bytes_total", "counter", "Bytes sent on the link to the peer.");
+    for (peer, member) in &peers {
+        text.sample(&[("peer", peer)], member.sent_bytes);
+    }
+    text.family("holm_peer_received_bytes_total", "counter", "Bytes received from the peer.");
+    for (peer, member) in &peers {
+        text.sample(&[("peer", peer)], member.received_bytes);
+    }
+    text.family("holm_peer_frames_lost_total", "counter", "Frames lost to or from the peer.");
+    for (peer, member) in &peers {
+        for (reason, count) in &member.lost {
+            text.sample(&[("peer", peer), ("reason", reason)], count);
+        }
+    }
+}
+
+/// Appends the live links and the counts of rejected peer connections.
+fn write_links(text: &mut PrometheusWriter, status: &Status) {
+    text.family("holm_link", "gauge", "1 for each live link, as reported by the `from` member.");
+    for row in &status.links {
+        for to in &row.links {
+            text.sample(&[("from", &row.node.to_string()), ("to", &to.to_string())], 1);
+        }
+    }
+    let help = "Peer connections rejected before authentication as a member, by reason.";
+    text.family("holm_connections_refused_total", "counter", help);
+    for (reason, count) in &status.refused {
+        text.sample(&[("reason", reason)], count);
+    }
+}
+
+/// Accumulates metrics in the Prometheus text format.
+#[derive(Default)]
+struct PrometheusWriter {
+    text: String,
+    family: &'static str,
+}
+
+impl PrometheusWriter {
+    /// Starts a metric family by writing its `HELP` and `TYPE` lines.
+    fn family(&mut self, name: &'static str, kind: &str, help: &str) {
+        self.family = name;
+        self.line(format_args!("# HELP {name} {help}"));
+        self.line(format_args!("# TYPE {name} {kind}"));
+    }
+
+    /// Adds a family with a single sample and no labels.
+    fn single(&mut self, name: &'static str, kind: &str, help: &str, value: impl Display) {
+        self.family(name, kind, help);
+        self.sample(&[], value);
+    }
+
+    /// Adds a sample to the current family.
+    fn sample(&mut self, labels: &[(&str, &str)], value: impl Display) {
+        self.write_sample("", labels, value);
+    }
+
+    /// Adds a histogram of durations to the current family, converting microseconds to seconds.
+    fn duration_histogram(&mut self, labels: &[(&str, &str)], distribution: &Distribution) {
+        self.histogram(labels, distribution, |micros| Decimal { value: micros, digits: 6 });
+    }
+
+    /// Adds a histogram of unitless values to the current family.
+    fn value_histogram(&mut self, labels: &[(&str, &str)], distribution: &Distribution) {
+        self.histogram(labels, distribution, |value| Decimal { value, digits: 0 });
+    }
+
+    fn finish(self) -> String {
+        self.text
+    }
+
+    /// Writes the cumulative `_bucket` samples, `_sum` and `_count` of a histogram. `scale`
+    /// converts the bounds and the sum to the exported unit.
+    fn histogram(
+        &mut self,
+        labels: &[(&str, &str)],
+        distribution: &Distribution,
+        scale: impl Fn(u64) -> Decimal,
+    ) {
+        let mut cumulative = 0;
+        for (bucket, count) in distribution.counts.iter().enumerate() {
+            cumulative += count;
+            let bound = distribution
+                .bounds
+                .get(bucket)
+                .map_or("+Inf".into(), |bound| scale(*bound).to_string());
+            self.write_sample("_bucket", &[labels, &[("le", bound.as_str())]].concat(), cumulative);
+        }
+        self.write_sample("_sum", labels, scale(distribution.sum));
+        self.write_sample("_count", labels, cumulative);
+    }
+
+    /// Writes one sample line of the current family, with `suffix` appended to the family name.
+    fn write_sample(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
+        let name = self.family;
+        if labels.is_empty() {
+            return self.line(format_args!("{name}{suffix} {value}"));
+        }
+        let labels: Vec<_> = labels
+            .iter()
+            .map(|(label, text)| format!("{label}=\"{}\"", escape_label(text)))
+            .collect();
+        self.line(format_args!("{name}{suffix}{{{}}} {value}", labels.join(",")));
+    }
+
+    fn line(&mut self, line: impl Display) {
+        writeln!(self.text, "{line}").expect("writing to a String can't fail");
+    }
+}
+
+/// A fixed-point number, `value` / 10^`digits`, displayed without trailing zeros.
+struct Decimal {
+    value: u64,
+    digits: u32,
+}
+
+impl Display for Decimal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let divisor = 10_u64.pow(self.digits);
+        let (whole, fraction) = (self.value / divisor, self.value % divisor);
+        if fraction == 0 {
+            return write!(f, "{whole}");
+        }
+        let width = usize::try_from(self.digits).unwrap_or(0);
+        let fraction = format!("{fraction:0width$}");
+        write!(f, "{whole}.{}", fraction.trim_end_matches('0'))
+    }
+}
+
+fn escape_label(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}

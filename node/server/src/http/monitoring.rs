@@ -1,0 +1,256 @@
+//! The monitoring routes: `/v1/status`, `/v1/cluster`, `/health/…`, `/metrics` and `/openapi.json`.
+//!
+//! While a member waits for its peers to repair its corrupt log, its `Node` handle does not exist
+//! yet. [`RepairRoutes`] serves the health and status routes during that time.
+
+use super::input::Query;
+use super::openapi::document;
+use super::{App, Gate, couriers};
+use crate::web::access::Grant;
+use crate::web::response::{Problem, json_response};
+use axum::Extension;
+use axum::extract::{RawQuery, Request, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use holm_runtime::WitnessStatus;
+use holm_runtime::cluster::status;
+use holm_runtime::cluster::status::Status;
+use holm_runtime::cluster::timeouts::Timeouts;
+use holm_runtime::handle::read::{Consistency, ReadOptions};
+use holm_runtime::handle::{Node, NodeInternals};
+use holm_runtime::store::StoreUsage;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+// All routes accept `timeout_ms`. Most routes here respond immediately and only validate it.
+const PARAMS: &[&str] = &["timeout_ms"];
+/// The time for which `/v1/cluster` waits for the other members, or that many round trips to the
+/// farthest one if they take longer.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
+const CLUSTER_ROUND_TRIPS: u64 = 3;
+/// The maximum time that `/metrics` waits to read the state machine.
+const STATE_READ_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Builds the 503 response of a member that is repairing its log.
+pub(super) fn repairing_error(node: u64) -> Problem {
+    let hint = "try another member; start all members, since one of them has the lost entries";
+    Problem::unavailable(format!("member {node} is repairing its corrupt log"), hint)
+}
+
+/// Builds the 503 response of a member whose log has diverged from the leader's.
+pub(super) fn diverged_error(node: u64) -> Problem {
+    let detail = format!("member {node} has diverged: its log contradicts the leader's");
+    Problem::unavailable(
+        detail,
+        "try another member; `holm status` says how to keep either history",
+    )
+}
+
+#[derive(serde::Serialize)]
+struct StatusJson {
+    #[serde(flatten)]
+    status: Status,
+    /// A witness has no store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store: Option<StoreUsage>,
+    timeouts: Timeouts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    witness: Option<WitnessStatus>,
+}
+
+/// Handles `GET /v1/status`: returns this member's status, the size of its store, the timeouts
+/// in effect, and the state of the witness.
+pub(super) async fn status(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    let store = (!app.node.is_witness()).then(|| app.node.store_usage());
+    let (timeouts, witness) = (app.node.timeouts(), app.node.witness());
+    let body = StatusJson { status: app.node.status_now(), store, timeouts, witness };
+    Ok(json_response(StatusCode::OK, &body))
+}
+
+/// Handles `GET /v1/cluster`: returns each member's status and web page URL, or an error for
+/// members that do not respond. Also returns the client's role and prefixes, for the web page.
+pub(super) async fn cluster(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
+) -> Result<Response, Problem> {
+    let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    let timeouts = app.node.timeouts();
+    let farthest_ms = timeouts.peers.iter().map(|peer| peer.round_trip_ms).max().unwrap_or(0);
+    let wait = CLUSTER_TIMEOUT.max(Duration::from_millis(farthest_ms * CLUSTER_ROUND_TRIPS));
+    // Wait for at most half of the client's timeout, so that the response arrives in time even if a
+    // member is down.
+    let wait = timeout.map_or(wait, |timeout| (timeout / 2).min(wait));
+    let mut body = cluster_body(app.node.id(), &grant, &collect_member_views(&app, wait).await);
+    if !app.node.is_witness() {
+        body["store"] = json!(app.node.store_usage());
+    }
+    if let Some(witness) = app.node.witness() {
+        body["witness"] = json!(witness);
+    }
+    body["timeouts"] = json!(timeouts);
+    Ok(json_response(StatusCode::OK, &body))
+}
+
+/// Builds the body of `GET /v1/cluster`, as served by the member `own_id`.
+fn cluster_body(own_id: u64, grant: &Grant, members: &[Value]) -> Value {
+    json!({ "asked": own_id, "role": grant.role(), "prefixes": grant.prefixes(),
+        "members": members })
+}
+
+/// Requests the status and web page URL of all members concurrently. Returns one JSON object per
+/// member in id order, with an `error` field if the member did not respond.
+pub(super) async fn collect_member_views(app: &App, wait: Duration) -> Vec<Value> {
+    let own_status = app.node.status().borrow().clone();
+    let mut ids: BTreeSet<u64> = own_status.members.iter().map(|member| member.node).collect();
+    ids.insert(own_status.node);
+    let spawn_request = |id: u64| {
+        let node = Node::clone(&app.node);
+        (id, tokio::spawn(async move { node.remote_status(id, wait).await }))
+    };
+    let others = ids.into_iter().filter(|id| *id != own_status.node);
+    let tasks: Vec<_> = others.map(spawn_request).collect();
+    let page = app.node.system().page_url();
+    let own_view = json!({ "node": own_status.node, "status": own_status, "page": page });
+    let mut views = BTreeMap::from([(own_status.node, own_view)]);
+    let witness = app.node.witness().map(|witness| witness.node);
+    for (id, task) in tasks {
+        let view = match task.await.unwrap_or_else(|_| Err("the status request failed".into())) {
+            // A browser that failed over to the witness's page would be asked for its token there.
+            Ok((status, _)) if Some(id) == witness => {
+                json!({ "node": id, "status": status, "page": null })
+            }
+            Ok((status, page)) => {
+                // Remember the URL for the content security policy of this member's own web page.
+                app.pages.record(id, &page);
+                json!({ "node": id, "status": status, "page": page })
+            }
+            Err(error) => json!({ "node": id, "error": error }),
+        };
+        views.insert(id, view);
+    }
+    views.into_values().collect()
+}
+
+pub(super) async fn live(RawQuery(query): RawQuery) -> Result<Response, Problem> {
+    Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    Ok(live_response())
+}
+
+pub(super) fn live_response() -> Response {
+    json_response(StatusCode::OK, &json!({ "health": "live" }))
+}
+
+pub(super) async fn openapi(RawQuery(query): RawQuery) -> Result<Response, Problem> {
+    Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    Ok(([(CONTENT_TYPE, "application/json")], document().text()).into_response())
+}
+
+/// Handles `GET /health/ready`: returns 200 if the member knows a leader and is neither repairing
+/// nor diverged, and 503 otherwise.
+pub(super) async fn ready(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    let status = app.node.status().borrow().clone();
+    match status.leader {
+        _ if status.role() == status::Role::Repairing => Err(repairing_error(status.node)),
+        _ if status.role() == status::Role::Diverged => Err(diverged_error(status.node)),
+        Some(leader) => {
+            let body = json!({ "health": "ready", "node": status.node, "role": status.role,
+                "leader": leader });
+            Ok(json_response(StatusCode::OK, &body))
+        }
+        None => Err(Problem::unavailable(
+            format!("member {} is {} and knows no leader", status.node, status.role),
+            match status.role.as_str() {
+                // The role `waiting` means that the member belongs to no cluster yet.
+                "waiting" => {
+                    "form the cluster with --bootstrap; if it already exists, add this \
+                     member to it"
+                }
+                "stopped" => "check this member's log output, fix the cause and restart it",
+                _ => "wait for an election, or start the members that are down",
+            },
+        )),
+    }
+}
+
+/// Handles `OPTIONS /`, which is HAProxy's default health check. The status is that of [`ready`].
+/// The request needs no token, so the response has no details.
+pub(super) async fn ready_without_details(
+    app: State<App>,
+    query: RawQuery,
+) -> Result<Response, Problem> {
+    match ready(app, query).await {
+        Ok(_) => Ok([("allow", "GET, HEAD, OPTIONS")].into_response()),
+        Err(problem) if problem.status() == StatusCode::BAD_REQUEST => Err(problem),
+        Err(_) => Err(Problem::unavailable("the member is not ready", "see GET /health/ready")),
+    }
+}
+
+/// Handles `GET /metrics`: renders all metrics in the Prometheus text format.
+pub(super) async fn metrics(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    let status = app.node.status().borrow().clone();
+    let (node_metrics, proposal_latency) = (app.node.metrics(), app.node.proposal_latencies());
+    // Only the courier metrics require a read of the state machine. If the state machine is busy or
+    // stopped, omit them rather than fail, so that the other metrics stay available.
+    let options =
+        ReadOptions { consistency: Consistency::Local, timeout: Some(STATE_READ_TIMEOUT) };
+    let couriers = couriers::read_summaries(&app, options).await.unwrap_or_default();
+    let (rejections, corruptions) = (app.gate.rejections(), app.node.corruptions());
+    let text = app.metrics.render(
+        (&status, &app.node.timeouts(), app.node.witness().as_ref()),
+        &node_metrics,
+        &proposal_latency,
+        &rejections,
+        &corruptions,
+        (&app.node.store_usage(), &couriers),
+    );
+    Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
+}
+
+/// Serves the health and status routes during a log repair, without a node.
+#[derive(Clone)]
+pub(crate) struct RepairRoutes {
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) status: watch::Receiver<Status>,
+}
+
+impl RepairRoutes {
+    /// Serves the liveness and status routes, and responds with 503 to every other authorized
+    /// request.
+    pub(crate) fn respond(&self, request: &Request) -> Response {
+        let path = request.uri().path();
+        let route = ["/health/live", "/health/ready", "/v1/status", "/v1/cluster"];
+        let is_get = matches!(*request.method(), Method::GET | Method::HEAD);
+        let route = route.into_iter().find(|route| is_get && *route == path);
+        let grant = match self.gate.check(request, route) {
+            Ok(grant) => grant,
+            Err(problem) => return problem.into_response(),
+        };
+        let status = self.status.borrow();
+        match route {
+            Some("/health/live") => live_response(),
+            Some("/v1/status") => json_response(StatusCode::OK, &*status),
+            Some("/v1/cluster") => {
+                let members = [json!({ "node": status.node, "status": *status, "page": null })];
+                json_response(StatusCode::OK, &cluster_body(status.node, &grant, &members))
+            }
+            _ => repairing_error(status.node).into_response(),
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The rendezvous routes. Rendezvous hashing assigns each key to an owner member, and a claim is
+//! one member's exclusive lease on a key. `/v1/rendezvous/{key}` returns a key's owner and claim
+//! holder. `/v1/claims/{key}` acquires, shows and releases this member's claim on a key.
+
+use super::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
+use super::input::{BodyInput, PathInput, Query};
+use super::{App, ClientInfo, conditions, input};
+use crate::routing::Claimant;
+use crate::web::access::ForwardedClient;
+use crate::web::response::{Problem, json_response};
+use axum::extract::{FromRequestParts, RawQuery, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use holm_runtime::rendezvous::{Affinity, Claim, ClaimError, Placement};
+use holm_runtime::store::Store;
+use serde::Serialize;
+use serde_json::json;
+use std::convert::Infallible;
+use std::time::Duration;
+
+/// The default duration of a claim, in milliseconds.
+const DEFAULT_CLAIM_MS: u64 = 10_000;
+
+/// The JSON representation of a claim.
+#[derive(Debug, Serialize)]
+struct ClaimView {
+    key: String,
+    member: u64,
+    token: u64,
+    left_ms: u64,
+}
+
+impl ClaimView {
+    fn from_claim(claim: &Claim<Store>) -> Self {
+        Self {
+            key: String::from_utf8_lossy(claim.key()).into_owned(),
+            member: claim.member(),
+            token: claim.token(),
+            left_ms: u64::try_from(claim.remaining().as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+}
+
+/// The id of a request's client connection, or `None` if the connection can't identify one client,
+/// for example because it comes from a proxy.
+pub(super) struct ClientConnection(Option<u64>);
+
+impl<S: Sync> FromRequestParts<S> for ClientConnection {
+    type Rejection = Infallible;
+
+    /// Extracts the id of the client's connection, from a direct or a forwarded request. The id is
+    /// `None` if the request came through a proxy, whose connection several clients may share.
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        const PROXY_HEADERS: [&str; 3] = ["forwarded", "via", "x-forwarded-for"];
+        if PROXY_HEADERS.into_iter().any(|name| parts.headers.contains_key(name)) {
+            return Ok(Self(None));
+        }
+        let direct = parts.extensions.get::<ClientInfo>().map(|caller| caller.connection);
+        let forwarded = parts.extensions.get::<ForwardedClient>().map(|client| client.connection);
+        // A forwarding member sends 0 if the connection is unknown.
+        Ok(Self(direct.or(forwarded).filter(|connection| *connection != 0)))
+    }
+}
+
+/// Handles `GET /v1/rendezvous/{key}`: returns, from local state, the member that owns the key by
+/// rendezvous hashing, the fallback order, and the holder of a claim (exclusive lease) on the key.
+/// The `island` parameter gives preference to the members of that network.
+pub(super) async fn locate(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
+    let query = Query::parse(query.as_deref(), &["island", "timeout_ms"])?;
+    query.timeout()?;
+    let affinity = query.island().map_or(Affinity::None, Affinity::Island);
+    let placement = app.node.placement().order(key.as_bytes(), affinity);
+    let holder = app.node.holder(key.as_bytes());
+    let holder = holder.map(|claim| json!({ "member": claim.member, "token": claim.token }));
+    let body = json!({ "key": key, "owner": placement.owner(), "order": placement.order,
+        "configuration": placement.index.0, "holder": holder });
+    Ok(json_response(StatusCode::OK, &body))
+}
+
+/// Handles `PUT /v1/claims/{key}`: acquires or renews a claim, this member's exclusive lease on the
+/// key. The client is identified by the claim's fencing token, by its idempotency key or by its
+/// connection.
+pub(super) async fn claim(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+    ClientConnection(connection): ClientConnection,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
+    let query = Query::parse(query.as_deref(), &["time_ms", "token", "timeout_ms"])?;
+    let duration = Duration::from_millis(query.time_ms()?.unwrap_or(DEFAULT_CLAIM_MS));
+    let (token, node) = (query.token()?, app.node_with_timeout(query.timeout()?));
+    let id = IdempotencyKey::from_headers(&headers)?.map(|key| key.claimant_id());
+    conditions::reject_conditional_headers(&headers)?;
+    input::require_empty_body(body)?;
+    let client = Claimant { id, connection };
+    claim_response(app.claims.claim(&node, (key.into(), duration), (client, token)).await)
+}
+
+/// Handles `GET /v1/claims/{key}`: returns this member's claim on the key, or 412 if there is none.
+pub(super) async fn get_claim(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
+    Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
+    claim_response(app.claims.get(key.as_bytes()).ok_or(ClaimError::Lost))
+}
+
+/// Handles `DELETE /v1/claims/{key}`: releases this member's claim (exclusive lease) on the key. A
+/// retry with the same idempotency key releases only the claim that the first attempt saw,
+/// identified by its fencing token, and succeeds if that claim has already ended.
+pub(super) async fn release(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
+    let query = Query::parse(query.as_deref(), &["token", "timeout_ms"])?;
+    let (token, node) = (query.token()?, app.node_with_timeout(query.timeout()?));
+    let idempotency_key = IdempotencyKey::from_headers(&headers)?;
+    conditions::reject_conditional_headers(&headers)?;
+    input::require_empty_body(body)?;
+    // `request` describes this request, so that reuse of the idempotency key for a different
+    // request is detected.
+    let fingerprint = query.fingerprint();
+    let request = [&b"release"[..], key.as_bytes(), fingerprint.as_bytes()];
+    // Token 0 stands for no claim, here and in `original_token` below.
+    let current_token =
+        async { Ok(app.claims.get(key.as_bytes()).map_or(0, |claim| claim.token())) };
+    let operation =
+        IdempotentOperation::begin(&node, idempotency_key, &request, current_token).await?;
+    // A retry must use the original token, because another client may have claimed the key since
+    // the first attempt released it.
+    let (token, original_token) = match operation.attempt {
+        Attempt::Completed(ref response) => return Ok(json_response(StatusCode::OK, response)),
+        Attempt::Retry { baseline: original_token } => (Some(original_token), original_token),
+        Attempt::First => (token, 0),
+    };
+    let released = match app.claims.release(&node, key.as_bytes(), token).await {
+        // This is a retry, and the claim has already ended, so report success.
+        Err(ClaimError::Lost) if original_token > 0 => {
+            ClaimView { key, member: node.id(), token: original_token, left_ms: 0 }
+        }
+        released => {
+            ClaimView::from_claim(&released.map_err(|error| Problem::from_claim_error(&error))?)
+        }
+    };
+    Ok(operation.complete(&json!(released)).await)
+}
+
+fn claim_response(claim: Result<Claim<Store>, ClaimError>) -> Result<Response, Problem> {
+    match claim {
+        Ok(claim) => Ok(json_response(StatusCode::OK, &ClaimView::from_claim(&claim))),
+        Err(error) => Err(Problem::from_claim_error(&error)),
+    }
+}
+
+impl Problem {
+    /// Converts an error of a claim (an exclusive lease on a key) into an HTTP error.
+    fn from_claim_error(error: &ClaimError) -> Self {
+        let (detail, hint) = (error.detail(), error.hint().unwrap_or_default());
+        match error {
+            ClaimError::Node(error) => Self::from_write_error(error),
+            // Another claim on the key is still valid.
+            ClaimError::Taken { member, token, left: remaining } => {
+                let remaining = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+                Self::new(StatusCode::CONFLICT, "claimed", detail, hint)
+                    .with_field("member", *member)
+                    .with_field("token", *token)
+                    .with_field("left_ms", remaining)
+            }
+            ClaimError::Lost => {
+                Self::new(StatusCode::PRECONDITION_FAILED, "claim over", detail, hint)
+            }
+            ClaimError::Full { .. } => Self::unavailable(detail, hint),
+            // The key's length or the claim's duration is out of range.
+            ClaimError::Key { .. } | ClaimError::Time { .. } => Self::bad_request(detail, hint),
+            _ => Self::unexpected(error),
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The handlers that work on the whole state: `/v1/snapshot`, which compacts the members' logs,
+//! `/v1/verify` and `/v1/backup`.
+
+use super::input::{BodyInput, Query};
+use super::{App, conditions, input};
+use crate::web::response::{Problem, index_header, json_response};
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::{RawQuery, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use holm_runtime::Error;
+use holm_runtime::handle::{BackupStream, NodeInternals};
+use hyper::body::{Frame, SizeHint};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::task::JoinSet;
+
+/// Handles `POST /v1/snapshot`: takes a snapshot on all data members concurrently, or on the member
+/// `node`. Returns each member's report or error, and 409 if no member has succeeded.
+pub(super) async fn take(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let query = Query::parse(query.as_deref(), &["node", "timeout_ms"])?;
+    let timeout = query.timeout()?.map(|timeout| timeout.min(app.node.request_timeout()));
+    conditions::reject_conditional_headers(&headers)?;
+    input::require_empty_body(body)?;
+    let members = app.node.status_now().members.into_iter().map(|member| member.node);
+    let mut ids: BTreeSet<u64> = members.chain([app.node.id()]).collect();
+    let witness = app.node.witness().map(|witness| witness.node);
+    ids.retain(|id| Some(*id) != witness);
+    if let Some(id) = query.member("node")? {
+        if Some(id) == witness {
+            let detail = format!("member {id} is the witness, and holds no data");
+            let hint = "name a data member; the witness compacts its log by itself";
+            return Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint));
+        }
+        if !ids.contains(&id) {
+            let (detail, hint) = (format!("there is no member {id}"), "GET /v1/members lists them");
+            return Err(Problem::new(StatusCode::NOT_FOUND, "no such member", detail, hint));
+        }
+        ids = [id].into();
+    }
+    // Dropping the set cancels the tasks, so an abandoned request starts no further snapshots.
+    let mut tasks = JoinSet::new();
+    for id in ids {
+        let node = app.node_with_timeout(timeout);
+        tasks.spawn(async move { (id, node.snapshot_on(id).await) });
+    }
+    let mut results = tasks.join_all().await;
+    results.sort_by_key(|(id, _)| *id);
+    if let Some((id, Err(error))) = results.first()
+        && results.iter().all(|(_, result)| result.is_err())
+    {
+        let hint = "no snapshot was taken: fix the cause, and try again";
+        return Err(Problem::new(
+            StatusCode::CONFLICT,
+            "refused",
+            format!("member {id}: {error}"),
+            hint,
+        ));
+    }
+    let members = results.into_iter().map(|(id, result)| match result {
+        Ok(report) => json!({ "node": id, "snapshot": report }),
+        Err(error) => json!({ "node": id, "error": error }),
+    });
+    Ok(json_response(StatusCode::OK, &json!({ "members": members.collect::<Vec<_>>() })))
+}
+
+/// Handles `POST /v1/verify`: compares the members' states at one log index.
+pub(super) async fn verify(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let timeout = Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
+    conditions::reject_conditional_headers(&headers)?;
+    input::require_empty_body(body)?;
+    let node = app.node_with_timeout(timeout.map(|it| it.min(app.node.request_timeout())));
+    let verification = node.verify().await.map_err(|error| match error {
+        // The log entry of a verification changes nothing, so its outcome does not matter.
+        Error::Unknown { waited } => Problem::from_read_error(&Error::Unavailable { waited }),
+        error => Problem::from_read_error(&error),
+    })?;
+    Ok(json_response(StatusCode::OK, &json!(verification)))
+}
+
+/// Handles `GET /v1/backup`: returns the whole replicated state as a backup file.
+pub(super) async fn backup(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
+    let stream = app.node.stream_backup(options).await;
+    let stream =
+        stream.map_err(|error| Problem::from_read_error_at(&error, options.consistency))?;
+    let content_type = (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    Ok(([content_type, index_header(stream.index)], Body::new(BackupBody(stream))).into_response())
+}
+
+/// The body of a backup. The stream's `length` counts the bytes that are still to come.
+struct BackupBody(BackupStream);
+
+impl HttpBody for BackupBody {
+    type Data = Bytes;
+    type Error = &'static str;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        Poll::Ready(match ready!(self.0.chunks.poll_recv(cx)) {
+            Some(chunk) => {
+                self.0.length = self.0.length.saturating_sub(chunk.len() as u64);
+                Some(Ok(Frame::data(chunk)))
+            }
+            None => (self.0.length > 0).then_some(Err("encoding the backup failed")),
+        })
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.length)
+    }
+}

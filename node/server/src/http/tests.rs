@@ -1,0 +1,456 @@
+//! Tests of the HTTP API against real in-memory members, mostly single-member clusters, including
+//! invalid input, timeouts, and the responses to errors that a healthy member never returns.
+
+mod claims;
+mod conditions;
+mod couriers;
+mod cursors;
+mod dispatch;
+mod idempotency;
+mod keys;
+mod members;
+mod metrics;
+mod openapi;
+mod permissions;
+mod prefixes;
+mod session_keys;
+mod storage;
+mod ttls;
+
+use super::*;
+use axum::body::{Body, to_bytes};
+use axum::http::{HeaderMap, HeaderValue};
+use axum::response::IntoResponse;
+use holm_raft_core::Index;
+use holm_runtime::cluster::error::Error;
+use holm_runtime::cluster::status::Status;
+use holm_runtime::config::{Config, Start};
+use holm_runtime::handle::ProposeOptions;
+use holm_runtime::session::SessionError;
+use holm_runtime::store::Command;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tower::ServiceExt;
+
+/// Opens a single-member cluster with adjusted settings, and waits until the member is the leader.
+async fn open_with(settings: impl FnOnce(&mut Config)) -> Node<Store> {
+    let mut config = Config::local_cluster(1).await.expect("a port").remove(0);
+    settings(&mut config);
+    let node = Node::open(config, Store::default()).await.expect("it opens");
+    let mut status = node.status();
+    while status.borrow().leader.is_none() || node.placement().members().is_empty() {
+        status.changed().await.expect("it runs");
+    }
+    node
+}
+
+async fn open() -> Node<Store> {
+    open_with(|_| ()).await
+}
+
+/// Returns the API of a single-member cluster, without authentication.
+async fn leader_api() -> Dispatcher {
+    Dispatcher::new(Arc::default(), open().await)
+}
+
+/// Returns the API of a member that has not been added to a cluster and has no leader.
+async fn leaderless_api() -> Dispatcher {
+    let mut config = Config::local_cluster(1).await.expect("a port").remove(0);
+    config.start = Start::Join;
+    let node = Node::open(config, Store::default()).await.expect("it opens");
+    Dispatcher::new(Arc::default(), node)
+}
+
+/// Returns the API of a stopped member, on which every request that reaches the node fails. The
+/// member holds a claim on `key`.
+async fn stopped_api() -> Dispatcher {
+    let node = open().await;
+    let router = Dispatcher::new(Arc::default(), node.clone());
+    assert_eq!(send(&router, "PUT", "/v1/claims/key?time_ms=60000", "").await.status, 200);
+    node.shutdown().await;
+    router
+}
+
+struct TestResponse {
+    status: u16,
+    headers: HeaderMap,
+    body: Vec<u8>,
+}
+
+impl TestResponse {
+    async fn read(response: Response) -> Self {
+        let (parts, body) = response.into_parts();
+        let body = to_bytes(body, 4 * VALUE_BYTES_MAX).await.expect("a body");
+        Self { status: parts.status.as_u16(), headers: parts.headers, body: body.to_vec() }
+    }
+
+    fn json(&self) -> Value {
+        serde_json::from_slice(&self.body).expect("a JSON body")
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).and_then(|value| value.to_str().ok())
+    }
+
+    /// Splits the JSON body of a write response into the other fields and the `index`.
+    fn split_index(&self) -> (Value, u64) {
+        let mut body = self.json();
+        let index = body.as_object_mut().and_then(|body| body.remove("index"));
+        (body, index.and_then(|index| index.as_u64()).expect("an index"))
+    }
+}
+
+/// Sends a request, and checks that the response is in the OpenAPI document and forbids caching.
+async fn send_request(router: &Dispatcher, request: Request<Body>) -> TestResponse {
+    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let raw_response = router.clone().dispatch(request).await;
+    openapi::assert_documented(&method, &path, raw_response.status());
+    let cache_control = raw_response.headers().get("cache-control").map(HeaderValue::as_bytes);
+    assert_eq!(cache_control, Some(&b"no-store"[..]), "{method} {path}");
+    TestResponse::read(raw_response).await
+}
+
+async fn send(router: &Dispatcher, method: &str, uri: &str, body: impl Into<Body>) -> TestResponse {
+    let request = Request::builder().method(method).uri(uri).body(body.into()).expect("sound");
+    send_request(router, request).await
+}
+
+#[tokio::test]
+async fn counter_add_and_read() {
+    let router = leader_api().await;
+    let response = send(&router, "GET", "/v1/counters/visits", "").await;
+    assert_eq!((response.status, response.json()), (200, json!({ "value": 0 })));
+    let response = send(&router, "POST", "/v1/counters/visits", "").await;
+    let (body, first) = response.split_index();
+    assert_eq!((response.status, body), (200, json!({ "value": 1 })));
+    let response = send(&router, "POST", "/v1/counters/visits?add=-8&timeout_ms=60000", "").await;
+    let (body, second) = response.split_index();
+    assert_eq!((response.status, body), (200, json!({ "value": -7 })));
+    assert!(second > first);
+    for read_mode in ["consistency=local", "consistency=lease", &format!("at_least={second}")] {
+        let response = send(&router, "GET", &format!("/v1/counters/visits?{read_mode}"), "").await;
+        assert_eq!(
+            (response.status, response.json()),
+            (200, json!({ "value": -7 })),
+            "{read_mode}"
+        );
+        assert_eq!(response.header(INDEX_HEADER), Some(second.to_string().as_str()));
+    }
+}
+
+#[tokio::test]
+async fn counter_overflow_returns_409_with_value() {
+    let router = leader_api().await;
+    send(&router, "POST", "/v1/counters/n?add=9223372036854775807", "").await;
+    let response = send(&router, "POST", "/v1/counters/n", "").await;
+    let body = response.json();
+    assert_eq!((response.status, &body["error"]), (409, &json!("overflow")));
+    assert_eq!(body["value"], json!(i64::MAX));
+    let response = send(&router, "GET", "/v1/counters/n", "").await;
+    assert_eq!(response.json(), json!({ "value": i64::MAX }));
+}
+
+#[tokio::test]
+async fn key_put_get_delete_track_revision() {
+    let router = leader_api().await;
+    let value = vec![0, 255, 10];
+    let response = send(&router, "PUT", "/v1/kv/a?expect=0", value.clone()).await;
+    let (body, first) = response.split_index();
+    assert_eq!((response.status, body), (200, json!({ "revision": 1 })));
+    assert_eq!(response.header(REVISION_HEADER), Some("1"));
+    let response = send(&router, "GET", "/v1/kv/a", "").await;
+    assert_eq!(
+        (response.status, &response.body, response.header(REVISION_HEADER)),
+        (200, &value, Some("1"))
+    );
+    assert_eq!(response.header("content-type"), Some("application/octet-stream"));
+    let response = send(&router, "PUT", "/v1/kv/a?expect=0", "other").await;
+    assert_eq!((response.status, &response.json()["revision"]), (409, &json!(1)));
+    assert_eq!(response.header(REVISION_HEADER), Some("1"));
+    let response = send(&router, "DELETE", "/v1/kv/a?expect=7", "").await;
+    assert_eq!((response.status, &response.json()["revision"]), (409, &json!(1)));
+    let response = send(&router, "DELETE", "/v1/kv/a?expect=1", "").await;
+    let (body, last) = response.split_index();
+    assert_eq!((response.status, body), (200, json!({ "revision": 2 })));
+    assert!(last > first);
+    for method in ["GET", "DELETE"] {
+        let response = send(&router, method, "/v1/kv/a", "").await;
+        assert_eq!((response.status, &response.json()["error"]), (404, &json!("no such key")));
+    }
+}
+
+#[tokio::test]
+async fn key_accepts_encoded_characters() {
+    let router = leader_api().await;
+    let response = send(&router, "PUT", "/v1/kv/a%2Fb%20%D0%BA%3F", "x").await;
+    assert_eq!(response.status, 200);
+    let response = send(&router, "GET", "/v1/kv/a%2fb%20%d0%ba%3f", "").await;
+    assert_eq!((response.status, response.body.as_slice()), (200, b"x".as_slice()));
+    assert_eq!(send(&router, "GET", "/v1/kv/a", "").await.status, 404);
+}
+
+#[tokio::test]
+async fn node_errors_map_to_statuses() {
+    let waited = Duration::from_secs(5);
+    let stopped_api = || Error::Stopped { why: "the disk failed".into() };
+    let too_large = Error::TooLarge { what: "command", bytes: 9, limit: 8 };
+    let cases = [
+        (Error::Unavailable { waited }, 503, 503, "unavailable"),
+        (Error::Busy { limit: "inbox_requests_max" }, 503, 503, "unavailable"),
+        (Error::DiskFull, 503, 503, "unavailable"),
+        (Error::KeysFull { limit: "idempotency_keys_max" }, 503, 503, "unavailable"),
+        (Error::SessionsFull { limit: "sessions_max" }, 503, 503, "unavailable"),
+        (Error::SessionExpired, 503, 503, "unavailable"),
+        (Error::Unknown { waited }, 504, 503, "unknown outcome"),
+        (stopped_api(), 504, 503, "unknown outcome"),
+        (Error::KeyReused, 422, 422, "key reused"),
+        (too_large, 413, 413, "too large"),
+        (Error::Encode("odd".into()), 500, 500, "not encoded"),
+    ];
+    for (error, write, read, kind) in cases {
+        for (problem, status) in
+            [(Problem::from_write_error(&error), write), (Problem::from_read_error(&error), read)]
+        {
+            let response = TestResponse::read(problem.into_response()).await;
+            assert_eq!(response.status, status, "{error}");
+            assert_eq!(response.header("retry-after").is_some(), status == 503, "{error}");
+            let body = response.json();
+            if status == write {
+                assert_eq!(body["error"], json!(kind), "{error}");
+            }
+            let detail = body["detail"].as_str().unwrap_or_default();
+            assert!(!detail.is_empty() && error.to_string().starts_with(detail), "{detail}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn stopped_member_write_504_read_503() {
+    let router = stopped_api().await;
+    for (method, uri, status) in [
+        ("POST", "/v1/counters/n", 504),
+        ("PUT", "/v1/kv/k", 504),
+        ("DELETE", "/v1/kv/k", 504),
+        ("GET", "/v1/counters/n", 503),
+        ("GET", "/v1/kv/k", 503),
+    ] {
+        assert_eq!(send(&router, method, uri, "").await.status, status, "{method} {uri}");
+    }
+}
+
+#[tokio::test]
+async fn unreached_index_is_named_in_503() {
+    let router = leader_api().await;
+    for path in
+        ["/v1/kv/k", "/v1/kv", "/v1/counters/n", "/v1/counters", "/v1/couriers", "/v1/backup"]
+    {
+        let response =
+            send(&router, "GET", &format!("{path}?at_least=999&timeout_ms=20"), "").await;
+        let detail = response.json()["detail"].to_string();
+        assert!(detail.contains("has not reached index 999"), "{path}: {detail}");
+    }
+}
+
+#[tokio::test]
+async fn page_ignores_unknown_parameters() {
+    assert_eq!(send(&leader_api().await, "GET", "/?from=wiki&from=%ff", "").await.status, 200);
+}
+
+#[tokio::test]
+async fn readiness_requires_leader() {
+    let response = send(&leader_api().await, "GET", "/health/ready", "").await;
+    assert_eq!((response.status, &response.json()["leader"]), (200, &json!(1)));
+    let router = leaderless_api().await;
+    let response = send(&router, "GET", "/health/ready", "").await;
+    assert_eq!((response.status, &response.json()["error"]), (503, &json!("unavailable")));
+    assert_eq!(response.header("retry-after"), Some("1"));
+    let response = send(&router, "GET", "/health/live", "").await;
+    assert_eq!((response.status, response.json()), (200, json!({ "health": "live" })));
+}
+
+#[tokio::test]
+async fn status_matches_node_status() {
+    let node = open().await;
+    let router = Dispatcher::new(Arc::default(), node.clone());
+    let before = node.status().borrow().clone();
+    let response = send(&router, "GET", "/v1/status", "").await;
+    let status: Status = serde_json::from_slice(&response.body).expect("a status");
+    assert_eq!(response.status, 200);
+    assert!(status == before || status == *node.status().borrow(), "{status:?}");
+}
+
+#[tokio::test]
+async fn metrics_count_by_route_pattern() {
+    let router = leader_api().await;
+    for name in ["a", "b"] {
+        send(&router, "POST", &format!("/v1/counters/{name}"), "").await;
+    }
+    send(&router, "GET", "/nowhere/1", "").await;
+    send(&router, "OPTIONS", "/v1/kv/k", "").await;
+    let response = send(&router, "GET", "/metrics", "").await;
+    assert_eq!(response.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
+    let text = String::from_utf8(response.body).expect("text");
+    metrics::parse_families(&text).unwrap_or_else(|error| panic!("{error} in:\n{text}"));
+    for line in [
+        "holm_is_leader 1",
+        "holm_http_answers_total{route=\"/v1/counters/{name}\",method=\"POST\",status=\"200\"} 2",
+        "holm_http_answers_total{route=\"unknown\",method=\"GET\",status=\"404\"} 1",
+        "holm_http_answers_total{route=\"/v1/kv/{key}\",method=\"other\",status=\"405\"} 1",
+    ] {
+        assert!(text.lines().any(|actual| actual == line), "no `{line}` in:\n{text}");
+    }
+}
+
+#[tokio::test]
+async fn leaderless_requests_honour_timeout() {
+    let mut nodes = Vec::new();
+    for config in Config::local_cluster(2).await.expect("ports") {
+        nodes.push(Node::open(config, Store::default()).await.expect("it opens"));
+    }
+    let router = Dispatcher::new(Arc::default(), nodes[0].clone());
+    let response = send(&router, "PUT", "/v1/claims/k?time_ms=86400000&timeout_ms=60000", "").await;
+    let token = response.json()["token"].as_u64().expect("a token");
+    nodes[1].shutdown().await;
+    let leaderless = |status: &Status| status.leader.is_none();
+    nodes[0].status().wait_for(leaderless).await.expect("it runs");
+    let mut failures = Vec::new();
+    for (method, uri) in [
+        ("POST", "/v1/transfer?to=2".to_owned()),
+        ("POST", "/v1/members/invite?node=7".to_owned()),
+        ("POST", "/v1/members/invite?ttl_s=60".to_owned()),
+        ("PUT", "/v1/claims/other?time_ms=60000".to_owned()),
+        ("PUT", format!("/v1/claims/k?token={token}")),
+        ("DELETE", format!("/v1/claims/k?token={token}")),
+    ] {
+        let response = send(&router, method, &format!("{uri}&timeout_ms=51"), "").await;
+        let detail = response.json()["detail"].to_string();
+        if response.status != 503 || !detail.contains("within 51ms") {
+            failures.push(format!("{method} {uri}: {detail}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Sends a request, and checks that the response is JSON with non-empty `error`, `detail` and
+/// `hint` fields.
+async fn send_rejected(
+    router: &Dispatcher,
+    method: &str,
+    uri: &str,
+    body: impl Into<Body>,
+) -> (u16, Value) {
+    let response = send(router, method, uri, body).await;
+    assert_eq!(response.header("content-type"), Some("application/json"), "{method} {uri}");
+    let body = response.json();
+    for field in ["error", "detail", "hint"] {
+        let is_present = body[field].as_str().is_some_and(|text| !text.is_empty());
+        assert!(is_present, "{method} {uri} has no `{field}`: {body}");
+    }
+    assert_eq!(body["mend"], body["hint"], "the legacy field");
+    (response.status, body)
+}
+
+#[tokio::test]
+async fn invalid_input_never_reaches_node() {
+    // The member is stopped, so a write that reached the node would return 504.
+    let router = stopped_api().await;
+    assert_eq!(send_rejected(&router, "POST", "/v1/counters/n", "").await.0, 504);
+    let long_name = format!("/v1/counters/{}", "n".repeat(NAME_BYTES_MAX + 1));
+    let long_key = format!("/v1/kv/{}", "k".repeat(KEY_BYTES_MAX + 1));
+    let cases = [
+        ("POST", "/v1/counters/n?add=x", 400),
+        ("POST", "/v1/counters/n?add=", 400),
+        ("POST", "/v1/counters/n?add=1.5", 400),
+        ("POST", "/v1/counters/n?add=9223372036854775808", 400),
+        ("POST", "/v1/counters/n?add=1&add=2", 400),
+        ("POST", "/v1/counters/n?ad=1", 400),
+        ("POST", "/v1/counters/n?expect=1", 400),
+        ("POST", "/v1/counters/n?add=%ff", 400),
+        ("POST", "/v1/counters/n?timeout_ms=0", 400),
+        ("POST", "/v1/counters/n?timeout_ms=60001", 400),
+        ("POST", "/v1/counters/n?timeout_ms=-1", 400),
+        ("POST", "/v1/counters/%ff", 400),
+        ("POST", long_name.as_str(), 400),
+        ("GET", long_name.as_str(), 400),
+        ("GET", "/v1/counters/n?consistency=eventual", 400),
+        ("GET", "/v1/counters/n?at_least=soon", 400),
+        ("GET", "/v1/counters/n?at_least=3&consistency=linearizable", 400),
+        ("GET", "/v1/counters/n?add=1", 400),
+        ("GET", "/v1/kv/%c3%28", 400),
+        ("GET", long_key.as_str(), 400),
+        ("PUT", long_key.as_str(), 400),
+        ("PUT", "/v1/kv/k?expect=-1", 400),
+        ("PUT", "/v1/kv/k?expect=one", 400),
+        ("PUT", "/v1/kv/k?consistency=local", 400),
+        ("DELETE", "/v1/kv/k?expect=", 400),
+        ("DELETE", "/v1/kv/k?key=1", 400),
+        ("GET", "/v1/status?verbose=1", 400),
+        ("GET", "/health/live?timeout_ms=none", 400),
+        ("GET", "/health/ready?timeout_ms=none", 400),
+        ("GET", "/openapi.json?a", 400),
+        ("GET", "/metrics?x", 400),
+        ("GET", "/nowhere", 404),
+        ("GET", "/v1/kv/", 404),
+        ("GET", "/v1/session-keys/1/2", 404),
+        ("GET", "/v2/kv/a", 404),
+        ("PUT", "/v1/counters/n", 405),
+        ("DELETE", "/v1/counters/n", 405),
+        ("POST", "/v1/kv/k", 405),
+        ("POST", "/v1/status", 405),
+        ("GET", "/health", 404),
+        ("DELETE", "/health/live", 405),
+        ("PUT", "/metrics", 405),
+    ];
+    for (method, uri, expected) in cases {
+        let (status, body) = send_rejected(&router, method, uri, "").await;
+        assert_eq!(status, expected, "{method} {uri}: {body}");
+    }
+}
+
+#[tokio::test]
+async fn unexpected_body_is_rejected() {
+    let router = leader_api().await;
+    assert_eq!(send_rejected(&router, "POST", "/v1/counters/n", "add=5").await.0, 400);
+    assert_eq!(send_rejected(&router, "DELETE", "/v1/kv/k", "x").await.0, 400);
+    let response = send(&router, "GET", "/v1/counters/n", "").await;
+    assert_eq!(response.json(), json!({ "value": 0 }));
+}
+
+#[tokio::test]
+async fn value_over_limit_returns_413() {
+    let router = leader_api().await;
+    let value = vec![b'v'; VALUE_BYTES_MAX];
+    assert_eq!(send(&router, "PUT", "/v1/kv/k", value.clone()).await.status, 200);
+    assert_eq!(send(&router, "GET", "/v1/kv/k", "").await.body, value);
+    let (status, body) =
+        send_rejected(&router, "PUT", "/v1/kv/k", [value, vec![b'v']].concat()).await;
+    assert_eq!((status, &body["error"]), (413, &json!("too large")));
+    assert_eq!(body["limit"], json!("http_body_bytes_max"));
+}
+
+#[tokio::test]
+async fn idempotency_key_format_is_validated() {
+    let longest = "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX);
+    let too_long = "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX + 1);
+    let cases: [(&[u8], u16); 6] = [
+        (b"a-1", 200),
+        (longest.as_bytes(), 200),
+        (too_long.as_bytes(), 400),
+        (b"", 400),
+        (b"a b", 400),
+        (b"\xc3\xa4", 400),
+    ];
+    for (method, uri) in [("POST", "/v1/counters/n"), ("PUT", "/v1/kv/k")] {
+        let router = leader_api().await;
+        for (key, expected) in cases {
+            let request = Request::builder().method(method).uri(uri);
+            let request = request.header(IDEMPOTENCY_HEADER, key).body(Body::empty());
+            let response = send_request(&router, request.expect("sound")).await;
+            assert_eq!(response.status, expected, "{key:?} at {method}");
+        }
+    }
+    let request = Request::builder().method("POST").uri("/v1/counters/n");
+    let twice = request.header(IDEMPOTENCY_HEADER, "a").header(IDEMPOTENCY_HEADER, "b");
+    let router = leader_api().await;
+    assert_eq!(send_request(&router, twice.body(Body::empty()).expect("sound")).await.status, 400);
+}

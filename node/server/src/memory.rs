@@ -1,0 +1,261 @@
+//! The limits that follow from the memory that the process may use: the default of
+//! `store_bytes_max`, and the budget for request bodies. docs/guide/memory.md has the measurements
+//! behind the constants.
+
+mod pressure;
+
+pub(crate) use pressure::limit_growth;
+
+use crate::limits::BODIES_BYTES_MAX;
+use bytesize::ByteSize;
+use holm_runtime::config::{Config, Storage};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The most memory that is set aside for everything but the store: requests in flight, the retry
+/// cache, tombstones and the buffer of a snapshot. It is at most 3/8 of the memory.
+const RESERVE_BYTES_MAX: u64 = 256 << 20;
+/// The stack size of a thread.
+const STACK_BYTES: u64 = 2 << 20;
+/// The address space for the program's code, and for the unused end of the allocator's last arena.
+const PROGRAM_BYTES: u64 = 64 << 20;
+/// The default limit is at least the memory divided by this number.
+const MEMORY_DIVISOR_MAX: u64 = 32;
+/// Request bodies may use the memory divided by this number. A write in flight is copied several
+/// times on its way into the log and to the other members.
+const BODIES_DIVISOR: u64 = 32;
+/// The smallest budget for request bodies, which holds one bundle chunk and a value.
+const BODIES_BYTES_MIN: usize = 4 << 20;
+
+/// A bound on the memory of the process, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct MemoryBound {
+    kind: Kind,
+    bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux reads rlimits"))]
+enum Kind {
+    Physical,
+    Cgroup,
+    /// `RLIMIT_DATA`, which counts the heap and the stacks, even where they are untouched.
+    Data,
+    /// `RLIMIT_AS`, which also counts the program and the mapped snapshot files.
+    AddressSpace,
+}
+
+/// Returns the member's limit on the size of the store, and logs it. `configured` is the setting
+/// `store_bytes_max`. Returns `u64::MAX` if there is no setting and the memory is unknown, so that
+/// the member still enforces the limits of the other members. A witness has no store to limit.
+pub(crate) fn store_limit(configured: Option<u64>, config: &Config) -> u64 {
+    if config.is_witness() {
+        return u64::MAX;
+    }
+    let limit = |bound: MemoryBound| (bound.store_bytes_max(config, cores()), bound);
+    let default = memory_bounds().into_iter().map(limit).min_by_key(|(limit, _)| *limit);
+    let Some((default, MemoryBound { kind, bytes })) = default else {
+        return configured.unwrap_or(u64::MAX);
+    };
+    let (safe, memory) = (ByteSize(default), format!("{} of {}", ByteSize(bytes), kind.name()));
+    match configured.map(ByteSize) {
+        None => tracing::info!("the store may grow to {safe}, given {memory}"),
+        Some(limit) if limit <= safe => tracing::info!("the store may grow to {limit}"),
+        Some(limit) => tracing::warn!(
+            "store_bytes_max is {limit}, but only {safe} is safe with {memory}; this member may \
+             run out of memory"
+        ),
+    }
+    configured.unwrap_or(default)
+}
+
+/// Returns the memory budget for the bodies of all in-flight requests.
+pub(crate) fn bodies_bytes_max() -> usize {
+    let memory = memory_bounds().iter().map(|bound| bound.bytes).min().unwrap_or(u64::MAX);
+    let budget = usize::try_from(memory / BODIES_DIVISOR).unwrap_or(usize::MAX);
+    budget.clamp(BODIES_BYTES_MIN, BODIES_BYTES_MAX)
+}
+
+impl Kind {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Physical => "physical memory",
+            Self::Cgroup => "memory in the cgroup",
+            Self::Data => "data segment (ulimit -d)",
+            Self::AddressSpace => "address space (ulimit -v)",
+        }
+    }
+}
+
+fn cores() -> u64 {
+    std::thread::available_parallelism().map_or(1, usize::from) as u64
+}
+
+impl MemoryBound {
+    /// Returns the part of this bound that thread stacks and the program take.
+    const fn fixed_bytes(self, cores: u64) -> u64 {
+        match self.kind {
+            Kind::Physical | Kind::Cgroup => 0,
+            Kind::Data => (16 + cores) * STACK_BYTES,
+            Kind::AddressSpace => (16 + cores) * STACK_BYTES + PROGRAM_BYTES,
+        }
+    }
+
+    /// Returns the part of this bound that the heap can use.
+    fn usable_bytes(self) -> u64 {
+        self.bytes.saturating_sub(self.fixed_bytes(cores()))
+    }
+
+    /// Returns the size of the largest store that is safe within this bound.
+    fn store_bytes_max(self, config: &Config, cores: u64) -> u64 {
+        // If all keys are overwritten during a snapshot, memory holds two copies of the store, and
+        // the allocator rounds each value up by as much as a quarter. The resource limits also
+        // count the untouched ends of large allocations, and `RLIMIT_AS` two snapshot files.
+        let mut peak_percent = match self.kind {
+            Kind::Physical | Kind::Cgroup => 250,
+            Kind::Data => 300,
+            Kind::AddressSpace => 500,
+        };
+        let mut fixed_bytes = self.fixed_bytes(cores);
+        if config.storage == Storage::Memory {
+            // The log, its spare segments and the snapshots are in memory too.
+            fixed_bytes += 3 * config.segment_bytes + 2 * config.snapshot_log_bytes;
+            peak_percent += 600;
+        }
+        let reserve_bytes = fixed_bytes + RESERVE_BYTES_MAX.min(self.bytes / 8 * 3);
+        let limit = self.bytes.saturating_sub(reserve_bytes) / peak_percent * 100;
+        limit.max(self.bytes / MEMORY_DIVISOR_MAX)
+    }
+}
+
+/// Returns the known bounds on the memory of this process. Only Linux reports any.
+fn memory_bounds() -> Vec<MemoryBound> {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let cgroup = cgroup_bytes(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
+    let physical = field(&read("/proc/meminfo"), "MemTotal:").map(|kibibytes| kibibytes << 10);
+    let bounds = [(Kind::Physical, physical), (Kind::Cgroup, cgroup)].into_iter();
+    #[cfg(target_os = "linux")]
+    let bounds = {
+        use rustix::process::{Resource, getrlimit};
+        let limits = [(Kind::Data, Resource::Data), (Kind::AddressSpace, Resource::As)];
+        bounds.chain(limits.map(|(kind, resource)| (kind, getrlimit(resource).current)))
+    };
+    bounds.filter_map(|(kind, bytes)| Some(MemoryBound { kind, bytes: bytes? })).collect()
+}
+
+/// Returns the number after `name` in a text with one name and number per line.
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
+}
+
+/// Returns the lowest memory limit of the process's cgroup and its ancestors, in version 1 or 2.
+/// The arguments are the contents of `/proc/self/cgroup` and `/proc/self/mountinfo`.
+fn cgroup_bytes(groups: &str, mounts: &str) -> Option<u64> {
+    let directories = mounts.lines().filter_map(|mount| cgroup_directories(groups, mount));
+    let limits = directories.flatten().flat_map(|directory| {
+        let read = |name| fs::read_to_string(directory.join(name)).unwrap_or_default();
+        // Version 2 writes `max` for no limit, and throttles a group above `memory.high`. Version 1
+        // also reports the limits of ancestors that a container can't see.
+        let [max, high, version_1] = ["memory.max", "memory.high", "memory.limit_in_bytes"]
+            .map(|name| read(name).trim().parse().ok());
+        [max, high, version_1, field(&read("memory.stat"), "hierarchical_memory_limit")]
+    });
+    limits.flatten().min()
+}
+
+/// If the line `mount` describes a cgroup hierarchy that can limit memory, returns the directories
+/// of the process's group and of its ancestors.
+fn cgroup_directories(groups: &str, mount: &str) -> Option<Vec<PathBuf>> {
+    let has_memory = |controllers: &str| controllers.split(',').any(|name| name == "memory");
+    let (paths, file_system) = mount.split_once(" - ")?;
+    let is_version_2 = match file_system.split(' ').collect::<Vec<_>>()[..] {
+        ["cgroup2", ..] => true,
+        ["cgroup", _, options] if has_memory(options) => false,
+        _ => return None,
+    };
+    // Each line of `groups` is `ID:CONTROLLERS:PATH`. Version 2 lists no controllers.
+    let group = groups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        (if is_version_2 { controllers.is_empty() } else { has_memory(controllers) })
+            .then_some(path)
+    })?;
+    // In a container, the mount's root is the container's group instead of the hierarchy's root.
+    let mut paths = paths.split(' ').skip(3).map(|path| path.replace("\\040", " "));
+    let (root, mount_point) = (paths.next()?, paths.next()?);
+    let group = Path::new(group).strip_prefix(root).unwrap_or(Path::new(""));
+    Some(group.ancestors().map(|group| Path::new(&mount_point).join(group)).collect())
+}
+
+/// The part of the fuzz target `server_inputs` for the kernel's files. The first line of `text` is
+/// a mount, and the other lines are the process's cgroups.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn fuzz_cgroups(text: &str) -> bool {
+    let (mount, groups) = text.split_once('\n').unwrap_or_default();
+    let directories = cgroup_directories(groups, mount);
+    directories.inspect(|directories| assert!(!directories.is_empty())).is_some()
+        | field(text, "MemTotal:").is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holm_runtime::config::security::Security;
+
+    /// Returns the limit that a process in `groups` finds among `files`. `mount` has the mount's
+    /// root, and the fields after the separator.
+    fn limit_among(groups: &str, mount: [&str; 2], files: &[(&str, &str)]) -> Option<u64> {
+        let directory = tempfile::Builder::new().prefix("cgroup fs").tempdir().unwrap();
+        for (name, content) in files {
+            let path = directory.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, content).unwrap();
+        }
+        let mount_point = directory.path().to_str().unwrap().replace(' ', "\\040");
+        let [root, file_system] = mount;
+        cgroup_bytes(
+            groups,
+            &format!("40 36 0:36 {root} {mount_point} rw shared:9 - {file_system}"),
+        )
+    }
+
+    #[test]
+    fn cgroup_v2_uses_lowest_ancestor_limit() {
+        let limit = |files| limit_among("0::/a/b\n", ["/", "cgroup2 cgroup2 rw"], files);
+        assert_eq!(limit(&[("a/b/memory.max", "max\n"), ("c/memory.max", "1\n")]), None);
+        assert_eq!(limit(&[("a/b/memory.max", "900\n"), ("a/memory.max", "700\n")]), Some(700));
+        assert_eq!(limit(&[("a/b/memory.high", "500\n"), ("memory.max", "700\n")]), Some(500));
+    }
+
+    #[test]
+    fn cgroup_v1_in_container_finds_limit() {
+        let groups = "5:cpu:/other\n4:cpuset,memory:/docker/x/app\n0::/\n";
+        let limit = |options, files| limit_among(groups, ["/docker/x", options], files);
+        let files = [("app/memory.limit_in_bytes", "900\n")];
+        assert_eq!(limit("cgroup cgroup rw,cpuset,memory", &files), Some(900));
+        assert_eq!(limit("cgroup cgroup rw,cpu", &files), None);
+        let files = [("app/memory.stat", "cache 1\nhierarchical_memory_limit 600\n")];
+        assert_eq!(limit("cgroup cgroup rw,memory", &files), Some(600));
+    }
+
+    #[test]
+    fn default_limit_matches_the_manual() {
+        let [in_memory, on_disk] = [Storage::Memory, Storage::Disk("data".into())].map(|storage| {
+            Config { storage, ..Config::new("test", 1, <_>::default(), Security::Insecure) }
+        });
+        let manual = include_str!("../docs/guide/memory.md");
+        for mebibytes in [256, 1_024, 4_096, 16_384] {
+            let columns = [
+                (Kind::Cgroup, &on_disk),
+                (Kind::Data, &on_disk),
+                (Kind::AddressSpace, &on_disk),
+                (Kind::Cgroup, &in_memory),
+            ];
+            let limits = columns.map(|(kind, config)| {
+                let limit = MemoryBound { kind, bytes: mebibytes << 20 }.store_bytes_max(config, 2);
+                (limit >> 20).to_string()
+            });
+            let row = format!("| {mebibytes} | {} |", limits.join(" | "));
+            assert!(manual.contains(&row), "{row}");
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! [`ClaimCache`], the claims (exclusive leases on keys) that a member holds on behalf of HTTP
+//! clients.
+//!
+//! There are two kinds. A client can request a claim explicitly, and then renews the claim itself.
+//! The member also claims the key by which a request is routed, and renews that claim as long as
+//! requests for the key keep arriving.
+
+use bytes::Bytes;
+use holm_runtime::StateMachine;
+use holm_runtime::handle::{Node, NodeInternals};
+use holm_runtime::rendezvous::{Claim, ClaimError};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::OnceCell;
+
+/// The maximum number of claims that one member holds on behalf of clients.
+const CLAIMS_MAX: usize = 10_000;
+
+/// The claims that this member holds on behalf of HTTP clients, by key.
+pub(crate) struct ClaimCache<S: StateMachine>(Mutex<BTreeMap<Bytes, Arc<CachedClaim<S>>>>);
+
+/// A claim that is held or being requested.
+struct CachedClaim<S: StateMachine> {
+    client: Claimant,
+    /// The first request initializes the cell while concurrent requests wait, so that all share one
+    /// claim.
+    claim: OnceCell<Claim<S>>,
+    /// The time of the last request for the key, in milliseconds on the member's clock.
+    last_used_ms: AtomicU64,
+}
+
+/// Identifies the client on whose behalf a key is claimed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claimant {
+    /// An id derived from the client's idempotency key, or a random id.
+    pub(crate) id: Option<u64>,
+    /// The id of the client's connection, unless several clients share the connection.
+    pub(crate) connection: Option<u64>,
+}
+
+impl Claimant {
+    /// Returns whether both values identify the same client: by id if both have one, otherwise by
+    /// connection.
+    fn is_same_client(&self, other: &Self) -> bool {
+        match (self.id, other.id) {
+            (Some(own_id), Some(other)) => own_id == other,
+            _ => self.connection.is_some() && self.connection == other.connection,
+        }
+    }
+
+    /// Acquires a claim (an exclusive lease) on a key for this client. If the cluster has already
+    /// granted the key to this client, the same claim is granted again.
+    async fn claim<S: StateMachine>(
+        &self,
+        node: &Node<S>,
+        (key, duration): (&Bytes, Duration),
+    ) -> Result<Claim<S>, ClaimError> {
+        // The cluster recognizes the client by `holder_id`. An unidentified client gets a random
+        // id.
+        let holder_id = self.id.or(self.connection).unwrap_or_else(|| node.random());
+        holm_runtime::rendezvous::claim_with_holder_id(node, key.clone(), duration, holder_id).await
+    }
+}
+
+impl<S: StateMachine> Default for ClaimCache<S> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<S: StateMachine> ClaimCache<S> {
+    /// Acquires a claim (an exclusive lease) on a key for a client, or renews the client's existing
+    /// claim. If the fencing token `token` is set, only the claim with that token is renewed, and
+    /// no new claim is made.
+    pub(crate) async fn claim(
+        &self,
+        node: &Node<S>,
+        (key, duration): (Bytes, Duration),
+        (client, token): (Claimant, Option<u64>),
+    ) -> Result<Claim<S>, ClaimError> {
+        let cached = self.lock().get(&key).cloned();
+        // Renew the cached claim if the caller has its token or, without a token, is the client
+        // that acquired it.
+        if let Some((entry, claim)) = cached.as_ref().and_then(|hit| Some((hit, hit.claim.get()?)))
+            && token.map_or_else(
+                || entry.client.is_same_client(&client),
+                |token| token == claim.token(),
+            )
+        {
+            // Try to renew even if the claim has expired on this member's clock, because the
+            // cluster expires the claim later.
+            match claim.with_node(node).renew_for(duration).await {
+                Err(ClaimError::Lost) => {}
+                renewed => return renewed.map(|()| claim.clone()),
+            }
+        }
+        if token.is_some() {
+            return Err(ClaimError::Lost);
+        }
+        let claim = client.claim(node, (&key, duration)).await?;
+        // `last_used_ms` is 0 because the client renews this claim itself: no idle timeout applies.
+        let entry =
+            CachedClaim { client, claim: claim.clone().into(), last_used_ms: AtomicU64::new(0) };
+        insert(&mut self.lock(), key, Arc::new(entry))?;
+        Ok(claim)
+    }
+
+    /// Returns the claim on `key` if the claim is valid on this member's clock.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Claim<S>> {
+        self.lock().get(key)?.claim.get().filter(|claim| claim.is_held()).cloned()
+    }
+
+    /// Releases the claim (lease) on `key`. If `token` is set, the claim must have that fencing
+    /// token.
+    pub(crate) async fn release(
+        &self,
+        node: &Node<S>,
+        key: &[u8],
+        token: Option<u64>,
+    ) -> Result<Claim<S>, ClaimError> {
+        let claim = {
+            let mut entries = self.lock();
+            let claim = entries.get(key).and_then(|entry| entry.claim.get()).cloned();
+            let matches_token = |claim: &Claim<S>| token.is_none_or(|token| token == claim.token());
+            let claim = claim.filter(matches_token).ok_or(ClaimError::Lost)?;
+            entries.remove(key);
+            claim
+        };
+        claim.with_node(node).release().await?;
+        Ok(claim)
+    }
+
+    /// Acquires a claim (an exclusive lease) on the key by which a request is routed, or returns
+    /// the existing claim. A background task renews the claim for `duration` at a time, until no
+    /// request has used the key for `idle_timeout`.
+    pub(super) async fn claim_for_routing(
+        self: &Arc<Self>,
+        node: &Node<S>,
+        key: &Bytes,
+        (duration, idle_timeout): (Duration, Duration),
+    ) -> Result<Claim<S>, ClaimError> {
+        let entry = self.entry_for_request(node, key)?;
+        let claim = || async {
+            let claim = entry.client.claim(node, (key, duration)).await?;
+            let entry_and_claim = (Arc::clone(&entry), claim.clone());
+            tokio::task::spawn(renew_while_used(
+                Arc::downgrade(self),
+                node.clone(),
+                entry_and_claim,
+                idle_timeout,
+            ));
+            Ok(claim)
+        };
+        entry.claim.get_or_try_init(claim).await.cloned()
+    }
+
+    /// Returns the cache entry for this member's claim (lease) on a request's routing key, and
+    /// records the time of use. If there is no entry or its claim has expired, creates an entry
+    /// whose claim the caller has yet to acquire.
+    fn entry_for_request(
+        &self,
+        node: &Node<S>,
+        key: &Bytes,
+    ) -> Result<Arc<CachedClaim<S>>, ClaimError> {
+        let now = node.clock().now();
+        let mut entries = self.lock();
+        let client = match entries.get(key) {
+            // Reuse the entry if its claim is still being acquired, or is still valid.
+            Some(entry) if entry.claim.get().is_none_or(Claim::is_held) => {
+                entry.last_used_ms.store(now, Ordering::Relaxed);
+                return Ok(Arc::clone(entry));
+            }
+            // The claim has expired locally, but may still be valid in the replicated state. Reuse
+            // its client id, because the cluster would refuse any other id until then.
+            Some(entry) => entry.client,
+            None => Claimant { id: Some(node.random()), connection: None },
+        };
+        let (claim, last_used_ms) = (OnceCell::new(), AtomicU64::new(now));
+        let entry = Arc::new(CachedClaim { client, claim, last_used_ms });
+        insert(&mut entries, key.clone(), Arc::clone(&entry))?;
+        Ok(entry)
+    }
+
+    /// Removes `entry` if no request has used it for `idle_timeout_ms`. Returns whether the entry
+    /// was removed.
+    fn remove_idle(
+        &self,
+        key: &Bytes,
+        entry: &Arc<CachedClaim<S>>,
+        now: u64,
+        idle_timeout_ms: u64,
+    ) -> bool {
+        let mut entries = self.lock();
+        let idle = now.saturating_sub(entry.last_used_ms.load(Ordering::Relaxed)) > idle_timeout_ms;
+        // A newer entry may have replaced `entry` under the same key, and must not be removed.
+        let idle = idle && entries.get(key).is_some_and(|cached| Arc::ptr_eq(cached, entry));
+        if idle {
+            entries.remove(key);
+        }
+        idle
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Arc<CachedClaim<S>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Inserts an entry. If the cache is full, evicts expired entries first, and fails if the cache is
+/// still full.
+fn insert<S: StateMachine>(
+    entries: &mut BTreeMap<Bytes, Arc<CachedClaim<S>>>,
+    key: Bytes,
+    entry: Arc<CachedClaim<S>>,
+) -> Result<(), ClaimError> {
+    if entries.len() >= CLAIMS_MAX {
+        entries.retain(|_, entry| match entry.claim.get() {
+            Some(claim) => claim.is_held(),
+            // Keep an entry without a claim only while a request is still waiting for the claim.
+            None => Arc::strong_count(entry) > 1,
+        });
+    }
+    if entries.len() >= CLAIMS_MAX && !entries.contains_key(&key) {
+        return Err(ClaimError::Full { limit: CLAIMS_MAX });
+    }
+    entries.insert(key, entry);
+    Ok(())
+}
+
+/// Renews a claim (a lease on a key) after each third of its duration, until the claim is lost or
+/// the cache is dropped. If no request has used the key for `idle_timeout`, releases the claim
+/// instead.
+async fn renew_while_used<S: StateMachine>(
+    claims: Weak<ClaimCache<S>>,
+    node: Node<S>,
+    (entry, claim): (Arc<CachedClaim<S>>, Claim<S>),
+    idle_timeout: Duration,
+) {
+    let idle_timeout_ms = u64::try_from(idle_timeout.as_millis()).unwrap_or(u64::MAX);
+    loop {
+        tokio::time::sleep(claim.duration() / 3).await;
+        let Some(claims) = claims.upgrade() else { return };
+        if claims.remove_idle(claim.key(), &entry, node.clock().now(), idle_timeout_ms) {
+            // If the release fails, the claim simply expires.
+            let _ = claim.release().await;
+            return;
+        }
+        if claim.renew().await == Err(ClaimError::Lost) || !claim.is_held() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holm_runtime::config::Config;
+    use holm_runtime::store::Store;
+
+    #[tokio::test]
+    async fn waiter_after_failed_claim_caches_its_claim() {
+        let config = Config::local_cluster(1).await.expect("a port").remove(0);
+        let node = Node::open(config, Store::default()).await.expect("it opens");
+        let (claims, key) = (Arc::new(ClaimCache::default()), Bytes::from_static(b"k"));
+        let entry = claims.entry_for_request(&node, &key).expect("the cache has space");
+        let (fail, fail_signal) = tokio::sync::oneshot::channel::<()>();
+        let first = tokio::spawn({
+            let entry = Arc::clone(&entry);
+            let failing_claim = || async move {
+                fail_signal.await.expect("the test sends the signal");
+                Err(ClaimError::Lost)
+            };
+            async move { entry.claim.get_or_try_init(failing_claim).await.cloned() }
+        });
+        let waiting = tokio::spawn({
+            let (claims, key) = (Arc::clone(&claims), key.clone());
+            let duration = Duration::from_secs(60);
+            async move {
+                claims
+                    .claim_for_routing(&node, &key, (duration, duration))
+                    .await
+                    .expect("free")
+                    .token()
+            }
+        });
+        // Four references: the cache, this test and both tasks.
+        while Arc::strong_count(&entry) < 4 {
+            tokio::task::yield_now().await;
+        }
+        fail.send(()).expect("it waits");
+        assert_eq!(first.await.expect("no panic").unwrap_err(), ClaimError::Lost);
+        let token = waiting.await.expect("no panic");
+        assert_eq!(claims.get(&key).map(|claim| claim.token()), Some(token));
+    }
+}

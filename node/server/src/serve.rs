@@ -1,0 +1,527 @@
+//! The member process of `holm serve`: [`serve`] opens the node and serves HTTP until a signal
+//! arrives or the node stops.
+//!
+//! [`check`] implements `holm serve --check`. It performs the startup checks that precede contact
+//! with other members, without modifying the data directory. The check is safe while a member runs
+//! in that directory.
+//!
+//! On SIGHUP, [`Reload`] re-reads the shared secrets, the HTTP tokens and the TLS certificates. If
+//! a file is invalid, the previous settings stay in effect and an error is logged.
+
+use crate::connections::{HttpServer, Routes};
+use crate::file::{HttpOptions, ServeConfig, Serving, Storage, secrets};
+use crate::http::{Dispatcher, Gate, Guarded, RepairRoutes};
+use crate::member_thread::{MemberThread, ThreadLayout};
+use crate::memory;
+use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
+use holm_runtime::cluster::status::Status;
+use holm_runtime::cluster::topology::FileError;
+use holm_runtime::config;
+use holm_runtime::config::environment::Environment;
+use holm_runtime::config::stop::Stop;
+use holm_runtime::config::{Config, Listen, Start, VerifyLog};
+use holm_runtime::handle::{Node, NodeBuilder, NodeInternals};
+use holm_runtime::storage::open;
+use holm_runtime::storage::open::{JOIN_HINT, OpenError};
+use holm_runtime::store::Store;
+use holm_wal::ReadOnlyDisk;
+use rustix::io::Errno;
+use rustls::ServerConfig;
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+
+const NO_AUTHENTICATION: &str = "HTTP authentication is disabled: anyone who can reach this \
+                                 address has full access; configure tokens (`holm token new`)";
+
+/// The reason why a member failed to start or stopped unexpectedly.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// The member failed to start.
+    #[error("{0}")]
+    Start(String),
+    /// The member's log or snapshots are unusable.
+    #[error("{0}")]
+    Log(String),
+    /// The running member stopped without a shutdown request.
+    #[error("member {node} stopped unexpectedly: {}", with_cli_hint(.stop))]
+    Stopped {
+        /// The member's id.
+        node: u64,
+        /// The cause.
+        stop: Stop,
+    },
+}
+
+/// Opens the node and serves HTTP until shutdown is requested or the node stops. On each reload
+/// signal, calls `load_config` and applies the settings that can change at run time.
+pub async fn serve(
+    (config, http_options): (ServeConfig, HttpOptions),
+    load_config: impl Fn() -> Result<ServeConfig, FileError>,
+    start: Start,
+    Control { stop, reload: reload_signal }: Control,
+) -> Result<(), ServeError> {
+    let member_id = config.node;
+    let http = TcpListener::bind(&config.http).await;
+    let http = http.map_err(|error| ServeError::Start(bind_error("http", &config.http, &error)))?;
+    let bound_address = http.local_addr().ok();
+    let is_loopback = bound_address.is_some_and(|address| address.ip().is_loopback());
+    let http_address = http.local_addr().map_or(config.http.clone(), |address| address.to_string());
+    let (peer_address, secrets_path) = (config.listen.clone(), config.secrets.clone());
+    let serving = config.serving.clone();
+    let scheme = if serving.tls.is_some() { "https" } else { "http" };
+    let address = config.topology.member(member_id).and_then(|member| member.address.clone());
+    let page_url = bound_address
+        .and_then(|bound| web_page_url(scheme, &config.http, bound, address.as_deref()));
+    let thread = MemberThread::start();
+    let thread = thread
+        .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
+    let config = config.into_config(start);
+    // Reserve two election timeouts of the shutdown for the leadership transfer.
+    let drain_timeout = drain_timeout(config.tick * config.election_ticks.saturating_mul(2));
+    // `Guarded::No` means that no client certificate is required.
+    let is_unauthenticated = serving.tokens.is_empty() && serving.guarded == Guarded::No;
+    let gate = Gate::new(serving.tokens, serving.guarded, serving.limits)
+        .with_bodies_bytes_max(memory::bodies_bytes_max());
+    let store_limit = memory::store_limit(http_options.store_bytes_max, &config);
+    let is_default = http_options.store_bytes_max.is_none() && !config.is_witness();
+    let default_limit = is_default.then_some(store_limit);
+    let (layout, storage) = (http_options.thread_layout, config.storage.clone());
+    let builder = http_options.node_builder(config).store_bytes_max(store_limit);
+    let gate = Arc::new(http_options.apply(gate, bound_address));
+    let tls = serving.tls.map(watch::Sender::new);
+    let interface = (&http, &gate, tls.as_ref().map(watch::Sender::subscribe));
+    let node_or_stopped = open(&thread, builder, &storage, interface, stop.clone()).await?;
+    let Some(node) = node_or_stopped else { return Ok(()) };
+    log_addresses(&node, peer_address.as_deref(), &format!("{scheme}://{http_address}"));
+    if is_unauthenticated && !is_loopback {
+        tracing::warn!("{NO_AUTHENTICATION}");
+    }
+    if let Some(page) = page_url {
+        node.system().set_page_url(page);
+    }
+    // `with_history` starts recording samples for the charts on the web page.
+    let http_routes = Dispatcher::new(Arc::clone(&gate), node.clone()).with_history();
+    // `points` holds the options for routing requests between members, if routing is enabled.
+    let http_routes = match serving.points.filter(|_| !node.is_witness()) {
+        Some(options) => http_routes.with_forwarding(node.clone(), options).await,
+        None => http_routes,
+    };
+    let reloader = Reload {
+        node: &node,
+        gate: Arc::clone(&gate),
+        guarded: serving.guarded,
+        secrets: secrets_path,
+        tls: tls.clone(),
+    };
+    let (tls, routes) = (tls.map(|tls| tls.subscribe()), Routes::Member(http_routes.clone()));
+    let server = HttpServer { http: routes, gate, tls, stop: stop.clone(), drain_timeout };
+    // Run until all connections have closed after a shutdown request, the time for draining them
+    // expires, or the node stops. The last two branches never complete.
+    let result = tokio::select! {
+        served = serve_http(server, http, &thread, layout) => served,
+        () = drain_requests(stop, &http_routes, drain_timeout) => {
+            tracing::warn!("some requests did not finish within {drain_timeout:?}; aborting them");
+            Ok(())
+        }
+        stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
+        never = memory::limit_growth(&node, default_limit) => match never {},
+        never = reloader.run(load_config, &reload_signal) => match never {},
+    };
+    node.shutdown().await;
+    if result.is_ok() {
+        tracing::info!("member {member_id} has stopped");
+    }
+    result
+}
+
+fn log_addresses(node: &Node<Store>, peer_address: Option<&str>, http_url: &str) {
+    let member_id = node.id();
+    if node.is_witness() {
+        tracing::info!("member {member_id} is the witness: it relays and votes, and holds no data");
+    }
+    match peer_address {
+        Some(address) => tracing::info!("member {member_id} is listening for members on {address}"),
+        None => tracing::info!("member {member_id} only dials: it does not listen for members"),
+    }
+    tracing::info!("member {member_id} is listening for HTTP on {http_url}");
+}
+
+/// Returns the URL at which browsers on other machines reach this member's web page. The host is
+/// that of the `http` setting or, if HTTP listens on all interfaces, that of the member's peer
+/// `address`.
+fn web_page_url(
+    scheme: &str,
+    http: &str,
+    bound: SocketAddr,
+    address: Option<&str>,
+) -> Option<String> {
+    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
+    let host = host(if bound.ip().is_unspecified() { address? } else { http })?;
+    Some(format!("{scheme}://{host}:{}", bound.port()))
+}
+
+/// The HTTP listener, the access checks and the TLS configuration.
+type Interface<'a> = (&'a TcpListener, &'a Arc<Gate>, Option<watch::Receiver<Arc<ServerConfig>>>);
+
+/// Opens the node, or returns `None` if shutdown is requested first. A member with a corrupt log
+/// may wait here until its peers repair the log, and serves health and status requests meanwhile.
+async fn open(
+    thread: &MemberThread,
+    builder: NodeBuilder<Store>,
+    storage: &config::Storage,
+    interface: Interface<'_>,
+    mut stop: watch::Receiver<bool>,
+) -> Result<Option<Node<Store>>, ServeError> {
+    let (progress, status) = watch::channel(Status::default());
+    let open = builder.startup_status(progress).open(Store::default());
+    let node = tokio::select! {
+        node = thread.run(open) => node,
+        _ = stop.wait_for(|stop| *stop) => return Ok(None),
+        // This branch is disabled if no repair is needed or the listener can't be cloned. Otherwise
+        // it never completes.
+        Some(never) = serve_during_repair(interface, status.clone()) => match never {},
+    };
+    // If startup failed because of corruption, the status has the reason, which takes precedence
+    // over the returned error.
+    let corruption = status.borrow().stopped.clone().map(OpenError::Corrupt);
+    node.map(Some)
+        .map_err(|error| ServeError::from_open_error(corruption.unwrap_or(error), storage))
+}
+
+/// Serves the health and status routes while the member waits for a log repair. Dropping the future
+/// closes the connections, so that clients reconnect to the running member.
+async fn serve_during_repair(
+    (http, gate, tls): Interface<'_>,
+    mut status: watch::Receiver<Status>,
+) -> Option<Infallible> {
+    // A startup status is published only if the log is corrupt, so wait for the first one.
+    status.changed().await.ok()?;
+    let listener = socket2::SockRef::from(http).try_clone().ok()?;
+    let listener = TcpListener::from_std(listener.into()).ok()?;
+    let http = Routes::Repairing(RepairRoutes { gate: Arc::clone(gate), status });
+    // This server is never told to stop: the caller drops the future instead.
+    let (_stop_sender, stop) = watch::channel(false);
+    let drain_timeout = Duration::ZERO;
+    HttpServer { http, gate: Arc::clone(gate), tls, stop, drain_timeout }.serve(listener).await;
+    None
+}
+
+impl ServeError {
+    /// Converts an error from opening the node into a message that names the path or address, the
+    /// problem and a hint.
+    pub(crate) fn from_open_error(error: OpenError, storage: &config::Storage) -> Self {
+        match (error, storage) {
+            (OpenError::Log(error), config::Storage::Disk(path)) => {
+                let hint = match &error {
+                    holm_wal::Error::Io { source, .. } => data_dir_hint(source),
+                    _ => "",
+                };
+                Self::Log(format!("data_dir {}: {error}{hint}", path.display()))
+            }
+            (OpenError::Corrupt(reason), config::Storage::Disk(path)) => {
+                Self::Log(format!("data_dir {}: {reason}", path.display()))
+            }
+            (OpenError::Storage(reason), config::Storage::Disk(path)) => {
+                Self::Start(format!("data_dir {}: {}", path.display(), with_cli_hint(reason)))
+            }
+            (OpenError::Log(error), config::Storage::Memory) => Self::Log(error.to_string()),
+            (OpenError::Listen { address, source }, _) => {
+                Self::Start(bind_error("listen", &address, &source))
+            }
+            (error, _) => Self::Start(error.to_string()),
+        }
+    }
+
+    /// Builds the error for a data directory in which files can't be created.
+    pub(crate) fn unusable_data_dir(path: &Path, error: &io::Error) -> Self {
+        Self::Log(format!("data_dir {}: {error}{}", path.display(), data_dir_hint(error)))
+    }
+}
+
+/// Formats a library error, replacing its advice about library calls with the equivalent
+/// `holm serve` flag.
+fn with_cli_hint(reason: impl ToString) -> String {
+    reason.to_string().replace(JOIN_HINT, "start without --bootstrap")
+}
+
+/// Returns the hint for an I/O error in the data directory, with a leading `"; "`.
+fn data_dir_hint(error: &io::Error) -> &'static str {
+    if error.raw_os_error() == Some(Errno::MFILE.raw_os_error()) {
+        return "; raise the limit of open files (ulimit -n, or LimitNOFILE= of a systemd unit)";
+    }
+    match error.kind() {
+        ErrorKind::PermissionDenied => {
+            "; give the user that runs holm write permission, or choose another data_dir"
+        }
+        ErrorKind::ReadOnlyFilesystem => {
+            "; mount that file system read-write, or choose another data_dir"
+        }
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "; free disk space",
+        ErrorKind::NotFound | ErrorKind::AlreadyExists | ErrorKind::NotADirectory => {
+            "; choose a data_dir that is a directory, or can be created"
+        }
+        _ => "; check the disk and the kernel log (dmesg)",
+    }
+}
+
+/// Formats the error for a failure to bind `address`, with a hint. `key` names the setting.
+fn bind_error(key: &str, address: &str, error: &io::Error) -> String {
+    let hint = match error.kind() {
+        ErrorKind::AddrInUse => "stop the process that uses the port, or choose another port",
+        ErrorKind::AddrNotAvailable => {
+            "use an address of this machine, or 0.0.0.0 for all interfaces"
+        }
+        ErrorKind::PermissionDenied => {
+            "choose a port of 1024 or above, or grant permission to bind this one"
+        }
+        _ => "choose another address",
+    };
+    format!("{key}: can't listen on {address}: {error}; {hint}")
+}
+
+/// Serves HTTP until the member shuts down.
+///
+/// In the shared thread layout, connections are served on the member's thread: a typical request
+/// takes a few microseconds, less than two cross-thread wake-ups. TLS connections and uncommon
+/// requests may be slow, so they stay on the calling runtime.
+async fn serve_http(
+    server: HttpServer,
+    http: TcpListener,
+    thread: &MemberThread,
+    layout: ThreadLayout,
+) -> Result<(), ServeError> {
+    if server.tls.is_some() || !layout.is_shared() {
+        server.serve(http).await;
+        return Ok(());
+    }
+    let mut server = server;
+    if let Routes::Member(routes) = server.http {
+        server.http = Routes::Member(routes.with_slow_runtime(Handle::current()));
+    }
+    let serve_future = async move {
+        let http = TcpListener::from_std(http.into_std()?)?;
+        server.serve(http).await;
+        Ok(())
+    };
+    thread.run(serve_future).await.map_err(|error: std::io::Error| {
+        ServeError::Start(format!(
+            "http: can't move the listener to the member thread: {error}; \
+                                   please report this as a bug"
+        ))
+    })
+}
+
+impl ServeConfig {
+    /// Converts the server configuration into the library's `Config`. Durations are rounded up to
+    /// whole ticks.
+    pub fn into_config(self, start: Start) -> Config {
+        let mut config = Config::new(self.cluster, self.node, self.topology, self.security);
+        config.start = start;
+        config.listen = self.listen.map(Listen::Address);
+        config.storage = match self.storage {
+            Storage::Memory => config::Storage::Memory,
+            Storage::Directory(path) => config::Storage::Disk(path),
+        };
+        config.allow_memory_majority = self.allow_memory_majority;
+        let tick_ms = config.tick.as_millis().max(1);
+        let ticks = |duration: Duration| {
+            let ticks = duration.as_millis().div_ceil(tick_ms).max(1);
+            u32::try_from(ticks).unwrap_or(u32::MAX)
+        };
+        config.election_ticks = self.election_timeout.map_or(config.election_ticks, ticks);
+        config.heartbeat_ticks = self.heartbeat.map_or(config.heartbeat_ticks, ticks);
+        config.request_timeout = self.request_timeout.unwrap_or(config.request_timeout);
+        config.idempotency_retention =
+            self.idempotency_retention.unwrap_or(config.idempotency_retention);
+        config.snapshot_entries = self.snapshot_entries.unwrap_or(config.snapshot_entries);
+        config.snapshot_log_bytes = self.snapshot_log_bytes.unwrap_or(config.snapshot_log_bytes);
+        config.snapshot_bytes_per_second = self.snapshot_bytes_per_second;
+        config.relay_bytes_per_second =
+            self.relay_bytes_per_second.unwrap_or(config.relay_bytes_per_second);
+        config.relay_queue_bytes_max =
+            self.relay_queue_bytes.unwrap_or(config.relay_queue_bytes_max);
+        config.frame_bytes_max = self.frame_bytes_max.unwrap_or(config.frame_bytes_max);
+        config.segment_bytes = self.segment_bytes.unwrap_or(config.segment_bytes);
+        config.verify_log = self.verify_log;
+        config
+    }
+}
+
+/// Waits for shutdown to begin, then ends all long polls, and completes once the other requests
+/// have had `timeout` to finish, and the connections have had time to send the errors of the rest.
+async fn drain_requests(mut stop: watch::Receiver<bool>, http: &Dispatcher, timeout: Duration) {
+    let _ = stop.wait_for(|stop| *stop).await;
+    http.end_long_polls();
+    tokio::time::sleep(timeout + ABORT_TIMEOUT).await;
+}
+
+/// The number of times the storage is read before corruption is reported. Retries are needed
+/// because a running member may delete a file between listing and reading.
+const ATTEMPTS: usize = 3;
+
+/// Checks that a member with this configuration can start, and returns a one-line summary of its
+/// data directory.
+pub fn check(config: ServeConfig, start: Start) -> Result<String, ServeError> {
+    let (node, cluster) = (config.node, config.cluster.clone());
+    // Always verify the whole log. A real start may verify only the tail, but the member would then
+    // stop later, when it reads the corrupt part.
+    let config = Config { verify_log: VerifyLog::All, ..config.into_config(start) };
+    // Start from an empty in-memory disk, which stands in for a data directory that does not exist.
+    let mut env = Environment::in_memory();
+    let log_summary = match &config.storage {
+        config::Storage::Memory => "it uses in-memory storage".to_owned(),
+        config::Storage::Disk(path) => {
+            if path.exists() {
+                // Open the files for writing too, because a real start needs write permission.
+                env.disk =
+                    Arc::new(ReadOnlyDisk::new(path, File::options().read(true).write(true)));
+            }
+            let existing_ancestor =
+                path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+            let permission_check = if existing_ancestor.is_dir() {
+                check_permissions(existing_ancestor, &path.join("lock"))
+            } else {
+                Err(ErrorKind::NotADirectory.into())
+            };
+            permission_check.map_err(|error| ServeError::unusable_data_dir(path, &error))?;
+            format!("its log in {} is intact", path.display())
+        }
+    };
+    // Retry on apparent corruption, because a running member may delete a file between the listing
+    // and the read.
+    let mut attempts = 1;
+    let report = loop {
+        match open::check_storage(&config, &env, Store::default()) {
+            Err(OpenError::Log(_) | OpenError::Corrupt(_)) if attempts < ATTEMPTS => attempts += 1,
+            Ok(attempt_report)
+                if !attempt_report.corrupt_snapshots.is_empty() && attempts < ATTEMPTS =>
+            {
+                attempts += 1
+            }
+            result => {
+                break result
+                    .map_err(|error| ServeError::from_open_error(error, &config.storage))?;
+            }
+        }
+    };
+    // `report.last` is the index of the last log entry, or `None` if there is no log.
+    let log_summary = match report.last {
+        Some(last) => format!("{log_summary}, up to entry {last}"),
+        None if config.storage == config::Storage::Memory => log_summary,
+        None => "it has no log yet".to_owned(),
+    };
+    let file_summary = match report.corrupt_snapshots.join(", ") {
+        none if none.is_empty() => "its files are intact".to_owned(),
+        names => format!("the next start replaces the corrupt {names}"),
+    };
+    Ok(format!("member {node} of cluster {cluster} can start: {file_summary}, and {log_summary}\n"))
+}
+
+/// Fails if the current user may not create files in `directory` or open an existing lock file for
+/// writing.
+#[cfg(unix)]
+fn check_permissions(directory: &Path, lock: &Path) -> io::Result<()> {
+    use rustix::fs::{Access, access};
+    use rustix::io::Errno;
+    access(directory, Access::WRITE_OK | Access::EXEC_OK)?;
+    // The lock file is not writable if the member previously ran as another user.
+    match access(lock, Access::WRITE_OK) {
+        Err(Errno::ACCESS) => Err(ErrorKind::PermissionDenied.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Always succeeds: Windows reveals missing permissions only when a file is created, and the check
+/// must not create files.
+#[cfg(windows)]
+fn check_permissions(_dir: &Path, _lock: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+/// The parts of a running member whose settings can be reloaded.
+pub(crate) struct Reload<'a> {
+    pub(crate) node: &'a Node<Store>,
+    pub(crate) gate: Arc<Gate>,
+    /// Whether clients must present a certificate. A reload can't change this setting.
+    pub(crate) guarded: Guarded,
+    /// The secrets file, or `None` if peer links are insecure.
+    pub(crate) secrets: Option<PathBuf>,
+    /// The TLS configuration for HTTP, or `None` without TLS.
+    pub(crate) tls: Option<watch::Sender<Arc<ServerConfig>>>,
+}
+
+impl Reload<'_> {
+    /// Reloads the secrets, tokens and certificates each time `signal` is notified, and logs the
+    /// outcome.
+    pub(crate) async fn run(
+        &self,
+        load: impl Fn() -> Result<ServeConfig, FileError>,
+        signal: &Notify,
+    ) -> Infallible {
+        loop {
+            signal.notified().await;
+            self.reload_secrets().await;
+            let result = load()
+                .map_err(|error| error.to_string())
+                .and_then(|config| self.apply(config.serving));
+            match result {
+                Ok(()) => tracing::info!("tokens and certificates for HTTP were reloaded"),
+                Err(error) => tracing::error!(
+                    "tokens and certificates for HTTP were not reloaded, the previous ones stay \
+                     in effect: {error}"
+                ),
+            }
+        }
+    }
+
+    /// Re-reads the secrets file and passes the secrets to the node. On an error, logs the error
+    /// and keeps the previous secrets.
+    async fn reload_secrets(&self) {
+        let Some(path) = &self.secrets else {
+            tracing::info!("SIGHUP: no secrets to reload, because peer links are insecure");
+            return;
+        };
+        let result = match secrets::load_key_ring(path) {
+            Ok(ring) => {
+                let ids: Vec<_> = ring.ids().map(|id| id.to_string()).collect();
+                let change_result = self.node.change_secrets(ring).await;
+                change_result.map(|()| ids).map_err(|error| error.to_string())
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        match result {
+            Ok(ids) => tracing::info!(ids = ids.join(" "), "the secrets were reloaded"),
+            Err(error) => {
+                tracing::error!(
+                    "the secrets were not reloaded, the previous ones stay in effect: {error}"
+                );
+            }
+        }
+    }
+
+    /// Replaces the tokens and certificates together, or neither if the TLS mode has changed or a
+    /// removal would widen permissions. Open connections stay open: new tokens apply from the next
+    /// request, and new certificates from the next handshake.
+    fn apply(&self, Serving { tokens, tls, guarded, .. }: Serving) -> Result<(), String> {
+        if guarded != self.guarded || tls.is_some() != self.tls.is_some() {
+            return Err(
+                "enabling or disabling TLS or client certificates requires a restart; restart \
+             the member, or revert the change"
+                    .into(),
+            );
+        }
+        self.gate.reload_tokens(tokens)?;
+        if let (Some(current), Some(tls)) = (&self.tls, tls) {
+            current.send_replace(tls);
+        }
+        Ok(())
+    }
+}

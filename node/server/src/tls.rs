@@ -1,0 +1,130 @@
+//! TLS 1.3 for HTTP, using rustls and ring. [`server_config`] and [`client_config`] load their
+//! settings from PEM files. Only the CAs in those files are trusted, because public web CAs are of
+//! no use on an isolated network.
+
+use crate::file::{secrets, text};
+use holm_runtime::cluster::topology::FileError;
+use rustls::client::WantsClientCert;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::version::TLS13;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
+use std::path::Path;
+use std::sync::Arc;
+
+/// The configuration keys or flags by which error messages refer to the three PEM files.
+pub struct FileLabels {
+    /// The name of the certificate setting.
+    pub cert: &'static str,
+    /// The name of the private key setting.
+    pub key: &'static str,
+    /// The name of the CA setting.
+    pub ca: &'static str,
+}
+
+/// Builds the server's TLS configuration from a certificate chain and private key. With
+/// `client_ca`, clients must present a certificate signed by a CA in that file.
+pub(crate) fn server_config(
+    labels: &FileLabels,
+    cert: &Path,
+    key: &Path,
+    client_ca: Option<&Path>,
+) -> Result<Arc<ServerConfig>, FileError> {
+    let chain_and_key = (read_certificates(labels.cert, cert)?, read_private_key(labels.key, key)?);
+    let builder = ServerConfig::builder_with_provider(provider());
+    let builder = builder.with_protocol_versions(&[&TLS13]).expect("ring has what TLS 1.3 needs");
+    let builder = match client_ca {
+        None => builder.with_no_client_auth(),
+        Some(path) => {
+            let roots = Arc::new(read_roots(labels.ca, path)?);
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
+            builder.with_client_cert_verifier(
+                verifier.map_err(|error| invalid_file(labels.ca, path, &error))?,
+            )
+        }
+    };
+    let config = builder.with_single_cert(chain_and_key.0, chain_and_key.1);
+    let mut config = config.map_err(|error| invalid_file(labels.cert, cert, &error))?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// Builds a client's TLS configuration that trusts the CAs in `ca`. `identity` holds the paths of
+/// an optional client certificate and its private key.
+pub fn client_config(
+    labels: &FileLabels,
+    ca: &Path,
+    identity: Option<(&Path, &Path)>,
+) -> Result<ClientConfig, FileError> {
+    let builder = client_builder(read_roots(labels.ca, ca)?);
+    let Some((cert, key)) = identity else { return Ok(builder.with_no_client_auth()) };
+    let config = builder.with_client_auth_cert(
+        read_certificates(labels.cert, cert)?,
+        read_private_key(labels.key, key)?,
+    );
+    config.map_err(|error| invalid_file(labels.cert, cert, &error))
+}
+
+/// Returns a client TLS configuration that trusts no server.
+pub fn untrusting_config() -> ClientConfig {
+    client_builder(RootCertStore::empty()).with_no_client_auth()
+}
+
+fn client_builder(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    let builder = ClientConfig::builder_with_provider(provider());
+    let builder = builder.with_protocol_versions(&[&TLS13]).expect("ring has what TLS 1.3 needs");
+    builder.with_root_certificates(roots)
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(default_provider())
+}
+
+/// Reads all certificates from a PEM file, and fails if there are none. `name` is the setting to
+/// name in errors.
+fn read_certificates(name: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    let bytes = std::fs::File::open(path);
+    let bytes = bytes.and_then(|file| text::read_at_most(&file, text::FILE_BYTES_MAX));
+    let bytes = bytes.map_err(|error| invalid_file(name, path, &error))?;
+    // Reject UTF-16, which `decode` reports without a line number (`None`). Other invalid UTF-8 is
+    // tolerated, because the text between certificates may use any ASCII superset.
+    if let Err((None, problem)) = text::decode(&bytes) {
+        return Err(FileError::new(
+            name,
+            format!("{} {problem}", path.display()),
+            text::ENCODING_HINT,
+        ));
+    }
+    // Skip a UTF-8 byte-order mark.
+    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
+    let certificates = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
+    let certificates = certificates.map_err(|error| invalid_file(name, path, &error))?;
+    if certificates.is_empty() {
+        Err(invalid_file(name, path, &"there is no certificate"))
+    } else {
+        Ok(certificates)
+    }
+}
+
+fn read_private_key(name: &str, path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
+    let text =
+        secrets::read_private_file(name, path, "specify a PEM file containing a private key")?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| invalid_file(name, path, &error))
+}
+
+/// Reads the trusted CA certificates from a PEM file. `name` is the setting to name in errors.
+fn read_roots(name: &str, path: &Path) -> Result<RootCertStore, FileError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in read_certificates(name, path)? {
+        roots.add(certificate).map_err(|error| invalid_file(name, path, &error))?;
+    }
+    Ok(roots)
+}
+
+fn invalid_file(name: &str, path: &Path, problem: &dyn std::fmt::Display) -> FileError {
+    let problem = format!("{} is invalid: {problem}", path.display());
+    FileError::new(name, problem, "specify a PEM file containing the expected certificates or key")
+}

@@ -1,0 +1,402 @@
+//! Authentication and authorization for HTTP. A client presents a bearer [`Token`], and the token's
+//! [`Role`] determines the permitted operations. Members store only hashes of tokens.
+//!
+//! A member's configuration file can also limit a token to key prefixes, or give it the role
+//! `courier`.
+
+mod grant;
+
+#[doc(hidden)]
+pub use grant::{Grant, InvalidGrant, TokenRole};
+use holm_state::digest;
+use orion::hazardous::hash::blake2::blake2b::Hasher;
+use orion::util::secure_cmp;
+use std::fmt;
+use std::str::FromStr;
+use zeroize::Zeroizing;
+
+/// The prefix of a token.
+const TOKEN_PREFIX: &str = "holm-token-";
+/// The prefix of a token's hash.
+const HASH_PREFIX: &str = "holm-hash-";
+/// The length of a token's random part, in bytes.
+const TOKEN_BYTES: usize = 32;
+/// The maximum number of tokens that a member accepts.
+pub const TOKENS_MAX: usize = 1024;
+
+/// The permissions of a client. Each role includes the permissions of the preceding roles.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize, clap::ValueEnum,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Read counters, keys, status and metrics.
+    Read,
+    /// Change counters and keys.
+    Write,
+    /// Change the cluster, and read data that contains secrets, such as backups.
+    Admin,
+}
+
+/// The access level that an operation requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequiredAccess {
+    /// The operation requires no token.
+    Public,
+    /// The operation requires a token with at least this role.
+    Role(Role),
+}
+
+/// A client's bearer token: `holm-token-` followed by 64 random hexadecimal digits. The text is
+/// zeroed when the token is dropped.
+#[derive(Clone)]
+pub struct Token(Zeroizing<String>);
+
+/// The hash of a token, as stored on members: `holm-hash-` followed by the BLAKE2b-256 of the
+/// token's text in hexadecimal. A token has 256 random bits, so a slow password hash would add no
+/// protection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TokenHash([u8; 32]);
+
+/// An entry in a member's list of accepted tokens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KnownToken {
+    /// A human-readable name for the token's owner.
+    pub name: String,
+    /// The owner's permissions.
+    pub role: Role,
+    /// The token's hash.
+    pub hash: TokenHash,
+}
+
+/// The tokens that a member accepts. If the list is empty, every client has the admin role.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tokens(Vec<TokenEntry>);
+
+/// Like [`KnownToken`], but with any permissions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TokenEntry {
+    pub(crate) name: String,
+    pub(crate) grant: Grant,
+    pub(crate) hash: TokenHash,
+}
+
+/// The client's permissions and connection, which a member sends along with a forwarded request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ForwardedClient {
+    /// The client's permissions on the member that received the request.
+    pub(crate) grant: Grant,
+    /// The id of the client's connection, unique in the cluster, or 0 if unknown.
+    pub(crate) connection: u64,
+}
+
+impl ForwardedClient {
+    /// Parses the text `ROLE CONNECTION`. For a restricted grant, a space and the JSON array
+    /// `[PREFIXES, COURIERS]` follow.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut fields = text.splitn(3, ' ');
+        let role = clap::ValueEnum::from_str(fields.next()?, false).ok()?;
+        let connection = fields.next()?.parse().ok()?;
+        let limits = fields.next().map_or(Ok((None, None)), serde_json::from_str);
+        let (prefixes, couriers) = limits.ok()?;
+        Some(Self { grant: Grant::new(role, prefixes, couriers).ok()?, connection })
+    }
+}
+
+impl fmt::Display for ForwardedClient {
+    /// Writes the text that [`Self::parse`] reads.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { grant, connection } = self;
+        write!(f, "{} {connection}", grant.role())?;
+        if grant.is_restricted() {
+            write!(f, " {}", serde_json::json!([grant.prefixes(), grant.couriers()]))?;
+        }
+        Ok(())
+    }
+}
+
+/// The reason why a request is not authenticated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Denied {
+    /// The request has no token.
+    Missing,
+    /// The request's token is unknown.
+    Unknown,
+}
+
+impl Token {
+    /// Generates a token from the operating system's random number generator.
+    ///
+    /// # Errors
+    /// If the operating system provides no randomness.
+    pub fn generate() -> std::io::Result<Self> {
+        let mut random = Zeroizing::new([0; TOKEN_BYTES]);
+        getrandom::fill(&mut random[..]).map_err(std::io::Error::other)?;
+        Ok(Self(Zeroizing::new(format!("{TOKEN_PREFIX}{}", *encode_hex(&random[..])))))
+    }
+
+    /// Returns the token's text. Send the text only to members, and store it in a file that no
+    /// other user can read.
+    #[must_use]
+    pub fn reveal(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the hash to put into the members' configuration.
+    #[must_use]
+    pub fn hash(&self) -> TokenHash {
+        TokenHash::of(self.0.as_bytes())
+    }
+}
+
+impl FromStr for Token {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        // The error omits the text, which may be a mistyped token.
+        let bytes = text.strip_prefix(TOKEN_PREFIX).and_then(decode_hex);
+        bytes.ok_or("not a valid token; generate one with `holm token new`")?;
+        Ok(Self(Zeroizing::new(text.into())))
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token(…)")
+    }
+}
+
+impl TokenHash {
+    fn of(token: &[u8]) -> Self {
+        let hash = Hasher::Blake2b256.digest(token).expect("hashing takes any bytes");
+        Self(hash.as_ref().try_into().expect("256 bits"))
+    }
+}
+
+impl FromStr for TokenHash {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.starts_with(TOKEN_PREFIX) {
+            return Err("this is a token, but only its hash belongs here".into());
+        }
+        let bytes = text.strip_prefix(HASH_PREFIX).and_then(decode_hex);
+        bytes.map(Self).ok_or_else(|| "expected a token hash (holm-hash-…)".into())
+    }
+}
+
+impl fmt::Display for TokenHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{HASH_PREFIX}{}", *encode_hex(&self.0))
+    }
+}
+
+impl Tokens {
+    /// Creates a list of tokens. Names and hashes must be unique.
+    ///
+    /// # Errors
+    /// If there are more than [`TOKENS_MAX`] tokens, a name is invalid, or a name or hash occurs
+    /// twice.
+    pub fn new(tokens: Vec<KnownToken>) -> Result<Self, String> {
+        let entry = |KnownToken { name, role, hash }| TokenEntry { name, grant: role.into(), hash };
+        Self::from_entries(tokens.into_iter().map(entry).collect())
+    }
+
+    /// Like [`Self::new`], for tokens with any permissions.
+    pub(crate) fn from_entries(tokens: Vec<TokenEntry>) -> Result<Self, String> {
+        if tokens.len() > TOKENS_MAX {
+            return Err(format!(
+                "there are {} tokens, and at most {TOKENS_MAX} are allowed",
+                tokens.len()
+            ));
+        }
+        for (index, token) in tokens.iter().enumerate() {
+            let name = &token.name;
+            let is_printable = name.bytes().all(|byte| byte.is_ascii_graphic());
+            if name.is_empty() || name.len() > 64 || !is_printable {
+                return Err(format!("`{}` is not a valid name", name.escape_debug()));
+            }
+            if tokens[..index].iter().any(|other| other.name == *name || other.hash == token.hash) {
+                return Err(format!("`{name}` has a duplicate name or hash"));
+            }
+        }
+        Ok(Self(tokens))
+    }
+
+    /// Returns whether the list is empty, which disables authentication.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Checks that replacing this list by `new` grants nothing through an omission: an empty list
+    /// admits every client, and a token without prefixes or couriers may use all of them.
+    pub(crate) fn check_reload(&self, new: &Self) -> Result<(), String> {
+        if new.is_empty() && !self.is_empty() {
+            return Err(
+                "removing the last token would give every client the admin role; to revoke \
+                        the token, add another one (`holm token new`) and reload again"
+                    .into(),
+            );
+        }
+        let is_limited = |grant: &Grant| grant.prefixes().or(grant.couriers()).is_some();
+        for TokenEntry { name, grant, hash } in &new.0 {
+            let was_limited = self.0.iter().any(|old| old.hash == *hash && is_limited(&old.grant));
+            // The admin role can't have limits, so a change to that role is explicit.
+            if was_limited && !is_limited(grant) && grant.role() != TokenRole::Admin {
+                return Err(format!(
+                    "removing the prefixes or couriers of the token `{name}` would allow all of \
+                     them; remove the whole entry, or replace it with a new token"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the permissions of the token in an `Authorization` header, or the admin role if no
+    /// tokens are configured. The lookup takes the same time for known and unknown tokens.
+    pub(crate) fn grant(&self, authorization: Option<&[u8]>) -> Result<Grant, Denied> {
+        if self.is_empty() {
+            return Ok(Role::Admin.into());
+        }
+        let authorization = authorization.ok_or(Denied::Missing)?;
+        let hash = parse_bearer(authorization).map(TokenHash::of).ok_or(Denied::Unknown)?;
+        let mut actual = None;
+        for accepted in &self.0 {
+            if secure_cmp(&accepted.hash.0, &hash.0).is_ok() {
+                actual = Some(&accepted.grant);
+            }
+        }
+        actual.cloned().ok_or(Denied::Unknown)
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Admin => "admin",
+        })
+    }
+}
+
+impl FromStr for Role {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        [Self::Read, Self::Write, Self::Admin]
+            .into_iter()
+            .find(|role| role.to_string() == text)
+            .ok_or_else(|| format!("`{text}` is not a role; choose read, write or admin"))
+    }
+}
+
+/// Derives an idempotency key that only the token in an `Authorization` header can use from the
+/// client's `key`. The result is the same on every member.
+pub(crate) fn private_idempotency_key(authorization: &[u8], key: &[u8]) -> String {
+    let token = parse_bearer(authorization).unwrap_or_default();
+    encode_hex(&digest::hash_parts(&[b"holm private key", token, key])).as_str().to_owned()
+}
+
+/// Extracts the token from a header value of the form `Bearer TOKEN`.
+pub(crate) fn parse_bearer(header: &[u8]) -> Option<&[u8]> {
+    let (scheme, token) = header.split_at_checked("Bearer ".len())?;
+    scheme.eq_ignore_ascii_case(b"Bearer ").then(|| token.trim_ascii())
+}
+
+fn encode_hex(bytes: &[u8]) -> Zeroizing<String> {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    Zeroizing::new(digits.map(|digit| char::from(DIGITS[usize::from(digit)])).collect())
+}
+
+/// Decodes exactly 64 lowercase hexadecimal digits.
+fn decode_hex(text: &str) -> Option<[u8; 32]> {
+    let mut bytes = [0; 32];
+    let digit = |byte: u8| match byte {
+        b'0'..=b'9' => Some(byte - b'0'),
+        b'a'..=b'f' => Some(byte - b'a' + 10),
+        _ => None,
+    };
+    if text.len() != 2 * bytes.len() {
+        return None;
+    }
+    for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
+        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+    }
+    Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn known_token(name: &str, role: Role, token: &Token) -> KnownToken {
+        KnownToken { name: name.into(), role, hash: token.hash() }
+    }
+
+    #[test]
+    fn token_grants_access_up_to_its_role() {
+        let [reader, writer, other] = [(); 3].map(|()| Token::generate().expect("entropy"));
+        let tokens =
+            vec![known_token("r", Role::Read, &reader), known_token("w", Role::Write, &writer)];
+        let tokens = Tokens::new(tokens).expect("valid tokens");
+        let admit = |token: &Token, role| {
+            let authorization = format!("bearer {}", token.reveal());
+            tokens.grant(Some(authorization.as_bytes())).map(|grant| grant.role().includes(role))
+        };
+        assert_eq!(admit(&reader, Role::Read), Ok(true));
+        assert_eq!(admit(&writer, Role::Read), Ok(true));
+        assert_eq!(admit(&writer, Role::Write), Ok(true));
+        assert_eq!(admit(&reader, Role::Write), Ok(false));
+        assert_eq!(admit(&writer, Role::Admin), Ok(false));
+        assert_eq!(admit(&other, Role::Read), Err(Denied::Unknown));
+        assert_eq!(tokens.grant(None), Err(Denied::Missing));
+        assert_eq!(Tokens::default().grant(None), Ok(Role::Admin.into()));
+        let digits = &reader.reveal()["holm-token-".len()..];
+        let hash = reader.hash().to_string();
+        for authorization in ["", "Bearer", "Bearer ", "Basic eDp5", reader.reveal(), digits, &hash]
+        {
+            assert_eq!(
+                tokens.grant(Some(authorization.as_bytes())),
+                Err(Denied::Unknown),
+                "{authorization}"
+            );
+        }
+        let hashed = format!("Bearer {hash}");
+        let denied = tokens.grant(Some(hashed.as_bytes()));
+        assert_eq!(denied, Err(Denied::Unknown), "a hash is not accepted as a token");
+    }
+
+    #[test]
+    fn token_and_hash_round_trip_and_differ() {
+        let token = Token::generate().expect("entropy");
+        let parsed: Token = token.reveal().parse().expect("its text");
+        assert_eq!((parsed.reveal(), parsed.hash()), (token.reveal(), token.hash()));
+        assert_eq!(token.hash().to_string().parse(), Ok(token.hash()));
+        assert!(
+            token.reveal().parse::<TokenHash>().expect_err("a token").contains("only its hash")
+        );
+        assert!(token.hash().to_string().parse::<Token>().is_err());
+        let truncated = &token.reveal()[..token.reveal().len() - 1];
+        let error = truncated.parse::<Token>().expect_err("cut");
+        assert!(
+            !error.contains(&truncated[20..]) && !format!("{token:?}").contains(&truncated[20..])
+        );
+    }
+
+    #[test]
+    fn invalid_token_list_is_rejected() {
+        let [a, b] = [(); 2].map(|()| Token::generate().expect("entropy"));
+        let duplicates = vec![known_token("a", Role::Read, &a), known_token("a", Role::Read, &b)];
+        assert!(Tokens::new(duplicates).is_err());
+        let duplicates = vec![known_token("a", Role::Read, &a), known_token("b", Role::Read, &a)];
+        assert!(Tokens::new(duplicates).is_err());
+        for name in ["", "a b", "ä"] {
+            assert!(Tokens::new(vec![known_token(name, Role::Read, &a)]).is_err(), "{name}");
+        }
+        let many = vec![known_token("a", Role::Read, &a); TOKENS_MAX + 1];
+        assert!(Tokens::new(many).expect_err("too many").contains("1024"));
+    }
+}

@@ -1,0 +1,780 @@
+//! [`Table`], a map for replicated state that can report the changes since a revision.
+
+use crate::collections::tree::Tree;
+use holm_raft_core::{bug, limit};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::borrow::{Borrow, Cow};
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::RangeBounds;
+use std::time::Duration;
+
+/// A sorted map that can report the changes since a revision. Use a table as a field of your state
+/// machine: readers that keep a copy, locally or remotely, then need to fetch only the changes.
+/// Cloning takes constant time, so snapshots are cheap.
+///
+/// Each change gets the next revision of the whole table, and each key keeps the revision of its
+/// latest change. Older values are not kept. The table keeps tombstones for the latest 100,000
+/// removed keys, up to 16 MiB. A reader that has missed more removals must read the whole table
+/// again.
+///
+/// Keys can expire by log time: see [`expire`](Self::expire). If readers outlive a restore or
+/// recovery, see [`raise_revision`](Self::raise_revision).
+///
+/// ```
+/// # extern crate holm_state as holm;
+/// use holm::Table;
+///
+/// let mut routes = Table::default();
+/// routes.insert("/", "10.0.0.1");
+/// let seen = routes.insert("/old", "10.0.0.1");
+/// routes.insert("/", "10.0.0.2");
+/// routes.remove("/old");
+///
+/// let changes = routes.changes(seen).expect("no removal is forgotten");
+/// let changes: Vec<_> = changes.map(|change| (*change.key, change.value.copied())).collect();
+/// assert_eq!(changes, [("/", Some("10.0.0.2")), ("/old", None)]);
+/// ```
+///
+/// Invariants: `changes` holds exactly the latest change of each key in `rows` and `tombstones`. No
+/// key is in both. Each key in `expiry` is in `rows`. No revision is above `revision`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Table<K, V> {
+    rows: Tree<K, Row<V>>,
+    /// The keys, ordered by the revision of their latest change. Stored keys are always `Some`;
+    /// `None` is used only to search for the first key of a revision.
+    changes: Tree<(u64, Option<K>), ()>,
+    tombstones: Tombstones<K>,
+    /// The expiry time of each key that has one, in milliseconds of log time.
+    expiry: NumberIndex<K>,
+    /// The revision of the latest change, or 0 before the first change.
+    revision: u64,
+}
+
+/// A value, and the revision of the change that wrote it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Row<V> {
+    revision: u64,
+    value: V,
+}
+
+/// A key of a [`Table`] with its latest change.
+#[derive(Debug, PartialEq, Eq)]
+pub struct TableEntry<'a, K, V> {
+    /// The key.
+    pub key: &'a K,
+    /// The revision of the change.
+    pub revision: u64,
+    /// The key's value, or `None` if the key was removed.
+    pub value: Option<&'a V>,
+}
+
+impl<K: Ord, V> Table<K, V> {
+    /// Returns a key's value.
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        self.rows.get(key).map(|row| &row.value)
+    }
+
+    /// Returns the revision at which `key` was last written, or 0 if the key does not exist.
+    pub fn revision_of<Q: Ord + ?Sized>(&self, key: &Q) -> u64
+    where
+        K: Borrow<Q>,
+    {
+        self.rows.get(key).map_or(0, |row| row.revision)
+    }
+
+    /// Returns the revision of the latest change of any key, or 0 before the first change.
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns the number of keys.
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Returns whether the table has no keys.
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// Iterates over all keys in order.
+    pub fn iter(&self) -> impl Iterator<Item = TableEntry<'_, K, V>> {
+        self.rows.iter().map(to_entry)
+    }
+
+    /// Iterates in order over the keys within these bounds.
+    pub fn range<Q: Ord + ?Sized>(
+        &self,
+        keys: impl RangeBounds<Q>,
+    ) -> impl Iterator<Item = TableEntry<'_, K, V>>
+    where
+        K: Borrow<Q>,
+    {
+        let rows = self.rows.range(keys.start_bound()).map(to_entry);
+        rows.take_while(move |row| match keys.end_bound() {
+            Included(end) => row.key.borrow() <= end,
+            Excluded(end) => row.key.borrow() < end,
+            Unbounded => true,
+        })
+    }
+
+    /// Iterates over the keys that changed after the revision `since`, each once with its latest
+    /// change, in revision order.
+    ///
+    /// Returns `None` if the changes are not known, because too many keys were removed since or
+    /// because the table has not reached `since`. In that case, read everything with
+    /// [`iter`](Self::iter) and continue from [`revision`](Self::revision).
+    pub fn changes(&self, since: u64) -> Option<impl Iterator<Item = TableEntry<'_, K, V>>> {
+        let is_known = (self.tombstones.evicted_up_to()..=self.revision).contains(&since);
+        // `None` sorts before every key, so the range starts at the first key of revision
+        // `since + 1`.
+        let next = (since.saturating_add(1), None);
+        let changes = is_known.then(|| self.changes.range(Excluded(&next)))?;
+        let changes = changes.filter_map(|((revision, key), ())| Some((*revision, key.as_ref()?)));
+        Some(changes.map(|(revision, key)| TableEntry { key, revision, value: self.get(key) }))
+    }
+
+    /// Returns the number of tombstones, and the total encoded size of their keys in bytes.
+    #[doc(hidden)]
+    pub fn tombstone_size(&self) -> (u64, u64) {
+        (self.tombstones.keys.len() as u64, self.tombstones.bytes as u64)
+    }
+
+    /// Returns the log time at which the next key expires.
+    pub fn due(&self) -> Option<Duration> {
+        self.expiry.first().map(Duration::from_millis)
+    }
+}
+
+impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
+    /// Writes a key and clears its expiry time. Returns the revision of this change.
+    pub fn insert(&mut self, key: K, value: V) -> u64 {
+        self.change([(key, Some(value))])
+    }
+
+    /// Removes a key. Returns the revision of this change, or `None` if the key does not exist.
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<u64>
+    where
+        K: Borrow<Q>,
+    {
+        let key = self.rows.get_key_value(key)?.0.clone();
+        Some(self.change([(key, None)]))
+    }
+
+    /// Writes and removes several keys under one revision, and returns that revision. A value of
+    /// `None` removes the key. If nothing is written or removed, the revision is unchanged.
+    pub fn change(&mut self, changes: impl IntoIterator<Item = (K, Option<V>)>) -> u64 {
+        let revision = self.revision.checked_add(1).expect("revisions never run out");
+        for (key, value) in changes {
+            if self.apply_change(key, revision, value) {
+                self.revision = revision;
+            }
+        }
+        self.revision
+    }
+
+    /// Makes a key expire at this log time. Does nothing if the key does not exist. The next write
+    /// of the key clears the expiry time.
+    pub fn expire_at(&mut self, key: &K, time: Duration) {
+        if self.rows.contains_key(key) {
+            self.expiry.insert(key.clone(), expiry_ms(time));
+        }
+    }
+
+    /// Removes the keys that have expired by log time `now`, each under its own revision. Call this
+    /// method from `StateMachine::advance`, and return [`due`](Self::due) from `StateMachine::due`.
+    pub fn expire(&mut self, now: Duration) {
+        while self.due().is_some_and(|due| due <= now) {
+            let (_, key) = self.expiry.pop_first().expect("a key has expired");
+            // A value of `None` removes the key.
+            self.change([(key, None)]);
+        }
+    }
+
+    /// Makes future revisions continue above `floor`. Call this method from
+    /// `StateMachine::on_new_epoch`, so that no revision repeats after a restore or recovery.
+    /// Existing keys keep their revisions. All tombstones are dropped, so
+    /// [`changes`](Self::changes) returns `None` for every revision below the table's new revision.
+    pub fn raise_revision(&mut self, floor: u64) {
+        self.revision = self.revision.max(floor);
+        let removed = std::mem::replace(&mut self.tombstones, Tombstones::empty_at(self.revision));
+        for (revision, key) in removed.order().keys() {
+            self.changes.remove_present(&(*revision, Some(key.clone())));
+        }
+    }
+
+    /// Writes or removes a key under an explicit revision, and returns whether anything changed.
+    /// The table's own revision is unchanged until [`set_revision`](Self::set_revision) is called.
+    #[doc(hidden)]
+    pub fn apply_change(&mut self, key: K, revision: u64, value: Option<V>) -> bool {
+        match value {
+            Some(value) => self.write_row(key, Row { revision, value }),
+            None => self.remove_row(key, revision),
+        }
+    }
+
+    /// Sets the table's revision, after all changes of another table up to that revision have been
+    /// copied.
+    #[doc(hidden)]
+    pub const fn set_revision(&mut self, revision: u64) {
+        self.revision = revision;
+    }
+
+    /// Stores `row` under `key`, and clears the key's expiry time and tombstone. In `changes`, the
+    /// index of keys by revision, moves the key to the row's revision. Returns whether that index
+    /// entry is new.
+    fn write_row(&mut self, key: K, row: Row<V>) -> bool {
+        let revision = row.revision;
+        self.expiry.remove(&key);
+        let previous = match self.rows.insert(key.clone(), row) {
+            Some(previous) => Some(previous.revision),
+            None => self.tombstones.remove(&key),
+        };
+        if let Some(previous) = previous {
+            self.changes.remove_present(&(previous, Some(key.clone())));
+        }
+        self.changes.insert((revision, Some(key)), ()).is_none()
+    }
+
+    /// Removes `key`, and leaves a tombstone that records `revision` as the revision of the
+    /// removal. Returns whether the key existed.
+    fn remove_row(&mut self, key: K, revision: u64) -> bool {
+        let Some((_, previous)) = self.rows.remove(&key) else { return false };
+        self.expiry.remove(&key);
+        self.changes.remove_present(&(previous.revision, Some(key.clone())));
+        bug!(RemovalForgotten => return true);
+        self.changes.insert((revision, Some(key.clone())), ());
+        // Adding a tombstone may evict the oldest ones. The closure removes those from the revision
+        // index.
+        self.tombstones.add(key, revision, |revision, key| {
+            self.changes.remove_present(&(revision, Some(key)));
+        });
+        true
+    }
+}
+
+fn to_entry<'a, K, V>((key, row): (&'a K, &'a Row<V>)) -> TableEntry<'a, K, V> {
+    TableEntry { key, revision: row.revision, value: Some(&row.value) }
+}
+
+/// Converts an expiry time to whole milliseconds of log time. Rounds up, so that no key expires
+/// early.
+#[doc(hidden)]
+pub fn expiry_ms(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
+/// Returns the size of `value` when encoded with postcard.
+#[doc(hidden)]
+pub fn encoded_size(value: &impl Serialize) -> usize {
+    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    size.expect("replicated state is serializable")
+}
+
+impl<K, V> Clone for TableEntry<'_, K, V> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<K, V> Copy for TableEntry<'_, K, V> {}
+
+impl<K, V> Default for Table<K, V> {
+    fn default() -> Self {
+        Self {
+            rows: Tree::default(),
+            changes: Tree::default(),
+            tombstones: Tombstones::default(),
+            expiry: NumberIndex::default(),
+            revision: 0,
+        }
+    }
+}
+
+/// A boxed iterator over the items of a [`TableView`], in order.
+pub type Listing<'a, T> = Box<dyn Iterator<Item = T> + 'a>;
+
+/// Read access to a table with string keys.
+pub trait TableView<V: Clone> {
+    /// Returns the revision of the latest change of any key.
+    fn revision(&self) -> u64;
+
+    /// Returns the revision of the latest tombstone that was evicted.
+    fn evicted_up_to(&self) -> u64;
+
+    /// Returns whether all changes after `revision` are known.
+    fn knows_changes_after(&self, revision: u64) -> bool {
+        (self.evicted_up_to()..=self.revision()).contains(&revision)
+    }
+
+    /// Returns a key's value.
+    fn value(&self, key: &str) -> Option<Cow<'_, V>>;
+
+    /// Returns whether the key has an expiry time.
+    fn has_expiry(&self, key: &str) -> bool;
+
+    /// Iterates in key order from the bound `from`, yielding each key with its revision and value.
+    fn rows(&self, from: Bound<&str>) -> Listing<'_, (&str, u64, Cow<'_, V>)>;
+
+    /// Iterates over the latest change of each key, ordered by revision and then by key. Starts
+    /// after `(revision, key)`, or at the first key of `revision` if `key` is `None`.
+    fn changes_after(&self, revision: u64, key: Option<&str>) -> Listing<'_, (u64, &str)>;
+}
+
+impl<K: Ord + Borrow<str>, V: Clone> TableView<V> for Table<K, V> {
+    fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    fn evicted_up_to(&self) -> u64 {
+        self.tombstones.evicted_up_to()
+    }
+
+    fn value(&self, key: &str) -> Option<Cow<'_, V>> {
+        self.get(key).map(Cow::Borrowed)
+    }
+
+    fn has_expiry(&self, key: &str) -> bool {
+        self.expiry.numbers().contains_key(key)
+    }
+
+    fn rows(&self, from: Bound<&str>) -> Listing<'_, (&str, u64, Cow<'_, V>)> {
+        let rows = self.rows.range(from);
+        Box::new(rows.map(|(key, row)| (key.borrow(), row.revision, Cow::Borrowed(&row.value))))
+    }
+
+    /// Iterates over the revision index, starting after `(revision, key)`. A `key` of `None` sorts
+    /// before all keys, and so includes the whole revision. The names in the index are always
+    /// `Some`.
+    fn changes_after(&self, revision: u64, key: Option<&str>) -> Listing<'_, (u64, &str)> {
+        let changes = self.changes.skip(|(key_revision, name)| {
+            (*key_revision, name.as_ref().map(K::borrow)) <= (revision, key)
+        });
+        Box::new(changes.filter_map(|((key_revision, name), ())| {
+            Some((*key_revision, name.as_ref()?.borrow()))
+        }))
+    }
+}
+
+/// The maximum number of tombstones that a table keeps.
+#[doc(hidden)]
+pub const TOMBSTONES_MAX: usize = 100_000;
+/// The maximum total size of the tombstones' keys, encoded with postcard.
+const TOMBSTONE_BYTES_MAX: usize = 16 << 20;
+
+/// The most recently removed keys. Invariant: every removal after the revision `evicted_up_to` is
+/// in `keys`, unless the key was written again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Tombstones<K> {
+    keys: NumberIndex<K>,
+    /// The total encoded size of the keys, in bytes.
+    bytes: usize,
+    evicted_up_to: u64,
+}
+
+impl<K: Ord> Tombstones<K> {
+    /// Returns the revision of the latest tombstone that was evicted.
+    #[doc(hidden)]
+    pub const fn evicted_up_to(&self) -> u64 {
+        self.evicted_up_to
+    }
+
+    /// Returns the removed keys, each with the revision of its removal.
+    #[doc(hidden)]
+    pub const fn keys(&self) -> &Tree<K, u64> {
+        self.keys.numbers()
+    }
+
+    /// Returns the removed keys, ordered by revision.
+    #[doc(hidden)]
+    pub const fn order(&self) -> &Tree<(u64, K), ()> {
+        self.keys.order()
+    }
+}
+
+impl<K: Ord + Clone + Serialize> Tombstones<K> {
+    #[doc(hidden)]
+    pub fn from_snapshot(keys: Tree<K, u64>, evicted_up_to: u64) -> Self {
+        Self { bytes: keys.keys().map(encoded_size).sum(), keys: keys.into(), evicted_up_to }
+    }
+
+    /// Adds a tombstone, and evicts the oldest tombstones beyond the limits. Calls `on_evict` for
+    /// each evicted tombstone.
+    #[doc(hidden)]
+    pub fn add(&mut self, key: K, revision: u64, mut on_evict: impl FnMut(u64, K)) {
+        self.bytes += encoded_size(&key);
+        self.keys.insert(key, revision);
+        while limit::is_exceeded("tombstones_max", self.keys.len(), TOMBSTONES_MAX)
+            || limit::is_exceeded("tombstone_bytes_max", self.bytes, TOMBSTONE_BYTES_MAX)
+        {
+            let (revision, key) =
+                self.keys.pop_first().expect("a limit is exceeded, so a tombstone exists");
+            self.bytes -= encoded_size(&key);
+            self.evicted_up_to = revision;
+            on_evict(revision, key);
+        }
+    }
+
+    /// Removes the tombstone of a key that is written again. Returns the revision of the key's
+    /// removal.
+    #[doc(hidden)]
+    pub fn remove(&mut self, key: &K) -> Option<u64> {
+        self.keys.remove(key).inspect(|_| self.bytes -= encoded_size(key))
+    }
+}
+
+impl<K> Tombstones<K> {
+    /// Creates an empty set in which all removals up to `revision` count as evicted.
+    #[doc(hidden)]
+    pub fn empty_at(revision: u64) -> Self {
+        Self { keys: NumberIndex::default(), bytes: 0, evicted_up_to: revision }
+    }
+}
+
+impl<K> Default for Tombstones<K> {
+    fn default() -> Self {
+        Self::empty_at(0)
+    }
+}
+
+/// A map from keys to numbers, with a secondary index by number. Invariant: `order` holds exactly
+/// the pairs of `numbers`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct NumberIndex<K> {
+    numbers: Tree<K, u64>,
+    order: Tree<(u64, K), ()>,
+}
+
+impl<K: Ord> NumberIndex<K> {
+    fn len(&self) -> usize {
+        self.numbers.len()
+    }
+
+    /// Returns the lowest number.
+    fn first(&self) -> Option<u64> {
+        self.order.first().map(|((number, _), ())| *number)
+    }
+
+    const fn order(&self) -> &Tree<(u64, K), ()> {
+        &self.order
+    }
+
+    const fn numbers(&self) -> &Tree<K, u64> {
+        &self.numbers
+    }
+}
+
+impl<K: Ord + Clone> NumberIndex<K> {
+    /// Sets a key's number, replacing any previous number.
+    fn insert(&mut self, key: K, number: u64) {
+        if let Some(previous) = self.numbers.insert(key.clone(), number) {
+            self.order.remove(&(previous, key.clone()));
+        }
+        self.order.insert((number, key), ());
+    }
+
+    fn remove(&mut self, key: &K) -> Option<u64> {
+        // In most tables this index is empty, so the lookup usually ends here.
+        let (key, number) = self.numbers.remove(key)?;
+        self.order.remove(&(number, key));
+        Some(number)
+    }
+
+    /// Removes the key with the lowest number.
+    fn pop_first(&mut self) -> Option<(u64, K)> {
+        let ((number, key), ()) = self.order.pop_first()?;
+        self.numbers.remove(&key);
+        Some((number, key))
+    }
+}
+
+impl<K: Ord + Clone> From<Tree<K, u64>> for NumberIndex<K> {
+    fn from(numbers: Tree<K, u64>) -> Self {
+        let order = Tree::from_keys(numbers.iter().map(|(key, number)| (*number, key.clone())));
+        Self { numbers, order }
+    }
+}
+
+impl<K> Default for NumberIndex<K> {
+    fn default() -> Self {
+        Self { numbers: Tree::default(), order: Tree::default() }
+    }
+}
+
+const VERSION: u8 = 1;
+
+/// The tombstones and expiry times of a table's keys.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(bound(deserialize = "K: Ord + Clone + Deserialize<'de>, D: Deserialize<'de>"))]
+#[doc(hidden)]
+pub struct Lifetimes<K, D = Tree<K, u64>> {
+    /// The revision of the latest tombstone that was evicted.
+    #[doc(hidden)]
+    pub forgotten: u64,
+    /// The remaining tombstones, each with the revision of its removal.
+    #[doc(hidden)]
+    pub removed: Tree<K, u64>,
+    /// A map from keys to expiry times, in milliseconds of log time.
+    #[doc(hidden)]
+    pub due: D,
+}
+
+#[derive(Serialize)]
+struct StoredTableRef<'a, K, V> {
+    version: u8,
+    revision: u64,
+    rows: &'a Tree<K, Row<V>>,
+    rest: Lifetimes<K>,
+}
+
+/// The snapshot format of a table. The revision index is not stored, but rebuilt from these fields.
+#[derive(Deserialize)]
+#[serde(bound = "K: Ord + Clone + Deserialize<'de>, V: Clone + Deserialize<'de>")]
+struct StoredTable<K, V> {
+    version: u8,
+    revision: u64,
+    rows: Tree<K, Row<V>>,
+    rest: Lifetimes<K>,
+}
+
+impl<K: Ord + Clone, V> Table<K, V> {
+    /// Returns the tombstones and expiry times for a snapshot.
+    fn lifetimes(&self) -> Lifetimes<K> {
+        let (removed, due) = (self.tombstones.keys().clone(), self.expiry.numbers().clone());
+        Lifetimes { forgotten: self.tombstones.evicted_up_to(), removed, due }
+    }
+}
+
+impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
+    /// Rebuilds a table, including its revision index, from the parts of a snapshot. In
+    /// `lifetimes`, `removed` holds the tombstones, `forgotten` is the revision of the latest
+    /// evicted tombstone, and `due` holds the expiry times.
+    fn from_snapshot(revision: u64, rows: Tree<K, Row<V>>, lifetimes: Lifetimes<K>) -> Self {
+        let written = rows.iter().map(|(key, row)| (row.revision, Some(key.clone())));
+        let removed =
+            lifetimes.removed.iter().map(|(key, revision)| (*revision, Some(key.clone())));
+        let mut changes = Tree::from_keys(written.chain(removed));
+        bug!(IndexNotRebuilt => changes = Tree::default());
+        let removed = Tombstones::from_snapshot(lifetimes.removed, lifetimes.forgotten);
+        Self {
+            rows,
+            changes,
+            tombstones: removed,
+            expiry: NumberIndex::from(lifetimes.due),
+            revision,
+        }
+    }
+}
+
+impl<K: Ord + Clone + Serialize, V: Serialize> Serialize for Table<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (revision, rows, rest) = (self.revision, &self.rows, self.lifetimes());
+        StoredTableRef { version: VERSION, revision, rows, rest }.serialize(serializer)
+    }
+}
+
+impl<'de, K, V> Deserialize<'de> for Table<K, V>
+where
+    K: Ord + Clone + Serialize + Deserialize<'de>,
+    V: Clone + Deserialize<'de>,
+{
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let StoredTable { version, revision, rows, rest } = StoredTable::deserialize(deserializer)?;
+        if version != VERSION {
+            let message = format!("a table of version {version}, and this build reads {VERSION}");
+            return Err(D::Error::custom(message));
+        }
+        if rest.removed.keys().any(|key| rows.contains_key(key)) {
+            return Err(D::Error::custom("a key of a table is both present and removed"));
+        }
+        Ok(Self::from_snapshot(revision, rows, rest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{TOMBSTONES_MAX, *};
+    use proptest::prelude::*;
+    use std::collections::{BTreeMap, BTreeSet};
+
+    type Numbers = Table<u8, u32>;
+
+    /// A reader's copy of a table.
+    #[derive(Clone, Default)]
+    struct Mirror {
+        seen: u64,
+        keys: BTreeMap<u8, (u64, u32)>,
+    }
+
+    impl Mirror {
+        /// Applies the table's changes, or copies the whole table if the changes are not known.
+        fn follow(&mut self, table: &Numbers) {
+            let changes: Vec<_> = match table.changes(self.seen) {
+                Some(changes) => changes.collect(),
+                None => {
+                    self.keys.clear();
+                    table.iter().collect()
+                }
+            };
+            for TableEntry { key, revision, value } in changes {
+                match value {
+                    Some(value) => drop(self.keys.insert(*key, (revision, *value))),
+                    None => drop(self.keys.remove(key)),
+                }
+            }
+            self.seen = table.revision();
+        }
+    }
+
+    fn content(table: &Numbers) -> BTreeMap<u8, (u64, u32)> {
+        let content =
+            |row: TableEntry<'_, u8, u32>| (*row.key, (row.revision, *row.value.expect("there")));
+        table.iter().map(content).collect()
+    }
+
+    /// Asserts the table's invariants.
+    fn check<K: Ord + Clone + Serialize + std::fmt::Debug, V>(table: &Table<K, V>) {
+        let rows = table.rows.iter().map(|(key, row)| (row.revision, Some(key.clone())));
+        let removed = table.tombstones.keys().iter().map(|(key, at)| (*at, Some(key.clone())));
+        let changes: BTreeSet<_> = rows.chain(removed).collect();
+        assert!(changes.iter().eq(table.changes.keys()));
+        assert_eq!(
+            changes.len(),
+            table.rows.len() + table.tombstones.keys().len(),
+            "a key is in both"
+        );
+        assert!(table.expiry.numbers().keys().all(|key| table.rows.contains_key(key)));
+        assert!(changes.last().is_none_or(|(revision, _)| *revision <= table.revision));
+        assert_eq!(
+            table.tombstones,
+            Tombstones::from_snapshot(
+                table.tombstones.keys().clone(),
+                table.tombstones.evicted_up_to()
+            )
+        );
+    }
+
+    #[test]
+    fn changes_unknown_after_tombstone_limit() {
+        let mut table = Table::default();
+        let count = TOMBSTONES_MAX as u64 + 2;
+        table.change((0..count).map(|key| (key, Some(()))));
+        for key in 0..count {
+            table.remove(&key);
+        }
+        // The first two tombstones, of revisions 2 and 3, are evicted.
+        assert!(table.changes(2).is_none());
+        assert_eq!(table.changes(3).map(Iterator::count), Some(TOMBSTONES_MAX));
+        assert!(table.changes(count + 2).is_none(), "the table has not come that far");
+        check(&table);
+    }
+
+    #[test]
+    fn large_tombstones_are_evicted_sooner() {
+        let mut table = Table::default();
+        for letter in 'a'..='q' {
+            let key = letter.to_string().repeat(1 << 20);
+            table.insert(key.clone(), ());
+            table.remove(&key);
+        }
+        assert_eq!(table.changes(table.tombstones.evicted_up_to()).map(Iterator::count), Some(15));
+        check(&table);
+    }
+
+    #[test]
+    fn key_expires_on_time_unless_rewritten() {
+        let mut table = Table::default();
+        let at = Duration::from_millis;
+        for key in ["a", "b", "c"] {
+            table.insert(key, ());
+        }
+        table.expire_at(&"a", at(20));
+        table.expire_at(&"b", at(10) + Duration::from_nanos(1));
+        table.expire_at(&"c", at(10));
+        table.expire_at(&"none", at(1));
+        table.insert("c", ());
+        assert_eq!(table.due(), Some(at(11)), "whole milliseconds, and not too early");
+        table.expire(at(10));
+        assert_eq!((table.len(), table.revision()), (3, 4));
+        table.expire(at(500));
+        let expired: Vec<_> =
+            table.changes(4).expect("known").map(|entry| (*entry.key, entry.revision)).collect();
+        assert_eq!(expired, [("b", 5), ("a", 6)], "in the order of their times, each by itself");
+        assert_eq!((table.get("c"), table.due()), (Some(&()), None));
+        check(&table);
+    }
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        Change(Vec<(u8, Option<u32>)>),
+        ExpireAt(u8, u64),
+        Expire(u64),
+        /// A reader fetches the changes.
+        Follow(usize),
+        /// The table goes through a snapshot round trip.
+        Store,
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        let change = prop::collection::vec((0..12_u8, prop::option::of(any::<u32>())), 0..4);
+        prop_oneof![
+            6 => change.prop_map(Step::Change),
+            2 => (0..12_u8, 0..50_u64).prop_map(|(key, at)| Step::ExpireAt(key, at)),
+            1 => (0..50_u64).prop_map(Step::Expire),
+            3 => (0..3_usize).prop_map(Step::Follow),
+            1 => Just(Step::Store),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn readers_converge_by_applying_changes(
+            steps in prop::collection::vec(step(), 0..80),
+        ) {
+            let mut table = Numbers::default();
+            let mut readers = vec![Mirror::default(); 3];
+            for step in steps {
+                let before = table.revision();
+                match step {
+                    Step::Change(changes) => drop(table.change(changes)),
+                    Step::ExpireAt(key, at) => table.expire_at(&key, Duration::from_millis(at)),
+                    Step::Expire(now) => table.expire(Duration::from_millis(now)),
+                    Step::Follow(reader) => {
+                        readers[reader].follow(&table);
+                        prop_assert_eq!(&readers[reader].keys, &content(&table));
+                    }
+                    Step::Store => {
+                        let bytes = postcard::to_allocvec(&table).expect("encodes");
+                        let read: Numbers = postcard::from_bytes(&bytes).expect("decodes");
+                        prop_assert_eq!(&read, &table);
+                        table = read;
+                    }
+                }
+                prop_assert!(table.revision() >= before);
+                check(&table);
+            }
+            for mut reader in readers {
+                reader.follow(&table);
+                prop_assert_eq!(reader.keys, content(&table));
+            }
+        }
+    }
+
+    #[test]
+    fn raise_revision_discards_earlier_changes() {
+        let mut table = Numbers::default();
+        table.change([(1, Some(1)), (2, Some(2))]);
+        table.remove(&2);
+        table.raise_revision(100);
+        assert!((0..100).all(|since| table.changes(since).is_none()));
+        assert_eq!((table.revision_of(&1), table.insert(2, 3)), (1, 101));
+        assert_eq!(table.changes(100).unwrap().map(|entry| *entry.key).collect::<Vec<_>>(), [2]);
+        let decoded: Numbers = postcard::from_bytes(&postcard::to_stdvec(&table).unwrap()).unwrap();
+        assert_eq!(decoded, table);
+    }
+}

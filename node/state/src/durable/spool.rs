@@ -1,0 +1,96 @@
+//! [`Spool`], a temporary store on the member's disk for a stream of unknown length.
+//!
+//! A snapshot transfer and a backup both announce their length first, but a database can be saved
+//! only once per view. Files on a `Disk` have a fixed size, so the stream fills a series of growing
+//! files. Each full file is mapped and removed, and its space is freed with its last `Bytes`.
+
+use bytes::Bytes;
+use holm_wal::{Disk, File};
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const NAME_PREFIX: &str = "spool-";
+/// The size of the first file, in bytes. Each later file adds a quarter to the total.
+const FILE_BYTES_MIN: u64 = if cfg!(madsim) { 256 } else { 1 << 20 };
+/// The number of bytes between two syncs. A sync of the log waits for earlier writes to the device,
+/// so they must not pile up.
+const SYNC_STEP_BYTES: u64 = 4 << 20;
+
+/// A writer whose bytes end up in mapped files.
+pub struct Spool<'a> {
+    disk: &'a dyn Disk,
+    name: String,
+    is_cancelled: &'a AtomicBool,
+    parts: Vec<Bytes>,
+    /// The file that is being filled, and the number of bytes in it.
+    current: Option<(Arc<dyn File>, u64)>,
+    length: u64,
+}
+
+impl<'a> Spool<'a> {
+    /// Creates an empty spool. `number` must differ between the spools of a disk. Writes fail once
+    /// `is_cancelled` is set.
+    pub fn new(disk: &'a dyn Disk, number: u64, is_cancelled: &'a AtomicBool) -> Self {
+        let name = format!("{NAME_PREFIX}{number:016x}.tmp");
+        Self { disk, name, is_cancelled, parts: Vec::new(), current: None, length: 0 }
+    }
+
+    /// Returns the written bytes.
+    pub fn finish(mut self) -> io::Result<Vec<Bytes>> {
+        self.seal()?;
+        Ok(std::mem::take(&mut self.parts))
+    }
+
+    fn seal(&mut self) -> io::Result<()> {
+        let Some((file, used)) = &self.current else { return Ok(()) };
+        self.parts.push(file.read(0, usize::try_from(*used).map_err(io::Error::other)?)?);
+        self.current = None;
+        self.disk.remove(&self.name)
+    }
+}
+
+impl Write for Spool<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the member is stopping"));
+        }
+        let (file, used) = match &mut self.current {
+            Some(current) => current,
+            None => {
+                let size = FILE_BYTES_MIN.max(self.length / 4);
+                self.current.insert((self.disk.create_to_fill(&self.name, size)?, 0))
+            }
+        };
+        let count = bytes.len().min(usize::try_from(file.len() - *used).unwrap_or(usize::MAX));
+        file.write(*used, &[&bytes[..count]])?;
+        let steps = self.length / SYNC_STEP_BYTES;
+        *used += count as u64;
+        self.length += count as u64;
+        if self.length / SYNC_STEP_BYTES > steps {
+            file.sync()?;
+        }
+        if *used == file.len() {
+            self.seal()?;
+        }
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for Spool<'_> {
+    fn drop(&mut self) {
+        if self.current.take().is_some() {
+            // A file that remains is removed at the next start.
+            let _ = self.disk.remove(&self.name);
+        }
+    }
+}
+
+/// Returns whether a file belongs to a spool. At startup, such a file is left over from a crash.
+pub fn is_spool(name: &str) -> bool {
+    name.starts_with(NAME_PREFIX)
+}

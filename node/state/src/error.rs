@@ -1,0 +1,31 @@
+//! The text of errors, [`ErrorMessage`].
+
+use std::fmt;
+
+/// The text of an error in two parts, so that the HTTP API can send them as separate fields.
+/// `Display` joins the parts as `detail; hint`.
+pub struct ErrorMessage {
+    /// The problem.
+    pub detail: String,
+    /// What to do about the problem.
+    pub hint: Option<String>,
+}
+
+impl ErrorMessage {
+    /// A problem with a known fix.
+    pub fn new(detail: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { detail: detail.into(), hint: Some(hint.into()) }
+    }
+
+    /// A problem without a known fix.
+    pub fn without_hint(detail: impl Into<String>) -> Self {
+        Self { detail: detail.into(), hint: None }
+    }
+}
+
+impl fmt::Display for ErrorMessage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.detail)?;
+        self.hint.iter().try_for_each(|hint| write!(f, "; {hint}"))
+    }
+}

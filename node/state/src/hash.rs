@@ -1,0 +1,249 @@
+//! [`StateHasher`], which hashes a state so that members can compare their states, and the
+//! comparison of two such hashes.
+//!
+//! Equal states need not serialize alike, because a hash map has a random order. The hasher
+//! therefore computes two digests. Both ignore the order of maps and hash sets. The *unordered*
+//! digest also ignores the order within sequences and strings, which may have been filled from a
+//! hash map. Only a difference of the unordered digests proves a divergence.
+
+mod serializer;
+
+use crate::machine::StateResult;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Computes the hash of a state, which `Node::verify` compares between
+/// members. The hash detects accidents, and is not cryptographic.
+pub struct StateHasher {
+    /// The digest of the value that is being serialized.
+    current: Digest,
+    /// The digest of all added values.
+    total: Digest,
+    /// The name and the number of fields of each struct that was seen.
+    structs: BTreeSet<(&'static str, usize)>,
+    /// The number of collections and byte strings, and twice the number of other values except
+    /// bytes. A total of 1 is a single run of bytes.
+    complexity: u64,
+    order: Order,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+/// What the order of a state's parts means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    Unknown,
+    Canonical,
+    /// The state is a run of bytes in the application's own encoding.
+    Opaque,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Digest {
+    exact: u64,
+    unordered: u64,
+}
+
+impl StateHasher {
+    #[doc(hidden)]
+    pub fn new(is_cancelled: Arc<AtomicBool>) -> Self {
+        let (current, total, structs) = Default::default();
+        Self { current, total, structs, complexity: 0, order: Order::Unknown, is_cancelled }
+    }
+
+    /// Adds one part of the state, such as a row or a key with its value. Serde passes a
+    /// `Vec<u8>` byte by byte, so wrap a large one in `serde_bytes` or `Bytes`.
+    ///
+    /// # Errors
+    /// Fails if `value` cannot be serialized, or if the member is stopping.
+    pub fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> StateResult<()> {
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            return Err("the member is stopping".into());
+        }
+        let digest = self.digest_of(value)?;
+        self.total = self.total.append(digest);
+        Ok(())
+    }
+
+    /// Declares that equal states always add their parts in the same order, and encode them alike.
+    /// A difference in order then counts as a divergence, instead of as not comparable.
+    pub const fn declare_canonical(&mut self) {
+        self.order = Order::Canonical;
+    }
+
+    /// Adds a whole snapshot. If the snapshot is only a run of bytes, those may be a compressed
+    /// hash map, so that no difference proves a divergence.
+    #[doc(hidden)]
+    pub fn add_snapshot(&mut self, snapshot: &impl Serialize) -> StateResult<()> {
+        self.add(snapshot)?;
+        if self.complexity == 1 {
+            self.order = Order::Opaque;
+        }
+        Ok(())
+    }
+
+    /// Completes the hash with Holm's `system` state. `version` is the build's newest version.
+    #[doc(hidden)]
+    pub fn finish(mut self, system: &impl Serialize, version: u32) -> StateResult<StateHash> {
+        let system = self.digest_of(system)?.exact;
+        let Digest { exact, unordered } = self.total;
+        let unordered = match self.order {
+            Order::Unknown => unordered,
+            Order::Canonical => exact,
+            Order::Opaque => 0,
+        };
+        let mut structs = BTreeMap::<_, BTreeSet<_>>::new();
+        for (name, fields) in self.structs {
+            structs.entry(name.to_owned()).or_default().insert(fields);
+        }
+        Ok(StateHash {
+            digest: Digest { exact: mix(system, exact), unordered: mix(system, unordered) },
+            build: (env!("CARGO_PKG_VERSION").to_owned(), version),
+            structs,
+        })
+    }
+
+    fn digest_of<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Digest, serializer::Error> {
+        let outer = std::mem::take(&mut self.current);
+        value.serialize(&mut *self)?;
+        Ok(std::mem::replace(&mut self.current, outer))
+    }
+}
+
+impl Digest {
+    /// Adds a field. Both digests depend on the order of fields.
+    const fn then(self, next: Self) -> Self {
+        Self { exact: mix(self.exact, next.exact), unordered: mix(self.unordered, next.unordered) }
+    }
+
+    /// Adds an element of a sequence.
+    const fn append(self, next: Self) -> Self {
+        Self { exact: mix(self.exact, next.exact), unordered: self.insert(next).unordered }
+    }
+
+    /// Adds an element of a map or a set. A sum does not depend on the order of its terms.
+    const fn insert(self, next: Self) -> Self {
+        Self {
+            exact: self.exact.wrapping_add(mix(1, next.exact)),
+            unordered: self.unordered.wrapping_add(mix(1, next.unordered)),
+        }
+    }
+}
+
+/// Mixes a word into a hash, with the finalizer of SplitMix64.
+const fn mix(hash: u64, word: u64) -> u64 {
+    let value = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(0x632b_e59b_d9b4_e019) ^ word;
+    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}
+
+/// The hash of one member's state, with the facts that decide whether two hashes are comparable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateHash {
+    digest: Digest,
+    /// The version of Holm, and the newest version of the state that the build supports.
+    build: (String, u32),
+    /// The numbers of fields of the state's structs, by name. They reveal builds that differ
+    /// without declaring it.
+    structs: BTreeMap<String, BTreeSet<usize>>,
+}
+
+impl StateHash {
+    /// The hash that equal states have if they serialize alike.
+    #[must_use]
+    pub const fn exact(&self) -> u64 {
+        self.digest.exact
+    }
+
+    /// The hash that equal states have in any order.
+    #[must_use]
+    pub const fn unordered(&self) -> u64 {
+        self.digest.unordered
+    }
+
+    /// Returns whether both hashes seem to come from the same build.
+    #[must_use]
+    pub fn has_same_build(&self, other: &Self) -> bool {
+        let is_changed = |(name, fields): (&String, &BTreeSet<usize>)| {
+            other.structs.get(name).is_some_and(|other_fields| fields.is_disjoint(other_fields))
+        };
+        self.build == other.build && !self.structs.iter().any(is_changed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::{HashMap, HashSet};
+
+    fn hash(snapshot: &impl Serialize, version: u32) -> StateHash {
+        let mut hasher = StateHasher::new(Arc::default());
+        hasher.add_snapshot(snapshot).unwrap();
+        hasher.finish(&(), version).unwrap()
+    }
+
+    #[test]
+    fn hash_map_order_is_ignored() {
+        let state = || -> HashMap<u32, HashSet<u32>> {
+            (0..50).map(|key| (key, (0..key).collect())).collect()
+        };
+        assert_eq!(hash(&state(), 0), hash(&state(), 0));
+    }
+
+    #[test]
+    fn changed_values_change_unordered_hash() {
+        let map = |pairs: &[(u8, &'static str)]| pairs.iter().copied().collect::<BTreeMap<_, _>>();
+        let hashes = [
+            hash(&map(&[]), 0),
+            hash(&map(&[(1, "a"), (2, "b")]), 0),
+            hash(&map(&[(1, "b"), (2, "a")]), 0),
+            hash(&map(&[(1, "a"), (2, "bb")]), 0),
+            hash(&(1, 2), 0),
+            hash(&(2, 1), 0),
+            hash(&(-2, 1), 0),
+            hash(&(vec![1, 1], vec![2]), 0),
+            hash(&(vec![1], vec![1, 2]), 0),
+            hash(&(Some(0), None::<i32>), 0),
+            hash(&(None::<i32>, Some(0)), 0),
+            hash(&Ok::<f64, f64>(0.5), 0),
+            hash(&Err::<f64, f64>(0.5), 0),
+        ];
+        let distinct: BTreeSet<u64> = hashes.iter().map(StateHash::unordered).collect();
+        assert_eq!(distinct.len(), hashes.len());
+    }
+
+    #[test]
+    fn reordered_or_opaque_state_proves_nothing() {
+        let bytes = |text: &'static str| hash(&bytes::Bytes::from(text), 0);
+        for (first, second) in [
+            (hash(&vec![(1, 2), (3, 4)], 0), hash(&vec![(3, 4), (1, 2)], 0)),
+            (hash(&"{a:1,b:2}", 0), hash(&"{b:2,a:1}", 0)),
+            (bytes("compressed"), bytes("differently")),
+            (hash(&vec![1_u8], 0), hash(&vec![2_u8, 3], 0)),
+        ] {
+            assert_eq!(first.unordered(), second.unordered());
+            assert_ne!(first.exact(), second.exact());
+        }
+    }
+
+    #[test]
+    fn added_field_reveals_other_build() {
+        #[derive(Serialize)]
+        #[serde(rename = "Row")]
+        struct Old {
+            id: u8,
+        }
+        #[derive(Serialize)]
+        #[serde(rename = "Row")]
+        struct New {
+            id: u8,
+            visits: u8,
+        }
+        let old = hash(&Old { id: 1 }, 0);
+        assert!(old.has_same_build(&hash(&Old { id: 2 }, 0)));
+        assert!(!old.has_same_build(&hash(&Old { id: 1 }, 1)));
+        assert!(!old.has_same_build(&hash(&New { id: 1, visits: 0 }, 0)));
+    }
+}

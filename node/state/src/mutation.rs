@@ -1,0 +1,197 @@
+//! The mutations (injected bugs) of the state, the store and the runtime. The simulator must detect
+//! each of them (`cargo sim-mutants`).
+
+holm_raft_core::mutations! {
+    /// A message is sent before the write that it depends on is durable.
+    SentBeforeDurable,
+    /// The applier swaps the first two commands of a batch.
+    AppliedOutOfOrder,
+    /// A retry omits its idempotency key.
+    RetryWithoutItsKey,
+    /// A proposal without an idempotency key is retried after an unknown outcome.
+    PlainProposalRetried,
+    /// A forwarded proposal counts as refused when its leader is lost, and is sent again.
+    ForwardedProposalRefused,
+    /// A batch of forwarded proposals counts as refused although it was sent.
+    SentProposalsRefused,
+    /// A proposal that times out is reported as having had no effect.
+    TimeoutMeansNoEffect,
+    /// A retry that finds a full queue is reported as `Busy`, despite an earlier unknown outcome.
+    BusyAfterUnknownOutcome,
+    /// Only the first command of a batch is applied.
+    BatchAppliedInPart,
+    /// Members compare neither their bounds nor their histories.
+    ReportsNotExchanged,
+    /// A restarted member knows no earlier leadership.
+    HistoryForgottenOnRestart,
+    /// A restart ends the alarm of a rollback or a divergence.
+    AlarmForgottenOnRestart,
+    /// An fsync error is ignored.
+    SyncErrorSwallowed,
+    /// A follower serves a linearizable read at its own commit index, without ReadIndex.
+    ReadAtTheOwnCommit,
+    /// A snapshot is installed without its table of idempotency keys.
+    SnapshotWithoutRetries,
+    /// A snapshot is installed without its client sessions.
+    SnapshotWithoutSessions,
+    /// A session's replies are not stored, so a retry is applied again.
+    SessionWithoutReplies,
+    /// An in-memory member restarts under its old incarnation.
+    MemoryComesBackAsBefore,
+    /// An in-memory member that has restarted is never readmitted.
+    MemoryLeftOutside,
+    /// A member treats any configuration that lacks it as its removal, even one from before it
+    /// joined.
+    OlderRosterBelieved,
+    /// A member with a stale log ignores endorsements.
+    EndorsementsIgnored,
+    /// A member sends only its own endorsement, without the chain that leads to it.
+    EndorsementsNotChained,
+    /// Endorsements are lost on restart.
+    EndorsementsNotSaved,
+    /// A member with a stale log ignores an updated topology file.
+    TopologyFileIgnored,
+    /// The witness offers its entries for the repair of a log, and the offer is accepted.
+    WitnessOffersRepairs,
+    /// The leader sends the witness whole commands.
+    WitnessReceivesCommands,
+    /// A join ticket can be reused.
+    TicketAdmitsTwice,
+    /// A single-use ticket can be consumed twice.
+    TicketForEverybody,
+    /// A ticket can be consumed after it has expired.
+    TicketWithoutEnd,
+    /// A member that consumed a ticket is refused when it retries.
+    TicketRetryRefused,
+    /// A snapshot is installed without the system state.
+    SnapshotWithoutOwn,
+    /// A claim never expires, so no other client can ever claim the key.
+    ClaimNeverEnds,
+    /// A renewal with a stale token extends the claim of the key's current holder.
+    StaleTokenRenews,
+    /// A release with a stale token ends the claim of the key's current holder.
+    StaleTokenReleases,
+    /// A claim's holder never checks its clock for expiry.
+    ClaimHeldForEver,
+    /// A claim's lifetime is counted from the response instead of from before the request.
+    ClaimCountedFromItsAnswer,
+    /// `Claim::keep_alive` waits for a renewal in flight after the claim has expired.
+    KeepWaitsForRenewal,
+    /// A proposal through a `Leadership` that has ended is forwarded to the new leader.
+    DeposedLeaderForwards,
+    /// `Node::lead` returns before the entries of earlier terms are applied.
+    LeadsBeforeCatchingUp,
+    /// An idle leader records log time only once a minute, so each new leader restarts a TTL.
+    MarkOnlyOnceAMinute,
+    /// A fence accepts every command.
+    FenceLetsAll,
+    /// The leader encrypts with a session key as soon as the key is proposed, before it is
+    /// committed.
+    KeySealsBeforeItIsCommitted,
+    /// A member rejects a token with an unknown key without catching up first.
+    UnknownKeyRefused,
+    /// Snapshots omit revocations, so a revocation epoch can decrease.
+    SnapshotWithoutRevocations,
+    /// A backup's header names a different index than its state has.
+    BackupOfAnotherIndex,
+    /// A backup omits the table of idempotency keys.
+    BackupWithoutRetries,
+    /// After a restore, the log continues right after the backup's index.
+    NoIndexJump,
+    /// After a restore, the terms continue from the backup's.
+    NoTermJump,
+    /// Two restores of one backup continue at the same index.
+    IndexJumpIgnoresClock,
+    /// After a restore, the state machine's revisions continue from the backup's.
+    RevisionsNotRaised,
+    /// The log is compacted behind a database that was not synced.
+    CheckpointWithoutSync,
+    /// After a restart, commands that the database contains are applied again.
+    CommandsAppliedAgain,
+    /// A database's receipts omit the cached replies.
+    ReceiptsWithoutReplies,
+    /// Receipts are replaced although a restart may still need them.
+    ReceiptsReleasedEarly,
+    /// A database is trusted although a crash has interrupted the loading of a snapshot.
+    InterruptedLoadIgnored,
+    /// Snapshots omit the version of the state, so an upgrade can run twice.
+    SnapshotWithoutVersion,
+    /// A command is proposed although the cluster's version is too low for it.
+    VersionNotRequired,
+    /// A table does not report removed keys.
+    RemovalForgotten,
+    /// Watchers are not notified of a change.
+    WakeUpLost,
+    /// A table that is restored from a snapshot does not rebuild its index of recent changes.
+    IndexNotRebuilt,
+    /// A watcher treats silence from its member as proof that nothing has changed.
+    NoConfirmation,
+    /// A prefix deletion leaves no tombstones.
+    StoreHidesPrefixDeletion,
+    /// A renewal writes the key under a new revision.
+    StoreRenewalRewritesKey,
+    /// A write with `keep_ttl` makes the key permanent.
+    StoreIgnoresKeepTtl,
+    /// A key outlives its expiry time by a millisecond.
+    StoreExpiresLate,
+    /// The store does not tell the leader when its next key expires.
+    StoreNeverDue,
+    /// A transaction deletes its prefixes despite a conflict.
+    StoreDeletesDespiteConflict,
+    /// A listing skips the empty key.
+    StoreSkipsLowestKey,
+    /// A listing omits the changes that were made while it was in progress.
+    StoreListingMissesChanges,
+    /// A page that ends within a revision is continued at the next revision.
+    StoreCursorSkipsRevision,
+    /// A watcher misses the first revision after its cursor.
+    StoreWatcherMissesChange,
+    /// Courier rule 1: snapshots omit the couriers' state.
+    CourierNotInSnapshots,
+    /// Courier rule 2: changes outside the exported prefixes are exported.
+    CourierGivesEverything,
+    /// Courier rule 2: expiring keys are exported.
+    CourierGivesExpiring,
+    /// Courier rule 3: a bundle builds on an earlier one whose arrival is unconfirmed.
+    CourierAssumesArrival,
+    /// Courier rule 3: a bundle whose only new content is responses is treated as stale.
+    CourierSkipsAnswers,
+    /// Courier rule 4: a bundle is imported although earlier changes are missing.
+    CourierIgnoresGap,
+    /// Courier rule 4: readers see the keys of each chunk before the whole bundle is imported.
+    CourierSwitchesEarly,
+    /// Courier rule 5: a repeated request is applied again.
+    CourierServesTwice,
+    /// Courier rule 5: a repeated request is applied again after a reset or a removal.
+    CourierForgetsServed,
+    /// Courier rule 5: requests outside the accepted prefixes take effect.
+    CourierAcceptsEverything,
+    /// Courier rule 5: a request that is retried after a restore counts as a new request.
+    CourierFingerprintsEpoch,
+    /// Courier rule 6: a request takes effect regardless of its expected revision.
+    CourierIgnoresExpect,
+    /// Courier rule 7: an old bundle overwrites newer keys.
+    CourierGoesBack,
+    /// Courier rule 8: a recovered cluster keeps its origin.
+    CourierIgnoresEpoch,
+    /// Courier rule 8: a new origin is accepted without a reset.
+    CourierResetsUnasked,
+    /// Courier rule 9: a one-way courier accepts requests.
+    CourierQueuesOneWay,
+    /// Courier rule 10: a bundle from any sender key is accepted.
+    CourierTrustsStrangers,
+    /// Courier rule 10: chunks are proposed before all of them are authenticated.
+    CourierTakesUnchecked,
+    /// Courier rule 11: missing parts of a bundle are not reported.
+    CourierOverlooksMissingParts,
+    /// Courier rule 12: a bundle from after a rollback is imported as a continuation.
+    CourierIgnoresFork,
+    /// Courier rule 12: responses to requests that a rollback has lost are accepted.
+    CourierTrustsReceipts,
+    /// Courier rule 12: a new request with a reused number is never applied.
+    CourierIgnoresRequestIds,
+    /// Courier rule 13: a request's expected revision matches a revision of another history.
+    CourierExpectsAcrossHistories,
+    /// Courier rule 14: a reset replaces the imported history with an older one.
+    CourierResetsToOlder,
+}

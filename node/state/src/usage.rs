@@ -1,0 +1,31 @@
+//! The size of a state that has a limit, [`StoreUsage`].
+
+use serde::{Deserialize, Serialize};
+
+/// The size of the built-in store on one member, and the limit that the member enforces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoreUsage {
+    /// The number of keys, without counters and without the keys that couriers have imported.
+    pub keys: u64,
+    /// The store's size in bytes, as counted against the limit.
+    pub bytes: u64,
+    /// The lowest limit among the members, in bytes. `None` if this member has no limit.
+    pub limit_bytes: Option<u64>,
+    /// The id of the member that has that limit.
+    pub limit_node: Option<u64>,
+}
+
+impl StoreUsage {
+    /// Returns the size as a percentage of the limit, rounded down.
+    #[must_use]
+    pub fn percent(&self) -> Option<u64> {
+        self.limit_bytes.map(|limit| self.bytes.saturating_mul(100) / limit.max(1))
+    }
+
+    /// Returns whether the size has reached 80% of the limit.
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        self.percent().is_some_and(|percent| percent >= 80)
+    }
+}

@@ -1,0 +1,751 @@
+//! [`Couriers`]: the replicated state that a cluster keeps about the remote clusters with which it
+//! exchanges bundles, and the [`Step`]s that change this state. Bundle files and encryption are in
+//! `crate::courier`.
+
+mod activity;
+pub(crate) mod chunk;
+#[doc(hidden)]
+pub mod error;
+pub(crate) mod export;
+#[doc(hidden)]
+pub mod history;
+pub(crate) mod import;
+pub(crate) mod limits;
+#[doc(hidden)]
+pub mod policy;
+mod queue;
+mod served;
+mod size;
+
+use activity::{Activity, Event};
+use chunk::{Delivery, Manifest, Origin};
+use error::CourierError;
+use history::{Basis, Checkpoint, History, Lineage, RemoteVersion, RequestInfo};
+use holm_raft_core::bug;
+use holm_state::collections::table::{Table, encoded_size};
+use holm_state::collections::tree::Tree;
+use holm_transport::PublicKey;
+use import::{Host, Import, ImportChecks, ImportStatus, Imported, Verification};
+use limits::Limit;
+use policy::Policy;
+use queue::Queue;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use served::{Details, Served};
+use smol_str::SmolStr;
+use std::ops::RangeInclusive;
+
+/// A type that can be sent in a bundle. The trait is implemented for every cloneable serde type,
+/// but postcard must be able to decode the type.
+pub trait Payload: Clone + Serialize + DeserializeOwned {}
+
+impl<T: Clone + Serialize + DeserializeOwned> Payload for T {}
+
+/// The couriers of a cluster, to be stored in a field of its state machine.
+///
+/// `V` is the value type of the exported keys, `Q` the request type, and `A` the reply type. All
+/// changes go through [`apply_checked`](Self::apply_checked), so every member holds the same
+/// courier state. Cloning takes constant time, which keeps snapshots cheap.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(bound = "V: Payload, Q: Payload, A: Payload")]
+#[serde(from = "StoredCouriers<V, Q, A>", into = "StoredCouriers<V, Q, A>")]
+pub struct Couriers<V, Q, A> {
+    by_name: Tree<String, Courier<V, Q, A>>,
+    served: Served,
+    /// Counts added couriers, removed couriers and switches of imported keys.
+    changes: u64,
+    event: Event,
+}
+
+/// The replicated state for one remote cluster: the imported keys, and the requests and replies in
+/// both directions.
+///
+/// Invariant: the last number in `replies` is the number just before the first of `open_requests`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(bound = "V: Payload, Q: Payload, A: Payload")]
+pub struct Courier<V, Q, A> {
+    #[serde(rename = "terms")]
+    policy: Policy,
+    /// A random number. Together with the cluster's epoch, the number forms the `Origin`, which
+    /// tells the remote cluster which history the exported revisions belong to.
+    #[serde(rename = "drawn")]
+    nonce: u64,
+    /// The revision after which the next bundle starts, and the origin under which that revision
+    /// was recorded. The revision is ignored if this cluster's origin has changed since.
+    base: Option<(Origin, u64)>,
+    /// This cluster's requests that have no reply yet, each with the origin under which it was
+    /// made.
+    #[serde(rename = "open")]
+    open_requests: Queue<(Origin, Q)>,
+    /// The latest replies to this cluster's requests. `None` marks a reply that the remote cluster
+    /// has lost.
+    #[serde(rename = "answers")]
+    replies: Queue<Option<A>>,
+    /// Replies to the remote cluster's requests, kept until the remote cluster confirms them.
+    #[serde(rename = "unconfirmed")]
+    unconfirmed_replies: Queue<Option<A>>,
+    #[serde(rename = "held")]
+    imported: Imported<V>,
+    /// Former origins of the remote cluster that a reset has replaced.
+    #[serde(rename = "retired")]
+    retired_origins: Tree<Origin, ()>,
+    /// The import in progress, or the last finished import.
+    #[serde(rename = "taking")]
+    import: Option<Import<V>>,
+    /// The rollback checks for that import. `None` if [`Step::Take`] started the import.
+    #[serde(skip)]
+    verification: Option<Verification>,
+    #[serde(skip)]
+    lineage: Lineage,
+    #[serde(skip)]
+    activity: Activity<Q>,
+}
+
+/// A command for [`Couriers::apply`] or [`Couriers::apply_checked`]. All steps are idempotent
+/// except requests and `Remove`, which need an idempotency key to be retried safely.
+///
+/// `RequestWithId`, `Checkpoint` and `TakeChecked` protect a courier against a rollback of either
+/// cluster to an older copy of its data. Holm 0.1.1 cannot decode these steps or `ReplaceKey`, so
+/// propose them only once no member runs that release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Step<V, Q, A> {
+    /// Adds a courier. Does nothing if the courier already exists with the same policy.
+    Add {
+        /// The local name for the remote cluster.
+        name: String,
+        /// The remote cluster's public key, and the prefixes to export and accept.
+        terms: Policy,
+        /// A random number from `Node::random`, which becomes part of the courier's [`Origin`].
+        drawn: u64,
+        /// Whether to replace the policy of an existing courier. Requests and imported keys are
+        /// kept. If `gives` covers other keys than before, the next bundle has a new `Origin`,
+        /// and the remote cluster must import it with a reset.
+        replace: bool,
+    },
+    /// Removes a courier, together with its imported keys and replies.
+    Remove {
+        /// The courier's name.
+        name: String,
+        /// Whether to discard open requests. Without `force`, open requests block the removal.
+        force: bool,
+    },
+    /// Queues a request for the remote cluster.
+    Request {
+        /// The courier's name.
+        name: String,
+        /// The cluster's current epoch, from `Node::epoch`.
+        epoch: u64,
+        /// The request.
+        request: Q,
+    },
+    /// Records that a full bundle (one with all exported keys) was written with this manifest. A
+    /// one-way courier gets no acknowledgements, so its later bundles start at the manifest's
+    /// revision.
+    Packed(Manifest),
+    /// Imports one chunk of a bundle.
+    Take {
+        /// The cluster's current epoch, from `Node::epoch`.
+        epoch: u64,
+        /// The chunk and its position in the bundle.
+        delivery: Delivery<V, Q, A>,
+    },
+    /// Like `Request`, but with a random id. A cluster that was rolled back reuses request numbers,
+    /// and the id lets the remote cluster tell the new request from the old one. To retry with an
+    /// idempotency key, even after a restore, propose the identical step again.
+    RequestWithId {
+        /// The courier's name.
+        name: String,
+        /// The cluster's current epoch, from `Node::epoch`.
+        epoch: u64,
+        /// A random number, from `Node::random`.
+        id: u64,
+        /// The request.
+        request: Q,
+    },
+    /// Records the checkpoint of a bundle that is about to be exported.
+    /// [`Contents::checkpoint`](crate::courier::Contents::checkpoint) creates this step.
+    #[non_exhaustive]
+    Checkpoint {
+        /// The remote cluster's public key.
+        to: PublicKey,
+        /// The checkpoint.
+        checkpoint: Checkpoint,
+        /// This cluster's public key, if known.
+        from: Option<PublicKey>,
+    },
+    /// Like `Take`, but also detects forks, and rejects a reset to a history that may be older.
+    TakeChecked {
+        /// The cluster's current epoch, from `Node::epoch`.
+        epoch: u64,
+        /// The chunk and its position in the bundle.
+        delivery: Delivery<V, Q, A>,
+        /// The bundle's history, from `Bundle::import_checked`.
+        history: Option<History>,
+        /// Whether a reset overrides [`CourierError::MaybeOlder`].
+        force: bool,
+        /// The proposer's wall clock, in milliseconds since the Unix epoch.
+        now_ms: u64,
+    },
+    /// Replaces the remote cluster's public key. The prefixes, the imported keys, the requests and
+    /// the replies are kept. The next bundle is a full one, and needs no reset.
+    ReplaceKey {
+        /// The courier's name.
+        name: String,
+        /// The new key.
+        key: PublicKey,
+    },
+}
+
+impl<V, Q, A> Step<V, Q, A> {
+    /// Converts the step to its equivalent in version 0.1.1. Steps without such an equivalent are
+    /// returned unchanged.
+    #[doc(hidden)]
+    pub fn downgraded(self) -> Self {
+        match self {
+            Self::RequestWithId { name, epoch, request, .. } => {
+                Self::Request { name, epoch, request }
+            }
+            Self::TakeChecked { epoch, delivery, .. } => Self::Take { epoch, delivery },
+            other => other,
+        }
+    }
+}
+
+/// The result of a successful [`Step`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum StepReply {
+    /// The courier's state now reflects the step.
+    Changed,
+    /// The request was queued under this number.
+    Requested(u64),
+    /// A chunk was imported. Holds the progress of the import.
+    Taken(ImportStatus),
+}
+
+/// The outcome of a request to the remote cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome<A> {
+    /// No request has this number.
+    NotMade,
+    /// No imported bundle has contained the reply yet.
+    Open,
+    /// The remote cluster has processed the request and sent this reply.
+    Answered(A),
+    /// The remote cluster may have processed the request, but the reply is unavailable: it was
+    /// evicted from the stored replies, or the remote cluster has lost it.
+    Forgotten,
+}
+
+/// The status of one courier.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The local name for the remote cluster.
+    pub name: String,
+    /// The remote cluster's public key, and the prefixes to export and accept.
+    pub terms: Policy,
+    /// The number of keys imported from the remote cluster.
+    pub held_keys: u64,
+    /// The remote cluster's revision of the imported keys.
+    pub held_revision: u64,
+    /// The export time of the imported keys by the remote cluster's clock, in milliseconds since
+    /// the Unix epoch. `None` before the first import.
+    pub packed_at_ms: Option<u64>,
+    /// The local revision that the remote cluster has confirmed. For a one-way courier, the
+    /// revision of the last full bundle.
+    pub given_revision: u64,
+    /// All requests up to this number have a reply.
+    pub answered: u64,
+    /// The number of requests that have no reply yet.
+    pub open_requests: u64,
+    /// The number of replies that the remote cluster has not confirmed.
+    pub unconfirmed_answers: u64,
+    /// Whether the remote cluster's latest bundle shows that this cluster was rolled back. The
+    /// remote cluster then holds a state that this cluster has lost, and needs a reset.
+    #[serde(default)]
+    pub rolled_back: bool,
+    /// The time at which the newest bundle was imported, by this cluster's clock, in milliseconds
+    /// since the Unix epoch. Importing a bundle again does not change the time. `None` before the
+    /// first [`Step::TakeChecked`].
+    #[serde(default)]
+    pub imported_at_ms: Option<u64>,
+    /// The prefixes that the remote cluster exports, according to that bundle.
+    #[serde(default)]
+    pub remote_gives: Option<Vec<String>>,
+    /// This cluster's public key: the recipient of that bundle, or else the sender of the latest
+    /// export.
+    #[serde(default)]
+    pub own_key: Option<PublicKey>,
+}
+
+impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
+    /// Applies a committed command to the state of the couriers, which exchange keys and requests
+    /// with air-gapped clusters through files. Unlike [`apply_checked`](Self::apply_checked),
+    /// this method compares neither revisions nor values to detect a rollback.
+    ///
+    /// `serve` is called exactly once for each request from a remote cluster, in order, with the
+    /// courier's policy. `serve` must check [`Policy::accepts`] itself. The callback returns the
+    /// reply as `Ok` if the request took effect, and as `Err` if the request was rejected.
+    ///
+    /// # Errors
+    /// See [`CourierError`].
+    pub fn apply(
+        &mut self,
+        step: Step<V, Q, A>,
+        mut serve: impl FnMut(&Policy, Q) -> Result<A, A>,
+    ) -> Result<StepReply, CourierError> {
+        let serve = &mut |policy: &Policy, request, _basis| serve(policy, request);
+        // The rollback checks need the current revision and a way to compare values. This method
+        // has neither, so pass placeholders that never signal a rollback: no bundle can acknowledge
+        // a revision above `u64::MAX`, and all values compare as equal.
+        let host = Host { revision: u64::MAX, is_equal: |_, _| true, outline: None, serve };
+        self.apply_with_host(step, host)
+    }
+
+    /// Like [`apply`](Self::apply), but also detects that a cluster was rolled back to an older
+    /// copy of its data. `revision` is the current revision of the exported table. With each
+    /// request, `serve` also receives a [`Basis`], which says whether the key revisions that the
+    /// request expects (as in a compare-and-swap) belong to this cluster's current history.
+    ///
+    /// # Errors
+    /// See [`CourierError`].
+    pub fn apply_checked(
+        &mut self,
+        step: Step<V, Q, A>,
+        revision: u64,
+        mut serve: impl FnMut(&Policy, Q, Basis) -> Result<A, A>,
+    ) -> Result<StepReply, CourierError>
+    where
+        V: PartialEq,
+    {
+        self.apply_with_host(
+            step,
+            Host { revision, is_equal: V::eq, outline: None, serve: &mut serve },
+        )
+    }
+
+    /// Takes the log message about the latest step, if the step is of interest to operators.
+    pub(crate) const fn take_event(&mut self) -> Option<String> {
+        self.event.0.take()
+    }
+
+    /// Applies a step; `host` gives access to the state machine that owns the couriers. Once a step
+    /// that Holm 0.1.1 cannot decode has succeeded, no member runs that release. From then on the
+    /// ids of served requests are tracked, which needs the newer snapshot format.
+    pub(crate) fn apply_with_host(
+        &mut self,
+        step: Step<V, Q, A>,
+        host: Host<V, Q, A>,
+    ) -> Result<StepReply, CourierError> {
+        let is_checked = matches!(
+            step,
+            Step::RequestWithId { .. }
+                | Step::Checkpoint { .. }
+                | Step::TakeChecked { .. }
+                | Step::ReplaceKey { .. }
+        );
+        let reply = self.dispatch(step, host)?;
+        if is_checked {
+            // The presence of `details` turns on the tracking of request ids.
+            self.served.details.get_or_insert_default();
+        }
+        Ok(reply)
+    }
+
+    /// Executes `step` on the courier that the step addresses. A courier is this cluster's state
+    /// for exchanging bundles (data files) with one remote cluster.
+    fn dispatch(
+        &mut self,
+        step: Step<V, Q, A>,
+        host: Host<V, Q, A>,
+    ) -> Result<StepReply, CourierError> {
+        match step {
+            Step::Add { name, terms: policy, drawn: nonce, replace } => {
+                if !replace && self.get(&name).is_ok_and(|courier| courier.policy != policy) {
+                    // The courier exists with a different policy.
+                    return Err(CourierError::OtherTerms { name });
+                }
+                self.add(name, policy, nonce, self.format())?;
+            }
+            Step::Remove { name, force } => {
+                let open = self.get(&name)?.open_requests.len();
+                if open > 0 && !force {
+                    return Err(CourierError::OpenRequests { name, open });
+                }
+                self.by_name.remove(&name);
+                self.changes += 1;
+                self.event.set(&name, "removed, with its imported keys");
+            }
+            Step::Request { name, epoch, request } => {
+                return self.get_mut(&name)?.enqueue(epoch, request).map(StepReply::Requested);
+            }
+            Step::Packed(manifest) => {
+                let courier = self.get_mut(&self.name_for_key(manifest.to)?)?;
+                // A one-way courier gets no acknowledgements, so assume that a full bundle arrives,
+                // and start later bundles at its revision.
+                let mut sets_base = courier.policy.one_way && manifest.since == 0;
+                bug!(CourierAssumesArrival => sets_base = true);
+                if sets_base {
+                    courier.base = Some((manifest.origin, manifest.revision));
+                }
+            }
+            Step::Take { epoch, delivery } => {
+                return self.import_chunk(epoch, delivery, None, host).map(StepReply::Taken);
+            }
+            Step::RequestWithId { name, epoch, id, request } => {
+                let courier = self.get_mut(&name)?;
+                let number = courier.enqueue(epoch, request)?;
+                courier
+                    .lineage
+                    .requests
+                    .insert(number, RequestInfo { id, remote_version: courier.imported_version() });
+                return Ok(StepReply::Requested(number));
+            }
+            Step::Checkpoint { to, checkpoint, from } => {
+                self.record_export((from, to), checkpoint, host.revision)?;
+            }
+            Step::TakeChecked { epoch, delivery, history, force, now_ms } => {
+                let checks = Some(ImportChecks { history, force, now_ms });
+                return self.import_chunk(epoch, delivery, checks, host).map(StepReply::Taken);
+            }
+            Step::ReplaceKey { name, key } => {
+                let Courier { policy, nonce, .. } = self.get(&name)?;
+                let (policy, nonce) = (Policy { key, ..policy.clone() }, *nonce);
+                self.add(name, policy, nonce, Format::Extended)?;
+            }
+        }
+        Ok(StepReply::Changed)
+    }
+
+    /// Records the checkpoint of an export at `revision`, which will reveal a later rollback.
+    fn record_export(
+        &mut self,
+        (from, to): (Option<PublicKey>, PublicKey),
+        checkpoint: Checkpoint,
+        revision: u64,
+    ) -> Result<(), CourierError> {
+        let name = self.name_for_key(to)?;
+        let courier = self.get_mut(&name)?;
+        let is_new = courier.lineage.next(checkpoint.id) == checkpoint;
+        courier.lineage.append(checkpoint)?;
+        courier.activity.export_key = from.or(courier.activity.export_key);
+        if is_new {
+            self.event.set(&name, format_args!("exporting a bundle of revision {revision}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the courier with this name.
+    ///
+    /// # Errors
+    /// [`CourierError::NoSuchCourier`].
+    pub fn get(&self, name: &str) -> Result<&Courier<V, Q, A>, CourierError> {
+        self.by_name.get(name).ok_or_else(|| CourierError::NoSuchCourier { name: name.to_owned() })
+    }
+
+    /// Returns the status of all couriers, sorted by name. `epoch` is the cluster's current epoch.
+    pub fn list(&self, epoch: u64) -> Vec<Summary> {
+        self.by_name.iter().map(|(name, courier)| courier.summary(name, epoch)).collect()
+    }
+
+    /// Returns a counter that increases whenever imported keys may have changed. The counter is 0
+    /// until the first courier is added.
+    pub const fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    fn get_mut(&mut self, name: &str) -> Result<&mut Courier<V, Q, A>, CourierError> {
+        self.by_name
+            .get_mut(name)
+            .ok_or_else(|| CourierError::NoSuchCourier { name: name.to_owned() })
+    }
+
+    /// Returns the name of the courier whose remote cluster has this public key.
+    fn name_for_key(&self, key: PublicKey) -> Result<String, CourierError> {
+        let mut entry = self.by_name.iter().find(|(_, courier)| courier.policy.key == key);
+        bug!(CourierTrustsStrangers => entry = self.by_name.first());
+        entry.map(|(name, _)| name.clone()).ok_or(CourierError::UnknownSender { key })
+    }
+
+    /// Returns the name of the courier that imports the bundles of the sender with this public key.
+    ///
+    /// # Errors
+    /// [`CourierError::ReplacedKey`] or [`CourierError::UnknownSender`].
+    pub fn name_for_sender(&self, key: PublicKey) -> Result<String, CourierError> {
+        self.name_for_key(key).map_err(|unknown| {
+            let mut couriers = self.by_name.iter();
+            let former =
+                couriers.find(|(_, courier)| courier.activity.replaced_keys.contains(&key));
+            former.map_or(unknown, |(name, _)| CourierError::ReplacedKey { name: name.clone() })
+        })
+    }
+
+    const fn format(&self) -> Format {
+        if self.served.details.is_some() { Format::Extended } else { Format::Released }
+    }
+
+    /// Adds a courier (the state for one remote cluster), or replaces the policy of an existing
+    /// courier and aborts its import in progress. `nonce` is the random number for a new
+    /// `Origin`.
+    fn add(
+        &mut self,
+        name: String,
+        policy: Policy,
+        nonce: u64,
+        format: Format,
+    ) -> Result<(), CourierError> {
+        policy.check(&name)?;
+        // Two couriers must not share a remote public key, because that key identifies a bundle's
+        // sender.
+        if let Some(name) = self.name_for_key(policy.key).ok().filter(|other| *other != name) {
+            return Err(CourierError::KeyInUse { name });
+        }
+        let Some(courier) = self.by_name.get_mut(&name) else {
+            Limit::Couriers.check(self.by_name.len() as u64 + 1)?;
+            // The new value of the change counter also serves as the first generation of the
+            // imported keys.
+            self.changes += 1;
+            self.event.set(&name, format_args!("added, with the key {}", policy.key));
+            self.by_name.insert(name, Courier::new(policy, nonce, self.changes));
+            return Ok(());
+        };
+        // A one-way courier carries no requests, so the open requests would never get a reply.
+        if policy.one_way && courier.open_requests.len() > 0 {
+            return Err(CourierError::OpenRequests { name, open: courier.open_requests.len() });
+        }
+        // If the exported prefixes (`gives`) or the direction change, a bundle with only the latest
+        // changes cannot bring the remote cluster's copy up to date. A new nonce starts a new
+        // origin (history id), which makes the next bundle a full one.
+        let exports_same_keys = match format {
+            Format::Released => policy.gives == courier.policy.gives,
+            Format::Extended => policy.exported_prefixes() == courier.policy.exported_prefixes(),
+        };
+        if !exports_same_keys || policy.one_way != courier.policy.one_way {
+            courier.nonce = nonce;
+        }
+        if format == Format::Extended && policy.key != courier.policy.key {
+            courier.activity.replace_key(courier.policy.key, policy.key);
+            // The bundle that `base` refers to may be encrypted for a lost key, and a confirmation
+            // may have been forged with a stolen key.
+            courier.base = None;
+        }
+        if policy != courier.policy {
+            self.event.set(&name, format_args!("changed; its key is {}", policy.key));
+            (courier.policy, courier.import) = (policy, None);
+        }
+        Ok(())
+    }
+}
+
+/// Whether a member that runs Holm 0.1.1 may be applying the same steps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Format {
+    /// Such a member may exist, so each step must have the same effect as in that release.
+    Released,
+    /// A step that the release cannot decode has been committed.
+    Extended,
+}
+
+impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
+    /// Creates a courier that has not exchanged any bundle yet.
+    fn new(policy: Policy, nonce: u64, generation: u64) -> Self {
+        Self {
+            policy,
+            nonce,
+            base: None,
+            open_requests: Queue::default(),
+            replies: Queue::default(),
+            unconfirmed_replies: Queue::default(),
+            imported: Imported::new(generation),
+            retired_origins: Tree::default(),
+            import: None,
+            verification: None,
+            lineage: Lineage::default(),
+            activity: Activity::default(),
+        }
+    }
+
+    /// Returns the remote cluster's public key, and the prefixes to export and accept.
+    pub const fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    /// Returns the keys imported from the remote cluster, with the remote cluster's revisions.
+    pub const fn imported_keys(&self) -> &Table<SmolStr, V> {
+        &self.imported.keys
+    }
+
+    /// Returns the generation of the imported keys. The generation increases when a reset replaces
+    /// the keys with those of another history of the remote cluster, for example after a restore
+    /// there. Revisions of different generations are not comparable.
+    pub const fn generation(&self) -> u64 {
+        self.imported.generation
+    }
+
+    /// Returns the outcome of the request with this number. Requests are numbered from 1, and leave
+    /// `open_requests` when their replies arrive. Only the latest replies are kept.
+    pub fn outcome(&self, request: u64) -> Outcome<A> {
+        match self.replies.get(request) {
+            Some(Some(reply)) => Outcome::Answered(reply.clone()),
+            _ if request == 0 || request > self.open_requests.last() => Outcome::NotMade,
+            // `dropped` is the number of the last request that has received its reply.
+            _ if request > self.open_requests.dropped() => Outcome::Open,
+            // The reply was evicted here, or the remote cluster has lost it (a stored `None`).
+            _ => Outcome::Forgotten,
+        }
+    }
+
+    /// Returns the numbers of the open requests, and of the answered requests whose replies are
+    /// still kept.
+    pub const fn request_numbers(&self) -> RangeInclusive<u64> {
+        self.replies.dropped() + 1..=self.open_requests.last()
+    }
+
+    /// Returns the open request with this number. The built-in store also keeps its latest answered
+    /// requests, without their values.
+    pub fn request(&self, number: u64) -> Option<&Q> {
+        let open = self.open_requests.get(number).map(|(_, request)| request);
+        open.or_else(|| self.activity.outlines.get(number))
+    }
+
+    /// Returns the prefixes that the remote cluster exports. See [`Summary::remote_gives`].
+    pub fn remote_gives(&self) -> Option<&[String]> {
+        self.activity.last_import.as_ref().map(|import| &import.gives[..])
+    }
+
+    /// Returns whether a bundle from the remote cluster has been imported.
+    pub const fn has_imported(&self) -> bool {
+        self.imported.origin.is_some()
+    }
+
+    /// Returns the courier's status. "Held" means imported, and "given" means exported.
+    fn summary(&self, name: &str, epoch: u64) -> Summary {
+        let Activity { last_import, export_key, .. } = &self.activity;
+        let last_import = last_import.as_ref();
+        let packed_at_ms = last_import.map_or(self.imported.packed_at_ms, |last| last.packed_at_ms);
+        Summary {
+            name: name.to_owned(),
+            terms: self.policy.clone(),
+            held_keys: self.imported.keys.len() as u64,
+            held_revision: self.imported.keys.revision(),
+            packed_at_ms: self.has_imported().then_some(packed_at_ms),
+            given_revision: self.base_revision(epoch),
+            // Requests leave the queue when their replies arrive.
+            answered: self.open_requests.dropped(),
+            open_requests: self.open_requests.len(),
+            unconfirmed_answers: self.unconfirmed_replies.len(),
+            rolled_back: self.lineage.is_rolled_back,
+            imported_at_ms: last_import.map(|last| last.imported_at_ms),
+            remote_gives: self.remote_gives().map(<[String]>::to_vec),
+            own_key: last_import.map(|last| last.to).or(*export_key),
+        }
+    }
+
+    /// Queues a request for the remote cluster, subject to the size limits. Returns the request's
+    /// number.
+    fn enqueue(&mut self, epoch: u64, request: Q) -> Result<u64, CourierError> {
+        bug!(CourierQueuesOneWay => if self.policy.one_way { return Ok(1) });
+        // A one-way courier only sends keys, and cannot carry requests.
+        if self.policy.one_way {
+            return Err(CourierError::OneWay);
+        }
+        // Store the request with this cluster's origin (history id), which depends on `epoch`, a
+        // number that changes with each restore. The remote cluster deduplicates requests per
+        // origin.
+        let request = (self.origin(epoch), request);
+        let bytes = encoded_size(&request) as u64;
+        Limit::ItemBytes.check(bytes)?;
+        Limit::Requests.check(self.open_requests.len() + 1)?;
+        Limit::RequestBytes.check(self.open_requests.bytes() + bytes)?;
+        self.open_requests.push(request);
+        Ok(self.open_requests.last())
+    }
+
+    /// Identifies the version of the remote cluster's state that this cluster has imported: by the
+    /// checkpoint of the last imported bundle if it had one, otherwise by origin and revision.
+    fn imported_version(&self) -> RemoteVersion {
+        match (self.lineage.imported_checkpoint(), self.imported.origin) {
+            (Some(checkpoint), _) => RemoteVersion::Checkpoint(checkpoint),
+            (None, Some(origin)) => RemoteVersion::Revision(origin, self.imported.keys.revision()),
+            (None, None) => RemoteVersion::Nothing,
+        }
+    }
+
+    /// Returns the id of this cluster's current history, as exported bundles state it.
+    fn origin(&self, mut epoch: u64) -> Origin {
+        bug!(CourierIgnoresEpoch => epoch = 0);
+        Origin { nonce: self.nonce, epoch }
+    }
+
+    /// Returns the revision after which the next exported bundle starts, or 0 if the bundle must
+    /// contain all exported keys. The stored base revision is ignored if this cluster's origin (the
+    /// id of its history) has changed.
+    fn base_revision(&self, epoch: u64) -> u64 {
+        let base = self.base.filter(|(origin, _)| *origin == self.origin(epoch));
+        // After a rollback, the remote cluster needs a full bundle for its reset.
+        base.filter(|_| !self.lineage.is_rolled_back).map_or(0, |(_, revision)| revision)
+    }
+}
+
+impl<V, Q, A> Default for Couriers<V, Q, A> {
+    fn default() -> Self {
+        let (by_name, served, event) = Default::default();
+        Self { by_name, served, changes: 0, event }
+    }
+}
+
+/// The snapshot format of [`Couriers`]. `Second` is written only after a step that Holm 0.1.1
+/// cannot decode has been applied, so that members of that release can read all earlier snapshots.
+/// Decoding fails for any variant that a later build has added.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "V: Payload, Q: Payload, A: Payload")]
+enum StoredCouriers<V, Q, A> {
+    First(Common<V, Q, A>),
+    /// Adds the fields that a [`Courier`] skips in its own serialization, ordered by courier name.
+    Second(Common<V, Q, A>, Details, Vec<(Lineage, Option<Verification>, Activity<Q>)>),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "V: Payload, Q: Payload, A: Payload")]
+struct Common<V, Q, A> {
+    by_name: Tree<String, Courier<V, Q, A>>,
+    served: Tree<Origin, u64>,
+    changes: u64,
+}
+
+impl<V: Payload, Q: Payload, A: Payload> From<Couriers<V, Q, A>> for StoredCouriers<V, Q, A> {
+    /// Selects the oldest snapshot format that can represent the couriers. `Second` is needed once
+    /// `served.details` exists, and adds the rollback detection fields that a `Courier` does not
+    /// serialize itself.
+    fn from(Couriers { by_name, served, changes, .. }: Couriers<V, Q, A>) -> Self {
+        let common = Common { by_name, served: served.highest, changes };
+        let Some(details) = served.details else { return Self::First(common) };
+        let skipped_fields = common.by_name.values().map(|courier| {
+            (courier.lineage.clone(), courier.verification.clone(), courier.activity.clone())
+        });
+        let skipped_fields = skipped_fields.collect();
+        Self::Second(common, details, skipped_fields)
+    }
+}
+
+impl<V: Payload, Q: Payload, A: Payload> From<StoredCouriers<V, Q, A>> for Couriers<V, Q, A> {
+    /// Rebuilds the couriers from either snapshot format. Fields that the first format lacks get
+    /// their defaults.
+    fn from(stored: StoredCouriers<V, Q, A>) -> Self {
+        let (Common { mut by_name, served, changes }, details, skipped_fields) = match stored {
+            StoredCouriers::First(common) => (common, None, Vec::new()),
+            StoredCouriers::Second(common, details, skipped_fields) => {
+                (common, Some(details), skipped_fields)
+            }
+        };
+        let mut skipped_fields = skipped_fields.into_iter();
+        by_name.for_each_mut(|courier| {
+            (courier.lineage, courier.verification, courier.activity) =
+                skipped_fields.next().unwrap_or_default();
+        });
+        let served = Served { highest: served, details };
+        Self { by_name, served, changes, event: Event::default() }
+    }
+}

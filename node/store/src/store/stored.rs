@@ -1,0 +1,156 @@
+//! The snapshot format of a [`Store`]. The format of version 0.1.0 comes first, and all newer
+//! fields follow it. Version 0.1.0 ignores trailing bytes, so its members can install snapshots
+//! from newer members.
+//!
+//! ```text
+//! │ counters │ keys │ revision │ version u8 │ Trailer │ couriers (v2+) │ extension u8 (v3+) │
+//! ```
+//!
+//! Format version 2 is written only after a courier was added, which requires support by every
+//! member. Format version 3 is written after an upgrade command, and names the extension that a
+//! reader must support.
+
+use super::keyspace::{Keyspace, Lifetimes, Values};
+use super::remote::{RemoteReply, Request};
+use super::{Key, Store, Versioned, size, upgrade};
+use crate::couriers::Couriers;
+use holm_state::collections::tree::Tree;
+use holm_state::extension::Extension;
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::fmt;
+use std::time::Duration;
+
+const VERSION: u8 = 3;
+const VERSION_WITHOUT_EXTENSION: u8 = 2;
+const VERSION_WITHOUT_COURIERS: u8 = 1;
+
+/// The snapshot fields that were added after version 0.1.0.
+#[derive(Default, Serialize, Deserialize)]
+struct Trailer<L = Lifetimes> {
+    now_ms: u64,
+    has_changes: bool,
+    keys: L,
+    #[serde(skip)]
+    couriers: Couriers<Versioned, Request, RemoteReply>,
+    #[serde(skip)]
+    upgraded_to: Extension,
+}
+
+/// A [`Store`] in a snapshot: the fields of version 0.1.0, and an optional trailer.
+#[derive(Deserialize)]
+struct StoredStore {
+    counters: Tree<Key, i64>,
+    keys: Values,
+    revision: u64,
+    #[serde(default, deserialize_with = "deserialize_trailer")]
+    more: Option<Trailer>,
+}
+
+impl Serialize for Store {
+    /// Writes the fields of Holm 0.1.0, followed by a trailer in the oldest format version that can
+    /// represent the store.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let now_ms = u64::try_from(self.now.as_millis()).unwrap_or(u64::MAX);
+        let (keys, couriers) = (self.keys.lifetimes(), self.couriers.clone());
+        let (has_changes, upgraded_to) = (self.has_changes, self.upgraded_to);
+        let trailer = Trailer { now_ms, has_changes, keys, couriers, upgraded_to };
+        let mut store = serializer.serialize_struct("Store", 4)?;
+        store.serialize_field("counters", &self.counters)?;
+        store.serialize_field("keys", &self.keys)?;
+        store.serialize_field("revision", &self.keys.revision())?;
+        // The field `more` holds the format version and the trailer. The trailer's own
+        // serialization skips the couriers and the extension (the level of store features), so
+        // newer versions append them.
+        if upgraded_to == Extension::None && self.extension() < Extension::Couriers {
+            // No courier (state for a remote cluster) was ever added, and the store was not
+            // upgraded.
+            store.serialize_field("more", &(VERSION_WITHOUT_COURIERS, trailer))?;
+        } else if upgraded_to == Extension::None {
+            // The store has had couriers, but was not upgraded.
+            store.serialize_field(
+                "more",
+                &(VERSION_WITHOUT_EXTENSION, &trailer, &trailer.couriers),
+            )?;
+        } else {
+            store.serialize_field(
+                "more",
+                &(VERSION, &trailer, &trailer.couriers, upgraded_to as u8),
+            )?;
+        }
+        store.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for Store {
+    /// Decodes a store from any snapshot format version, and rebuilds its indexes.
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let StoredStore { counters, keys, revision, more: trailer } =
+            StoredStore::deserialize(deserializer)?;
+        // Version 0.1.0 wrote no trailer and stored no tombstones. Setting `forgotten`, the
+        // revision of the latest evicted tombstone, marks all removals up to `revision` as unknown.
+        let Trailer { now_ms, has_changes, keys: lifetimes, couriers, upgraded_to } = trailer
+            .unwrap_or_else(|| Trailer {
+                keys: Lifetimes { forgotten: revision, ..Lifetimes::default() },
+                ..Trailer::default()
+            });
+        let (keys, now) =
+            (Keyspace::from_snapshot(revision, keys, lifetimes), Duration::from_millis(now_ms));
+        if !keys.is_consistent() {
+            return Err(D::Error::custom("the keys of a store contradict its revisions"));
+        }
+        let (counter_bytes, courier_bytes) =
+            (size::total_counter_bytes(&counters), couriers.bytes());
+        Ok(Self {
+            counters,
+            counter_bytes,
+            keys,
+            now,
+            has_changes,
+            upgraded_to,
+            couriers,
+            courier_bytes,
+        })
+    }
+}
+
+/// Reads the format version and the [`Trailer`]. Returns `None` if the snapshot ends after the
+/// fields of version 0.1.0.
+fn deserialize_trailer<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Trailer>, D::Error> {
+    struct TrailerVisitor;
+
+    impl<'de> Visitor<'de> for TrailerVisitor {
+        type Value = Option<Trailer>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(f, "the trailer of a store snapshot")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Self::Value, A::Error> {
+            // An error here means that the input has ended.
+            let Ok(Some(version)) = parts.next_element::<u8>() else { return Ok(None) };
+            if !(VERSION_WITHOUT_COURIERS..=VERSION).contains(&version) {
+                let message =
+                    format!("a store of version {version}, this build reads 1 to {VERSION}");
+                return Err(A::Error::custom(message));
+            }
+            let Some(mut trailer) = parts.next_element::<Trailer>()? else { return Ok(None) };
+            if version > VERSION_WITHOUT_COURIERS {
+                trailer.couriers =
+                    parts.next_element()?.ok_or_else(|| Error::missing_field("couriers"))?;
+            }
+            if version > VERSION_WITHOUT_EXTENSION {
+                let number = parts.next_element()?.ok_or_else(|| Error::missing_field("extension"));
+                trailer.upgraded_to =
+                    upgrade::decode_extension(number?).map_err(A::Error::custom)?;
+            }
+            Ok(Some(trailer))
+        }
+    }
+
+    // At most four elements follow: the version, the trailer, the couriers and the extension.
+    deserializer.deserialize_tuple(4, TrailerVisitor)
+}
