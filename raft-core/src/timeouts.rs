@@ -122,7 +122,9 @@ impl Raft {
                 quorum::majority(voters().count()) - usize::from(configuration.is_voter(me));
             round_trips.truncate(needed + 1);
         }
-        let to_leader = self.leader().and_then(|leader| round_trip(leader.node));
+        // The first heartbeat of an elected candidate arrives a round trip after the vote.
+        let leader = self.leader().or(self.core.vote);
+        let to_leader = leader.and_then(|leader| round_trip(leader.node));
         round_trips.last().copied().max(to_leader).unwrap_or(0)
     }
 

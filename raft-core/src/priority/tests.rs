@@ -25,6 +25,16 @@ fn highest_voter_leads_after_hold_time() {
 }
 
 #[test]
+fn voters_wait_for_distant_candidate() {
+    let mut cluster = Cluster::led(5, &[], 20);
+    let term = cluster.term();
+    cluster.round_trips.insert(5, 600);
+    cluster.raft(5).set_priority(100);
+    cluster.run(20_000);
+    assert_eq!((cluster.leader(), cluster.term()), (Some(5), term.next()));
+}
+
+#[test]
 fn equal_priorities_cause_no_transfer() {
     let mut cluster = cluster([70, 70, 50, 50]);
     let term = cluster.term();
