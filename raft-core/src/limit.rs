@@ -4,7 +4,7 @@
 //!
 //! Code that enforces a limit calls one of these functions with the limit's name and its real
 //! value. Without `--cfg madsim`, each compiles to the plain comparison. The simulator's values are
-//! in `sim/src/node_sim/limits.rs`.
+//! in `sim/src/node_sim/plan/limits.rs`.
 
 /// Returns the value of a limit.
 #[inline]

@@ -8,11 +8,11 @@ pub(crate) mod script;
 pub(crate) mod workload;
 
 use crate::checkers::Violation;
+use crate::common::outcome::Tracing;
+use crate::common::schedule::Class;
+use crate::common::schedule::shrink::shrink;
 use crate::core_sim::text::TextError;
 use crate::core_sim::{Coverage, FixedTopology, Outcome, Overrides};
-use crate::outcome::Tracing;
-use crate::schedule::Class;
-use crate::schedule::shrink::shrink;
 use crate::trace::Trace;
 use adapter::TestSubject;
 use holm_runtime::StateMachine;

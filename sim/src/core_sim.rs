@@ -11,37 +11,36 @@
 //! all client requests must complete.
 
 pub mod action;
-pub(crate) mod black_box;
 mod clients;
 mod context;
-mod faults;
+pub(crate) mod faults;
 mod generate;
 pub(crate) mod guest;
 mod iteration;
 mod liveness;
-pub mod machine;
 mod measurements;
 mod member;
-mod network;
+pub(crate) mod network;
 mod operators;
 pub mod plan;
 pub mod random;
 pub mod search;
 mod slab;
 pub mod text;
-mod topology;
+pub(crate) mod topology;
 mod witness;
 
-use crate::active_member;
 use crate::checkers::log_model::LogModel;
 use crate::checkers::{Checkers, Violation};
+use crate::common::active_member;
+pub use crate::common::coverage::Coverage;
+pub use crate::common::machine;
+use crate::common::outcome::catch_panic;
+pub use crate::common::outcome::{Outcome, Tracing};
+pub use crate::common::schedule::Mode;
+use crate::common::schedule::shrink as shrinking;
+use crate::common::schedule::shrink::Shrunk;
 pub use crate::compat::in_core_sim::*;
-pub use crate::coverage::Coverage;
-use crate::outcome::catch_panic;
-pub use crate::outcome::{Outcome, Tracing};
-pub use crate::schedule::Mode;
-use crate::schedule::shrink as shrinking;
-use crate::schedule::shrink::Shrunk;
 use crate::trace::{Place, Trace, TraceEvent};
 use clients::Clients;
 pub(crate) use generate::Overrides;

@@ -32,39 +32,36 @@
 #[cfg(madsim)]
 extern crate madsim_tokio as tokio;
 
-mod active_member;
 mod check;
 #[doc(hidden)]
 pub mod checkers;
+mod common;
 mod compat;
 pub mod core_sim;
-mod corruption;
-mod coverage;
 #[cfg(feature = "cli")]
 pub mod experiment;
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
 mod fuzz;
 pub mod node_sim;
-mod outcome;
 pub mod protocol;
+mod report;
 mod restarts;
-mod schedule;
 pub mod trace;
 #[cfg(feature = "cli")]
 pub mod view;
 
 pub use check::{Checked, Client, Failed, Sweep, Workload, check, replay};
-pub use checkers::Violation;
+pub use common::coverage::{Coverage, World};
+pub use common::outcome::{Outcome, Tracing};
+pub use common::random::Random;
+pub use common::schedule::shrink::{Schedule, ShrinkProgress, Shrunk, shrink_with_progress};
+pub use common::schedule::{Class, Mode, TextError};
+pub use common::violation::Violation;
 #[doc(hidden)]
 pub use compat::root::*;
-pub use core_sim::random::Random;
-pub use coverage::{Coverage, World};
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
 #[doc(hidden)]
 pub use fuzz::fuzz_files;
 #[cfg(madsim)]
 pub use node_sim::{FailedService, Machine, Machines, ServiceError, check_node};
-pub use outcome::{Outcome, Tracing};
 pub use restarts::{Build, FailedRestarts, Restarted, check_durable, check_upgrade};
-pub use schedule::shrink::{Schedule, ShrinkProgress, Shrunk, shrink_with_progress};
-pub use schedule::{Class, Mode, TextError};

@@ -19,14 +19,14 @@
 //!
 //! [`Holm`] is the adapter for Holm's own core, and serves as an example.
 
+pub(crate) mod black_box;
 mod holm;
 
 pub use self::holm::Holm;
 
-use crate::core_sim::black_box;
-use crate::core_sim::black_box::Cluster;
 use crate::core_sim::plan::Plan;
 use crate::{Shrunk, Violation};
+use black_box::Cluster;
 use std::fmt;
 use std::ops::Range;
 
@@ -191,5 +191,5 @@ pub fn replay<P: Protocol>(plan: &Plan) -> Result<u64, Violation> {
 /// Shrinks a failing schedule, using at most `tries_max` runs. Returns `None` if it does not fail.
 #[must_use]
 pub fn shrink<P: Protocol>(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
-    crate::schedule::shrink::shrink(&Cluster::<P>::replay, plan, tries_max)
+    crate::common::schedule::shrink::shrink(&Cluster::<P>::replay, plan, tries_max)
 }

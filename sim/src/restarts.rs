@@ -12,8 +12,8 @@ pub use build::Build;
 
 use crate::check::{Sweep, Workload};
 use crate::checkers::Violation;
-use crate::core_sim::random::Random;
-use crate::outcome::catch_panic;
+use crate::common::outcome::catch_panic;
+use crate::common::random::Random;
 use build::AnyBuild;
 use cluster::{Cluster, Step, StepKind};
 use holm_runtime::{StateMachine, StateResult};

@@ -3,8 +3,8 @@
 //! [`page`] embeds the trace, the script and the style sheet in one file, which can be stored,
 //! shared and opened offline. The page's content security policy blocks all network requests.
 
-use crate::coverage::World;
-use crate::schedule::Class;
+use crate::common::coverage::World;
+use crate::common::schedule::Class;
 use crate::trace::{TraceError, check};
 use holm_runtime::picture;
 use serde_json::{Value, json};

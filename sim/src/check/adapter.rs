@@ -4,12 +4,12 @@
 use super::script::{Commands, Script};
 use super::workload::{Client, Model, Workload};
 use crate::checkers::{Check, Violation, ensure};
+use crate::common::machine::Command;
+use crate::common::outcome::{Tracing, catch_panic};
+use crate::common::random::Random;
 use crate::core_sim;
 use crate::core_sim::Outcome;
 use crate::core_sim::guest::{Guest, GuestApplied, GuestClients, GuestFactory};
-use crate::core_sim::machine::Command;
-use crate::core_sim::random::Random;
-use crate::outcome::{Tracing, catch_panic};
 use bytes::Bytes;
 use holm_runtime::{Index, Position, StateMachine};
 use serde::Serialize;

@@ -6,12 +6,12 @@
 //! at 1200000 ask client=1 at=2 command=05ee07  # Bid { bidder: 5, amount: 1006 }
 //! ```
 
+use crate::common::random::Random;
+use crate::common::schedule::parse_number;
 use crate::core_sim::action::Action;
 use crate::core_sim::plan::Plan;
-use crate::core_sim::random::Random;
 use crate::core_sim::text::TextError;
 use crate::core_sim::{Mode, Overrides};
-use crate::schedule::parse_number;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt::Write;

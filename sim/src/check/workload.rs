@@ -1,7 +1,7 @@
 //! The inputs of a state machine test: a [`Workload`] consists of [`Client`]s, an invariant and an
 //! optional reference model.
 
-use crate::core_sim::random::Random;
+use crate::common::random::Random;
 use holm_runtime::{Position, StateMachine};
 use std::sync::Arc;
 

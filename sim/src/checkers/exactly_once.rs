@@ -4,7 +4,7 @@
 //! refused.
 
 use super::{Check, describe, ensure};
-use crate::core_sim::machine::{Command, Machine};
+use crate::common::machine::{Command, Machine};
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, ProposalOutcome};
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@
 use super::log_model::PrefixHash;
 use super::replication::Committed;
 use super::{Check, ensure};
-use crate::core_sim::machine::Machine;
+use crate::common::machine::Machine;
 use bytes::Bytes;
 use holm_raft_core::{Index, MemberId};
 use std::collections::BTreeMap;

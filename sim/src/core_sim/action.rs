@@ -2,8 +2,8 @@
 //! and client requests. One list generates the type, its text form in schedule files, and the rows
 //! of the coverage table.
 
-pub use crate::schedule::Class;
-use crate::schedule::actions;
+pub use crate::common::schedule::Class;
+use crate::common::schedule::actions;
 
 actions! {
     /// Cuts the direct link in the direction from one member to another. Routing notices the cut.

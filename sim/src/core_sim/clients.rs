@@ -3,14 +3,14 @@
 
 use super::action::Action;
 use super::guest::{GuestApplied, GuestClients};
-use super::machine::{Command, Write};
 use super::member::ClientResponse;
 use super::network::index_of_member;
 use super::{SimEvent, Simulation};
-use crate::active_member;
 use crate::checkers::linearizable::{Handle, OperationKind as Does};
 use crate::checkers::reads::ReadMethod;
 use crate::checkers::{Check, linearizable};
+use crate::common::active_member;
+use crate::common::machine::{Command, Write};
 use crate::trace::TraceEvent;
 use bytes::Bytes;
 use holm_raft_core::{Event, Index, ProposalOutcome, RequestNumber};

@@ -2,8 +2,8 @@
 
 use super::Simulation;
 use super::network::index_of_member;
-use crate::active_member;
 use crate::checkers::{Violation, describe};
+use crate::common::active_member;
 
 impl Simulation {
     /// Records an invariant violation with its context, unless a violation is already recorded. The

@@ -4,9 +4,9 @@
 use super::action::Action;
 use super::network::{LinkDirection, index_of_member};
 use super::operators::MemberChange;
-use super::random::Random;
 use super::{SimEvent, Simulation};
 use crate::checkers::durable::Crash;
+use crate::common::random::Random;
 use crate::trace::TraceEvent;
 use holm_wal::Faults;
 
@@ -493,13 +493,13 @@ const SYNCS_AFTER_ROT: u64 = 3;
 
 /// Whether a fault begins or ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Begin,
     End,
 }
 
 /// Returns the link directions that a fault affects. `islands` holds each member's island.
-pub(super) fn affected_links(action: &Action, islands: &[u64]) -> Vec<(usize, usize)> {
+pub(crate) fn affected_links(action: &Action, islands: &[u64]) -> Vec<(usize, usize)> {
     let is_affected = |a: u64, b: u64| match *action {
         Action::Cut { from, to, .. }
         | Action::Slow { from, to, .. }
@@ -523,7 +523,7 @@ pub(super) fn affected_links(action: &Action, islands: &[u64]) -> Vec<(usize, us
 }
 
 /// Applies or reverts a network fault on one direction of a link.
-pub(super) fn apply_link_fault(link: &mut LinkDirection, action: &Action, phase: Phase) {
+pub(crate) fn apply_link_fault(link: &mut LinkDirection, action: &Action, phase: Phase) {
     let is_beginning = phase == Phase::Begin;
     // Cuts are counted, because faults may overlap. Other faults set a value, and reset it at their
     // end.

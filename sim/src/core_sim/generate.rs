@@ -8,11 +8,11 @@ mod witness;
 
 use super::action::{Action, Class};
 use super::plan::{Link, Plan, Settings};
-use super::random::Random;
 use super::topology;
 use super::topology::FixedTopology;
-use crate::corruption;
-use crate::schedule::{Mode, has_witness};
+use crate::common::corruption;
+use crate::common::random::Random;
+use crate::common::schedule::{Mode, has_witness};
 use focus::Focus;
 
 /// The constructors of the actions that corruption scenarios consist of.

@@ -5,8 +5,8 @@
 //! of the simulator's own commands, so that the two are retried, forwarded and deduplicated
 //! together.
 
-use super::machine::{Command, Machine};
 use crate::checkers::{Check, Violation, ensure};
+use crate::common::machine::{Command, Machine};
 use bytes::Bytes;
 use holm_raft_core::{Entry, EntryKind};
 use holm_runtime::Position;

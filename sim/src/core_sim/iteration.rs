@@ -3,9 +3,9 @@
 
 use super::member::{Effects, Power, Running, StopReason};
 use super::{DiskJob, InTransit, SimEvent, Simulation, network};
-use crate::active_member;
 use crate::checkers::replication::Commit;
 use crate::checkers::{Check, Violation, election, membership, replication};
+use crate::common::active_member;
 use crate::trace::{State, TraceEvent};
 use holm_raft_core::{
     Body, Configuration, Event, Index, MemberId, MemberRole, Message, StatusSummary, Term,

@@ -7,12 +7,12 @@ mod recovery;
 mod running;
 
 use super::guest::{GuestApplied, GuestFactory};
-use super::machine::Command;
 use super::network;
 use super::plan::{Plan, Settings};
 use crate::checkers::contact::{Contact, MayCampaign, MessageInfo};
 use crate::checkers::log_model::LogModel;
 use crate::checkers::{Check, Checkers, Violation};
+use crate::common::machine::Command;
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{

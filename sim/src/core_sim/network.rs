@@ -5,11 +5,12 @@
 //! The checkers inspect each outgoing message before the network delays, duplicates or drops it.
 
 use super::plan::Plan;
-use super::random::{Random, RandomStreams};
+use super::random::RandomStreams;
 use super::slab::Slab;
 use super::{InTransit, SimEvent, Simulation};
 use crate::checkers::reads::Leases;
 use crate::checkers::{Check, election};
+use crate::common::random::Random;
 use crate::trace::TraceEvent;
 use bytes::Bytes;
 use holm_raft_core::{Body, Entry, EntryId, Event, Message, PeerLink};
@@ -19,14 +20,14 @@ const HOPS_MAX: usize = 16;
 /// The latency that a relay adds, in microseconds.
 const RELAY_MICROS: u64 = 100;
 /// The size of a message without entries or other data, in bytes.
-pub(super) const HEADER_BYTES: u64 = 64;
+pub(crate) const HEADER_BYTES: u64 = 64;
 /// On wide-area links, the longest wait of a message without data behind data, in microseconds.
 const OVERTAKING_MICROS: u64 = 50_000;
 /// The window that a measurement reports, in bytes.
 const WINDOW_BYTES: u64 = 4_096;
 
 /// The state of all links and relays.
-pub(super) struct Network {
+pub(crate) struct Network {
     member_count: usize,
     links: Vec<LinkDirection>,
     /// The random number stream of each link direction.
@@ -40,9 +41,9 @@ pub(super) struct Network {
     /// Whether messages without data overtake the data that waits for a thin link.
     has_priorities: bool,
     /// The number of active faults that disable relaying.
-    pub(super) no_relay: u32,
+    pub(crate) no_relay: u32,
     /// Whether each member is running, and can therefore relay.
-    pub(super) up: Vec<bool>,
+    pub(crate) up: Vec<bool>,
     /// A cache of the next hop for each pair of members. It is cleared whenever a link or a relay
     /// changes.
     routes: Vec<Option<Option<usize>>>,
@@ -50,20 +51,20 @@ pub(super) struct Network {
 
 /// One direction of a link.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LinkDirection {
+pub(crate) struct LinkDirection {
     exists: bool,
     low: u64,
     high: u64,
     /// The number of active faults that cut the link, so that routing avoids it.
-    pub(super) cuts: u32,
+    pub(crate) cuts: u32,
     /// The number of active faults that drop all messages without routing noticing.
-    pub(super) half_open: u32,
-    pub(super) latency_factor: u64,
-    pub(super) loss: u64,
-    pub(super) repeats: u64,
-    pub(super) reorders: u64,
+    pub(crate) half_open: u32,
+    pub(crate) latency_factor: u64,
+    pub(crate) loss: u64,
+    pub(crate) repeats: u64,
+    pub(crate) reorders: u64,
     /// The bandwidth in bytes per millisecond, or 0 for unlimited.
-    pub(super) bytes_per_milli: u64,
+    pub(crate) bytes_per_milli: u64,
     /// The time at which the previous message has been fully transmitted.
     busy_until: u64,
     /// The arrival time of the previous message. Later messages do not arrive earlier, unless they
@@ -72,7 +73,7 @@ pub(super) struct LinkDirection {
 }
 
 /// The outcome of sending a message.
-pub(super) enum SendOutcome {
+pub(crate) enum SendOutcome {
     /// The message arrives at `arrives_at`, and a duplicate may arrive at `duplicate_at`.
     Arrives { arrives_at: u64, duplicate_at: Option<u64> },
     /// The message is lost, for this reason.
@@ -82,7 +83,7 @@ pub(super) enum SendOutcome {
 impl Network {
     /// Creates the plan's links, each in both directions and without faults. All members start as
     /// down.
-    pub(super) fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         let settings = &plan.settings;
         let member_count = plan.islands.len();
         let mut links = vec![
@@ -115,17 +116,17 @@ impl Network {
     }
 
     /// Clears the cached routes, after a link or a relay has changed.
-    pub(super) fn invalidate_routes(&mut self) {
+    pub(crate) fn invalidate_routes(&mut self) {
         self.routes.fill(None);
     }
 
     /// Returns the state of the link in the direction from `from` to `to`.
-    pub(super) fn direction(&mut self, from: usize, to: usize) -> &mut LinkDirection {
+    pub(crate) fn direction(&mut self, from: usize, to: usize) -> &mut LinkDirection {
         &mut self.links[from * self.member_count + to]
     }
 
     /// Ends all network faults, and enables relaying on all members.
-    pub(super) fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         for link in &mut self.links {
             (link.cuts, link.half_open, link.latency_factor) = (0, 0, 1);
             (link.loss, link.repeats, link.reorders, link.bytes_per_milli) = (0, 0, 0, 0);
@@ -142,7 +143,7 @@ impl Network {
     ///
     /// Times are in microseconds. The rates of loss, reordering and duplication (`repeats`) are in
     /// millionths; each is the sum of the network's background rate and the link's own rate.
-    pub(super) fn send(
+    pub(crate) fn send(
         &mut self,
         now: u64,
         (from, to): (usize, usize),
@@ -218,7 +219,7 @@ impl Network {
 
     /// Returns the measurements of the path from the member `from` to `to` at the time `now`, or
     /// `None` unless a path exists in both directions.
-    pub(super) fn measure(&mut self, now: u64, from: usize, to: usize) -> Option<PeerLink> {
+    pub(crate) fn measure(&mut self, now: u64, from: usize, to: usize) -> Option<PeerLink> {
         let (mut measured, mut micros) = (PeerLink::default(), 0);
         for (source, destination) in [(from, to), (to, from)] {
             let mut current = source;
@@ -295,7 +296,7 @@ impl Network {
 
     /// Computes the connected components of the topology, ignoring faults and optionally excluding
     /// the members `without`. Returns a component id for each member.
-    pub(super) fn components(&self, without: &[usize]) -> Vec<usize> {
+    pub(crate) fn components(&self, without: &[usize]) -> Vec<usize> {
         // Propagate the lowest member index along the links, until it labels the whole component.
         let mut component: Vec<usize> = (0..self.member_count).collect();
         for _ in 0..self.member_count {
@@ -327,13 +328,13 @@ fn sample_latency(random: &mut Random, shape: u64, low: u64, high: u64) -> u64 {
 }
 
 /// Converts a member's number, which starts at 1, to its index.
-pub(super) fn index_of_member(member: u64) -> usize {
+pub(crate) fn index_of_member(member: u64) -> usize {
     usize::try_from(member.saturating_sub(1)).expect("a few members")
 }
 
 /// Returns `message` as its receiver would decode it, so that its entries share no memory with the
 /// sender's log.
-pub(super) fn off_the_wire(mut message: Message) -> Message {
+pub(crate) fn off_the_wire(mut message: Message) -> Message {
     if let Body::Append { entries, .. } = &mut message.body {
         entries.iter_mut().for_each(copy_data);
     }
@@ -341,12 +342,12 @@ pub(super) fn off_the_wire(mut message: Message) -> Message {
 }
 
 /// Replaces the entry's data with a copy, so that the entry no longer keeps a log file mapped.
-pub(super) fn copy_data(entry: &mut Entry) {
+pub(crate) fn copy_data(entry: &mut Entry) {
     entry.data = Bytes::copy_from_slice(&entry.data);
 }
 
 /// Returns the approximate encoded size of `message`, in bytes.
-pub(super) fn bytes(message: &Message) -> u64 {
+pub(crate) fn bytes(message: &Message) -> u64 {
     HEADER_BYTES
         + match &message.body {
             Body::Append { entries, .. } => entries.iter().map(Entry::weight).sum(),
@@ -358,7 +359,7 @@ pub(super) fn bytes(message: &Message) -> u64 {
 
 /// Estimates whether `message` is an `Append` that would truncate a log whose last entry is `last`.
 /// The caller must confirm that the log's last entry has changed.
-pub(super) fn replaces(message: &Message, last: EntryId) -> bool {
+pub(crate) fn replaces(message: &Message, last: EntryId) -> bool {
     let Body::Append { prev, entries, .. } = &message.body else { return false };
     let (Some(first), Some(end)) = (entries.first(), entries.last()) else { return false };
     // `held` is the message's entry at the log's last index, if the message has one. A message that

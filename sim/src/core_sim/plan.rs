@@ -2,8 +2,8 @@
 //! as latencies, derive from the plan's seed, so equal plans give equal runs.
 
 use super::action::Action;
-use crate::schedule::shrink::Schedule;
-use crate::schedule::{WITNESS_ISLAND, settings, summarize};
+use crate::common::schedule::shrink::Schedule;
+use crate::common::schedule::{WITNESS_ISLAND, settings, summarize};
 
 /// A complete description of one run of the core simulator: its settings, topology and scheduled
 /// actions. A plan is [generated](Plan::generate) from a seed or [parsed](Plan::parse) from a
@@ -131,7 +131,7 @@ impl Settings {
     }
 
     /// Returns the seed without the flag bit that marks an old schedule file (format version 2).
-    pub(super) const fn plain_seed(&self) -> u64 {
+    pub(crate) const fn plain_seed(&self) -> u64 {
         self.seed & !Self::VERSION_2_FLAG
     }
 

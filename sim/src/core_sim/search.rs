@@ -8,8 +8,8 @@
 use super::action::{Action, Class};
 use super::member::Member;
 use super::plan::{Plan, Settings};
-use super::random::Random;
 use super::{Mode, Outcome, Simulation, Tracing};
+use crate::common::random::Random;
 use holm_raft_core::{Body, Message, StatusSummary};
 use std::cmp::Ordering;
 
@@ -165,7 +165,7 @@ mod tests {
 /// Maps the member numbers in `action` into the range `1..=members`.
 fn fit_to_members(action: &Action, members: u64) -> Action {
     let mut action = action.clone();
-    for key in crate::schedule::MEMBER_KEYS {
+    for key in crate::common::schedule::MEMBER_KEYS {
         if let Some(member) = action.field(key) {
             action = action.with(key, 1 + (member - 1) % members);
         }

@@ -14,8 +14,8 @@
 
 use super::action::Action;
 use super::plan::{Link, Plan, Settings};
-pub use crate::schedule::TextError;
-use crate::schedule::{check_members, parse_lines, parse_values, push_action};
+pub use crate::common::schedule::TextError;
+use crate::common::schedule::{check_members, parse_lines, parse_values, push_action};
 use std::fmt::Write;
 
 /// The current version of the schedule format. It changes whenever the simulator would run an

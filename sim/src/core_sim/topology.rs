@@ -4,14 +4,14 @@
 //! topology file ([`FixedTopology`]).
 
 use super::plan::{Link, Settings};
-use super::random::Random;
-use crate::schedule::WITNESS_ISLAND;
+use crate::common::random::Random;
+use crate::common::schedule::WITNESS_ISLAND;
 use holm_runtime::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 
 /// Returns a full mesh with random latencies, as each member's island (network) number and the
 /// links. All members are on island 1.
-pub(super) fn one_island(members: u64, random: &mut Random) -> (Vec<u64>, Vec<Link>) {
+pub(crate) fn one_island(members: u64, random: &mut Random) -> (Vec<u64>, Vec<Link>) {
     let islands = vec![1; usize::try_from(members).expect("a few")];
     let pairs: Vec<(u64, u64)> =
         (1..=members).flat_map(|a| (a + 1..=members).map(move |b| (a, b))).collect();

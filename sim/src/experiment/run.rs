@@ -1,11 +1,11 @@
 //! Runs one seed of a scenario, and extracts the measurements.
 
 use super::scenario::{Fault, FaultKind, Names, Scenario};
+use crate::common::outcome::catch_panic;
 use crate::core_sim::action::Action;
-use crate::core_sim::black_box::Cluster;
-use crate::core_sim::black_box::observer::Observer;
-use crate::outcome::catch_panic;
 use crate::protocol::Protocol;
+use crate::protocol::black_box::Cluster;
+use crate::protocol::black_box::observer::Observer;
 use crate::{Random, Violation};
 use std::collections::BTreeSet;
 

@@ -3,8 +3,8 @@
 //! In all actions, `lasting` is the duration in microseconds, and `at` is the member that first
 //! receives a client's request.
 
-pub use crate::schedule::Class;
-use crate::schedule::actions;
+pub use crate::common::schedule::Class;
+use crate::common::schedule::actions;
 
 actions! {
     /// Silently cuts the direct link from one member to another, in that direction only.

@@ -1,16 +1,12 @@
 //! Simulation testing for a whole application service: [`check_node`].
 
-mod machines;
-
-use super::findings;
-use super::findings::{has_violation, now, record_check, report_violation};
 use crate::check::Sweep;
 use crate::checkers::Violation;
-use crate::core_sim::random::Random;
-use crate::outcome::{Tracing, catch_panic};
-use machines::FaultInjector;
-pub(super) use machines::ProcessFault;
-pub use machines::{Machine, Machines, ServiceError};
+use crate::common::outcome::{Tracing, catch_panic};
+use crate::common::random::Random;
+use crate::node_sim::context::findings;
+use crate::node_sim::context::findings::{has_violation, now, record_check, report_violation};
+use crate::node_sim::world::machines::{FaultInjector, Machine, Machines, ServiceError};
 use madsim::runtime::Runtime;
 use std::fmt;
 use std::time::Duration;

@@ -16,8 +16,8 @@
 
 mod generate;
 
-use crate::schedule::shrink::Schedule;
-use crate::schedule::{
+use crate::common::schedule::shrink::Schedule;
+use crate::common::schedule::{
     Class, TextError, actions, check_members, parse_lines, push_action, settings, summarize,
 };
 use std::collections::BTreeSet;
@@ -115,7 +115,7 @@ pub struct Plan {
 
 impl Settings {
     /// Returns the number of members of cluster 1 or 2.
-    pub(super) const fn members(&self, cluster: u64) -> u64 {
+    pub(crate) const fn members(&self, cluster: u64) -> u64 {
         if cluster == 1 { self.harbour_members } else { self.plant_members }
     }
 }
@@ -240,7 +240,7 @@ impl Schedule for Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::shrink::shrink;
+    use crate::common::schedule::shrink::shrink;
     use crate::{Mode, Outcome, Tracing, Violation, core_sim};
 
     #[test]

@@ -14,14 +14,14 @@ mod operator;
 mod rules;
 mod side;
 
-use super::check::{Machines, ProcessFault};
-use super::courier_plan::{Action, Plan};
-use super::findings::{
+use crate::checkers::{Check, Violation};
+use crate::common::outcome::{Outcome, Tracing};
+use crate::node_sim::context::findings::{
     count_action, has_violation, now, record_check, trace_event, trace_note, with_findings,
 };
-use super::scenario::run_on_new_thread;
-use crate::checkers::{Check, Violation};
-use crate::outcome::{Outcome, Tracing};
+use crate::node_sim::courier_plan::{Action, Plan};
+use crate::node_sim::runner::run_on_new_thread;
+use crate::node_sim::world::machines::{Machines, ProcessFault};
 use crate::trace::{Place, TraceEvent, VERSION};
 use holm_runtime::Node;
 use holm_runtime::store::Store;
@@ -78,7 +78,7 @@ pub fn replay(plan: Plan, tracing: Tracing) -> Outcome {
 }
 
 /// Runs a plan inside `wrapper`, which can enable a mutation on the run's thread.
-pub(super) fn replay_wrapped(
+pub(crate) fn replay_wrapped(
     plan: Plan,
     tracing: Tracing,
     wrapper: impl FnOnce(&mut dyn FnMut()) + Send + 'static,

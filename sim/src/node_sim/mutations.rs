@@ -1,10 +1,10 @@
 //! Runs the node simulator with a mutation (an injected bug) enabled.
 
-use super::plan::Plan;
-use super::scenario::replay_wrapped;
-use super::{courier_plan, couriers};
-use crate::outcome::{Outcome, Tracing};
-use crate::schedule::Mode;
+use crate::common::outcome::{Outcome, Tracing};
+use crate::common::schedule::Mode;
+use crate::node_sim::plan::Plan;
+use crate::node_sim::runner::replay_wrapped;
+use crate::node_sim::{courier_plan, couriers};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 

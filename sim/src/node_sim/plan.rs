@@ -2,9 +2,16 @@
 //! quality of links and clocks, and the scheduled actions. Random values within a run also derive
 //! from the plan's seed, so equal plans produce equal runs.
 
-use super::action::Action;
-use crate::schedule::shrink::Schedule;
-use crate::schedule::{WITNESS_ISLAND, settings, summarize};
+pub(crate) mod call;
+mod generate;
+pub(crate) mod limits;
+pub(crate) mod sites;
+pub(crate) mod topologies;
+mod wide_area;
+
+use crate::common::schedule::shrink::Schedule;
+use crate::common::schedule::{WITNESS_ISLAND, settings, summarize};
+use crate::node_sim::action::Action;
 use holm_runtime::PublicKey;
 use holm_runtime::topology::{Island, Link, Member, Topology};
 use std::collections::BTreeSet;
@@ -221,7 +228,7 @@ impl Plan {
 }
 
 /// Returns the pairs of members of which at least one may dial the other, with the lower id first.
-pub(super) fn linked_pairs(topology: &Topology) -> Vec<(u64, u64)> {
+pub(crate) fn linked_pairs(topology: &Topology) -> Vec<(u64, u64)> {
     let ids = || topology.members.iter().map(|member| member.id);
     let pairs = ids().flat_map(|one| ids().map(move |other| (one, other)));
     let may_link = |one, other| topology.may_dial(one, other) || topology.may_dial(other, one);
@@ -229,7 +236,7 @@ pub(super) fn linked_pairs(topology: &Topology) -> Vec<(u64, u64)> {
 }
 
 /// The address on which a member listens.
-pub(super) fn address(id: u64) -> String {
+pub(crate) fn address(id: u64) -> String {
     format!("10.0.0.{id}:7600")
 }
 

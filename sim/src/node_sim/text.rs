@@ -10,9 +10,9 @@
 //! at 1200000 power-cut member=2 lasting=300000
 //! ```
 
-use super::call::{Call, format_action, parse_action};
-use super::plan::{Directed, Place, Plan, Quality, Settings};
-use crate::schedule::{TextError, check_members, parse_lines, parse_values, push_action};
+use crate::common::schedule::{TextError, check_members, parse_lines, parse_values, push_action};
+use crate::node_sim::plan::call::{Call, format_action, parse_action};
+use crate::node_sim::plan::{Directed, Place, Plan, Quality, Settings};
 use std::fmt::Write;
 
 /// The first word of a schedule file for the node simulator.
@@ -140,7 +140,7 @@ impl Plan {
 
     /// Checks the constraints that span several lines: consistent settings, a valid topology, and
     /// valid actions.
-    pub(super) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), String> {
         let Settings { members, election_ticks, heartbeat_ticks, .. } = self.settings;
         if heartbeat_ticks >= election_ticks {
             return Err(format!(

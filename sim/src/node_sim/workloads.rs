@@ -3,31 +3,32 @@
 //! upgrades, watches, RPCs and a member's operation. This module dispatches client requests to
 //! them, and runs their final checks.
 
-pub(super) mod backups;
+pub(crate) mod backups;
 mod batches;
-pub(super) mod claims;
+pub(crate) mod claims;
+pub(crate) mod clients;
 mod leaders;
-pub(super) mod operations;
+pub(crate) mod operations;
 mod proposals;
 mod rpc;
 mod server_calls;
-pub(super) mod snapshots;
-pub(super) mod store;
-pub(super) mod tickets;
-pub(super) mod tokens;
+pub(crate) mod snapshots;
+pub(crate) mod store;
+pub(crate) mod tickets;
+pub(crate) mod tokens;
 mod upgrades;
-pub(super) mod watches;
+pub(crate) mod watches;
 
-use super::action::Action;
-use super::call::{Call, CallKind};
-use super::clients::{NodeClient, Observations};
-use super::member::Member;
+use crate::node_sim::action::Action;
+use crate::node_sim::plan::call::{Call, CallKind};
+use crate::node_sim::world::member::Member;
+use clients::{NodeClient, Observations};
 
 /// Performs a request to a built-in service. Returns false if the action is not such a request.
 /// `number` is the request's position in the client's schedule, and `at` is the member to contact.
 ///
 /// `Action` is a released, exhaustive enum, so newer workloads share the action of an older one.
-pub(super) async fn dispatch(client: &NodeClient, number: u64, action: &Action) -> bool {
+pub(crate) async fn dispatch(client: &NodeClient, number: u64, action: &Action) -> bool {
     match *action {
         Action::Issue { ticket, millis, at, .. } => client.issue(ticket, millis, at).await,
         Action::Present { ticket, at, .. } => client.present(ticket, at).await,
@@ -49,7 +50,7 @@ pub(super) async fn dispatch(client: &NodeClient, number: u64, action: &Action) 
 }
 
 /// Performs a call. `number` is the request's position in the client's schedule.
-pub(super) async fn dispatch_call(client: &NodeClient, number: u64, call: Call) {
+pub(crate) async fn dispatch_call(client: &NodeClient, number: u64, call: Call) {
     match call.kind {
         CallKind::ProposeMany
         | CallKind::ProposeAndDrop
@@ -71,7 +72,7 @@ pub(super) async fn dispatch_call(client: &NodeClient, number: u64, call: Call) 
 
 /// Runs the final checks of all service workloads. Call it after all faults have ended and all
 /// clients have finished.
-pub(super) async fn check_at_end(members: &[Member], observations: &Observations) {
+pub(crate) async fn check_at_end(members: &[Member], observations: &Observations) {
     if store::is_enabled() {
         return store::check_at_end(members).await;
     }

@@ -4,7 +4,7 @@
 use crate::check::adapter::{decode, describe, encode};
 use crate::check::workload::{Client, Model, Workload};
 use crate::checkers::{Check, Violation};
-use crate::core_sim::random::Random;
+use crate::common::random::Random;
 use bytes::Bytes;
 use holm_runtime::state::replica::harness::{AnyHarness, Harness, SnapshotAt};
 use holm_runtime::{Disk, Index, Position, StateMachine, StateResult};

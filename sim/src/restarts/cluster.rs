@@ -3,9 +3,9 @@
 use super::Restarted;
 use super::build::{AnyBuild, AnyClients, Start};
 use super::directory::{Contents, Directory};
-use crate::active_member;
 use crate::checkers::{Check, Violation, describe, ensure};
-use crate::core_sim::random::Random;
+use crate::common::active_member;
+use crate::common::random::Random;
 use holm_runtime::state::replica::harness::{
     AnyHarness, Payload, SnapshotAt, interrupted_snapshot, restored_snapshot,
 };

@@ -1,9 +1,9 @@
 //! The focus of a plan. A [`Focus`] makes certain kinds of faults frequent together, and adds
 //! scenarios: short sequences of faults whose order matters.
 
+use crate::common::random::Random;
 use crate::core_sim::action::{Action, Class};
 use crate::core_sim::plan::Settings;
-use crate::core_sim::random::Random;
 
 type Actions = Vec<(u64, Action)>;
 

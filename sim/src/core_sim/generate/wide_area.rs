@@ -2,9 +2,9 @@
 //! those into wide-area runs: round trips of up to 2 s, far above the configured election timeout,
 //! on links that may be thin or asymmetric.
 
+use crate::common::random::Random;
 use crate::core_sim::action::{Action, Class};
 use crate::core_sim::plan::{Link, Plan, Settings};
-use crate::core_sim::random::Random;
 
 /// The factor by which a wide-area run stretches the schedule. Its ticks are longer and its clients
 /// send fewer requests, so the run costs about as much as any other.

@@ -1,10 +1,10 @@
 //! Gives a generated plan a witness. Most such plans also get two sites, which fail in turn.
 
+use crate::common::random::Random;
+use crate::common::schedule::WITNESS_ISLAND;
 use crate::core_sim::action::Action;
 use crate::core_sim::plan::Plan;
-use crate::core_sim::random::Random;
 use crate::core_sim::topology;
-use crate::schedule::WITNESS_ISLAND;
 
 /// Makes the last founding voter the witness or, in some plans, a member that joins later.
 pub(super) fn add(plan: &mut Plan) {

@@ -3,7 +3,7 @@
 //! written a new term.
 
 use super::Member;
-use crate::core_sim::random::Random;
+use crate::common::random::Random;
 
 /// Whether a member's machine has power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

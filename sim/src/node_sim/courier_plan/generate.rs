@@ -1,7 +1,7 @@
 //! Generates the plan of a courier run from a seed.
 
 use super::{Action, Plan, Settings};
-use crate::core_sim::random::Random;
+use crate::common::random::Random;
 
 /// The time before which all actions start, in microseconds.
 const DURATION_MICROS: u64 = 30_000_000;

@@ -5,8 +5,8 @@ use super::rules::{COURIER_NAME, KeysAtRevision, ensure};
 use super::side::Side;
 use super::{messages, rules};
 use crate::checkers::{Check, Violation, describe};
-use crate::core_sim::random::Random;
-use crate::node_sim::findings::{count_event, now, trace_note};
+use crate::common::random::Random;
+use crate::node_sim::context::findings::{count_event, now, trace_note};
 use holm_runtime::courier::{
     BundleError, BundleErrorKind, CourierError, ImportStatus, InMemory, Manifest, NewOrigin,
     Outcome, PART_BYTES_MIN, Step, StepReply, Writer, find,

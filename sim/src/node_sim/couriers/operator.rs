@@ -5,9 +5,9 @@ use super::bundles::{ExportedBundle, Extent, Flags, ImportError, import};
 use super::side::Side;
 use super::{bundles, edits, messages, rules};
 use crate::checkers::Check;
-use crate::core_sim::random::Random;
+use crate::common::random::Random;
+use crate::node_sim::context::findings::count_event;
 use crate::node_sim::courier_plan::Action;
-use crate::node_sim::findings::count_event;
 use holm_runtime::courier::CourierError;
 
 /// The random stream of an action's `seed`.

@@ -4,7 +4,7 @@
 use super::messages;
 use super::side::Side;
 use crate::checkers::{Check, Violation, describe};
-use crate::node_sim::findings::count_event;
+use crate::node_sim::context::findings::count_event;
 use crate::node_sim::workloads::backups::UNIQUE_INDEXES;
 use bytes::Bytes;
 use holm_runtime::PublicKey;

@@ -6,11 +6,11 @@ use super::rules::{COURIER_NAME, ClusterModel, HISTORY_KEY, HistoryCause, ensure
 use super::{messages, rules};
 use crate::check::Sweep;
 use crate::checkers::{Check, Violation, describe};
-use crate::core_sim::random::Random;
-use crate::node_sim::check::{Machine, Machines};
+use crate::common::random::Random;
+use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::courier_plan::Settings;
-use crate::node_sim::findings::{count_event, trace_note};
 use crate::node_sim::workloads::backups::RISING_TERMS;
+use crate::node_sim::world::machines::{Machine, Machines};
 use bytes::Bytes;
 use holm_runtime::courier::{CourierError, Policy, Step, StepReply};
 use holm_runtime::store::remote::{Request, Write};

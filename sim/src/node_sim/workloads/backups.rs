@@ -9,13 +9,13 @@
 //! - Terms, log indexes and revisions after a restore exceed all earlier ones and stay below 2⁵³,
 //!   even if the wall clock is far off. Each backup is restored twice to check this.
 
+use super::clients::{NodeClient, Observations};
 use super::store;
-use crate::node_sim::any_node::with_node;
-use crate::node_sim::clients::{NodeClient, Observations};
-use crate::node_sim::database::Files;
-use crate::node_sim::findings::{count_event, has_violation, now, report_violation};
-use crate::node_sim::register::{Command, Register};
-use crate::node_sim::trace::highest_term;
+use crate::node_sim::context::cluster::highest_term;
+use crate::node_sim::context::findings::{count_event, has_violation, now, report_violation};
+use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::database::Files;
+use crate::node_sim::world::register::{Command, Register};
 use holm_runtime::store::Store;
 use holm_runtime::topology::{Island, Member, Topology};
 use holm_runtime::{
@@ -31,22 +31,22 @@ use std::time::Duration;
 
 const BACKUP_STATE: &str = "backup matches its index";
 const BACKUP_IDEMPOTENCY: &str = "backup keeps idempotency keys";
-pub(in crate::node_sim) const UNIQUE_INDEXES: &str = "indexes and revisions never repeat";
-pub(in crate::node_sim) const RISING_TERMS: &str = "terms rise across a restore or recovery";
+pub(crate) const UNIQUE_INDEXES: &str = "indexes and revisions never repeat";
+pub(crate) const RISING_TERMS: &str = "terms rise across a restore or recovery";
 
 /// The possible wall clock readings at the start of a run, in years since 1970: unset, plausible,
 /// and far ahead.
 const WALL_YEARS: [u64; 3] = [0, 57, 8_000];
 
 /// The node id of the restored member. Its log lines are not part of the cluster's trace.
-pub(in crate::node_sim) const RESTORED_NODE_ID: u64 = 1_000;
+pub(crate) const RESTORED_NODE_ID: u64 = 1_000;
 
 /// A command that got a response, with its idempotency key if it had one.
 #[derive(Clone)]
-pub(in crate::node_sim) struct CompletedCommand {
-    pub(in crate::node_sim) command: Command,
-    pub(in crate::node_sim) key: Option<String>,
-    pub(in crate::node_sim) applied: Applied<u64>,
+pub(crate) struct CompletedCommand {
+    pub(crate) command: Command,
+    pub(crate) key: Option<String>,
+    pub(crate) applied: Applied<u64>,
 }
 
 std::thread_local! {
@@ -57,7 +57,7 @@ std::thread_local! {
 impl NodeClient {
     /// Backs up a member, then restores the backup twice and checks each restored cluster. The
     /// second restore must produce higher terms and log indexes than the first.
-    pub(in crate::node_sim) async fn back_up(&self, member_id: u64) {
+    pub(crate) async fn back_up(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.any_node() else { return };
         // A backup has no key or value, so the trace shows 0 for both.
@@ -228,7 +228,7 @@ async fn restore_and_read<S: StateMachine + Clone>(
 
 /// Returns the configuration of the single-member, in-memory cluster that backups are restored
 /// into.
-pub(in crate::node_sim) fn single_member_config() -> Config {
+pub(crate) fn single_member_config() -> Config {
     let name = "island".to_owned();
     let topology = Topology {
         islands: vec![Island { name: name.clone() }],
@@ -240,7 +240,7 @@ pub(in crate::node_sim) fn single_member_config() -> Config {
 }
 
 /// Creates an environment with an empty in-memory disk, the given wall clock and no network.
-pub(in crate::node_sim) fn restore_env(random_value: u64, clock: WallClock) -> Environment {
+pub(crate) fn restore_env(random_value: u64, clock: WallClock) -> Environment {
     Environment {
         disk: Arc::new(MemoryDisk::new()),
         clock: Arc::new(clock),
@@ -251,7 +251,7 @@ pub(in crate::node_sim) fn restore_env(random_value: u64, clock: WallClock) -> E
 
 /// Checks at the end of a run that each restored state contains exactly the completed commands up
 /// to its backup's index.
-pub(in crate::node_sim) fn check_at_end(observed: &Observations) {
+pub(crate) fn check_at_end(observed: &Observations) {
     for (index, state) in RESTORED_STATES.take() {
         let completed = observed.completed.borrow();
         for completed in completed.iter().filter(|it| !it.command.was_retried_late()) {
@@ -271,10 +271,10 @@ pub(in crate::node_sim) fn check_at_end(observed: &Observations) {
 /// A clock that follows simulated time. The field is the wall clock reading at the start of the
 /// run.
 #[derive(Clone, Copy)]
-pub(in crate::node_sim) struct WallClock(Duration);
+pub(crate) struct WallClock(Duration);
 
 impl WallClock {
-    pub(in crate::node_sim) fn from_random(random_value: u64) -> Self {
+    pub(crate) fn from_random(random_value: u64) -> Self {
         let years = WALL_YEARS
             [usize::try_from(random_value % WALL_YEARS.len() as u64).expect("small value")];
         Self(Duration::from_secs(years * 365 * 86_400))

@@ -5,11 +5,11 @@
 //!   batch or none. (`outcomes` checks this, and that the replies are true and in order.)
 //! - A retry under the batch's idempotency key gets the same replies.
 
-use crate::node_sim::call::{Call, REPETITIONS_MAX};
-use crate::node_sim::clients::{NodeClient, ensure};
-use crate::node_sim::findings::count_event;
-use crate::node_sim::outcomes::{REPLY_MATCHES, track_batch};
-use crate::node_sim::register::{Change, Command, Register};
+use super::clients::{NodeClient, ensure};
+use crate::node_sim::checkers::outcomes::{REPLY_MATCHES, track_batch};
+use crate::node_sim::context::findings::count_event;
+use crate::node_sim::plan::call::{Call, REPETITIONS_MAX};
+use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ const LEAD_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl NodeClient {
     /// Proposes one batch. `number` is the request's position in the client's schedule.
-    pub(in crate::node_sim) async fn propose_batch(&self, number: u64, call: Call) {
+    pub(crate) async fn propose_batch(&self, number: u64, call: Call) {
         let Some(node) = self.member(call.at).running() else { return };
         let command = |position| Command {
             client: self.id(),

@@ -10,13 +10,16 @@
 //! - `Claim::keep_alive` returns before another member holds the key.
 //! - Every claim eventually ends.
 
-use crate::core_sim::random::Random;
-use crate::node_sim::clients::{NodeClient, check_error, ensure};
-use crate::node_sim::findings::{action_count, count_event, has_violation, now, report_violation};
-use crate::node_sim::member::Member;
-use crate::node_sim::outcomes::track;
-use crate::node_sim::register::{Change, Command, Register};
-use crate::node_sim::{configurations, limits};
+use super::clients::{NodeClient, check_error, ensure};
+use crate::common::random::Random;
+use crate::node_sim::checkers::outcomes::track;
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::findings::{
+    action_count, count_event, has_violation, now, report_violation,
+};
+use crate::node_sim::plan::limits;
+use crate::node_sim::world::member::Member;
+use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
 use holm_runtime::{Node, ProposeOptions};
 use std::cell::RefCell;
@@ -49,7 +52,7 @@ fn with_claims<T>(change: impl FnOnce(&mut Claims) -> T) -> T {
 }
 
 /// Clears all claims after a run.
-pub(in crate::node_sim) fn clear() {
+pub(crate) fn clear() {
     with_claims(|claims| claims.held.clear());
 }
 
@@ -66,7 +69,7 @@ impl NodeClient {
     /// Makes a member claim a key (acquire exclusive ownership) with a TTL of `ttl_millis`, and
     /// hold the key for `duration` microseconds. `number` is the request's position in the client's
     /// schedule.
-    pub(in crate::node_sim) async fn claim(
+    pub(crate) async fn claim(
         &self,
         number: u64,
         (key, ttl_millis): (u64, u64),
@@ -367,7 +370,7 @@ const EXPIRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks at the end of a run that abandoned claims (exclusive ownership of a key for a TTL)
 /// expire: every key that clients have used must become claimable within `EXPIRY_TIMEOUT`.
-pub(in crate::node_sim) async fn check_at_end(members: &[Member]) {
+pub(crate) async fn check_at_end(members: &[Member]) {
     let newest = configurations::latest_committed();
     let is_member = |member: &&Member| newest.member(member.node).is_some();
     let Some(node) = members.iter().filter(is_member).find_map(Member::running) else { return };

@@ -6,12 +6,12 @@
 //! - When a job starts, its member has applied all entries of earlier terms.
 //! - `Leadership::ended` returns once a proposal has failed with `NotLeader`.
 
-use crate::core_sim::random::Random;
-use crate::node_sim::clients::{NodeClient, check_error};
-use crate::node_sim::findings::{count_event, now, report_violation};
-use crate::node_sim::outcomes::track;
-use crate::node_sim::register::{Change, Command, Register};
-use crate::node_sim::trace::first_index_of;
+use super::clients::{NodeClient, check_error};
+use crate::common::random::Random;
+use crate::node_sim::checkers::outcomes::track;
+use crate::node_sim::context::cluster::first_index_of;
+use crate::node_sim::context::findings::{count_event, now, report_violation};
+use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Error, Node, ProposeOptions, ReadResult};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -29,7 +29,7 @@ const ENDED_TIMEOUT: Duration = Duration::from_secs(10);
 impl NodeClient {
     /// Runs a job on a member for `duration` microseconds. `number` is the request's position in
     /// the client's schedule.
-    pub(in crate::node_sim) async fn lead(&self, number: u64, member_id: u64, duration: u64) {
+    pub(crate) async fn lead(&self, number: u64, member_id: u64, duration: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
         let client = self.id() + CLIENT_OFFSET;

@@ -7,15 +7,17 @@
 //! - A member reports the secrets that it was given.
 //! - A member that was shut down says so, and accepts no further request.
 
+use super::clients::{NodeClient, ensure};
 use super::server_calls::{check_record, check_remote_calls};
-use crate::core_sim::random::Random;
+use crate::common::random::Random;
 use crate::node_sim::action::Class;
-use crate::node_sim::any_node::with_node;
-use crate::node_sim::call::Call;
-use crate::node_sim::clients::{NodeClient, ensure};
-use crate::node_sim::configurations;
-use crate::node_sim::findings::{action_count, count_event, event_count, report_violation};
-use crate::node_sim::register::Register;
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::findings::{
+    action_count, count_event, event_count, report_violation,
+};
+use crate::node_sim::plan::call::Call;
+use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::register::Register;
 use holm_runtime::members::{Change, ChangeOptions, Members};
 use holm_runtime::rendezvous::Affinity;
 use holm_runtime::{
@@ -26,7 +28,7 @@ use std::fmt::Display;
 const NAME: &str = "a member describes itself correctly";
 const SHUTDOWN: &str = "a shutdown stops the member";
 /// The coverage event that explains why a member stops with [`Stop::Shutdown`].
-pub(in crate::node_sim) const SHUTDOWNS: &str = "graceful shutdowns";
+pub(crate) const SHUTDOWNS: &str = "graceful shutdowns";
 
 fn check_equal<T: PartialEq + Display>(member: u64, subject: &str, actual: T, expected: T) {
     ensure(actual == expected, NAME, || {
@@ -40,7 +42,7 @@ fn join(items: impl Iterator<Item = impl ToString>) -> String {
 
 impl NodeClient {
     /// Queries everything that a member reports about itself and the cluster.
-    pub(in crate::node_sim) async fn inspect(&self, call: Call) {
+    pub(crate) async fn inspect(&self, call: Call) {
         let member = self.member(call.at);
         let Some(node) = member.running() else { return };
         let (id, operation) = (member.node, self.trace_call(call));
@@ -78,7 +80,7 @@ impl NodeClient {
     }
 
     /// Gives a member a second cluster secret, as the first step of a rotation does.
-    pub(in crate::node_sim) async fn change_secrets(&self, call: Call) {
+    pub(crate) async fn change_secrets(&self, call: Call) {
         let member = self.member(call.at);
         let Some(node) = member.running() else { return };
         let operation = self.trace_call(call);
@@ -105,7 +107,7 @@ impl NodeClient {
     }
 
     /// Shuts a member down, unless it would lose its log or its identity, or has a process fault.
-    pub(in crate::node_sim) async fn shut_down(&self, call: Call) {
+    pub(crate) async fn shut_down(&self, call: Call) {
         let member = self.member(call.at);
         let Some(any_node) = member.any_node() else { return };
         let is_formed = any_node.status().borrow().formed;

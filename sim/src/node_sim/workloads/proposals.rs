@@ -7,12 +7,12 @@
 //! - Each result is true. (`outcomes` checks this.)
 //! - A proposal that has ended no longer counts as pending.
 
-use crate::node_sim::call::{Call, CallKind, REPETITIONS_MAX};
-use crate::node_sim::clients::{NodeClient, check_error, ensure};
-use crate::node_sim::findings::count_event;
-use crate::node_sim::member::Member;
-use crate::node_sim::outcomes::{is_applied, track};
-use crate::node_sim::register::{Change, Command, Register};
+use super::clients::{NodeClient, check_error, ensure};
+use crate::node_sim::checkers::outcomes::{is_applied, track};
+use crate::node_sim::context::findings::count_event;
+use crate::node_sim::plan::call::{Call, CallKind, REPETITIONS_MAX};
+use crate::node_sim::world::member::Member;
+use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Applied, Client, Error, Node, ProposeOptions};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -45,7 +45,7 @@ enum Limit {
 impl NodeClient {
     /// Makes a burst of proposals, and waits for all of them. Without a session, every second one
     /// goes to another member. `number` is the request's position in the client's schedule.
-    pub(in crate::node_sim) async fn propose_many(&self, number: u64, call: Call) {
+    pub(crate) async fn propose_many(&self, number: u64, call: Call) {
         let operation = self.trace_call(call);
         let session = self.member(call.at).running().map(|node| Arc::new(node.client()));
         let duration = Duration::from_millis(call.key);

@@ -5,10 +5,10 @@
 //! - A refused call is never delivered.
 //! - The caller gets the response to its own call.
 
-use crate::node_sim::call::Call;
-use crate::node_sim::clients::{NodeClient, ensure};
-use crate::node_sim::findings::{count_event, report_violation};
-use crate::node_sim::register::Register;
+use super::clients::{NodeClient, ensure};
+use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::plan::call::Call;
+use crate::node_sim::world::register::Register;
 use bytes::Bytes;
 use holm_runtime::Node;
 use holm_runtime::handle::RpcError;
@@ -42,7 +42,7 @@ fn response(request: &str, from: u64, to: u64) -> String {
 impl NodeClient {
     /// Starts a new server on one member, and sends it overlapping calls from another member.
     /// `number` is the request's position in the client's schedule.
-    pub(in crate::node_sim) async fn call_member(&self, number: u64, call: Call) {
+    pub(crate) async fn call_member(&self, number: u64, call: Call) {
         let recipient = self.member_after(call.at, call.key);
         let (Some(node), Some(server)) = (self.member(call.at).running(), recipient.running())
         else {

@@ -4,10 +4,10 @@
 //! - A remote status comes from the member that was asked.
 //! - A record keeps its first value, which only the key that encrypted it can decrypt.
 
-use crate::node_sim::clients::ensure;
-use crate::node_sim::findings::count_event;
-use crate::node_sim::limits;
-use crate::node_sim::register::Register;
+use super::clients::ensure;
+use crate::node_sim::context::findings::count_event;
+use crate::node_sim::plan::limits;
+use crate::node_sim::world::register::Register;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Error, Node};
 use std::time::Duration;

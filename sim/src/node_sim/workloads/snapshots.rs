@@ -4,9 +4,9 @@
 //! Invariant: the reported snapshot includes every entry that the member had applied before the
 //! request. After a complete compaction, it includes every command that any client saw completed.
 
-use crate::node_sim::any_node::with_node;
-use crate::node_sim::clients::NodeClient;
-use crate::node_sim::findings::{count_event, report_violation};
+use super::clients::NodeClient;
+use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::world::any_node::with_node;
 use std::time::Duration;
 
 const SNAPSHOT_IS_CURRENT: &str = "requested snapshot is current";
@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl NodeClient {
     /// Requests a snapshot on a member, and checks the report.
-    pub(in crate::node_sim) async fn request_snapshot(&self, member_id: u64) {
+    pub(crate) async fn request_snapshot(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.any_node() else { return };
         let (applied, completed) =

@@ -18,14 +18,16 @@ mod write;
 
 pub(super) use reads::check_restored;
 
-use crate::core_sim::random::Random;
-use crate::node_sim::call::{Call, CallKind};
-use crate::node_sim::clients::{NodeClient, ensure};
-use crate::node_sim::findings::{count_event, has_violation, report_violation, with_findings};
-use crate::node_sim::member::Member;
-use crate::node_sim::outcomes::{NO_EFFECT, ProposalError, REPLY_MATCHES};
-use crate::node_sim::plan::Plan;
-use crate::node_sim::{configurations, limits};
+use super::clients::{NodeClient, ensure};
+use crate::common::random::Random;
+use crate::node_sim::checkers::outcomes::{NO_EFFECT, ProposalError, REPLY_MATCHES};
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::findings::{
+    count_event, has_violation, report_violation, with_findings,
+};
+use crate::node_sim::plan::call::{Call, CallKind};
+use crate::node_sim::plan::{Plan, limits};
+use crate::node_sim::world::member::Member;
 use holm_runtime::rendezvous::Fence;
 use holm_runtime::store::{Command, Put, Store, Transaction};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
@@ -72,16 +74,16 @@ std::thread_local! {
 }
 
 /// Decides whether the members of the run on this thread replicate the store.
-pub(in crate::node_sim) fn choose_for_run(plan: &Plan) {
+pub(crate) fn choose_for_run(plan: &Plan) {
     CHECKER.set(plan.uses_store().then(Checker::default));
 }
 
-pub(in crate::node_sim) fn is_enabled() -> bool {
+pub(crate) fn is_enabled() -> bool {
     CHECKER.with_borrow(Option::is_some)
 }
 
 /// Returns a member's limit on the store's size. A third of the runs have limits.
-pub(in crate::node_sim) fn bytes_max(seed: u64, member: u64) -> Option<u64> {
+pub(crate) fn bytes_max(seed: u64, member: u64) -> Option<u64> {
     let mut random = Random::new(seed, 62);
     random.one_in(3).then(|| random.pick(&[1_500, 4_000]) + 100 * ((random.below(8) + member) % 8))
 }
@@ -126,7 +128,7 @@ impl Visit for AppliedEntry {
 
 /// Passes an entry that a member is about to apply to the model, or compares it with the entry that
 /// another member has applied.
-pub(in crate::node_sim) fn record_entry(event: &tracing::Event<'_>) {
+pub(crate) fn record_entry(event: &tracing::Event<'_>) {
     if !is_enabled() {
         return;
     }
@@ -244,7 +246,7 @@ async fn propose(
 
 impl NodeClient {
     /// Performs a request to the store. `number` is its position in the client's schedule.
-    pub(in crate::node_sim) async fn use_store(&self, number: u64, call: Call) {
+    pub(crate) async fn use_store(&self, number: u64, call: Call) {
         if self.member(call.at).running_store().is_none() {
             return;
         }

@@ -7,12 +7,15 @@
 //! - An unused ticket is not rejected before it expires.
 //! - After its first rejection or its expiry, a ticket is rejected for every new consumer.
 
-use crate::node_sim::call::Call;
-use crate::node_sim::clients::NodeClient;
-use crate::node_sim::findings::{action_count, count_event, has_violation, now, report_violation};
-use crate::node_sim::member::Member;
-use crate::node_sim::register::Register;
-use crate::node_sim::{configurations, limits};
+use super::clients::NodeClient;
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::findings::{
+    action_count, count_event, has_violation, now, report_violation,
+};
+use crate::node_sim::plan::call::Call;
+use crate::node_sim::plan::limits;
+use crate::node_sim::world::member::Member;
+use crate::node_sim::world::register::Register;
 use holm_runtime::session::{TicketError, Tickets};
 use holm_runtime::{Error, Node};
 use std::cell::RefCell;
@@ -57,12 +60,7 @@ impl NodeClient {
     /// Requests a one-time ticket, retrying at random members until one issues it, and enters it in
     /// the checker's ledger. `ticket` is the ticket's number in the plan, and also serves as its
     /// payload.
-    pub(in crate::node_sim) async fn issue(
-        &self,
-        ticket: u64,
-        ttl_millis: u64,
-        mut member_id: u64,
-    ) {
+    pub(crate) async fn issue(&self, ticket: u64, ttl_millis: u64, mut member_id: u64) {
         let operation = self.trace_request("issue", ticket, ttl_millis, member_id);
         while self.should_continue() {
             let member = self.member(member_id);
@@ -97,7 +95,7 @@ impl NodeClient {
     /// Tries to consume the one-time ticket with this number, if the ticket has been issued. Then
     /// tries again at a random member. `present_with_retries` checks each response; this function
     /// only counts repeated responses for coverage.
-    pub(in crate::node_sim) async fn present(&self, ticket: u64, member_id: u64) {
+    pub(crate) async fn present(&self, ticket: u64, member_id: u64) {
         let text = LEDGER.with_borrow(|ledger| Some(Rc::clone(&ledger.get(&ticket)?.text)));
         let Some(text) = text else { return };
         let first = self.present_with_retries(ticket, &text, member_id).await;
@@ -150,7 +148,7 @@ impl NodeClient {
 impl NodeClient {
     /// Issues a ticket for a purpose of its own, and withdraws it while another member consumes it.
     /// `number` is the request's position in the client's schedule.
-    pub(in crate::node_sim) async fn withdraw(&self, number: u64, call: Call) {
+    pub(crate) async fn withdraw(&self, number: u64, call: Call) {
         let other = self.member_after(call.at, call.key).running();
         let (Some(node), Some(other)) = (self.member(call.at).running(), other) else { return };
         let (operation, purpose) = (self.trace_call(call), format!("{} {number}", self.id()));
@@ -246,7 +244,7 @@ fn with_ticket(ticket: u64, change: impl FnOnce(&mut Ticket)) {
 
 /// Checks at the end of a run that no unused ticket was rejected before its TTL, and that tickets
 /// do expire.
-pub(in crate::node_sim) async fn check_at_end(members: &[Member]) {
+pub(crate) async fn check_at_end(members: &[Member]) {
     // Tickets expire by log time (the clock that leaders record in the log), which runs at most 10%
     // fast unless a clock jumps.
     let clock_jumped = action_count("jump") > 0;

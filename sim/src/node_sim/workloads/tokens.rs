@@ -6,13 +6,14 @@
 //! - A member that has rejected a revoked token never opens it again.
 //! - After a linearizable read, no member opens a token that was revoked earlier.
 
-use crate::node_sim::call::Call;
-use crate::node_sim::clients::{NodeClient, ensure};
-use crate::node_sim::findings::{count_event, has_violation, report_violation};
-use crate::node_sim::member::Member;
-use crate::node_sim::register::Register;
-use crate::node_sim::trace::leader;
-use crate::node_sim::{configurations, limits};
+use super::clients::{NodeClient, ensure};
+use crate::node_sim::context::cluster::leader;
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::findings::{count_event, has_violation, report_violation};
+use crate::node_sim::plan::call::Call;
+use crate::node_sim::plan::limits;
+use crate::node_sim::world::member::Member;
+use crate::node_sim::world::register::Register;
 use holm_runtime::Node;
 use holm_runtime::session::{KeyState, Opener, SessionError, SessionOptions, Sessions};
 use std::cell::RefCell;
@@ -68,7 +69,7 @@ fn options() -> SessionOptions {
 impl NodeClient {
     /// Presents the client's revoked tokens at a member, then has the member update the client's
     /// session or start a new one.
-    pub(in crate::node_sim) async fn update_session(&self, member_id: u64) {
+    pub(crate) async fn update_session(&self, member_id: u64) {
         // The request has no key or value, so the trace shows 0 for both.
         let operation = self.trace_request("browse", 0, 0, member_id);
         // Take the client's tokens out of the shared table, which cannot stay borrowed across
@@ -90,7 +91,7 @@ impl NodeClient {
 
     /// Revokes the client's sessions, if it has one, and checks at two members that the revoked
     /// tokens are rejected.
-    pub(in crate::node_sim) async fn log_out(&self, member_id: u64) {
+    pub(crate) async fn log_out(&self, member_id: u64) {
         // Take the client's tokens out of the shared table, which cannot stay borrowed across
         // `await`.
         let mut tokens_of_client = CLIENT_TOKENS
@@ -131,7 +132,7 @@ impl NodeClient {
     }
 
     /// Rotates the session keys through a member.
-    pub(in crate::node_sim) async fn rotate_keys(&self, member_id: u64) {
+    pub(crate) async fn rotate_keys(&self, member_id: u64) {
         let Some(node) = self.member(member_id).running() else { return };
         let operation = self.trace_request("rotate-keys", 0, 0, member_id);
         match node.session_keys().rotate().await {
@@ -145,7 +146,7 @@ impl NodeClient {
 
     /// Replaces and revokes the active session key, and checks at the member whose id is `call.key`
     /// higher that the key's token is rejected.
-    pub(in crate::node_sim) async fn revoke_key(&self, call: Call) {
+    pub(crate) async fn revoke_key(&self, call: Call) {
         let Some(member_sessions) = self.sessions_at(call.at).await else { return };
         let operation = self.trace_call(call);
         let result = member_sessions.revoke_active_key().await;
@@ -365,7 +366,7 @@ enum LeaderCheck {
 
 /// Checks at the end of a run that every member opens a token sealed with a new key, as well as
 /// each client's current token.
-pub(in crate::node_sim) async fn check_at_end(members: &[Member]) {
+pub(crate) async fn check_at_end(members: &[Member]) {
     let all_tokens = CLIENT_TOKENS.take();
     if all_tokens.is_empty() {
         return;

@@ -5,11 +5,11 @@
 //!   is applied before the version that it needs. (`Register` checks both.)
 //! - A verification never reports a difference, whatever faults occur meanwhile.
 
-use crate::node_sim::any_node::with_node;
-use crate::node_sim::clients::{NodeClient, check_error};
-use crate::node_sim::findings::{count_event, report_violation};
-use crate::node_sim::outcomes::track;
-use crate::node_sim::register::{Change, Command, Register};
+use super::clients::{NodeClient, check_error};
+use crate::node_sim::checkers::outcomes::track;
+use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Error, Node, StateMachine, Verdict};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -24,7 +24,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 impl NodeClient {
     /// Proposes a command that needs some version, and raises the version if the command is
     /// refused. `number` is the request's position in the client's schedule.
-    pub(in crate::node_sim) async fn use_new_version(&self, number: u64, member_id: u64) {
+    pub(crate) async fn use_new_version(&self, number: u64, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
         // Joining the task fails if the machine was stopped in the meantime.
@@ -32,7 +32,7 @@ impl NodeClient {
     }
 
     /// Compares the members' states.
-    pub(in crate::node_sim) async fn verify(&self, member_id: u64) {
+    pub(crate) async fn verify(&self, member_id: u64) {
         let (member, client) = (self.member(member_id), self.id());
         let Some(node) = member.any_node() else { return };
         let verify = async move {

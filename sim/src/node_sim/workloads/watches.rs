@@ -2,12 +2,12 @@
 //! member's changes must make the mirror equal to that member's table, regardless of which members
 //! served earlier updates and of any kills, partitions or installed snapshots in between.
 
-use crate::core_sim::random::Random;
-use crate::node_sim::call::Call;
-use crate::node_sim::clients::{NodeClient, Observations, ensure};
-use crate::node_sim::findings::{count_event, has_violation, report_violation};
-use crate::node_sim::member::Member;
-use crate::node_sim::register::{Latest, Register};
+use super::clients::{NodeClient, Observations, ensure};
+use crate::common::random::Random;
+use crate::node_sim::context::findings::{count_event, has_violation, report_violation};
+use crate::node_sim::plan::call::Call;
+use crate::node_sim::world::member::Member;
+use crate::node_sim::world::register::{Latest, Register};
 use holm_raft_core::bug;
 use holm_runtime::{Node, ReadOptions, ReadResult};
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ impl Update {
 }
 
 /// Keeps a mirror up to date by polling random members until the clients stop.
-pub(in crate::node_sim) async fn follow(
+pub(crate) async fn follow(
     members: Rc<Vec<Member>>,
     observations: Rc<Observations>,
     mut random: Random,
@@ -82,7 +82,7 @@ pub(in crate::node_sim) async fn follow(
 impl NodeClient {
     /// Calls `Watch::next` repeatedly and with short timeouts. Checks that the caller receives each
     /// result of the closure once and in order, and that the closure never sees an older state.
-    pub(in crate::node_sim) async fn watch_with_cancellation(&self, call: Call) {
+    pub(crate) async fn watch_with_cancellation(&self, call: Call) {
         let member = self.member(call.at);
         let Some(node) = member.running() else { return };
         let ((sender, produced), mut last) = (mpsc::channel(), None);

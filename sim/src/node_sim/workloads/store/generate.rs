@@ -5,8 +5,8 @@
 
 use super::model::Model;
 use super::write::Write;
-use crate::core_sim::random::Random;
-use crate::node_sim::call::{Call, CallKind};
+use crate::common::random::Random;
+use crate::node_sim::plan::call::{Call, CallKind};
 use bytes::Bytes;
 use holm_runtime::store::page::KeyFilter;
 use holm_runtime::store::{Command, Put, Renewal, Transaction};

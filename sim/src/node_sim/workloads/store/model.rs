@@ -4,7 +4,7 @@
 //! key. A reply or a read can therefore be compared with the exact state at its log index.
 
 use super::write::{Response, Write};
-use crate::node_sim::findings::count_event;
+use crate::node_sim::context::findings::count_event;
 use bytes::Bytes;
 use holm_runtime::store::{Command, Put, Renewal, Transaction};
 use std::collections::BTreeMap;

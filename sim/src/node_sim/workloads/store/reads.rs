@@ -9,11 +9,11 @@
 use super::model::{Model, Point, Version};
 use super::write::Quoted;
 use super::{generate, with_model};
-use crate::core_sim::random::Random;
-use crate::node_sim::call::Call;
-use crate::node_sim::clients::{NodeClient, ensure};
-use crate::node_sim::findings::{count_event, report_violation};
-use crate::node_sim::limits;
+use crate::common::random::Random;
+use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::plan::call::Call;
+use crate::node_sim::plan::limits;
+use crate::node_sim::workloads::clients::{NodeClient, ensure};
 use bytes::Bytes;
 use holm_runtime::store::Store;
 use holm_runtime::store::page::{Cursor, KeyFilter};
@@ -211,7 +211,7 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
 
 /// Checks the store of a cluster that was restored from a backup at `index`. Keys with a TTL may
 /// have expired since the restore.
-pub(in crate::node_sim) fn check_restored(store: &Store, index: u64) -> Result<(), String> {
+pub(crate) fn check_restored(store: &Store, index: u64) -> Result<(), String> {
     count_event("stores restored from a backup");
     with_model(|model| {
         let rows = model.keys_at(Point::Index(index)).map(Row::of_model);

@@ -1,0 +1,10 @@
+//! The parts that all simulators share. Nothing here depends on a simulator.
+
+pub(crate) mod active_member;
+pub(crate) mod corruption;
+pub(crate) mod coverage;
+pub mod machine;
+pub(crate) mod outcome;
+pub(crate) mod random;
+pub(crate) mod schedule;
+pub(crate) mod violation;

@@ -1,0 +1,77 @@
+//! Log corruption faults shared by both simulators: corrupts the newest segment of a stopped
+//! member's log.
+
+use super::random::Random;
+use holm_wal::SimDisk;
+use std::io;
+
+/// The end of a segment's magic number and version. These bytes are left intact, because a changed
+/// version would be read as a newer format.
+const VERSION_END: u64 = 12;
+/// The maximum distance from the last written byte for a fault that targets the end of a segment.
+const TAIL_BYTES: u64 = 200;
+
+/// Corrupts the newest log segment by flipping a bit, zeroing its tail, truncating it or deleting
+/// it. Does nothing if the disk has always been too full to write the commit hint, a file that
+/// records the log's progress. Without that file, recovery could not distinguish the loss from a
+/// torn write.
+pub(crate) fn corrupt_newest_segment(disk: &SimDisk, random: &mut Random) {
+    // Another disk fault may interrupt the corruption halfway, which still leaves a corrupt log.
+    let _ = corrupt(disk, random);
+}
+
+/// Applies one random kind of corruption to the newest log segment. Fails if the segment or the
+/// commit hint (the file `committed`, which records the log's progress) is missing.
+fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
+    let files = disk.attach();
+    files.open("committed")?;
+    let segments = files.list()?.into_iter().filter(|name| name.starts_with("segment-"));
+    let name = segments.max().ok_or(io::ErrorKind::NotFound)?;
+    let file = files.open(&name)?;
+    let bytes = file.copy(0, usize::try_from(file.len()).expect("the file is small"))?;
+    // The last non-zero byte marks the end of the written data.
+    let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
+    // In half of the cases, hit the last bytes written. Never hit the magic number or the version.
+    let earliest = if random.one_in(2) { end.saturating_sub(TAIL_BYTES) } else { 0 };
+    let offset = random.between(earliest.max(VERSION_END), end.max(VERSION_END));
+    let offset = usize::try_from(offset).expect("the file is small");
+    // 0 flips one bit, 1 zeroes the tail (each byte is XORed with itself), 2 deletes the segment,
+    // and 3 truncates the segment.
+    match random.below(4) {
+        0 => disk.flip(&name, offset, 1 << random.below(8)),
+        1 => (offset..bytes.len()).for_each(|position| disk.flip(&name, position, bytes[position])),
+        2 => files.remove(&name)?,
+        _ => {
+            files.remove(&name)?;
+            let truncated = files.create(&name, offset as u64)?;
+            truncated.write(0, &[&bytes[..offset]])?;
+            truncated.sync()?;
+        }
+    }
+    files.sync_directory()
+}
+
+/// Generates scenarios in which a corrupt log may hold the only reachable copy of committed
+/// entries: one member is isolated and falls behind, then a second member's log is corrupted while
+/// a third member is killed. A third of the seeds get such scenarios. `isolate`, `rot` (corrupt the
+/// log) and `kill` build a simulator's actions from a member and a duration. Returns the actions
+/// with their times. Times and durations are in microseconds.
+pub(crate) fn scenarios<H>(
+    (seed, voters, faults_end): (u64, u64, u64),
+    [isolate, rot, kill]: [fn(u64, u64) -> H; 3],
+) -> Vec<(u64, H)> {
+    // A separate random stream keeps the rest of the plan independent of these scenarios.
+    let mut random = Random::new(seed, 37);
+    let mut actions = Vec::new();
+    for _ in 0..if random.one_in(3) { random.between(1, 3) } else { 0 } {
+        let first = random.below(voters);
+        let [lagging, corrupted, killed] = [0, 1, 2].map(|nth| 1 + (first + nth) % voters);
+        let time = random.between(faults_end / 3, faults_end * 9 / 10);
+        let lag = random.below(faults_end / 4 + 1);
+        actions.push((time - lag, isolate(lagging, lag + 1)));
+        // A duration of 0 makes `rot` corrupt the newest log segment.
+        actions.push((time, rot(corrupted, 0)));
+        actions.push((time + 1, kill(killed, random.pick(&[1_000, 500_000, 1_500_000]))));
+    }
+    actions
+}

@@ -1,0 +1,118 @@
+//! Coverage counters for simulated runs: the faults that took effect, the message kinds that each
+//! role received, and the role transitions.
+
+use holm_raft_core::{Body, Raft};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+
+/// The names of all Raft roles.
+pub(crate) const ROLES: &[&str] = Raft::ROLES;
+/// The names of all Raft message kinds.
+pub(crate) const KINDS: &[&str] = Body::NAMES;
+
+/// Identifies one of the two simulators.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum World {
+    /// The core simulator, which runs the Raft core and the log.
+    #[default]
+    Core,
+    /// The node simulator, which runs the whole node.
+    Node,
+}
+
+/// Counts the faults, messages, role transitions and other events that one or more runs reached.
+///
+/// Sweeps add up the coverage of their runs with `+=`, and fail if an expected event is
+/// [`missing`](Self::missing).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Coverage {
+    /// The simulator that produced the counts.
+    pub world: World,
+    /// The number of scheduled actions that took effect, by keyword.
+    pub happened: BTreeMap<String, u64>,
+    /// The number of received messages, indexed by the receiver's role and then by message kind.
+    pub taken: Vec<Vec<u64>>,
+    /// The number of role transitions, indexed by the old role and then by the new role.
+    pub became: Vec<Vec<u64>>,
+    /// The counts of all other events, by name.
+    pub others: BTreeMap<String, u64>,
+}
+
+impl Coverage {
+    /// Counts a scheduled action that took effect.
+    pub(crate) fn count_action(&mut self, keyword: &'static str) {
+        if let Some(count) = self.happened.get_mut(keyword) {
+            *count += 1;
+        } else {
+            self.happened.insert(keyword.to_owned(), 1);
+        }
+    }
+
+    pub(crate) fn count_event(&mut self, name: &'static str) {
+        match self.others.get_mut(name) {
+            Some(count) => *count += 1,
+            None => _ = self.others.insert(name.to_owned(), 1),
+        }
+    }
+
+    pub(crate) fn count_message(&mut self, role: &str, kind: &str) {
+        increment(&mut self.taken, (index_of(ROLES, role), KINDS.len()), index_of(KINDS, kind));
+    }
+
+    pub(crate) fn count_transition(&mut self, before: &str, after: &str) {
+        increment(&mut self.became, (index_of(ROLES, before), ROLES.len()), index_of(ROLES, after));
+    }
+
+    /// Parses coverage from its JSON form.
+    ///
+    /// # Errors
+    /// Fails if the JSON does not have the expected shape.
+    #[cfg(feature = "cli")]
+    pub fn parse(json: &serde_json::Value) -> Result<Self, String> {
+        serde_json::from_value(json.clone()).map_err(|error| format!("`coverage`: {error}"))
+    }
+}
+
+impl AddAssign<&Self> for Coverage {
+    /// Adds all counters of `other`: actions (`happened`), other events, received messages
+    /// (`taken`) and role transitions (`became`).
+    fn add_assign(&mut self, other: &Self) {
+        for (keyword, count) in &other.happened {
+            *self.happened.entry(keyword.clone()).or_default() += count;
+        }
+        for (name, count) in &other.others {
+            *self.others.entry(name.clone()).or_default() += count;
+        }
+        for (role, row) in other.taken.iter().enumerate() {
+            for (kind, count) in row.iter().enumerate() {
+                add_count(&mut self.taken, (role, KINDS.len()), kind, *count);
+            }
+        }
+        for (role, row) in other.became.iter().enumerate() {
+            for (to, count) in row.iter().enumerate() {
+                add_count(&mut self.became, (role, ROLES.len()), to, *count);
+            }
+        }
+    }
+}
+
+pub(crate) fn index_of(names: &[&str], name: &str) -> usize {
+    names.iter().position(|entry| *entry == name).expect("the name is listed")
+}
+
+fn increment(table: &mut Vec<Vec<u64>>, row: (usize, usize), column: usize) {
+    add_count(table, row, column, 1);
+}
+
+/// Adds `count` to a cell of a table with one row per role, growing the table as needed.
+fn add_count(table: &mut Vec<Vec<u64>>, (row, width): (usize, usize), column: usize, count: u64) {
+    if table.len() <= row {
+        table.resize_with(ROLES.len(), Vec::new);
+    }
+    if table[row].len() <= column {
+        table[row].resize(width, 0);
+    }
+    table[row][column] += count;
+}

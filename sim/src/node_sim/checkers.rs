@@ -1,0 +1,7 @@
+//! The checkers of what members do. Each workload checks the responses to its own clients.
+
+pub(crate) mod committed_log;
+pub(crate) mod outcomes;
+pub(crate) mod promises;
+pub(crate) mod relay_sessions;
+pub(crate) mod witness;

@@ -1,0 +1,84 @@
+//! The true committed log: each entry as the first member committed it.
+//!
+//! Invariants:
+//! - Every member passes the true entries to its applier, whether or not they change the state.
+//! - After a restart, the member's snapshot ends at a true entry, and its disk holds the true
+//!   entries up to its commit index. So does the part that the member will never apply again, but
+//!   may send to a follower.
+
+use super::witness::is_witness;
+use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::scenarios::divergence::{copy_files, restore_files};
+use holm_raft_core::{EntryId, Index};
+use holm_runtime::Status;
+use holm_wal::{Options, SimDisk, Snapshots, Wal};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+const NAME: &str = "committed entries never change";
+
+/// What identifies a committed entry, and the member that committed it first.
+#[derive(Clone, Copy)]
+struct Committed {
+    term: u64,
+    checksum: u32,
+    member: u64,
+}
+
+std::thread_local! {
+    static ENTRIES: RefCell<BTreeMap<u64, Committed>> = RefCell::default();
+}
+
+/// Records or checks an entry that a member passes to its applier.
+pub(crate) fn record(member: u64, index: u64, term: u64, checksum: u32) {
+    // The witness's entries have no commands.
+    if is_witness(member) {
+        return check(member, "commits", (index, term), None);
+    }
+    let entry = Committed { term, checksum, member };
+    ENTRIES.with_borrow_mut(|entries| _ = entries.entry(index).or_insert(entry));
+    check(member, "commits", (index, term), Some(checksum));
+}
+
+/// Checks the disk of a member that has just started with this status.
+pub(crate) fn check_disk(status: &Status, disk: &SimDisk) {
+    let (member, commit) = (status.node, status.commit);
+    let options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
+    // Opening a log may write to it, so read a copy. Other checkers cover a disk that has faults.
+    let copy = SimDisk::new(0, SimDisk::inline_runner());
+    let copied = copy_files(disk).and_then(|files| restore_files(&copy, &files));
+    let (Ok(()), Ok((wal, _)), Ok((_, snapshot, _))) =
+        (copied, Wal::open(copy.attach(), options), Snapshots::open(copy.attach()))
+    else {
+        return;
+    };
+    let numbers = |id: EntryId| (id.index.0, id.term.0);
+    if let Some(snapshot) = snapshot {
+        check(member, "restarts with a snapshot that ends at", numbers(snapshot.meta.last), None);
+        // After a crash during an installation, the member discards the log that the snapshot has
+        // superseded, and only then replaces it on the disk.
+        let EntryId { term, index } = snapshot.meta.last;
+        if status.last == index.0 && wal.term(index) != Some(term) {
+            return count_event("restarts with a superseded log");
+        }
+    }
+    for index in wal.start().id.index.0 + 1..=commit.min(wal.last().index.0) {
+        let Ok(entry) = wal.entry(Index(index)) else { return };
+        let checksum = (!is_witness(member)).then(|| crc32fast::hash(&entry.data));
+        check(member, "restarts with the committed", numbers(entry.id), checksum);
+    }
+    count_event("committed prefixes checked");
+}
+
+fn check(member: u64, verb: &str, (index, term): (u64, u64), checksum: Option<u32>) {
+    let Some(first) = ENTRIES.with_borrow(|entries| entries.get(&index).copied()) else { return };
+    let other = if term != first.term {
+        format!("one of term {}", first.term)
+    } else if checksum.is_some_and(|checksum| checksum != first.checksum) {
+        "one with other data".to_owned()
+    } else {
+        return;
+    };
+    let subject = format!("member {member} {verb} entry {index} of term {term}");
+    report_violation(NAME, format!("{subject}, but member {} committed {other}", first.member));
+}

@@ -1,0 +1,187 @@
+//! Compares the result that a caller gets for a proposal with what the replicas have applied.
+//!
+//! Invariants:
+//! - A successful proposal returns the log index and the reply of its own command.
+//! - After an error other than `Unknown` and `Stopped`, the command never takes effect.
+//! - A state has all commands of a batch or none.
+
+use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::world::register::{Command, Register};
+use holm_runtime::rendezvous::ClaimError;
+use holm_runtime::{Applied, Error};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+pub(crate) const REPLY_MATCHES: &str = "a reply belongs to its command";
+pub(crate) const NO_EFFECT: &str = "a failed proposal has no effect";
+
+/// A command's client and sequence number.
+pub(crate) type CommandId = (u64, u64);
+
+#[derive(Default)]
+struct Outcomes {
+    applied: BTreeMap<CommandId, Applied<u64>>,
+    /// The commands that must never be applied, each with a description of its error.
+    failed: BTreeMap<CommandId, String>,
+    /// The first and the last command of each batch.
+    batches: Vec<[CommandId; 2]>,
+    /// The number of tracked commands that were acknowledged.
+    acknowledged_count: u64,
+    /// The number of tracked commands whose outcome is unknown.
+    uncertain_count: u64,
+}
+
+std::thread_local! {
+    static OUTCOMES: RefCell<Outcomes> = RefCell::default();
+}
+
+/// The error of a proposal.
+pub(crate) trait ProposalError: Display {
+    /// Returns whether the command may take effect despite the error.
+    fn is_uncertain(&self) -> bool;
+}
+
+impl ProposalError for Error {
+    fn is_uncertain(&self) -> bool {
+        matches!(self, Self::Unknown { .. } | Self::Stopped { .. })
+    }
+}
+
+impl ProposalError for ClaimError {
+    fn is_uncertain(&self) -> bool {
+        matches!(self, Self::Node(error) if error.is_uncertain())
+    }
+}
+
+impl Command {
+    pub(crate) const fn id(&self) -> CommandId {
+        (self.client, self.number)
+    }
+}
+
+/// Records that a replica has applied a command.
+pub(crate) fn record_applied(id: CommandId, applied: Applied<u64>) {
+    OUTCOMES.with_borrow_mut(|outcomes| {
+        outcomes.applied.insert(id, applied);
+        outcomes.check_no_effect(id);
+    });
+}
+
+/// Returns whether any replica has applied a command.
+pub(crate) fn is_applied(id: CommandId) -> bool {
+    OUTCOMES.with_borrow(|outcomes| outcomes.applied.contains_key(&id))
+}
+
+/// Checks the result of a command's only proposal.
+pub(crate) fn check_result(
+    member: u64,
+    id @ (client, number): CommandId,
+    result: &Result<Applied<u64>, impl ProposalError>,
+) {
+    OUTCOMES.with_borrow_mut(|outcomes| match (result, outcomes.applied.get(&id)) {
+        (Ok(actual), expected) if expected == Some(actual) => {}
+        (Ok(actual), expected) => {
+            let expected = expected.map_or("no member has applied it".to_owned(), |applied| {
+                format!("the state machine returned {}", describe(applied))
+            });
+            let message = format!(
+                "member {member} answered command {number} of client {client} with {}, but \
+                 {expected}",
+                describe(actual)
+            );
+            report_violation(REPLY_MATCHES, message);
+        }
+        (Err(error), Some(_)) if error.is_uncertain() => count_event("effects despite a timeout"),
+        (Err(error), None) if error.is_uncertain() => {}
+        (Err(error), _) => {
+            count_event("proposals that must have no effect");
+            outcomes.failed.insert(id, format!("member {member} responded with \"{error}\""));
+            outcomes.check_no_effect(id);
+        }
+    });
+}
+
+/// Awaits a command's only proposal, checks the result, and counts it for [`tracked_counts`].
+pub(crate) async fn track<E: ProposalError>(
+    member: u64,
+    id: CommandId,
+    proposal: impl Future<Output = Result<Applied<u64>, E>>,
+) -> Result<Applied<u64>, E> {
+    let result = count_outcome(1, proposal).await;
+    check_result(member, id, &result);
+    result
+}
+
+/// Like [`track`], for a batch.
+pub(crate) async fn track_batch(
+    member: u64,
+    commands: &[Command],
+    proposal: impl Future<Output = Result<Applied<Vec<u64>>, Error>>,
+) -> Result<Applied<Vec<u64>>, Error> {
+    if let [first, .., last] = commands {
+        OUTCOMES.with_borrow_mut(|outcomes| outcomes.batches.push([first.id(), last.id()]));
+    }
+    let result = count_outcome(commands.len() as u64, proposal).await;
+    for (position, command) in commands.iter().enumerate() {
+        // A missing reply is reported as a wrong one.
+        let single = |batch: Applied<Vec<u64>>| {
+            let reply = batch.reply.get(position).copied().unwrap_or(u64::MAX);
+            Applied { reply, index: batch.index }
+        };
+        if !command.was_retried_late() {
+            check_result(member, command.id(), &result.clone().map(single));
+        }
+    }
+    result
+}
+
+/// Awaits a proposal of `count` commands, and counts them by its outcome.
+async fn count_outcome<R, E: ProposalError>(
+    count: u64,
+    proposal: impl Future<Output = Result<R, E>>,
+) -> Result<R, E> {
+    // Count the outcome as unknown first, because this future may be dropped while it waits.
+    OUTCOMES.with_borrow_mut(|outcomes| outcomes.uncertain_count += count);
+    let result = proposal.await;
+    OUTCOMES.with_borrow_mut(|outcomes| {
+        outcomes.uncertain_count -= count * u64::from(!result.as_ref().is_err_and(E::is_uncertain));
+        outcomes.acknowledged_count += count * u64::from(result.is_ok());
+    });
+    result
+}
+
+/// Checks that a state between two entries or transactions contains no part of a batch.
+pub(crate) fn check_batches(state: &Register) {
+    let has_applied = |(client, number): CommandId| state.has_applied(client, number);
+    let is_partial = |[first, last]: &[CommandId; 2]| has_applied(*first) != has_applied(*last);
+    let partial =
+        OUTCOMES.with_borrow(|outcomes| outcomes.batches.iter().copied().find(is_partial));
+    if let Some([(client, first), (_, last)]) = partial {
+        let message = format!("a state has a part of client {client}'s commands {first} to {last}");
+        report_violation("a batch is atomic", message);
+    }
+}
+
+/// Returns the number of tracked commands that were acknowledged, and the number whose outcome is
+/// unknown.
+pub(crate) fn tracked_counts() -> (u64, u64) {
+    OUTCOMES.with_borrow(|outcomes| (outcomes.acknowledged_count, outcomes.uncertain_count))
+}
+
+/// Describes a reply and its log index.
+pub(crate) fn describe(applied: &Applied<u64>) -> String {
+    format!("the reply {} at index {}", applied.reply, applied.index)
+}
+
+impl Outcomes {
+    fn check_no_effect(&self, id @ (client, number): CommandId) {
+        if let (Some(failure), Some(applied)) = (self.failed.get(&id), self.applied.get(&id)) {
+            let message = format!(
+                "command {number} of client {client} was applied at index {}, although {failure}",
+                applied.index
+            );
+            report_violation(NO_EFFECT, message);
+        }
+    }
+}

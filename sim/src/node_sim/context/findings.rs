@@ -1,0 +1,146 @@
+//! The findings of the current run: its coverage, its first violation and its trace. Each run has
+//! its own thread, so the findings are thread-local and any code, including a state machine, can
+//! report to them.
+
+use super::{cluster, configurations};
+use crate::checkers::election::ElectionSafety;
+use crate::checkers::{Check, Violation, describe};
+use crate::common::active_member;
+use crate::common::coverage::{Coverage, World};
+use crate::common::outcome::Tracing;
+use crate::trace::{Trace, TraceEvent};
+use std::cell::RefCell;
+use std::time::Duration;
+
+/// The findings of a run.
+#[derive(Default)]
+pub(crate) struct Findings {
+    /// The actions that took effect, and the events that they caused.
+    pub(crate) coverage: Coverage,
+    /// The first violated invariant.
+    pub(crate) violation: Option<Violation>,
+    /// Whether violations are ignored because the run has deliberately left the fault model.
+    pub(crate) is_suspended: bool,
+    /// The trace, if it is recorded.
+    pub(crate) trace: Trace,
+    /// The checker for at most one leader per term.
+    pub(crate) election: ElectionSafety,
+    /// The number of messages that arrived.
+    pub(crate) messages: u64,
+    /// The number of driver iterations.
+    pub(crate) iterations: u64,
+    /// The index before the cluster's first entry.
+    pub(crate) first_index: Option<u64>,
+    /// The highest known commit index.
+    pub(crate) commit: u64,
+    /// The number of client operations that started, and the number that completed.
+    pub(crate) operations: (u64, u64),
+    /// The number of stale lease reads, which are tolerated when clocks drift beyond the bound.
+    pub(crate) stale_leases: u64,
+    /// The time at which the run ended, in simulated microseconds.
+    pub(crate) micros: u64,
+}
+
+std::thread_local! {
+    static FINDINGS: RefCell<Findings> = RefCell::default();
+}
+
+/// Resets this thread's findings for a new run.
+pub(crate) fn reset(tracing: Tracing) {
+    let trace = if tracing == Tracing::Kept { Trace::recording() } else { Trace::default() };
+    let coverage = Coverage { world: World::Node, ..Coverage::default() };
+    FINDINGS.replace(Findings { coverage, trace, ..Findings::default() });
+}
+
+/// Returns the findings and clears them.
+pub(crate) fn take() -> Findings {
+    FINDINGS.take()
+}
+
+/// Calls a closure with mutable access to this thread's findings.
+pub(crate) fn with_findings<T>(change: impl FnOnce(&mut Findings) -> T) -> T {
+    FINDINGS.with_borrow_mut(change)
+}
+
+/// Returns the simulated microseconds since the start of the run, or 0 outside a madsim runtime.
+pub(crate) fn now() -> u64 {
+    let elapsed = madsim::runtime::Handle::try_current()
+        .map_or(Duration::ZERO, |_| madsim::time::TimeHandle::current().elapsed());
+    u64::try_from(elapsed.as_micros()).expect("the run time fits in u64")
+}
+
+/// Appends an event to the trace, unless tracing is off or a violation has already ended the trace.
+pub(crate) fn trace_event(event: impl FnOnce() -> TraceEvent) {
+    FINDINGS.with_borrow_mut(|findings| {
+        if findings.trace.is_recording() && findings.violation.is_none() {
+            findings.trace.record(now(), event);
+        }
+    });
+}
+
+/// Appends a free-form remark to the trace.
+pub(crate) fn trace_note(message: impl FnOnce() -> String) {
+    trace_event(|| TraceEvent::Note { says: message() });
+}
+
+/// Counts a scheduled action that took effect.
+pub(crate) fn count_action(keyword: &'static str) {
+    FINDINGS.with_borrow_mut(|findings| findings.coverage.count_action(keyword));
+}
+
+/// Returns how many actions with this keyword took effect.
+pub(crate) fn action_count(keyword: &'static str) -> u64 {
+    FINDINGS.with_borrow(|findings| findings.coverage.happened.get(keyword).copied().unwrap_or(0))
+}
+
+/// Counts a coverage event.
+pub(crate) fn count_event(name: &'static str) {
+    FINDINGS.with_borrow_mut(|findings| findings.coverage.count_event(name));
+}
+
+/// Returns how often a coverage event occurred.
+pub(crate) fn event_count(name: &'static str) -> u64 {
+    FINDINGS.with_borrow(|findings| findings.coverage.others.get(name).copied().unwrap_or(0))
+}
+
+/// Records the violation of a failed check with its context, unless there is an earlier violation
+/// or checking is suspended.
+pub(crate) fn record_check(check: Check) {
+    let Err(violation) = check else { return };
+    if FINDINGS.with_borrow(|findings| findings.violation.is_some() || findings.is_suspended) {
+        return;
+    }
+    let violation = add_context(violation);
+    FINDINGS.with_borrow_mut(|findings| {
+        let Violation { checker, says } = violation.clone();
+        findings.trace.record(now(), || TraceEvent::Violation { checker, says });
+        findings.violation = Some(violation);
+    });
+}
+
+/// Appends the machine that has detected a violation and the voters in force, where they are known.
+/// A violation of liveness also gets the leader and the members that are down.
+fn add_context(mut violation: Violation) -> Violation {
+    if let Some(name) = active_member::name().filter(|name| !violation.says.contains(name)) {
+        violation = violation.with_context(format!("detected on {name}"));
+    }
+    let Some(voters) = configurations::describe_voters() else { return violation };
+    violation = violation.with_context(format!("the voters in force are {voters}"));
+    if violation.checker != "liveness" {
+        return violation;
+    }
+    let members = configurations::latest_committed().members;
+    let down = members.iter().map(|it| it.node).filter(|node| cluster::last_entry(*node).is_none());
+    let (leader, down) = (describe::members(cluster::leader()), describe::list(down));
+    violation.with_context(format!("{leader} leads; members that are down: {down}"))
+}
+
+/// Records a violation of the named checker.
+pub(crate) fn report_violation(checker: &'static str, message: String) {
+    record_check(Err(Violation { checker, says: message }));
+}
+
+/// Returns whether an invariant has been violated, in which case the run should end.
+pub(crate) fn has_violation() -> bool {
+    FINDINGS.with_borrow(|findings| findings.violation.is_some())
+}

@@ -1,0 +1,187 @@
+//! Faults that lose acknowledged writes: a disk is wiped, flips a bit, misdirects a write, or
+//! acknowledges syncs without performing them. Such a fault targets only a member without which the
+//! others keep a quorum, and that member counts as lost until its disk is repaired or replaced. In
+//! `Mode::BeyondDisks`, any member may be targeted.
+
+use super::Nemesis;
+use crate::common::corruption::corrupt_newest_segment;
+use crate::node_sim::action::Action;
+use crate::node_sim::context::cluster::sync_count;
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::findings::{count_event, has_violation, report_violation};
+use crate::node_sim::world::member::Member;
+use holm_runtime::Role;
+use holm_wal::Lie;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The number of syncs that must follow an injected corruption before a restart can detect it.
+/// Corruption at the end of the log looks like a torn write; only later batches prove that the
+/// corrupted batch had been complete. The number allows for one sync that was already in progress
+/// and one that was misdirected.
+const SYNCS_UNTIL_PROVEN: u64 = 6;
+/// The timeout for the syncs that make a corruption detectable, and for the repair of a corrupt log
+/// that may be irreparable.
+const DISK_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout for a repair that must succeed, even while other faults occur.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
+/// The value of the setting `beyond` that lets the disks of a majority fail.
+const BEYOND_DISKS: u64 = 2;
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Nemesis {
+    /// Executes a fault that loses acknowledged writes, and brings the member back by repair or
+    /// with a new disk. Skips the fault if the member is down or has no configuration yet
+    /// (`formed`), is affected by another fault, has no disk, or is needed for a quorum. Runs that
+    /// deliberately exceed the fault model (`is_beyond_disks`) ignore the quorum condition.
+    pub(super) async fn inject_data_loss(&self, action_index: u64, action: &Action) {
+        let Some(member) = self.target(action) else { return };
+        let is_running = member.status().is_some_and(|status| status.formed);
+        let is_idle = !member.host.is_reserved() && !member.disk_busy.get();
+        let is_beyond_disks = self.plan.settings.beyond == BEYOND_DISKS;
+        // Beside an active witness, the disk may hold the only copy of committed commands.
+        let is_replaced = matches!(action, Action::Wipe { .. } | Action::Lie { .. });
+        if !is_running
+            || !is_idle
+            || member.is_in_memory()
+            || (is_replaced && !self.is_redundant())
+            || !(is_beyond_disks || self.has_quorum_without(member))
+        {
+            return;
+        }
+        member.host.try_reserve();
+        member.disk_busy.set(true);
+        member.mark_suspect();
+        match action {
+            Action::Wipe { .. } => {
+                self.record_begin(action_index, action);
+                self.record_before_stop(member);
+                self.replace_disk(member, action).await;
+            }
+            Action::Lie { .. } => {
+                self.record_begin(action_index, action);
+                // The disk now acknowledges syncs without performing them.
+                member.disk().set_lie(Lie::All);
+                self.sleep_for_duration(action).await;
+                self.record_before_stop(member);
+                member.power_cut();
+                if is_beyond_disks {
+                    // The operator is unaware that the disk ignored syncs, so it stays in use.
+                    member.disk().set_lie(Lie::None);
+                    self.restart_corrupted(member, action).await;
+                } else {
+                    // An operator replaces a disk that ignores syncs.
+                    self.replace_disk(member, action).await;
+                }
+            }
+            // Bit rot with a duration of 0 targets the newest log segment.
+            Action::Rot { lasting: 0, .. } => self.corrupt_log(action_index, action, member).await,
+            _ => self.corrupt_and_restart(action_index, action, member).await,
+        }
+        self.record_end(action_index, action);
+        member.clear_suspect();
+        member.host.release();
+        member.disk_busy.set(false);
+    }
+
+    /// Flips a bit or misdirects a write, then restarts the member, which must detect the
+    /// corruption and repair it from other members. Replaces the disk instead if too few syncs
+    /// followed to make the corruption detectable.
+    async fn corrupt_and_restart(&self, action_index: u64, action: &Action, member: &Member) {
+        let initial_syncs = sync_count(member.node);
+        self.record_begin(action_index, action);
+        if matches!(action, Action::Rot { .. }) {
+            self.flip_random_bit(member);
+        } else {
+            // Send the next write to the wrong location.
+            member.disk().misdirect(1);
+        }
+        self.sleep_for_duration(action).await;
+        let deadline = Instant::now() + DISK_TIMEOUT;
+        let is_detectable = || sync_count(member.node) >= initial_syncs + SYNCS_UNTIL_PROVEN;
+        while !is_detectable() && member.is_up() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        // Cancel a misdirected write that has not happened yet.
+        member.disk().misdirect(0);
+        if !is_detectable() {
+            count_event("disks that nothing bore witness to");
+            return self.replace_disk(member, action).await;
+        }
+        self.record_before_stop(member);
+        member.kill();
+        self.restart_corrupted(member, action).await;
+    }
+
+    /// Kills a member, corrupts the newest segment of its log, and restarts the member. Reports a
+    /// liveness violation unless the member repairs its log in time or has left the cluster.
+    async fn corrupt_log(&self, action_index: u64, action: &Action, member: &Member) {
+        self.record_begin(action_index, action);
+        self.record_before_stop(member);
+        member.kill();
+        corrupt_newest_segment(&member.disk(), &mut self.random.borrow_mut());
+        let is_repaired = self.start_and_repair(member, REPAIR_TIMEOUT).await;
+        if !is_repaired && configurations::latest_committed().member(member.node).is_some() {
+            report_violation(
+                "liveness",
+                format!("member {} does not repair its corrupt log", member.node),
+            );
+        }
+    }
+
+    /// Starts a member and waits up to `timeout` for its log to be repaired. Returns whether the
+    /// repair finished.
+    async fn start_and_repair(&self, member: &Member, timeout: Duration) -> bool {
+        member.host.restart();
+        let deadline = Instant::now() + timeout;
+        let is_repaired = || member.status().is_some_and(|status| status.role() != Role::Repairing);
+        while !is_repaired() && Instant::now() < deadline && !has_violation() {
+            sleep(POLL_INTERVAL).await;
+        }
+        is_repaired()
+    }
+
+    /// Starts a member on its corrupt disk, and replaces the disk if the log cannot be repaired.
+    async fn restart_corrupted(&self, member: &Member, action: &Action) {
+        if !self.start_and_repair(member, DISK_TIMEOUT).await {
+            count_event("disks beyond repair");
+            return self.replace_disk(member, action).await;
+        }
+        count_event("starts on a disk that was damaged");
+    }
+
+    /// Replaces a member's disk by an empty one and restarts the member. For a `Wipe` action, the
+    /// member first stays down for the action's duration.
+    async fn replace_disk(&self, member: &Member, action: &Action) {
+        member.wipe();
+        configurations::forget(member.node);
+        if matches!(action, Action::Wipe { .. }) {
+            self.sleep_for_duration(action).await;
+        }
+        member.host.restart();
+        count_event("disks that were lost");
+    }
+
+    /// Flips a random bit in a snapshot or in any segment except the newest.
+    fn flip_random_bit(&self, member: &Member) {
+        let disk = member.disk();
+        let attached = disk.attach();
+        let mut names = attached.list().unwrap_or_default();
+        names.retain(|name| name.starts_with("segment-") || name.starts_with("snapshot-"));
+        let newest_segment =
+            names.iter().filter(|name| name.starts_with("segment-")).max().cloned();
+        names.retain(|name| Some(name) != newest_segment.as_ref());
+        let Some(last) = u64::try_from(names.len()).ok().and_then(|count| count.checked_sub(1))
+        else {
+            return;
+        };
+        let index = usize::try_from(self.between(0, last)).expect("small value");
+        let Some(name) = names.get(index) else { return };
+        let len = attached.open(name).map_or(0, |file| file.len());
+        if len > 0 {
+            let offset = usize::try_from(self.between(0, len - 1)).expect("the file is small");
+            disk.flip(name, offset, 1 << self.between(0, 7));
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Injects link and connection faults.
+
+use super::Nemesis;
+use crate::node_sim::action::Action;
+use crate::node_sim::context::cluster::leader;
+use crate::node_sim::context::findings::count_event;
+use crate::node_sim::plan::Quality;
+use crate::node_sim::world::network::ConnectionFailure;
+use std::time::Duration;
+use tokio::time::sleep;
+
+impl Nemesis {
+    /// Executes a link or connection fault.
+    pub(super) async fn inject_link_fault(&self, action_index: u64, action: &Action) {
+        match *action {
+            Action::Cut { from, to, .. } => self.cut(action_index, action, &[(from, to)]).await,
+            Action::Part { a, b, .. } => self.cut(action_index, action, &[(a, b), (b, a)]).await,
+            Action::Isolate { member, .. } => {
+                self.cut(action_index, action, &self.links_of(|node| node == member)).await;
+            }
+            Action::IsolateLeader { .. } => {
+                let Some(leader) = leader() else { return };
+                self.cut(action_index, action, &self.links_of(|node| node == leader)).await;
+            }
+            Action::IslandOff { island, .. } => {
+                // An island is a network zone. `places` holds the island of each member.
+                let is_on_island = |node: u64| {
+                    let index = usize::try_from(node - 1).expect("small value");
+                    self.plan.places[index].island == island
+                };
+                let links = self.links_of(is_on_island);
+                if !links.is_empty() {
+                    self.cut(action_index, action, &links).await;
+                }
+            }
+            Action::Flap { a, b, times, .. } => {
+                self.flap(action_index, action, (a, b), times).await
+            }
+            Action::Hang { a, b } => {
+                self.fail_connections(action_index, action, (a, b), ConnectionFailure::Hang)
+            }
+            Action::HalfOpen { a, b } => {
+                self.fail_connections(action_index, action, (a, b), ConnectionFailure::HalfOpen)
+            }
+            Action::Reset { a, b } => {
+                self.fail_connections(action_index, action, (a, b), ConnectionFailure::Reset)
+            }
+            Action::Slow { from, to, micros, .. } => {
+                let slower =
+                    |quality: Quality| Quality { latency: micros, jitter: micros / 2, ..quality };
+                self.change_quality(action_index, action, (from, to), slower).await;
+            }
+            Action::Narrow { from, to, bytes, .. } => {
+                let narrower = |quality: Quality| Quality { bandwidth: bytes.max(1), ..quality };
+                self.change_quality(action_index, action, (from, to), narrower).await;
+            }
+            Action::Lossy { from, to, millionths, .. } => {
+                let worse = |quality: Quality| Quality { lost: millionths, ..quality };
+                self.change_quality(action_index, action, (from, to), worse).await;
+            }
+            Action::Garble { from, to, millionths, .. } => {
+                let worse = |quality: Quality| Quality { garbled: millionths, ..quality };
+                self.change_quality(action_index, action, (from, to), worse).await;
+            }
+            // Only record the link here. The recovery phase cuts it after the other faults.
+            Action::StayCut { a, b } => self.stay_cut_links.borrow_mut().push((a, b)),
+            _ => {}
+        }
+    }
+
+    /// Returns both directions of every link between a member that matches `is_inside` and a member
+    /// that does not.
+    fn links_of(&self, is_inside: impl Fn(u64) -> bool) -> Vec<(u64, u64)> {
+        let links = self.plan.linked_pairs().into_iter();
+        let crossing = links.filter(|(one, other)| is_inside(*one) != is_inside(*other));
+        crossing.flat_map(|(one, other)| [(one, other), (other, one)]).collect()
+    }
+
+    /// Cuts the given link directions for the duration of an action.
+    async fn cut(&self, action_index: u64, action: &Action, directions: &[(u64, u64)]) {
+        self.record_begin(action_index, action);
+        directions.iter().for_each(|(from, to)| self.net.cut(*from, *to));
+        self.sleep_for_duration(action).await;
+        directions.iter().for_each(|(from, to)| self.net.heal(*from, *to));
+        self.record_end(action_index, action);
+    }
+
+    /// Cuts and heals a link `times` times within the action's duration, resetting its connections
+    /// after each cut.
+    async fn flap(&self, action_index: u64, action: &Action, (a, b): (u64, u64), times: u64) {
+        self.record_begin(action_index, action);
+        let times = times.clamp(1, 100);
+        let half_period = Duration::from_micros(action.duration().unwrap_or(0) / times / 2);
+        for _ in 0..times {
+            self.net.cut(a, b);
+            self.net.cut(b, a);
+            sleep(half_period).await;
+            self.net.heal(a, b);
+            self.net.heal(b, a);
+            self.net.fail(a, b, ConnectionFailure::Reset);
+            sleep(half_period).await;
+        }
+        self.record_end(action_index, action);
+    }
+
+    /// Makes the connections between two members fail, if there are any.
+    fn fail_connections(
+        &self,
+        action_index: u64,
+        action: &Action,
+        (a, b): (u64, u64),
+        failure: ConnectionFailure,
+    ) {
+        if self.net.fail(a, b, failure) > 0 {
+            self.record_begin(action_index, action);
+        }
+    }
+
+    /// Degrades one direction of a link for the duration of an action, then restores the plan's
+    /// quality.
+    async fn change_quality(
+        &self,
+        action_index: u64,
+        action: &Action,
+        (from, to): (u64, u64),
+        change: impl FnOnce(Quality) -> Quality,
+    ) {
+        self.record_begin(action_index, action);
+        let original = self.plan.quality(from, to);
+        self.net.set_quality(from, to, change(original));
+        self.sleep_for_duration(action).await;
+        self.net.set_quality(from, to, original);
+        self.record_end(action_index, action);
+    }
+
+    /// Ends all link and relay faults.
+    pub(crate) fn heal_links(&self) {
+        self.net.relays().heal();
+        for (one, other) in self.plan.linked_pairs() {
+            for (from, to) in [(one, other), (other, one)] {
+                self.net.heal(from, to);
+                self.net.set_quality(from, to, self.plan.quality(from, to));
+            }
+        }
+    }
+
+    /// Cuts the links that the plan's `stay-cut` actions have selected for the recovery phase.
+    /// Skips a link that is already cut, does not exist, or is needed for a connected quorum.
+    /// Returns the links that were cut.
+    pub(crate) fn cut_remaining_links(&self) -> Vec<(u64, u64)> {
+        let mut cut = Vec::new();
+        for (a, b) in self.stay_cut_links.borrow().iter().copied() {
+            let (one, other) = (a.min(b), a.max(b));
+            if !self.net.is_open(one, other) || !self.plan.linked_pairs().contains(&(one, other)) {
+                continue;
+            }
+            self.net.cut(one, other);
+            self.net.cut(other, one);
+            if self.quorum().is_some() {
+                cut.push((one, other));
+                continue;
+            }
+            self.net.heal(one, other);
+            self.net.heal(other, one);
+        }
+        if !cut.is_empty() {
+            crate::node_sim::context::findings::count_action("stay-cut");
+            count_event("links left cut");
+        }
+        cut
+    }
+}

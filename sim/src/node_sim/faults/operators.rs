@@ -1,0 +1,236 @@
+//! The simulated operators. They change the membership and transfer leadership, one action at a
+//! time, and readmit members that have lost their disks. They stay within Holm's fault model: a
+//! majority of every configuration that may be in force keeps its disks.
+
+use super::Nemesis;
+use crate::node_sim::action::Action;
+use crate::node_sim::context::cluster::leader;
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::configurations::{Configuration, ConfiguredMember};
+use crate::node_sim::context::findings::{count_event, has_violation, trace_note};
+use crate::node_sim::world::any_node::AnyNode;
+use crate::node_sim::world::member::Member;
+use holm_runtime::Error;
+use holm_runtime::members::{Change, MembershipError, Promotion};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The interval at which operators look for members to readmit.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The time after which a membership change with an unknown outcome has either taken effect or
+/// failed.
+const UNKNOWN_OUTCOME_WAIT: Duration = Duration::from_secs(3);
+
+impl Nemesis {
+    /// Executes an operator action, unless another one is in progress.
+    pub(super) async fn run_operator_action(&self, action_index: u64, action: &Action) {
+        if self.is_operating.replace(true) {
+            return;
+        }
+        match *action {
+            Action::Transfer { member } => {
+                if let Some(node) = self.any_node() {
+                    self.record_begin(action_index, action);
+                    let result = node.transfer(Some(member)).await;
+                    trace_note(|| format!("transfer to {member}: {}", describe(&result)));
+                }
+            }
+            Action::Add { member } => {
+                self.add(action_index, action, member, Promotion::OnceCaughtUp).await
+            }
+            Action::Learn { member } => {
+                self.add(action_index, action, member, Promotion::WhenPromoted).await
+            }
+            Action::Join { member } => self.join(action_index, action, member).await,
+            Action::Promote { member } => {
+                self.change_members(action_index, action, Change::Promote { node: member }).await;
+            }
+            Action::Demote { member } => {
+                self.change_members(action_index, action, Change::Demote { node: member }).await;
+            }
+            Action::Remove { member } => {
+                self.change_members(action_index, action, Change::Remove { node: member }).await;
+            }
+            Action::RemoveLeader {} => {
+                if let Some(node) = leader() {
+                    self.change_members(action_index, action, Change::Remove { node }).await;
+                }
+            }
+            _ => {}
+        }
+        self.is_operating.set(false);
+    }
+
+    /// Requests a membership change through a random member, unless the change would leave too few
+    /// healthy voters.
+    pub(super) async fn change_members(&self, action_index: u64, action: &Action, change: Change) {
+        let Some(node) = self.any_node() else { return };
+        if !self.is_safe_change(&change) {
+            return;
+        }
+        let leaving = match change {
+            Change::Remove { node } => self.members.iter().find(|member| member.node == node),
+            _ => None,
+        };
+        // `begin_leaving` marks the member as being removed, and returns false if an earlier
+        // request has set the mark. In that case a refusal of this request must not clear the mark.
+        let leaving = leaving.filter(|member| member.begin_leaving());
+        self.record_begin(action_index, action);
+        if self.request_change(&node, change).await == ChangeResult::Refused {
+            leaving.inspect(|member| member.cancel_leaving());
+        }
+    }
+
+    /// Requests a membership change from a node. If the outcome is unknown, waits until the change
+    /// can no longer take effect.
+    async fn request_change(&self, node: &AnyNode, change: Change) -> ChangeResult {
+        let result = node.change_members(change.clone(), None).await;
+        trace_note(|| format!("{change:?}: {}", describe(&result)));
+        match result {
+            Ok(_) => {
+                count_event("changes of the members");
+                ChangeResult::Done
+            }
+            Err(MembershipError::Failed(Error::Unknown { .. } | Error::Stopped { .. })) => {
+                sleep(UNKNOWN_OUTCOME_WAIT).await;
+                ChangeResult::Unknown
+            }
+            Err(_) => ChangeResult::Refused,
+        }
+    }
+
+    /// Returns the node of a random running member of the cluster.
+    pub(crate) fn any_node(&self) -> Option<AnyNode> {
+        let configuration = configurations::latest_committed();
+        let is_member = |member: &&Member| configuration.member(member.node).is_some();
+        let running: Vec<&Member> = self
+            .members
+            .iter()
+            .filter(is_member)
+            .filter(|member| member.any_node().is_some())
+            .collect();
+        let count = u64::try_from(running.len()).expect("small value");
+        let index = self.between(0, count.checked_sub(1)?);
+        running[usize::try_from(index).expect("small value")].any_node()
+    }
+
+    /// Returns whether every configuration that may be in force would still have three voters and a
+    /// healthy majority after a change.
+    fn is_safe_change(&self, change: &Change) -> bool {
+        let apply_change = |mut config: Configuration| {
+            match change {
+                Change::Remove { node } => config.members.retain(|member| member.node != *node),
+                Change::Demote { node } => {
+                    let matching = config.members.iter_mut().filter(|member| member.node == *node);
+                    matching.for_each(|member| "Learner".clone_into(&mut member.role));
+                }
+                Change::Promote { node } => {
+                    let matching = config.members.iter_mut().filter(|member| member.node == *node);
+                    matching.for_each(|member| "Voter".clone_into(&mut member.role));
+                }
+                Change::Add { new, votes: Promotion::OnceCaughtUp } => {
+                    config.members.push(ConfiguredMember {
+                        node: new.member.id,
+                        incarnation: new.incarnation.0,
+                        // `Joining` is a learner that becomes a voter automatically.
+                        role: "Joining".to_owned(),
+                    })
+                }
+                // The other changes leave the voters as they are.
+                _ => {}
+            }
+            config
+        };
+        let configurations = configurations::in_force();
+        configurations.into_iter().all(|config| {
+            let changed = apply_change(config);
+            changed.voters().len() >= 3 && changed.has_quorum(|member| self.is_healthy(member))
+        })
+    }
+
+    /// Returns whether a configured member still has everything that it acknowledged: it is the
+    /// same incarnation, and its disk is not suspect.
+    fn is_healthy(&self, configured: &ConfiguredMember) -> bool {
+        let member = self.members.iter().find(|member| member.node == configured.node);
+        member.is_some_and(|member| {
+            member.incarnation() == configured.incarnation && !member.is_suspect()
+        })
+    }
+
+    /// Returns whether a fault may destroy this member's log: the member's current incarnation is
+    /// in the committed configuration, and the other members keep a healthy majority in every
+    /// configuration that may be in force. Always false during an operator action, which might
+    /// shrink that majority.
+    pub(super) fn has_quorum_without(&self, member: &Member) -> bool {
+        let configurations = configurations::in_force();
+        let remains_healthy = |configured: &ConfiguredMember| {
+            configured.node != member.node && self.is_healthy(configured)
+        };
+        let is_member = configurations::latest_committed()
+            .member(member.node)
+            .is_some_and(|configured| configured.incarnation == member.incarnation());
+        // An in-memory member may also restart while it is waiting to be readmitted.
+        let is_eligible = is_member || member.is_in_memory();
+        is_eligible
+            && !self.is_operating.get()
+            && configurations.iter().all(|config| config.has_quorum(remains_healthy))
+    }
+
+    /// Readmits members that have lost their disks, until the run ends. In-memory members are
+    /// readmitted by the leader instead.
+    pub(crate) async fn readmit_members(self) {
+        while !has_violation() {
+            sleep(POLL_INTERVAL).await;
+            let configuration = configurations::latest_committed();
+            for member in self.members.iter() {
+                // A member that has lost its disk waits as a new incarnation, while the
+                // configuration still lists the old one.
+                let is_other_incarnation =
+                    |configured: &ConfiguredMember| configured.incarnation != member.incarnation();
+                let is_waiting = member.status().is_some_and(|status| status.role == "waiting");
+                if !is_waiting
+                    || member.is_in_memory()
+                    || !configuration.member(member.node).is_some_and(is_other_incarnation)
+                {
+                    continue;
+                }
+                // `replace(true)` claims the operator, unless another operator action is in
+                // progress.
+                let Some(node) = self.any_node().filter(|_| !self.is_operating.replace(true))
+                else {
+                    continue;
+                };
+                let readmit = Change::Readmit { node: member.node };
+                if self.request_change(&node, readmit).await == ChangeResult::Done {
+                    count_event("members let in again");
+                }
+                self.is_operating.set(false);
+            }
+        }
+    }
+
+    /// Returns whether no membership change is in progress and every member of the committed
+    /// configuration is healthy.
+    pub(crate) fn is_membership_healthy(&self) -> bool {
+        let configuration = configurations::latest_committed();
+        let is_formed = configuration.index > 0;
+        let is_healthy = |configured| self.is_healthy(configured);
+        is_formed && configuration.is_settled() && configuration.members.iter().all(is_healthy)
+    }
+}
+
+/// The outcome of a requested membership change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ChangeResult {
+    Done,
+    Refused,
+    /// The change may still take effect.
+    Unknown,
+}
+
+fn describe<T: std::fmt::Debug>(result: &Result<T, MembershipError>) -> String {
+    match result {
+        Ok(value) => format!("done: {value:?}"),
+        Err(error) => error.to_string(),
+    }
+}

@@ -1,0 +1,213 @@
+//! Generates the [`Call`]s of a plan, on a random stream of their own. A quarter of the plans run
+//! the built-in store. The others use the rest of the node's API, each part in some of the plans.
+
+use super::Actions;
+use crate::common::random::Random;
+use crate::node_sim::action::{Action, Class};
+use crate::node_sim::plan::Plan;
+use crate::node_sim::plan::call::{Call, CallKind};
+use crate::node_sim::plan::wide_area::REGISTER_CLIENTS;
+
+/// One in this many plans runs the store.
+const STORE_SHARE: u64 = 4;
+/// The first client number that no other workload or scenario uses.
+const FIRST_CLIENT: u64 = 100;
+
+struct Generator {
+    random: Random,
+    members: u64,
+    faults_end: u64,
+    last_client: u64,
+    added: Actions,
+}
+
+impl Plan {
+    /// Adds calls, and turns some or all of the register requests into calls.
+    pub(super) fn add_calls(&mut self) {
+        let mut generator = Generator {
+            random: Random::new(self.settings.seed, 60),
+            members: self.settings.members,
+            faults_end: self.settings.faults_end,
+            last_client: FIRST_CLIENT,
+            added: Actions::new(),
+        };
+        // The closing scenario of a wide-area plan needs registers.
+        let uses_store = generator.random.one_in(STORE_SHARE) && !self.is_wide_area();
+        if uses_store {
+            generator.use_store(self);
+        } else {
+            generator.use_plain_proposals(self);
+            generator.use_other_calls(self);
+            generator.revoke_before_power_cuts(self);
+        }
+        if generator.random.one_in(3) {
+            generator.repeat(CallKind::ShutDown, 3, |_| (0, 0));
+        }
+        if !uses_store && generator.random.one_in(3) {
+            let arguments = |random: &mut Random| (random.below(5), random.pick(&[0, 1, 2, 3, 9]));
+            generator.repeat(CallKind::ProposeBatch, 8, arguments);
+            generator.accompany_faults(self, |random| {
+                let (variant, count) = arguments(random);
+                (CallKind::ProposeBatch, variant, count)
+            });
+        }
+        if !uses_store && generator.random.one_in(2) {
+            generator.accompany_faults(self, |_| (CallKind::ProposeOverloaded, 0, 4));
+        }
+        self.happenings.extend(generator.added);
+    }
+}
+
+impl Generator {
+    fn new_client(&mut self) -> u64 {
+        self.last_client += 1;
+        self.last_client
+    }
+
+    /// Adds a client that makes up to `count_max` calls at random times and members. `arguments`
+    /// draws the key and the value.
+    fn repeat(
+        &mut self,
+        kind: CallKind,
+        count_max: u64,
+        arguments: impl Fn(&mut Random) -> (u64, u64),
+    ) {
+        let client = self.new_client();
+        for _ in 0..self.random.between(1, count_max) {
+            let (key, value) = arguments(&mut self.random);
+            let call = Call { kind, client, key, value, at: self.random.between(1, self.members) };
+            self.added.push((self.random.below(self.faults_end), call.to_action()));
+        }
+    }
+
+    /// Adds one call for each fault and operator action: just before it, so that the request is in
+    /// flight, or while it lasts. `request` draws the kind, the key and the value.
+    fn accompany_faults(
+        &mut self,
+        plan: &Plan,
+        request: impl Fn(&mut Random) -> (CallKind, u64, u64),
+    ) {
+        let is_disruptive =
+            |action: &Action| !matches!(action.class(), Class::Client | Class::Clock);
+        for (time, fault) in plan.happenings.iter().filter(|(_, action)| is_disruptive(action)) {
+            let time = match fault.duration().filter(|_| self.random.one_in(3)) {
+                Some(duration) => time + self.random.below(duration),
+                None => time.saturating_sub(self.random.below(5_000)),
+            };
+            let affected = ["member", "to", "a"].into_iter().find_map(|key| fault.field(key));
+            let at = affected.unwrap_or_else(|| self.random.between(1, self.members));
+            let (kind, key, value) = request(&mut self.random);
+            let call = Call { kind, client: self.new_client(), key, value, at };
+            self.added.push((time, call.to_action()));
+        }
+    }
+
+    /// In two thirds of the plans, removes the idempotency key from some writes, and adds bursts of
+    /// proposals around the faults.
+    fn use_plain_proposals(&mut self, plan: &mut Plan) {
+        if self.random.one_in(3) {
+            return;
+        }
+        for (_, action) in &mut plan.happenings {
+            if let Action::Put { client, key, value, at } = *action
+                && self.random.one_in(2)
+            {
+                *action = Call { kind: CallKind::Propose, client, key, value, at }.to_action();
+            }
+        }
+        self.accompany_faults(plan, |random| {
+            let (count, millis) = (random.between(2, 6), random.pick(&[1, 3, 10, 100]));
+            match random.below(6) {
+                0 => (CallKind::ProposeAndDrop, millis, count),
+                1 => (CallKind::Pipeline, millis, count),
+                2 => (CallKind::ProposeMany, millis, count),
+                _ => (CallKind::ProposeMany, 0, count),
+            }
+        });
+    }
+
+    /// Adds each of the remaining kinds of calls to a third of the plans.
+    fn use_other_calls(&mut self, plan: &Plan) {
+        use CallKind::{ChangeSecrets, Inspect, RevokeKey, Rpc, Watch, Withdraw};
+        let members = self.members;
+        let kinds = [
+            (Watch, 4),
+            (Inspect, 8),
+            (Rpc, 20),
+            (ChangeSecrets, 4),
+            (Withdraw, 4),
+            (RevokeKey, 3),
+        ];
+        for (kind, count_max) in kinds {
+            if self.random.one_in(3) && !(kind == RevokeKey && plan.uses_session_tokens()) {
+                self.repeat(kind, count_max, |random| {
+                    let repetitions = random.between(1, if kind == Watch { 30 } else { 4 });
+                    (random.between(1, members - 1), repetitions)
+                });
+            }
+        }
+    }
+
+    /// In plans with session tokens, revokes a session just before each power cut, and presents the
+    /// token to the restarted member, which may not know yet that the revocation was committed.
+    fn revoke_before_power_cuts(&mut self, plan: &Plan) {
+        for (time, action) in plan.happenings.iter().filter(|_| plan.uses_session_tokens()) {
+            let Action::PowerCut { member: at, lasting } = *action else { continue };
+            let client = self.new_client();
+            let revocation = time.saturating_sub(self.random.between(20_000, 150_000));
+            self.added.push((revocation.saturating_sub(100_000), Action::Browse { client, at }));
+            self.added.push((revocation, Action::LogOut { client, at }));
+            for delay in [2_000, 10_000, 30_000] {
+                self.added.push((time + lasting + delay, Action::Browse { client, at }));
+            }
+        }
+    }
+
+    /// Turns the register requests into requests to the store, removes the other requests except
+    /// backups, and adds readers that list and watch keys.
+    fn use_store(&mut self, plan: &mut Plan) {
+        use CallKind::{
+            StoreAdd, StoreDelete, StoreDeletePrefix, StoreFenced, StoreFill, StorePut,
+            StorePutTtl, StoreRead, StoreRenew, StoreTransact,
+        };
+        let weights = [
+            (StorePut, 4),
+            (StoreDelete, 2),
+            (StoreAdd, 3),
+            (StorePutTtl, 3),
+            (StoreRenew, 3),
+            (StoreTransact, 4),
+            (StoreDeletePrefix, 1),
+            (StoreFill, 1),
+            (StoreFenced, 1),
+            (StoreRead, 4),
+        ];
+        // Swarm testing: a plan omits some kinds, and favours others.
+        let mut kinds = vec![StorePut, StoreRead];
+        for (kind, weight) in weights {
+            kinds.extend(std::iter::repeat_n(kind, weight * self.random.pick(&[0, 1, 1, 1, 2])));
+        }
+        let key_count = self.random.pick(&[8, 24, 60, 200]);
+        let arguments = |random: &mut Random| (random.below(key_count), random.below(1_000_000));
+        let request = |random: &mut Random| {
+            let (key, value) = arguments(random);
+            (random.pick(&kinds), key, value)
+        };
+        plan.happenings.retain_mut(|(_, action)| {
+            match (action.field("client"), action.field("at")) {
+                (Some(client @ ..=REGISTER_CLIENTS), Some(at)) => {
+                    let (kind, key, value) = request(&mut self.random);
+                    *action = Call { kind, client, key, value, at }.to_action();
+                    true
+                }
+                (Some(_), _) => matches!(action, Action::BackUp { .. }),
+                (None, _) => true,
+            }
+        });
+        self.accompany_faults(plan, request);
+        self.repeat(CallKind::StoreList, 12, arguments);
+        for _ in 0..2 {
+            self.repeat(CallKind::StoreWatch, 4, arguments);
+        }
+    }
+}

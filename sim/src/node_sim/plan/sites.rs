@@ -1,0 +1,77 @@
+//! Gives a generated plan a witness. Most such plans get two sites that accept no connections from
+//! the witness, and often none from each other.
+
+use super::Plan;
+use super::topologies::Shape;
+use crate::common::random::Random;
+use crate::common::schedule::WITNESS_ISLAND;
+use crate::node_sim::action::Action;
+
+/// The value of the setting `shape` for two sites and a witness.
+pub(crate) const TWO_SITES: u64 = Shape::ALL.len() as u64;
+
+impl Plan {
+    /// Makes the last founder the witness or, in some plans, the next member.
+    pub(crate) fn add_witness(&mut self) {
+        let random = &mut Random::new(self.settings.seed, 43);
+        // An in-memory voter would lose its log at each restart, whatever the witness's state.
+        (self.settings.sealed, self.settings.in_memory) = (1, 0);
+        let (members, mut founders) = (self.settings.members, self.founders());
+        if random.one_in(3) {
+            return self.move_to_witness_island(founders);
+        }
+        // Prefer sites of equal size.
+        if founders.is_multiple_of(2) && !random.one_in(4) {
+            founders -= 1;
+        }
+        let joins_later = founders < members && random.one_in(3);
+        let witness = founders + u64::from(joins_later);
+        (self.settings.voters, self.settings.shape) = (founders, TWO_SITES);
+        for (member, place) in (1..).zip(&mut self.places) {
+            place.island = if member == witness { WITNESS_ISLAND } else { 2 - member % 2 };
+            (place.listens, place.relays) = (1, 1);
+        }
+        self.closed = vec![(WITNESS_ISLAND, 1), (WITNESS_ISLAND, 2), (2, 1)];
+        if !joins_later && !random.one_in(3) {
+            self.closed.push((1, 2));
+        }
+    }
+
+    /// Moves a member to the witness's island, without a change to who may dial whom.
+    fn move_to_witness_island(&mut self, member: u64) {
+        let place = &mut self.places[usize::try_from(member - 1).expect("small value")];
+        let former = std::mem::replace(&mut place.island, WITNESS_ISLAND);
+        let rename = |island: u64| if island == former { WITNESS_ISLAND } else { island };
+        let pairs = self.closed.iter().filter(|(from, to)| [*from, *to].contains(&former));
+        let copies: Vec<_> = pairs.map(|(from, to)| (rename(*from), rename(*to))).collect();
+        self.closed.extend(copies);
+    }
+
+    /// Schedules the addition of a witness that is no founder, and power cuts of whole islands. A
+    /// witness can't join with a ticket or as a learner.
+    pub(crate) fn add_site_failures(&mut self, witness: u64) {
+        let random = &mut Random::new(self.settings.seed, 44);
+        for (_, action) in &mut self.happenings {
+            if let Action::Join { member } | Action::Learn { member } = *action
+                && member == witness
+            {
+                *action = Action::Add { member };
+            }
+        }
+        if witness > self.founders() {
+            let by_ticket = self.settings.seed % 2 == 1;
+            let member = witness;
+            let action = if by_ticket { Action::Join { member } } else { Action::Add { member } };
+            self.happenings.push((random.below(1_000_000), action));
+        }
+        let mut time = random.below(2 * self.settings.faults_end);
+        while time < self.settings.faults_end {
+            let island = random.pick(&self.places).island;
+            let lasting = random.between(200_000, 1_500_000);
+            let members = (1..).zip(&self.places).filter(|(_, place)| place.island == island);
+            let power_cut = |(member, _)| (time, Action::PowerCut { member, lasting });
+            self.happenings.extend(members.map(power_cut));
+            time += lasting + random.below(1_000_000);
+        }
+    }
+}

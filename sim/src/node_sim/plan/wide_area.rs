@@ -1,0 +1,96 @@
+//! Wide-area plans. One seed in ten turns its links into long, thin or asymmetric ones, with slow
+//! name lookups, and stretches its schedule to match. The members keep the default election
+//! timeout, so they must adapt to the links by themselves.
+
+use super::{Plan, Quality};
+use crate::common::random::Random;
+use crate::node_sim::action::Class;
+
+/// One in this many seeds is a wide-area plan.
+const SHARE: u64 = 10;
+/// The maximum round-trip time of a route through relays, in microseconds.
+const ROUTE_MICROS_MAX: u64 = 4_000_000;
+/// The factor by which the times of actions are stretched, and register requests are thinned out.
+const STRETCH: u64 = 3;
+/// The socket buffer of a wide-area link. Urgent frames cannot overtake the bytes in the buffer.
+const BUFFER_BYTES: u64 = 256 << 10;
+/// The client numbers up to this one belong to the register workload.
+pub(crate) const REGISTER_CLIENTS: u64 = 4;
+
+impl Plan {
+    /// Makes some plans wide-area plans. The choices come from a random stream of their own.
+    pub(crate) fn vary_distance(&mut self) {
+        let random = &mut Random::new(self.settings.seed, 41);
+        if !random.one_in(SHARE) {
+            return;
+        }
+        let members = self.settings.members;
+        // Either all links are slow, or those of one member, which may be behind a relay.
+        let remote = random.one_in(2).then(|| random.between(1, members));
+        let is_full_mesh = self.linked_pairs().len() as u64 == members * (members - 1) / 2;
+        let slow_hops = if remote.is_some() || is_full_mesh { 2 } else { members - 1 };
+        let round_trip: u64 = random.pick(&[60_000, 300_000, 600_000, 2_000_000]);
+        let round_trip = round_trip.min(ROUTE_MICROS_MAX / slow_hops);
+        let is_asymmetric = random.one_in(3);
+        let mut bandwidth = || random.pick(&[16_000, 32_000, 250_000, 12_500_000]);
+        let bandwidths = [bandwidth(), bandwidth()];
+        let lost = random.pick(&[0, 0, 10_000]);
+        for link in &mut self.qualities {
+            if remote.is_none_or(|remote| remote == link.from || remote == link.to) {
+                let is_upward = link.from < link.to;
+                // On an asymmetric link, one direction has three quarters of the delay.
+                let quarters = if is_asymmetric { 1 + 2 * u64::from(is_upward) } else { 2 };
+                link.quality = Quality {
+                    latency: round_trip * quarters / 4,
+                    jitter: round_trip / 40,
+                    lost,
+                    bandwidth: bandwidths[usize::from(is_asymmetric && is_upward)],
+                    window: BUFFER_BYTES,
+                    ..Quality::PLAIN
+                };
+            } else {
+                // One retransmission outlasts the election timeout of a fast link, but these runs
+                // must end without an election.
+                link.quality.lost = 0;
+            }
+        }
+        self.stretch_schedule();
+    }
+
+    /// Returns whether the plan has long links with large buffers.
+    pub(crate) fn is_wide_area(&self) -> bool {
+        self.qualities.iter().any(|link| link.quality.window == BUFFER_BYTES)
+    }
+
+    /// Returns a member's priority as leader. Priorities differ in half of the wide-area plans,
+    /// which run long enough for a transfer.
+    #[cfg(madsim)]
+    pub(crate) fn priority(&self, member: u64) -> u8 {
+        let seed = self.settings.seed;
+        let has_priorities = self.is_wide_area() && Random::new(seed, 43).one_in(2);
+        if has_priorities { Random::new(seed, 4_300 + member).pick(&[0, 50, 50, 100]) } else { 50 }
+    }
+
+    /// Stretches the schedule and the checkers' timeouts, and thins out the register workload.
+    /// Longer ticks keep the run about as cheap as any other.
+    fn stretch_schedule(&mut self) {
+        let settings = &mut self.settings;
+        (settings.tick, settings.election_ticks, settings.heartbeat_ticks) = (30_000, 5, 1);
+        (settings.request_timeout, settings.patience) = (60_000_000, 240_000_000);
+        (settings.segment_bytes, settings.snapshot_chunk_bytes) = (256 << 10, 4 << 10);
+        settings.faults_end *= STRETCH;
+        let mut requests = 0;
+        self.happenings.retain(|(_, action)| {
+            let is_register_request =
+                action.class() == Class::Client && action.field("client") <= Some(REGISTER_CLIENTS);
+            requests += u64::from(is_register_request);
+            !is_register_request || requests % STRETCH == 0
+        });
+        for (time, action) in &mut self.happenings {
+            *time *= STRETCH;
+            if let Some(duration) = action.field("lasting") {
+                *action = action.with("lasting", duration * STRETCH);
+            }
+        }
+    }
+}

@@ -1,0 +1,375 @@
+//! The phases of a run: the members form a cluster, clients send requests while the planned faults
+//! occur, and then the cluster must recover in bounded time with all invariants intact.
+
+pub(crate) mod log_line;
+
+use crate::checkers::{Violation, describe};
+use crate::common::outcome::{Outcome, Tracing, catch_panic};
+use crate::common::random::Random;
+use crate::common::schedule::shrink::Shrunk;
+use crate::common::schedule::{Mode, shrink};
+use crate::node_sim::checkers::witness;
+use crate::node_sim::context::findings::{
+    count_event, has_violation, record_check, report_violation, trace_event, with_findings,
+};
+use crate::node_sim::context::{cluster, configurations, findings};
+use crate::node_sim::faults::Nemesis;
+use crate::node_sim::plan::topologies::Shape;
+use crate::node_sim::plan::{Plan, sites};
+use crate::node_sim::scenarios::{address_change, divergence, idle_expiry, old_cluster, stability};
+use crate::node_sim::workloads;
+use crate::node_sim::workloads::clients::{NodeClient, Observations};
+use crate::node_sim::workloads::{claims, store, watches};
+use crate::node_sim::world::member::Member;
+use crate::node_sim::world::network::{LinkSecurity, Net, RelayFaults};
+use crate::trace::{Place, TraceEvent, VERSION};
+use holm_runtime::ReadResult;
+use log_line::Capture;
+use madsim::runtime::Runtime;
+use madsim::task::JoinHandle;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The simulated time that a run may take beyond the times in its plan.
+const EXTRA_TIME: Duration = Duration::from_secs(600);
+/// The timeout for forming the cluster.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(20);
+/// The durations of a name lookup in wide-area runs.
+const LOOKUP_MILLIS: [u64; 4] = [0, 0, 1_500, 5_000];
+/// The number of readers in the watch workload.
+const MIRRORS: u64 = 2;
+/// The time in microseconds after which the trace shows an undelivered message as lost.
+const LOST_AFTER_MICROS: u64 = 1_000_000;
+
+/// Generates the plan of a seed and runs it.
+#[must_use]
+pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
+    replay(Plan::generate(seed, mode), tracing)
+}
+
+/// Runs a plan.
+#[must_use]
+pub fn replay(plan: Plan, tracing: Tracing) -> Outcome {
+    replay_wrapped(plan, tracing, |run| run())
+}
+
+/// Shrinks a failing plan, trying at most `tries_max` candidates. Returns `None` if the plan does
+/// not fail.
+#[must_use]
+pub fn shrink(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
+    shrink::shrink(&|plan| replay(plan, Tracing::Off), plan, tries_max)
+}
+
+/// Runs a plan inside `wrapper`, which can enable a mutation on the run's thread, and returns the
+/// outcome.
+pub(crate) fn replay_wrapped(
+    plan: Plan,
+    tracing: Tracing,
+    wrapper: impl FnOnce(&mut dyn FnMut()) + Send + 'static,
+) -> Outcome {
+    run_on_new_thread(plan.settings.seed, tracing, wrapper, move || run_on_current_thread(&plan))
+}
+
+/// Calls `run` inside `wrapper` on a new thread with fresh findings, and returns them as an
+/// outcome. A panic becomes a violation.
+pub(crate) fn run_on_new_thread(
+    seed: u64,
+    tracing: Tracing,
+    wrapper: impl FnOnce(&mut dyn FnMut()) + Send + 'static,
+    run: impl Fn() + Send + 'static,
+) -> Outcome {
+    // Each run has its own thread, because the standard library's hash keys and the run's findings
+    // are thread-local.
+    let run = move || {
+        findings::reset(tracing);
+        let mut run_catching_panics = || {
+            record_check(catch_panic(&run).map_err(classify_panic));
+        };
+        wrapper(&mut run_catching_panics);
+        take_outcome(seed)
+    };
+    let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(run);
+    thread.expect("the thread starts").join().expect("panics are caught")
+}
+
+/// Takes this thread's findings and converts them into the outcome of the run.
+fn take_outcome(seed: u64) -> Outcome {
+    let undelivered = cluster::take_undelivered();
+    let mut findings = findings::take();
+    findings.trace.record_lost(&undelivered, LOST_AFTER_MICROS);
+    Outcome {
+        seed,
+        commits: findings.commit - findings.first_index.unwrap_or(0),
+        elections: findings.election.terms(),
+        installed: findings.coverage.others.get("snapshots installed").copied().unwrap_or(0),
+        operations: findings.operations.0,
+        answered: findings.operations.1,
+        stale_leases: findings.stale_leases,
+        messages: findings.messages,
+        events: findings.iterations,
+        micros: findings.micros,
+        // The digest is the hash of an application's state machine, and these runs have none.
+        digest: 0,
+        coverage: findings.coverage,
+        violation: findings.violation,
+        trace: findings.trace,
+    }
+}
+
+/// Names the checker of a panic: liveness if madsim hit its time limit or a deadlock, and otherwise
+/// an assertion in the code under test.
+fn classify_panic(Violation { says, .. }: Violation) -> Violation {
+    let is_timeout = says.contains("time limit exceeded") || says.contains("block forever");
+    Violation { checker: if is_timeout { "liveness" } else { "own invariants" }, says }
+}
+
+/// Runs a plan in a new madsim runtime on the current thread, capturing the members' log lines.
+fn run_on_current_thread(plan: &Plan) {
+    tracing::subscriber::with_default(Capture, || {
+        let settings = &plan.settings;
+        let config = madsim::Config::default();
+        let mut runtime = Runtime::with_seed_and_config(settings.seed, config);
+        let planned = Duration::from_micros(settings.faults_end + 3 * settings.patience);
+        runtime.set_time_limit(planned + EXTRA_TIME);
+        runtime.block_on(async {
+            let members = run_phases(Arc::new(plan.clone())).await;
+            witness::check_disks(&members);
+            witness::excuse_documented_limit(&members);
+            with_findings(|findings| findings.micros = findings::now());
+            switch_off(&members).await;
+        });
+    });
+}
+
+/// Shuts down all members. Otherwise the runtime would leak their waiting tasks, which costs
+/// megabytes for each seed of a sweep.
+async fn switch_off(members: &[Member]) {
+    members.iter().for_each(|member| member.host.kill());
+    // madsim drops the tasks of killed machines only when it next polls them.
+    sleep(Duration::from_millis(1)).await;
+}
+
+/// Runs all phases of a plan: cluster formation, faults with client traffic, recovery, the final
+/// checks and the closing scenarios. Returns the members for shutdown.
+async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
+    trace_header(&plan);
+    let (settings, net) = (&plan.settings, create_network(&plan));
+    let members = Rc::new(Member::create_all(&plan, &net));
+    old_cluster::prepare(&plan, &members).await;
+    wait_until_formed(&plan, &members).await;
+    trace_event(|| TraceEvent::Phase { phase: "safety" });
+    let observations = Observations::new();
+    let started = Instant::now();
+    let clients = NodeClient::all(&plan, &members, &observations, started);
+    let spawn = |client: NodeClient| (client.id(), madsim::task::spawn_local(client.run()));
+    let clients: Vec<_> = clients.into_iter().map(spawn).collect();
+    // Start the readers that mirror a replicated table through watches.
+    for reader in 0..MIRRORS {
+        let random = Random::new(settings.seed, 2_000_000 + reader);
+        madsim::task::spawn_local(watches::follow(
+            Rc::clone(&members),
+            Rc::clone(&observations),
+            random,
+        ));
+    }
+    let recovery_timeout = Duration::from_micros(settings.patience);
+    // The nemesis injects the plan's faults and operator actions.
+    let nemesis = Nemesis::new(plan, net, Rc::clone(&members), started);
+    madsim::task::spawn_local(nemesis.clone().readmit_members());
+    nemesis.run().await;
+    trace_event(|| TraceEvent::Phase { phase: "liveness" });
+    nemesis.check_recovery().await;
+    observations.stop.set(true);
+    wait_for_clients(&clients, recovery_timeout).await;
+    with_findings(|findings| findings.operations = observations.history.borrow().counts());
+    if !has_violation() {
+        if nemesis.plan.is_wide_area() {
+            // The other final checks use TTLs that are shorter than a round trip.
+            workloads::backups::check_at_end(&observations);
+        } else {
+            workloads::check_at_end(&members, &observations).await;
+        }
+        check_final_state(&members, &observations).await;
+    }
+    run_closing_scenarios(&nemesis).await;
+    members
+}
+
+/// Creates the network of a plan, and counts its kind.
+fn create_network(plan: &Plan) -> Net {
+    let settings = &plan.settings;
+    let is_encrypted = settings.sealed == 1;
+    let links = if is_encrypted { LinkSecurity::Encrypted } else { LinkSecurity::Insecure };
+    count_event(if is_encrypted { "links sealed" } else { "links insecure" });
+    if let Some(shape) = Shape::from_index(settings.shape) {
+        count_event(shape.event_name());
+    } else if settings.shape == sites::TWO_SITES {
+        count_event("topology: two sites and a witness");
+    }
+    let faults = RelayFaults {
+        lose: settings.relays_lose,
+        repeat: settings.relays_repeat,
+        hold: settings.relays_hold,
+        alter: settings.relays_alter,
+    };
+    let topology = plan.topology(|_| None);
+    let quality = |from, to| plan.quality(from, to);
+    let net = Net::new(&topology, quality, (links, faults), settings.seed);
+    if plan.is_wide_area() {
+        net.set_lookup_time(Duration::from_millis(
+            Random::new(settings.seed, 42).pick(&LOOKUP_MILLIS),
+        ));
+    }
+    net
+}
+
+/// Waits until the tasks of all clients have finished, and reports the others on timeout.
+async fn wait_for_clients(clients: &[(u64, JoinHandle<()>)], timeout: Duration) {
+    let deadline = Instant::now() + timeout;
+    let waiting = || clients.iter().filter(|(_, task)| !task.is_finished());
+    while !has_violation() && waiting().next().is_some() {
+        if Instant::now() > deadline {
+            let names = describe::list(waiting().map(|(id, _)| format!("client {id}")));
+            report_violation("liveness", format!("{names} got no response within {timeout:?}"));
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Runs the scenarios that end a run, which the seed selects.
+async fn run_closing_scenarios(nemesis: &Nemesis) {
+    let Nemesis { plan, members, .. } = nemesis;
+    // `beyond` is 0 if all faults stay within the fault model.
+    let is_selected = |period, phase| {
+        plan.settings.beyond == 0 && plan.settings.seed % period == phase && !has_violation()
+    };
+    witness::check_disks(members);
+    if plan.is_wide_area() {
+        claims::clear();
+        if !has_violation() {
+            stability::check(plan, members).await;
+        }
+        return;
+    }
+    // Only the sleeper scenario works without registers.
+    if plan.uses_store() {
+        if plan.witness().is_none() {
+            nemesis.run_sleeper_scenario().await;
+        }
+        return;
+    }
+    if is_selected(4, 2) {
+        address_change::check(plan, members).await;
+    }
+    if is_selected(4, 0) {
+        idle_expiry::check(members).await;
+    }
+    // Drop the handles of the claims (exclusive key ownerships) that clients still hold.
+    claims::clear();
+    if plan.witness().is_some() {
+        nemesis.fail_sites_in_turn().await;
+    }
+    if is_selected(if plan.witness().is_some() { 2 } else { 4 }, 1) {
+        divergence::check(members, plan.settings.seed).await;
+    } else if plan.witness().is_none() {
+        // Replace members while some voters (the sleepers) are switched off.
+        nemesis.run_sleeper_scenario().await;
+    }
+}
+
+/// Writes the header line of the trace: the format version, the simulator (`world`), the seed, each
+/// member's island (network zone), the links, and the end of the fault phase.
+fn trace_header(plan: &Plan) {
+    trace_event(|| TraceEvent::Holm {
+        version: VERSION,
+        world: "node",
+        seed: plan.settings.seed,
+        members: (1..)
+            .zip(&plan.places)
+            .map(|(node, place)| Place { node, island: place.island })
+            .collect(),
+        links: plan.linked_pairs(),
+        faults_end: plan.settings.faults_end,
+    });
+}
+
+/// Waits until all founding members have formed the cluster, and reports a liveness violation on
+/// timeout.
+async fn wait_until_formed(plan: &Plan, members: &[Member]) {
+    let members = &members[..usize::try_from(plan.founders()).expect("small value")];
+    let timeout = if plan.is_wide_area() { 3 * FORMATION_TIMEOUT } else { FORMATION_TIMEOUT };
+    let deadline = Instant::now() + timeout;
+    let is_formed = |member: &Member| member.status().is_some_and(|status| status.formed);
+    while !has_violation() && !members.iter().all(is_formed) {
+        if Instant::now() > deadline {
+            report_violation("liveness", format!("no cluster was formed within {timeout:?}"));
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Checks at the end of a run that the client history is linearizable, that every member applied
+/// each command exactly once, and that no frame was duplicated except by a faulty relay.
+async fn check_final_state(members: &[Member], observations: &Observations) {
+    record_check(observations.history.borrow().check());
+    // The history that includes lease reads is recorded only if clocks exceed the drift bound.
+    // Stale reads in that history are counted, and are no violation.
+    let (lease_check, already_failed) =
+        (observations.history_with_leases.borrow().check(), has_violation());
+    if lease_check.is_err() && !already_failed {
+        with_findings(|findings| findings.stale_leases += 1);
+        count_event("stale lease reads");
+    }
+    let (operations, answered) = observations.history.borrow().counts();
+    if operations > 0 && answered == 0 {
+        report_violation("progress", "no client ever got a response".to_owned());
+    }
+    let mut repeated = 0;
+    let configuration = configurations::latest_committed();
+    let has_state = |node| configuration.member(node).is_some() && !witness::is_witness(node);
+    // The store's workload has compared the members' stores with its model.
+    for member in members.iter().filter(|member| has_state(member.node) && !store::is_enabled()) {
+        let Some(node) = member.running() else {
+            return report_violation("liveness", format!("member {} is not running", member.node));
+        };
+        let caught_up = node.read(|_| ()).await.is_ok();
+        let state = node.read_local(|register| register.clone()).await;
+        let (true, Ok(ReadResult { value: state, .. })) = (caught_up, state) else {
+            return report_violation("liveness", format!("member {} serves no read", member.node));
+        };
+        // Expect all acknowledged commands, plus any number of the commands whose outcome is
+        // unknown.
+        let (tracked, uncertain) = crate::node_sim::checkers::outcomes::tracked_counts();
+        let (count, applied) = (observations.completed_count() + tracked, state.applied());
+        let expected = count..=count + observations.uncertain() + uncertain;
+        if !expected.contains(&applied) {
+            let (node, low, high) = (member.node, expected.start(), expected.end());
+            let message = format!("member {node} applied {applied} commands, not {low} to {high}");
+            report_violation("exactly once", message);
+        }
+        for (register, sum) in observations.expected_sums() {
+            let actual = state.value(register);
+            if actual != sum {
+                let message = format!(
+                    "member {} has a sum of {actual} in key {register}, not {sum}",
+                    member.node
+                );
+                report_violation("exactly once", message);
+            }
+        }
+        // `lost` counts the frames that the member discarded, by reason.
+        let peers = member.status().into_iter().flat_map(|status| status.members);
+        repeated += peers.filter_map(|peer| peer.lost.get("repeated").copied()).sum::<u64>();
+    }
+    // A delayed frame may be too old for the replay window, in which case it also counts as
+    // repeated.
+    let injected = findings::event_count("frames that a relay repeated")
+        + findings::event_count("frames that a relay held back");
+    if repeated > injected {
+        let message =
+            format!("{repeated} frames were repeated, but relays only repeated {injected}");
+        report_violation("frames are forwarded once", message);
+    }
+}

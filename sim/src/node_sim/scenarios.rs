@@ -1,0 +1,9 @@
+//! The scripted phases before and after the planned faults.
+
+pub(crate) mod address_change;
+pub(crate) mod divergence;
+pub(crate) mod idle_expiry;
+pub(crate) mod old_cluster;
+pub(crate) mod recovery;
+pub(crate) mod sleepers;
+pub(crate) mod stability;

@@ -1,0 +1,88 @@
+//! Starts some clusters as if they had run for years: with a large log time, and with large log
+//! indexes, revisions and fencing tokens. The founders are restored from the backup of a cluster
+//! whose clock has jumped ahead.
+
+use crate::common::random::Random;
+use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::plan::Plan;
+use crate::node_sim::workloads::backups::{WallClock, restore_env, single_member_config};
+use crate::node_sim::world::database::Files;
+use crate::node_sim::world::host::SkewedClock;
+use crate::node_sim::world::member::Member;
+use holm_runtime::handle::NodeInternals;
+use holm_runtime::store::Store;
+use holm_runtime::{Config, Environment, Node, ReadOptions, Start, StateMachine};
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The initial log times, in milliseconds. A run crosses 2³¹ and 2³², and the last is 20 years.
+const LOG_TIMES: [u64; 3] = [(1 << 31) - 3_000, (1 << 32) - 3_000, 630_000_000_000];
+/// The wall clocks of the restore, in microseconds since 1970, which become log indexes. The first
+/// lets a run cross a multiple of 2³², and the second is the year 2027.
+const WALL_MICROS: [u64; 2] = [(1 << 32) - 100, 1_800_000_000_000_000];
+
+/// In a quarter of the runs, restores the founders before they first start.
+pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
+    let random = &mut Random::new(plan.settings.seed, 53);
+    if !random.one_in(4) || plan.settings.beyond != 0 || plan.settings.in_memory != 0 {
+        return;
+    }
+    let founders = &members[..usize::try_from(plan.founders()).expect("small value")];
+    founders.iter().for_each(|founder| founder.host.kill());
+    let wall_clock = FixedWallClock(Duration::from_micros(random.pick(&WALL_MICROS)));
+    let log_millis = random.pick(&LOG_TIMES);
+    let result = if plan.uses_store() {
+        restore(plan, founders, log_millis, wall_clock, Store::default()).await
+    } else {
+        restore(plan, founders, log_millis, wall_clock, Files::default().open()).await
+    };
+    match result {
+        Ok(()) => count_event("clusters with an old log"),
+        Err(error) => {
+            report_violation("backup matches its index", format!("no old cluster: {error}"))
+        }
+    }
+    founders.iter().for_each(|founder| founder.host.restart());
+}
+
+async fn restore(
+    plan: &Plan,
+    founders: &[Member],
+    log_millis: u64,
+    wall_clock: FixedWallClock,
+    state: impl StateMachine,
+) -> Result<(), Box<dyn Error>> {
+    let clock = Arc::new(SkewedClock::new(&plan.places[0]));
+    let env = restore_env(plan.settings.seed, WallClock::from_random(0));
+    let env = Environment { clock: Arc::<SkewedClock>::clone(&clock), ..env };
+    let config = Config { start: Start::Bootstrap, ..single_member_config() };
+    let node = Node::open_with(config, env, state).await?;
+    node.propose_no_op().await?;
+    clock.jump(log_millis * 1_000);
+    node.propose_no_op().await?;
+    assert!(node.system().now().0 >= log_millis, "log time follows the clock");
+    let backup = node.backup(ReadOptions::default()).await?;
+    node.shutdown().await;
+    let storage = |founder: &Member| {
+        let env = Environment { clock: Arc::new(wall_clock), ..founder.host.state.env() };
+        (founder.founding_config(), env)
+    };
+    let storages: Vec<_> = founders.iter().map(storage).collect();
+    holm_runtime::restore(&backup, backup.cluster(), &storages).await?;
+    Ok(())
+}
+
+/// A wall clock that stands still.
+#[derive(Clone, Copy)]
+struct FixedWallClock(Duration);
+
+impl holm_runtime::Clock for FixedWallClock {
+    fn now(&self) -> u64 {
+        0
+    }
+
+    fn wall_time(&self) -> Duration {
+        self.0
+    }
+}

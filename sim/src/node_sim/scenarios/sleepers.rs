@@ -1,0 +1,336 @@
+//! The sleeper scenario, which ends some runs. A few voters (*sleepers*) are switched off while
+//! operators replace other members by machines with new keys. Then the sleepers return, and members
+//! fail until only a connected majority is left. That majority includes the first sleeper and as
+//! few members of that sleeper's outdated configuration as possible, and must still elect a leader.
+
+use super::recovery::{Reachability, serves_read};
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::configurations::Configuration;
+use crate::node_sim::context::findings::{
+    count_event, has_violation, report_violation, trace_note,
+};
+use crate::node_sim::faults::Nemesis;
+use crate::node_sim::world::member::Member;
+use holm_runtime::members::Change;
+use holm_runtime::topology::Topology;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The time for which operators wait for a membership change to complete.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+type Nodes = BTreeSet<u64>;
+
+/// A voter that is switched off, and the last configuration that it may have seen.
+struct Sleeper {
+    node: u64,
+    last_configuration: Configuration,
+}
+
+impl Sleeper {
+    /// Returns whether the last configuration that this switched-off voter may have seen contains
+    /// the current incarnation of `node`.
+    fn knows(&self, node: u64) -> bool {
+        let incarnation =
+            |members: &Configuration| members.member(node).map(|item| item.incarnation);
+        incarnation(&self.last_configuration) == incarnation(&configurations::latest_committed())
+    }
+}
+
+impl Nemesis {
+    /// Switches off some voters (the sleepers), replaces other members in their absence, and checks
+    /// that a majority that needs a returning sleeper still works. Does nothing unless the cluster
+    /// has four to eight machines, all with disks, and the topology allows the changes.
+    pub(crate) async fn run_sleeper_scenario(&self) {
+        let settings = &self.plan.settings;
+        // `beyond` is 0 if all faults stay within the fault model.
+        let is_eligible = settings.beyond == 0 && settings.in_memory == 0;
+        if !is_eligible || !(4..=8).contains(&settings.members) || has_violation() {
+            return;
+        }
+        let mut sleepers = Vec::new();
+        let mut replaced = 0;
+        for _ in 0..self.between(1, 3) {
+            if sleepers.is_empty() || self.between(0, 1) == 0 {
+                sleepers.extend(self.put_to_sleep(&sleepers));
+            }
+            if sleepers.is_empty() {
+                return;
+            }
+            // A replacement needs a machine that is not a member.
+            if members().len() == self.members.len() {
+                self.remove_member(&sleepers).await;
+            }
+            replaced += u64::from(self.add_machine(&sleepers).await);
+            self.remove_member(&sleepers).await;
+        }
+        if replaced > 0 && is_stable() && !has_violation() {
+            self.fail_all_but_a_majority(&sleepers, replaced).await;
+        }
+    }
+
+    /// Switches off a random voter that the running members do not need for a quorum, and saves the
+    /// current topology file on its machine. `sleepers` are the voters that are already off.
+    /// Returns `None` if no voter can be spared, a membership change is in progress, or the
+    /// topology is invalid.
+    fn put_to_sleep(&self, sleepers: &[Sleeper]) -> Option<Sleeper> {
+        let last_configuration = configurations::latest_committed();
+        let (voters, awake) = (last_configuration.voters(), awake(sleepers));
+        let is_spare = |node: &&u64| self.is_quorum(&without(&awake, **node), &voters);
+        let node = self.pick(voters.iter().filter(|item| awake.contains(item)).filter(is_spare))?;
+        let topology = self.current_topology().filter(|_| is_stable())?;
+        trace_note(|| format!("member {node} sleeps through the next changes"));
+        self.machine(*node).power_cut();
+        self.machine(*node).write_topology(topology);
+        Some(Sleeper { node: *node, last_configuration })
+    }
+
+    /// Lets a machine with a new key pair join with a one-time ticket, while the `sleepers` (voters
+    /// that are switched off) are absent. Returns whether the machine has become a voter.
+    async fn add_machine(&self, sleepers: &[Sleeper]) -> bool {
+        let awake = awake(sleepers);
+        let addresses = |machine: &Member| machine.addresses(|other| awake.contains(&other));
+        // The machine must be a non-member that can dial a running member, and the running members
+        // must still form a connected quorum once the machine votes.
+        let is_eligible = |machine: &&Member| {
+            let mut voters = configurations::latest_committed().voters();
+            voters.push(machine.node);
+            let awake = awake.iter().copied().chain([machine.node]).collect();
+            let is_outside = !members().contains(&machine.node);
+            is_outside && !addresses(machine).is_empty() && self.is_quorum(&awake, &voters)
+        };
+        let machine = self.pick(self.members.iter().filter(is_eligible)).filter(|_| is_stable());
+        let Some(machine) = machine else { return false };
+        let Some(invitation) = self.invite(machine.node, addresses(machine)).await else {
+            return false;
+        };
+        machine.replace_key();
+        self.join_by_ticket(machine, invitation).await;
+        wait_until(|| {
+            is_stable() && configurations::latest_committed().voters().contains(&machine.node)
+        })
+        .await
+    }
+
+    /// Removes a running member that the quorum does not need, and switches it off. Prefers a
+    /// member from the last configuration of the first sleeper (a voter that is switched off), so
+    /// that the sleeper knows fewer members when it returns.
+    async fn remove_member(&self, sleepers: &[Sleeper]) {
+        let awake = awake(sleepers);
+        // At least three voters must remain, with a connected quorum both without and with the
+        // sleepers.
+        let is_spare = |node: &u64| {
+            let mut voters = configurations::latest_committed().voters();
+            voters.retain(|voter| voter != node);
+            let is_quorum = |nodes: &Nodes| self.is_quorum(&without(nodes, *node), &voters);
+            voters.len() >= 3 && is_quorum(&awake) && is_quorum(&members())
+        };
+        let spare = || awake.iter().copied().filter(is_spare);
+        let known = self.pick(spare().filter(|node| sleepers[0].knows(*node)));
+        let node = known.or_else(|| self.pick(spare())).filter(|_| is_stable());
+        let (Some(node), Some(contact)) = (node, self.any_node()) else { return };
+        self.machine(node).begin_leaving();
+        let result = contact.change_members(Change::Remove { node }, None).await;
+        trace_note(|| format!("removing member {node}: {result:?}"));
+        if wait_until(|| !members().contains(&node)).await {
+            self.machine(node).power_cut();
+        }
+    }
+
+    /// Ends the sleeper scenario, in which the `sleepers` were switched off while `replaced` new
+    /// voters joined. Picks a majority that includes the first sleeper and as few members known to
+    /// that sleeper as possible. Runs only that majority, and checks that it serves reads.
+    ///
+    /// The sleepers get an updated topology file only if the majority could not connect otherwise,
+    /// or if the endorsement files are deleted.
+    async fn fail_all_but_a_majority(&self, sleepers: &[Sleeper], replaced: u64) {
+        let Some(survivors) = self.least_known_majority(&sleepers[0]) else { return };
+        let Some(topology) = self.current_topology() else { return };
+        let voters = configurations::latest_committed().voters();
+        // Without an updated topology file, a sleeper can dial only the addresses that it knows.
+        let can_dial = |from: u64, to: u64| {
+            let lacks_address =
+                |item: &Sleeper| item.node == from && item.last_configuration.member(to).is_none();
+            topology.may_dial(from, to) && !sleepers.iter().any(lacks_address)
+        };
+        let open = self.cut_links(sleepers[0].node, &survivors);
+        let links = open.iter().copied();
+        let links = links.filter(|(one, other)| can_dial(*one, *other) || can_dial(*other, *one));
+        let reachability = Reachability::new(&topology, links, |node| survivors.contains(&node));
+        // Sometimes delete the endorsements (the proofs of membership that new members show to a
+        // returning member), as if the members had been replaced under version 0.1.1, which issues
+        // none.
+        let loses_endorsements = self.between(0, 4) == 0;
+        let updates_files =
+            loses_endorsements || reachability.quorum(&voters).as_ref() != Some(&survivors);
+        trace_note(|| {
+            format!("only {survivors:?} are left; updated topology files: {updates_files}")
+        });
+        for machine in self.members.iter() {
+            let is_sleeper = sleepers.iter().any(|sleeper| sleeper.node == machine.node);
+            let survives = survivors.contains(&machine.node);
+            // Half of the surviving members that are already running keep running. The other
+            // survivors restart, and all remaining machines are switched off.
+            if survives && !is_sleeper && !loses_endorsements && self.between(0, 1) == 0 {
+                continue;
+            }
+            machine.power_cut();
+            if loses_endorsements {
+                let _ = machine.disk().attach().remove("endorsements");
+            }
+            if is_sleeper && updates_files {
+                machine.write_topology(topology.clone());
+            }
+            if survives {
+                machine.host.restart();
+            }
+        }
+        self.check_majority(&survivors).await;
+        // Count coverage if the first sleeper knows no survivor but itself.
+        if survivors.iter().filter(|node| sleepers[0].knows(**node)).count() == 1 {
+            count_event("sleepers among new members");
+            let relayed = |node: &u64| !open.contains(&ordered(sleepers[0].node, *node));
+            let is_relayed = without(&survivors, sleepers[0].node).iter().any(relayed);
+            for (event, occurred) in [
+                ("sleepers behind relays", is_relayed),
+                ("sleepers through several replacements", replaced > 1),
+                ("sleepers with an updated topology file", updates_files),
+            ] {
+                occurred.then(|| count_event(event));
+            }
+        }
+    }
+
+    /// In half of the runs, cuts as many links of `sleeper` (the voter that missed the membership
+    /// changes) as possible without disconnecting the `survivors`, so that the sleeper depends on
+    /// relays. Returns the links that stay open.
+    fn cut_links(&self, sleeper: u64, survivors: &Nodes) -> Vec<(u64, u64)> {
+        // `|_| None` omits the public keys, which reachability does not need.
+        let (topology, voters) =
+            (self.plan.topology(|_| None), configurations::latest_committed().voters());
+        let mut open = self.plan.linked_pairs();
+        let should_cut = self.between(0, 1) == 0;
+        for other in without(survivors, sleeper).into_iter().filter(|_| should_cut) {
+            let remaining_links =
+                || open.iter().copied().filter(|link| *link != ordered(sleeper, other));
+            let reachability =
+                Reachability::new(&topology, remaining_links(), |node| survivors.contains(&node));
+            if open.contains(&ordered(sleeper, other))
+                && reachability.quorum(&voters).as_ref() == Some(survivors)
+            {
+                open = remaining_links().collect();
+                self.net.cut(sleeper, other);
+                self.net.cut(other, sleeper);
+            }
+        }
+        open
+    }
+
+    /// Returns a connected majority that includes `sleeper` (a voter that missed membership
+    /// changes) and as few members of the sleeper's outdated configuration as possible.
+    fn least_known_majority(&self, sleeper: &Sleeper) -> Option<Nodes> {
+        let (members, voters) = (members(), configurations::latest_committed().voters());
+        // Enumerate all subsets as bit masks, in which bit `n - 1` stands for member `n`.
+        let subset = |bits: u64| -> Nodes {
+            members.iter().copied().filter(|node| bits >> (node - 1) & 1 == 1).collect()
+        };
+        let subsets = (0..1_u64 << self.members.len()).map(subset);
+        let majorities =
+            subsets.filter(|nodes| nodes.contains(&sleeper.node) && self.is_quorum(nodes, &voters));
+        let known_count = |nodes: &Nodes| nodes.iter().filter(|node| sleeper.knows(**node)).count();
+        let majorities: Vec<Nodes> = majorities.collect();
+        let fewest = majorities.iter().map(known_count).min()?;
+        self.pick(majorities.into_iter().filter(|nodes| known_count(nodes) == fewest))
+    }
+
+    /// Checks liveness: each of the `survivors` must serve a linearizable read within the recovery
+    /// timeout.
+    async fn check_majority(&self, survivors: &Nodes) {
+        let timeout = Duration::from_micros(self.plan.settings.patience);
+        let deadline = Instant::now() + timeout;
+        for node in survivors {
+            while !has_violation() && !serves_read(self.machine(*node)).await {
+                if Instant::now() > deadline {
+                    let message = format!(
+                        "member {node} serves no read {timeout:?} after sleepers returned; \
+                         {} are a connected majority",
+                        crate::checkers::describe::members(survivors)
+                    );
+                    return report_violation("liveness", message);
+                }
+                sleep(10 * POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns whether `nodes` are connected among themselves and contain a majority of `voters`.
+    fn is_quorum(&self, nodes: &Nodes, voters: &[u64]) -> bool {
+        // `|_| None` omits the public keys, which reachability does not need.
+        let (topology, links) =
+            (self.plan.topology(|_| None), self.plan.linked_pairs().into_iter());
+        let reachability = Reachability::new(&topology, links, |node| nodes.contains(&node));
+        reachability.quorum(voters).as_ref() == Some(nodes)
+    }
+
+    /// Builds a topology for the current members and their public keys, without the islands
+    /// (network zones) that no longer have a member. Returns `None` if that topology is invalid.
+    fn current_topology(&self) -> Option<Topology> {
+        let mut topology = self.plan.topology(|node| self.machine(node).key());
+        let members = members();
+        topology.members.retain(|member| members.contains(&member.id));
+        let used_islands: BTreeSet<_> =
+            topology.members.iter().map(|item| item.island.clone()).collect();
+        topology.islands.retain(|island| used_islands.contains(&island.name));
+        topology
+            .links
+            .retain(|link| used_islands.contains(&link.from) && used_islands.contains(&link.to));
+        topology.check().is_ok().then_some(topology)
+    }
+
+    fn machine(&self, node: u64) -> &Member {
+        self.members.iter().find(|member| member.node == node).expect("the member is in the plan")
+    }
+
+    /// Picks a random item, or returns `None` if there is none.
+    fn pick<T>(&self, items: impl Iterator<Item = T>) -> Option<T> {
+        let mut all: Vec<T> = items.collect();
+        let index = self.between(0, u64::try_from(all.len()).expect("small value").checked_sub(1)?);
+        Some(all.swap_remove(usize::try_from(index).expect("small value")))
+    }
+}
+
+/// Returns the members of the latest committed configuration.
+fn members() -> Nodes {
+    configurations::latest_committed().members.iter().map(|member| member.node).collect()
+}
+
+/// Returns the members of the latest committed configuration, except the switched-off `sleepers`.
+fn awake(sleepers: &[Sleeper]) -> Nodes {
+    sleepers.iter().fold(members(), |awake, sleeper| without(&awake, sleeper.node))
+}
+
+fn without(nodes: &Nodes, node: u64) -> Nodes {
+    nodes.iter().copied().filter(|other| *other != node).collect()
+}
+
+fn ordered(one: u64, other: u64) -> (u64, u64) {
+    (one.min(other), one.max(other))
+}
+
+/// Returns whether no membership change is in progress.
+fn is_stable() -> bool {
+    configurations::latest_committed().is_settled() && configurations::in_force().len() == 1
+}
+
+/// Polls a condition until it holds, the change timeout passes or an invariant is violated. Returns
+/// whether the condition holds.
+async fn wait_until(is_done: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    while !is_done() && !has_violation() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+    is_done()
+}

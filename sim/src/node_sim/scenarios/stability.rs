@@ -1,0 +1,98 @@
+//! The stability scenario, which ends wide-area runs: a large command is committed over the slow
+//! links, after which the cluster stays idle.
+//!
+//! Invariants:
+//! - Once the faults have ended, a voter with the highest priority becomes the leader.
+//! - After that, neither the transfer nor the links' latency causes an election, and the command is
+//!   committed in about the time that the thinnest link needs to carry it.
+
+use crate::node_sim::checkers::witness::is_witness;
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::findings::{count_event, has_violation, report_violation};
+use crate::node_sim::plan::Plan;
+use crate::node_sim::world::member::Member;
+use crate::node_sim::world::register::{Change, Command};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const NAME: &str = "slow links cause no election";
+
+/// A client number that no other client uses.
+const CLIENT: u64 = 51;
+/// The size of the large command's padding.
+pub(crate) const LARGE_COMMAND_BYTES: usize = 60_000;
+/// The time for which the cluster is observed before and after the command.
+const IDLE_TIME: Duration = Duration::from_secs(10);
+/// The time within which a preferred voter must lead: a manual transfer suspends priorities for ten
+/// minutes, and the hold time follows.
+const PREFERENCE_TIMEOUT: Duration = Duration::from_secs(720);
+/// The number of round trips that the commit may take in addition to the transfer, for the growth
+/// of the send windows and for retransmissions.
+const ROUND_TRIPS_MAX: u32 = 12;
+
+/// Commits a large command, and checks the time that this takes and the term afterwards.
+pub(crate) async fn check(plan: &Plan, members: &[Member]) {
+    wait_for_preferred_leader(plan, members).await;
+    sleep(IDLE_TIME).await;
+    let mut running = members.iter().filter_map(Member::running);
+    let Some(leader) = running.find(|node| node.status_now().role == "leader") else {
+        return report_violation(NAME, "the idle cluster has no leader".to_owned());
+    };
+    let (term, started_at) = (leader.status_now().term, Instant::now());
+    let (change, padding) = (Change::Put(0), vec![0; LARGE_COMMAND_BYTES]);
+    let command = Command { client: CLIENT, number: 0, register: 0, change, padding };
+    let (result, id) = (leader.propose(command).await, leader.id());
+    let (duration, limit) = (started_at.elapsed(), commit_time_max(plan));
+    if let Err(error) = result {
+        report_violation(NAME, format!("a large command failed at member {id}: {error}"));
+    } else if duration > limit {
+        report_violation(
+            NAME,
+            format!("a large command took {duration:?} at member {id}, more than {limit:?}"),
+        );
+    }
+    sleep(IDLE_TIME).await;
+    let last_term = leader.status_now().term;
+    if last_term != term && !has_violation() {
+        report_violation(
+            NAME,
+            format!("the term of member {id} rose from {term} to {last_term} without a fault"),
+        );
+    }
+    count_event("large commands on slow links");
+}
+
+/// Waits until a voter with the highest priority leads.
+async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
+    let voters = || members.iter().filter(|member| is_data_voter(member.node));
+    let highest = voters().map(|voter| plan.priority(voter.node)).max();
+    let is_preferred_leader = |voter: &Member| {
+        Some(plan.priority(voter.node)) == highest
+            && voter.status().is_some_and(|status| status.role == "leader")
+    };
+    let deadline = Instant::now() + PREFERENCE_TIMEOUT;
+    while !has_violation() && !voters().any(is_preferred_leader) {
+        if Instant::now() > deadline {
+            let message =
+                format!("no voter with the highest priority leads after {PREFERENCE_TIMEOUT:?}");
+            report_violation("the preferred voter leads", message);
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+fn is_data_voter(node: u64) -> bool {
+    let configuration = configurations::latest_committed();
+    !is_witness(node) && configuration.member(node).is_some_and(|member| member.role == "Voter")
+}
+
+/// Returns the time in which the large command must commit, if its copies for all followers share
+/// the thinnest link, and the route passes through all members.
+fn commit_time_max(plan: &Plan) -> Duration {
+    let qualities = || plan.qualities.iter().map(|link| link.quality);
+    let bandwidth = qualities().map(|quality| quality.bandwidth).min().unwrap_or(1);
+    let latency = qualities().map(|quality| quality.latency).max().unwrap_or(0);
+    let transfer = Duration::from_micros(LARGE_COMMAND_BYTES as u64 * 1_500_000 / bandwidth);
+    let followers = u32::try_from(plan.settings.members - 1).expect("small value");
+    (transfer + Duration::from_micros(2 * latency) * ROUND_TRIPS_MAX) * followers
+}

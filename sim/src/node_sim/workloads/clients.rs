@@ -1,0 +1,486 @@
+//! The clients of the node simulator. A [`NodeClient`] has one request in flight at a time, and
+//! retries a write under its idempotency key until it gets a response. [`Observations`] collects
+//! the responses to all clients for the checkers.
+
+use super::backups::CompletedCommand;
+use crate::checkers::linearizable;
+use crate::checkers::linearizable::{Handle, History, OperationKind};
+use crate::common::random::Random;
+use crate::node_sim::action::Action;
+use crate::node_sim::checkers::outcomes;
+use crate::node_sim::checkers::witness::is_witness;
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::findings::{
+    count_action, count_event, has_violation, now, report_violation, trace_event,
+};
+use crate::node_sim::plan::Plan;
+use crate::node_sim::plan::call::{Call, CallKind};
+use crate::node_sim::workloads;
+use crate::node_sim::world::member::Member;
+use crate::node_sim::world::register::{Change, Command, Register};
+use crate::trace::TraceEvent as Line;
+use holm_runtime::{Error, Index, ProposeOptions};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The histories and counters that all clients of a run share.
+pub(crate) struct Observations {
+    /// The operations that must be linearizable in every mode.
+    pub(crate) history: RefCell<History>,
+    /// All operations, including lease reads. Recorded only in runs where clocks drift more than
+    /// leases tolerate, because those runs leave lease reads out of `history`.
+    pub(crate) history_with_leases: RefCell<History>,
+    /// The sum of the acknowledged increments of each counter.
+    added: RefCell<BTreeMap<u64, u64>>,
+    /// The number of commands whose outcome is unknown.
+    uncertain: Cell<u64>,
+    /// All commands that got a response, with their idempotency keys.
+    pub(crate) completed: RefCell<Vec<CompletedCommand>>,
+    /// The number of operations started so far.
+    operations: Cell<u64>,
+    /// Set when the clients should stop sending new requests.
+    pub(crate) stop: Cell<bool>,
+}
+
+/// A client session, with the id of the member that it was opened on.
+type ClientSession = (u64, holm_runtime::Client<Register>);
+
+/// A simulated client, which has one request in flight at a time.
+pub(crate) struct NodeClient {
+    id: u64,
+    plan: Rc<Plan>,
+    started: Instant,
+    requests: Vec<(u64, Action)>,
+    members: Rc<Vec<Member>>,
+    observations: Rc<Observations>,
+    random: RefCell<Random>,
+    /// The highest log index at which this client has read the state.
+    last_read_index: Cell<u64>,
+}
+
+/// An operation in progress.
+struct PendingOperation {
+    op: u64,
+    /// The operation's handles in `Observations::history` and `Observations::history_with_leases`.
+    handles: [Option<Handle>; 2],
+}
+
+/// A scheduled request, and the member that receives the first attempt.
+struct Request {
+    kind: &'static str,
+    key: u64,
+    value: u64,
+    member_id: u64,
+}
+
+impl Observations {
+    pub(crate) fn new() -> Rc<Self> {
+        Rc::new(Self {
+            history: RefCell::default(),
+            history_with_leases: RefCell::default(),
+            added: RefCell::default(),
+            uncertain: Cell::new(0),
+            completed: RefCell::default(),
+            operations: Cell::new(0),
+            stop: Cell::new(false),
+        })
+    }
+
+    fn record_completed(&self, completed: CompletedCommand) {
+        self.completed.borrow_mut().push(completed);
+    }
+
+    /// Returns the number of commands that got a response.
+    pub(crate) fn completed_count(&self) -> u64 {
+        self.completed.borrow().len() as u64
+    }
+
+    /// Returns the number of commands whose outcome is unknown.
+    pub(crate) fn uncertain(&self) -> u64 {
+        self.uncertain.get()
+    }
+
+    /// Returns the expected value of each counter once no request is in flight.
+    pub(crate) fn expected_sums(&self) -> BTreeMap<u64, u64> {
+        self.added.borrow().clone()
+    }
+}
+
+impl NodeClient {
+    /// Creates all clients of a plan. Each client's requests are the plan's scheduled actions whose
+    /// `client` field has that client's id.
+    pub(crate) fn all(
+        plan: &Plan,
+        members: &Rc<Vec<Member>>,
+        observations: &Rc<Observations>,
+        started: Instant,
+    ) -> Vec<Self> {
+        let plan = Rc::new(plan.clone());
+        let client = |id: u64| {
+            let is_own_request =
+                |(_, request): &&(u64, Action)| request.field("client") == Some(id);
+            Self {
+                id,
+                plan: Rc::clone(&plan),
+                started,
+                requests: plan.happenings.iter().filter(is_own_request).cloned().collect(),
+                members: Rc::clone(members),
+                observations: Rc::clone(observations),
+                // The offset keeps the clients' random streams apart from the run's other streams.
+                random: RefCell::new(Random::new(plan.settings.seed, 1_000_000 + id)),
+                last_read_index: Cell::new(0),
+            }
+        };
+        plan.clients().into_iter().map(client).collect()
+    }
+
+    /// Sends the client's scheduled requests in order, until they are exhausted or the run ends.
+    pub(crate) async fn run(self) {
+        let mut session = None;
+        for (number, (time, action)) in (0..).zip(&self.requests) {
+            sleep_until(self.started + Duration::from_micros(*time)).await;
+            if self.observations.stop.get() || has_violation() {
+                return;
+            }
+            if let Some(call) = Call::from_action(action) {
+                match call.kind {
+                    CallKind::Propose => self.propose_once(number, call).await,
+                    _ => workloads::dispatch_call(&self, number, call).await,
+                }
+                continue;
+            }
+            count_action(action.keyword());
+            // `dispatch` runs the requests that do not concern registers, and returns whether the
+            // request was one of those.
+            if workloads::dispatch(&self, number, action).await {
+                continue;
+            }
+            // A field that the action lacks is 0. The field `at` is the member to contact first.
+            let field = |key| action.field(key).unwrap_or(0);
+            let request = Request {
+                kind: action.keyword(),
+                key: field("key"),
+                value: field("value"),
+                member_id: field("at"),
+            };
+            match action {
+                Action::Put { value, .. } => {
+                    self.write_with_retries(number, request, Change::Put(*value)).await
+                }
+                Action::AddTo { value, .. } => {
+                    self.write_with_retries(number, request, Change::Add(*value)).await;
+                }
+                Action::PutInSession { .. } => {
+                    session = self.put_in_session(number, request, session).await;
+                }
+                Action::ReadOn { .. } => self.read_from_last_index(request.member_id).await,
+                // The remaining requests are linearizable reads and lease reads.
+                _ => self.read(request).await,
+            }
+        }
+    }
+
+    pub(crate) const fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(crate) fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
+    pub(crate) fn should_continue(&self) -> bool {
+        !self.observations.stop.get() && !has_violation()
+    }
+
+    /// Backs off for 1 to 100 ms, and returns the id of a random data member of the committed
+    /// configuration for the next attempt.
+    pub(crate) async fn back_off_and_pick_member(&self) -> u64 {
+        let pause = self.random.borrow_mut().between(1_000, 100_000);
+        sleep(Duration::from_micros(pause)).await;
+        let members = configurations::latest_committed().members.into_iter();
+        let serving: Vec<u64> =
+            members.map(|member| member.node).filter(|node| !is_witness(*node)).collect();
+        // On slow links, the first configuration may not be committed yet.
+        self.random.borrow_mut().pick(if serving.is_empty() { &[1] } else { &serving })
+    }
+
+    pub(crate) fn observations(&self) -> &Observations {
+        &self.observations
+    }
+
+    /// Returns the next value of the client's random stream.
+    pub(crate) fn next_random(&self) -> u64 {
+        self.random.borrow_mut().next()
+    }
+
+    /// Records the start of an operation in the trace only, without adding it to the
+    /// linearizability histories. Returns the operation's number.
+    pub(crate) fn trace_request(
+        &self,
+        kind: &'static str,
+        key: u64,
+        value: u64,
+        member_id: u64,
+    ) -> u64 {
+        let op = self.observations.operations.get() + 1;
+        self.observations.operations.set(op);
+        // 0 is the number of the first attempt.
+        self.record_request(op, &Request { kind, key, value, member_id }, 0);
+        op
+    }
+
+    /// Like [`trace_request`](Self::trace_request), for a call.
+    pub(crate) fn trace_call(&self, call: Call) -> u64 {
+        self.trace_request(call.kind.keyword(), call.key, call.value, call.at)
+    }
+
+    /// Records the response to an operation that was started with `trace_request`.
+    pub(crate) fn trace_response(&self, op: u64, value: u64) {
+        trace_event(|| Line::Answered { op, client: self.id, value });
+    }
+
+    /// Builds this client's command with the sequence number `number`. A random amount of padding
+    /// (arbitrary bytes) makes the log grow faster.
+    fn command(&self, number: u64, register: u64, change: Change) -> Command {
+        let padding = self.random.borrow_mut().below(self.plan.settings.padding + 1);
+        let padding_bytes = vec![7; usize::try_from(padding).expect("bounded by the settings")];
+        Command { client: self.id, number, register, change, padding: padding_bytes }
+    }
+
+    /// Proposes a write under an idempotency key, and retries it at random members until it is
+    /// acknowledged.
+    async fn write_with_retries(&self, number: u64, request: Request, change: Change) {
+        let command = self.command(number, request.key, change);
+        let key = format!("client {} command {number}", self.id);
+        let operation = self.begin_operation(&request, change.operation());
+        let mut member_id = request.member_id;
+        let mut attempt = 0;
+        while !has_violation() {
+            let member = self.member(member_id);
+            if let Some(node) = member.running() {
+                let options = ProposeOptions { key: Some(key.clone().into()), timeout: None };
+                match node.propose_with(command.clone(), options).await {
+                    Ok(applied) => {
+                        self.end_operation(operation, member.node, applied.reply);
+                        self.observations.record_completed(CompletedCommand {
+                            command,
+                            key: Some(key),
+                            applied,
+                        });
+                        // Sum up the acknowledged increments, for the exactly-once check at the
+                        // end.
+                        if let Change::Add(value) = change {
+                            *self
+                                .observations
+                                .added
+                                .borrow_mut()
+                                .entry(request.key)
+                                .or_default() += value;
+                        }
+                        return;
+                    }
+                    Err(error) => self.check_error(member.node, &error),
+                }
+            }
+            member_id = self.back_off_and_pick_member().await;
+            attempt += 1;
+            self.record_request(operation.op, &Request { member_id, ..request }, attempt);
+        }
+    }
+
+    /// Sets a register with a plain proposal, which has no idempotency key and is never retried.
+    async fn propose_once(&self, number: u64, Call { kind, key, value, at, .. }: Call) {
+        let Some(node) = self.member(at).running() else { return };
+        let command = self.command(number, key, Change::Put(value));
+        let request = Request { kind: kind.keyword(), key, value, member_id: at };
+        let operation = self.begin_operation(&request, command.change.operation());
+        match outcomes::track(at, command.id(), node.propose(command)).await {
+            Ok(applied) => {
+                count_event("plain proposals");
+                self.end_operation(operation, at, applied.reply);
+            }
+            Err(error) => self.check_error(at, &error),
+        }
+    }
+
+    /// Proposes one write through a client session: a member's id and a client handle of that
+    /// member. An existing `session` overrides the member in `request`; otherwise a session is
+    /// opened there. Returns the session for reuse, or `None` if that member is down or the write
+    /// failed.
+    async fn put_in_session(
+        &self,
+        number: u64,
+        request: Request,
+        session: Option<ClientSession>,
+    ) -> Option<ClientSession> {
+        let change = Change::Put(request.value);
+        let command = self.command(number, request.key, change);
+        let (member, client) = match session {
+            Some(session) => session,
+            None => {
+                let member = self.member(request.member_id);
+                (member.node, member.running()?.client())
+            }
+        };
+        let operation =
+            self.begin_operation(&Request { member_id: member, ..request }, change.operation());
+        let result = client.propose(command.clone()).await;
+        outcomes::check_result(member, command.id(), &result);
+        match result {
+            Ok(applied) => {
+                count_event("commands in sessions");
+                self.end_operation(operation, member, applied.reply);
+                self.observations.record_completed(CompletedCommand {
+                    command,
+                    key: None,
+                    applied,
+                });
+                Some((member, client))
+            }
+            Err(error) => {
+                self.check_error(member, &error);
+                // After these errors, the command may or may not have been applied.
+                if matches!(error, Error::Unknown { .. } | Error::Stopped { .. }) {
+                    self.observations.uncertain.set(self.observations.uncertain.get() + 1);
+                }
+                None
+            }
+        }
+    }
+
+    /// Reads a member's local state with `read_from`, and checks that the state is at least as new
+    /// as the last one that this client read.
+    async fn read_from_last_index(&self, member_id: u64) {
+        let member = self.member(member_id);
+        let Some(node) = member.running() else { return };
+        let min_index = self.last_read_index.get();
+        match node.read_from(Index(min_index), Register::applied).await {
+            Ok(result) if result.index.0 < min_index => {
+                let (client, member, index) = (self.id, member.node, result.index);
+                let message = format!(
+                    "client {client} reads from index {min_index}, but member {member} serves the \
+                     state at index {index}"
+                );
+                report_violation("reads from an index", message);
+            }
+            Ok(result) => {
+                count_event("reads from an index");
+                self.last_read_index.set(result.index.0);
+            }
+            Err(error) => self.check_error(member.node, &error),
+        }
+    }
+
+    /// Performs one linearizable read or lease read, and records the result in the histories.
+    async fn read(&self, request: Request) {
+        let member = self.member(request.member_id);
+        let Some(node) = member.running() else { return };
+        let is_lease_read = request.kind == "lease-read";
+        let operation = self.begin_operation(&request, OperationKind::Read);
+        let register_id = request.key;
+        let query = move |register: &Register| register.value(register_id);
+        let read =
+            if is_lease_read { node.read_lease(query).await } else { node.read(query).await };
+        match read {
+            Ok(value) => {
+                if is_lease_read {
+                    count_event("reads by lease");
+                }
+                self.end_operation(operation, member.node, value);
+            }
+            Err(error) => self.check_error(member.node, &error),
+        }
+    }
+
+    /// Records the start of an operation in the trace and in the linearizability history. In runs
+    /// where clocks drift more than leases tolerate, a lease read may be stale. Those runs leave
+    /// lease reads out of `history`, and also record every operation in `history_with_leases`.
+    fn begin_operation(&self, request: &Request, kind: OperationKind) -> PendingOperation {
+        let op = self.observations.operations.get() + 1;
+        self.observations.operations.set(op);
+        // 0 is the number of the first attempt.
+        self.record_request(op, request, 0);
+        // `beyond == 1` selects the fault mode with excessive clock drift.
+        let is_beyond_drift = self.plan.settings.beyond == 1;
+        let is_excluded = is_beyond_drift && request.kind == "lease-read";
+        let (client, keyword, member) = (self.id, request.kind, request.member_id);
+        let details = linearizable::Request { number: op, client, keyword, member, micros: now() };
+        let begin = |history: &RefCell<History>| {
+            history.borrow_mut().begin_request(request.key, kind, details)
+        };
+        let handle = (!is_excluded).then(|| begin(&self.observations.history));
+        let lease_handle = is_beyond_drift.then(|| begin(&self.observations.history_with_leases));
+        PendingOperation { op, handles: [handle, lease_handle] }
+    }
+
+    /// Records an attempt of the operation numbered `op` in the trace. `attempt` is 0 for the first
+    /// attempt, and counts the retries.
+    fn record_request(&self, op: u64, request: &Request, attempt: u64) {
+        let client = self.id;
+        let Request { kind, key, value, member_id } = *request;
+        trace_event(|| Line::Asks {
+            op,
+            client,
+            what: kind,
+            key,
+            value,
+            at: member_id,
+            again: attempt,
+        });
+    }
+
+    /// Records the response to an operation in the trace and in the histories.
+    fn end_operation(&self, operation: PendingOperation, member: u64, value: u64) {
+        let PendingOperation { op, handles } = operation;
+        trace_event(|| Line::Answered { op, client: self.id, value });
+        let histories = [&self.observations.history, &self.observations.history_with_leases];
+        for (history, handle) in histories.into_iter().zip(handles) {
+            if let Some(handle) = handle {
+                history.borrow_mut().end_request(handle, value, member, now());
+            }
+        }
+    }
+
+    /// Returns the member with this id (starting at 1), or the last member if the id is too high.
+    pub(crate) fn member(&self, member_id: u64) -> &Member {
+        let index = usize::try_from(member_id - 1).expect("small value");
+        &self.members[index.min(self.members.len() - 1)]
+    }
+
+    /// Returns the member whose id is `offset` higher than `member_id`, wrapping around.
+    pub(crate) fn member_after(&self, member_id: u64, offset: u64) -> &Member {
+        self.member((member_id - 1 + offset) % self.members.len() as u64 + 1)
+    }
+
+    pub(crate) fn check_error(&self, member: u64, error: &Error) {
+        check_error(self.id, member, error);
+    }
+}
+
+/// Reports a violation of `checker` unless `condition` holds.
+pub(crate) fn ensure(condition: bool, checker: &'static str, message: impl FnOnce() -> String) {
+    if !condition {
+        report_violation(checker, message());
+    }
+}
+
+/// Reports a violation unless the error is one that a member may return to a client under faults.
+pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
+    match error {
+        Error::Unavailable { .. }
+        | Error::Unknown { .. }
+        | Error::Stopped { .. }
+        | Error::Busy { .. }
+        | Error::KeysFull { .. }
+        | Error::SessionsFull { .. }
+        | Error::SessionExpired
+        | Error::DiskFull => tracing::debug!(client, member, %error, "not answered"),
+        unexpected => report_violation(
+            "expected errors",
+            format!("member {member} responded to client {client} with: {unexpected}"),
+        ),
+    }
+}

@@ -1,0 +1,11 @@
+//! The simulated world: machines with their disks and clocks, the network, and the processes and
+//! state machines that run there.
+
+pub(crate) mod any_node;
+pub(crate) mod database;
+pub(crate) mod host;
+pub(crate) mod machines;
+pub(crate) mod member;
+pub(crate) mod network;
+pub(crate) mod process;
+pub(crate) mod register;

@@ -1,0 +1,251 @@
+//! A simulated machine, used for the simulator's own members and for the services of `check_node`.
+//!
+//! A [`Host`] runs one process at a time, which faults can kill, pause and restart. Its
+//! [`HostState`] holds the disk, the clock and the entropy source, which outlive each process.
+
+use super::network::Net;
+use crate::common::random::Random;
+use crate::node_sim::plan::Place;
+use holm_runtime::{Clock, Entropy, Environment};
+use holm_wal::{Runner, SimDisk};
+use madsim::runtime::{Handle, NodeHandle};
+use madsim::task::JoinHandle;
+use std::cell::Cell;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Controls a simulated machine from the outside. `H` is the handle that its process publishes for
+/// clients.
+pub(crate) struct Host<H> {
+    pub(crate) state: Arc<HostState<H>>,
+    machine: NodeHandle,
+    /// Whether a fault currently affects the process.
+    is_reserved: Cell<bool>,
+}
+
+/// The parts of a machine that outlive its processes, and that each process can access.
+pub(crate) struct HostState<H> {
+    pub(crate) id: u64,
+    pub(crate) clock: Arc<SkewedClock>,
+    net: Net,
+    disk: Mutex<SimDisk>,
+    /// The minimum and maximum duration of a disk job, in microseconds.
+    disk_job_micros: (u64, u64),
+    random: Arc<Mutex<Random>>,
+    /// The handle that the running process has published, if any.
+    handle: Mutex<Option<H>>,
+}
+
+impl<H: Clone> Host<H> {
+    /// Creates a machine that runs `main` now and after each [`restart`](Self::restart).
+    pub(crate) fn start<F: Future + 'static>(
+        name: String,
+        state: Arc<HostState<H>>,
+        main: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Self {
+        let machine = Handle::current().create_node().name(&name).init(main).build();
+        crate::common::active_member::name_machine(machine.id(), name);
+        Self { state, machine, is_reserved: Cell::default() }
+    }
+
+    /// Reserves the process for a fault. Returns false if another fault has already reserved it.
+    pub(crate) fn try_reserve(&self) -> bool {
+        !self.is_reserved.replace(true)
+    }
+
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.is_reserved.get()
+    }
+
+    pub(crate) fn release(&self) {
+        self.is_reserved.set(false);
+    }
+
+    /// Kills the process. Its unsynced writes survive, and the machine closes its connections.
+    pub(crate) fn kill(&self) {
+        self.stop_process();
+        self.state.net.kill(self.state.id);
+        self.state.disk().kill();
+    }
+
+    /// Cuts the power. Unsynced writes are partly or completely lost, and peers are not notified.
+    pub(crate) fn power_cut(&self) {
+        self.stop_process();
+        self.state.net.power_cut(self.state.id);
+        self.state.disk().power_cut();
+    }
+
+    fn stop_process(&self) {
+        Handle::current().kill(self.machine.id());
+        self.state.set_handle(None);
+    }
+
+    /// Powers the machine on and starts a new process.
+    pub(crate) fn restart(&self) {
+        self.state.net.power_on(self.state.id);
+        Handle::current().restart(self.machine.id());
+    }
+
+    pub(crate) fn pause(&self) {
+        Handle::current().pause(self.machine.id());
+    }
+
+    pub(crate) fn resume(&self) {
+        Handle::current().resume(self.machine.id());
+    }
+
+    /// Spawns a task in the current process, so that the task is paused and killed with it.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        let machine = Handle::current().get_node(self.machine.id());
+        machine.expect("machines are never deleted").spawn(task)
+    }
+}
+
+impl<H: Clone> HostState<H> {
+    /// Creates the state of machine `id` with an empty disk. Each of its random streams derives
+    /// from the run's `seed` and from `id`.
+    pub(crate) fn new(
+        seed: u64,
+        id: u64,
+        net: &Net,
+        place: &Place,
+        disk_job_micros: (u64, u64),
+    ) -> Arc<Self> {
+        let stream = |stream_id: u64| Random::new(seed, 1_000 * id + stream_id);
+        let disk = SimDisk::new(stream(1).next(), disk_job_runner(disk_job_micros, stream(2)));
+        Arc::new(Self {
+            id,
+            clock: Arc::new(SkewedClock::new(place)),
+            net: net.clone(),
+            disk: Mutex::new(disk),
+            disk_job_micros,
+            random: Arc::new(Mutex::new(stream(3))),
+            handle: Mutex::new(None),
+        })
+    }
+
+    /// Creates the environment for a new process: the machine's disk, clock, entropy and network.
+    pub(crate) fn env(&self) -> Environment {
+        self.env_with_disk(self.disk().attach())
+    }
+
+    /// Creates an environment with the machine's clock, entropy and network, but another disk.
+    pub(crate) fn env_with_disk(&self, disk: Arc<dyn holm_wal::Disk>) -> Environment {
+        Environment {
+            disk,
+            clock: Arc::clone(&self.clock) as Arc<dyn Clock>,
+            entropy: Arc::new(SeededEntropy(Arc::clone(&self.random))),
+            network: self.net.port(self.id),
+        }
+    }
+
+    pub(crate) fn disk(&self) -> SimDisk {
+        self.disk.lock().expect("lock is not poisoned").clone()
+    }
+
+    /// Replaces the disk by an empty one. Pending jobs of the old disk still finish.
+    pub(crate) fn replace_disk(&self) {
+        let disk_seed = self.random().next();
+        let jobs_random = Random::new(self.random().next(), 2);
+        let disk = SimDisk::new(disk_seed, disk_job_runner(self.disk_job_micros, jobs_random));
+        *self.disk.lock().expect("lock is not poisoned") = disk;
+    }
+
+    /// Locks the random stream that also feeds the entropy source of the machine's processes.
+    pub(crate) fn random(&self) -> MutexGuard<'_, Random> {
+        self.random.lock().expect("lock is not poisoned")
+    }
+
+    /// Returns the handle that the running process has published, if any.
+    pub(crate) fn handle(&self) -> Option<H> {
+        self.handle.lock().expect("lock is not poisoned").clone()
+    }
+
+    pub(crate) fn set_handle(&self, handle: Option<H>) {
+        *self.handle.lock().expect("lock is not poisoned") = handle;
+    }
+}
+
+/// Returns a runner that executes each disk job after a random delay in microseconds. Jobs run on
+/// the machine that submitted them, so a machine that is switched off completes none.
+fn disk_job_runner((low, high): (u64, u64), random: Random) -> Runner {
+    let random = Mutex::new(random);
+    Arc::new(move |job| {
+        let micros = random.lock().expect("lock is not poisoned").between(low, high);
+        tokio::task::spawn(async move {
+            sleep(Duration::from_micros(micros)).await;
+            job();
+        });
+    })
+}
+
+/// An entropy source backed by a seeded random generator.
+struct SeededEntropy(Arc<Mutex<Random>>);
+
+impl Entropy for SeededEntropy {
+    fn draw(&self) -> u64 {
+        self.0.lock().expect("lock is not poisoned").next()
+    }
+}
+
+/// A monotonic clock with its own rate and offset relative to simulated time.
+pub(crate) struct SkewedClock(Mutex<ClockState>);
+
+#[derive(Clone, Copy)]
+struct ClockState {
+    /// The clock's reading at the simulated time `base_time`. Both are in microseconds.
+    base_reading: u64,
+    base_time: u64,
+    /// The current rate, in clock microseconds per simulated second.
+    rate: u64,
+    /// The rate in the absence of faults.
+    normal_rate: u64,
+}
+
+impl SkewedClock {
+    /// Creates a member's clock from its plan entry, in which `ahead` is the initial reading in
+    /// milliseconds and `rate` is in clock microseconds per simulated second.
+    pub(crate) fn new(place: &Place) -> Self {
+        let (base_reading, rate) = (place.ahead * 1_000, place.rate);
+        Self(Mutex::new(ClockState { base_reading, base_time: 0, rate, normal_rate: rate }))
+    }
+
+    /// Sets the rate to `permille` thousandths of the clock's normal rate.
+    pub(crate) fn set_rate(&self, permille: u64) {
+        self.change(|state| state.rate = state.normal_rate * permille / 1_000);
+    }
+
+    /// Moves the clock ahead, like the clock of a machine that resumes from suspension.
+    pub(crate) fn jump(&self, micros: u64) {
+        self.change(|state| state.base_reading += micros);
+    }
+
+    /// Advances the stored reading to the current simulated time, then applies `change`, so that a
+    /// new rate affects only the future.
+    fn change(&self, change: impl FnOnce(&mut ClockState)) {
+        let now = crate::node_sim::context::findings::now();
+        let mut state = self.0.lock().expect("lock is not poisoned");
+        *state = ClockState { base_reading: state.reading_at(now), base_time: now, ..*state };
+        change(&mut state);
+    }
+}
+
+impl ClockState {
+    /// Returns the clock's reading at the simulated time `now`. Both are in microseconds.
+    fn reading_at(&self, now: u64) -> u64 {
+        let elapsed = u128::from(now - self.base_time) * u128::from(self.rate) / 1_000_000;
+        self.base_reading + u64::try_from(elapsed).unwrap_or(u64::MAX)
+    }
+}
+
+impl Clock for SkewedClock {
+    /// Returns the clock's reading in milliseconds.
+    fn now(&self) -> u64 {
+        self.0
+            .lock()
+            .expect("lock is not poisoned")
+            .reading_at(crate::node_sim::context::findings::now())
+            / 1_000
+    }
+}

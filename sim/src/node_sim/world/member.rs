@@ -1,0 +1,517 @@
+//! A member of the simulated cluster. [`Member`] represents its machine, whose disk and clock
+//! outlive the successive processes that run on it.
+
+use super::any_node::AnyNode;
+use super::database;
+use super::database::Files;
+use super::host::{Host, HostState};
+use super::network::Net;
+use super::process::{Invitation, serve};
+use super::register::Register;
+use crate::common::random::Random;
+use crate::node_sim::checkers::witness;
+use crate::node_sim::checkers::witness::is_witness;
+use crate::node_sim::context::cluster::record_down;
+use crate::node_sim::context::findings::count_event;
+use crate::node_sim::plan::{Plan, Settings, address, limits};
+use crate::node_sim::workloads::store;
+use holm_runtime::members::{NewMember, StorageKind};
+use holm_runtime::store::Store;
+use holm_runtime::topology::Topology;
+use holm_runtime::{
+    Config, Environment, KeyPair, KeyRing, Listen, Node, NodeBuilder, OpenError, PublicKey, Secret,
+    Security, Start, StateMachine, Status,
+};
+use holm_wal::{MemoryDisk, SimDisk};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The simulated machine of a member, as seen by clients and the nemesis.
+pub(crate) struct Member {
+    pub(crate) node: u64,
+    pub(crate) host: Host<AnyNode>,
+    state: Arc<MemberState>,
+    /// Whether a fault currently affects the member's disk.
+    pub(crate) disk_busy: Cell<bool>,
+}
+
+/// The immutable state that all members of a run share.
+struct Shared {
+    plan: Arc<Plan>,
+    net: Net,
+    topology: Topology,
+    /// The topology restricted to the founding members.
+    founding_topology: Topology,
+    key_pairs: BTreeMap<u64, KeyPair>,
+    secret: Secret,
+}
+
+/// The state of a machine that persists across its processes.
+pub(crate) struct MemberState {
+    pub(crate) node: u64,
+    shared: Arc<Shared>,
+    pub(crate) host: Arc<HostState<AnyNode>>,
+    /// Whether the member's log is on disk or in memory.
+    pub(crate) storage: StorageKind,
+    database: Files,
+    /// The invitation with which the machine must join before its node starts.
+    pub(crate) invitation: Mutex<Option<Invitation>>,
+    /// The topology that the machine received when it joined, or that an operator wrote later.
+    pub(crate) joined_topology: Mutex<Option<Topology>>,
+    /// The key pair that has replaced the one in the original topology, if any.
+    new_key_pair: Mutex<Option<KeyPair>>,
+    /// The member's latest incarnation; 0 if its disk is empty.
+    pub(crate) incarnation: AtomicU64,
+    /// Set while the member is being removed, so that its node may stop for that reason.
+    pub(crate) is_leaving: AtomicBool,
+    /// Whether the member bootstraps the cluster, unless its storage already belongs to one.
+    pub(crate) is_founder: AtomicBool,
+    /// Set while the member's disk may be corrupt, so that failed starts and stops are expected.
+    pub(crate) is_suspect: AtomicBool,
+    /// Set while disk errors are being injected, so that a stop is expected.
+    pub(crate) has_disk_errors: AtomicBool,
+    /// The highest index that a leader knew to be both committed and durable on this member. The
+    /// member must never lose it.
+    pub(crate) durable_index: AtomicU64,
+}
+
+impl Member {
+    /// Creates the machines of all members, with a seeded cluster secret and a key pair each.
+    /// Starts a node on each founding member (a member of the initial configuration).
+    pub(crate) fn create_all(plan: &Arc<Plan>, net: &Net) -> Vec<Self> {
+        database::choose_for_run(&plan.settings);
+        limits::choose_for_run(plan);
+        store::choose_for_run(plan);
+        witness::choose_for_run(plan.witness());
+        let mut random = Random::new(plan.settings.seed, 6);
+        let mut fill = |bytes: &mut [u8]| {
+            for part in bytes.chunks_mut(8) {
+                part.copy_from_slice(&random.next().to_le_bytes()[..part.len()]);
+            }
+        };
+        let ids = 1..=plan.settings.members;
+        let secret = Secret::generate(&mut fill);
+        let key_pairs: BTreeMap<u64, KeyPair> =
+            ids.clone().map(|id| (id, KeyPair::generate(&mut fill))).collect();
+        let is_encrypted = plan.settings.sealed == 1;
+        let topology = plan.topology(|id| is_encrypted.then(|| key_pairs[&id].public()));
+        let mut founding_topology = topology.clone();
+        founding_topology.members.retain(|member| member.id <= plan.founders());
+        let (plan, net) = (Arc::clone(plan), net.clone());
+        let shared = Arc::new(Shared { plan, net, topology, founding_topology, key_pairs, secret });
+        ids.map(|node| Self::new(node, &shared)).collect()
+    }
+
+    /// Creates one machine. A founding member starts its node immediately; the others start when
+    /// they are added.
+    fn new(node: u64, shared: &Arc<Shared>) -> Self {
+        let settings = &shared.plan.settings;
+        let durations = (settings.disk_low, settings.disk_high);
+        let place = &shared.plan.places[usize::try_from(node - 1).expect("small value")];
+        let state = Arc::new(MemberState {
+            node,
+            shared: Arc::clone(shared),
+            host: HostState::new(settings.seed, node, &shared.net, place, durations),
+            storage: if shared.plan.is_in_memory(node) {
+                StorageKind::Memory
+            } else {
+                StorageKind::Disk
+            },
+            // A crash would cost an in-memory member its log, which only the nemesis may cause.
+            database: if shared.plan.is_in_memory(node) {
+                Files::default()
+            } else {
+                Files::with_faults(settings.seed ^ node)
+            },
+            invitation: Mutex::default(),
+            joined_topology: Mutex::default(),
+            new_key_pair: Mutex::default(),
+            incarnation: AtomicU64::new(0),
+            is_leaving: AtomicBool::new(false),
+            is_founder: AtomicBool::new(node <= shared.plan.founders()),
+            is_suspect: AtomicBool::new(false),
+            has_disk_errors: AtomicBool::new(false),
+            durable_index: AtomicU64::new(0),
+        });
+        let task_state = Arc::clone(&state);
+        let main = move || serve(Arc::clone(&task_state));
+        let host = Host::start(format!("member {node}"), Arc::clone(&state.host), main);
+        Self { node, host, state, disk_busy: Cell::default() }
+    }
+
+    /// The running node, unless the member is the witness, which serves no clients.
+    pub(crate) fn any_node(&self) -> Option<AnyNode> {
+        self.state.host.handle().filter(|_| !is_witness(self.node))
+    }
+
+    /// Like [`any_node`](Self::any_node), in a run whose members replicate registers.
+    pub(crate) fn running(&self) -> Option<Node<Register>> {
+        if let AnyNode::Registers(node) = self.any_node()? { Some(node) } else { None }
+    }
+
+    /// Like [`any_node`](Self::any_node), in a run whose members replicate the built-in store.
+    pub(crate) fn running_store(&self) -> Option<Node<Store>> {
+        if let AnyNode::Store(node) = self.any_node()? { Some(node) } else { None }
+    }
+
+    /// Returns whether the member's node is running.
+    pub(crate) fn is_up(&self) -> bool {
+        self.state.host.handle().is_some()
+    }
+
+    /// The status of the running node.
+    pub(crate) fn status(&self) -> Option<Status> {
+        Some(self.state.host.handle()?.status().borrow().clone())
+    }
+
+    /// Raises `durable_index`, the highest log index that this member must never lose, to the lower
+    /// of the leader's commit index and the leader's match index for this member.
+    pub(crate) fn record_durable(&self, leader: &Status) {
+        let progress = leader.members.iter().find(|member| member.node == self.node);
+        if let Some(matched) = progress.and_then(|progress| progress.matched) {
+            self.state.durable_index.fetch_max(matched.min(leader.commit), Ordering::Relaxed);
+        }
+    }
+
+    /// Kills the member's process. Its unsynced writes survive, and its machine closes the
+    /// connections.
+    pub(crate) fn kill(&self) {
+        self.host.kill();
+        record_down(self.node, "process killed");
+        self.forget_if_in_memory();
+    }
+
+    /// Cuts the machine's power. Unsynced writes are partly or completely lost, and peers are not
+    /// notified.
+    pub(crate) fn power_cut(&self) {
+        self.host.power_cut();
+        record_down(self.node, "power cut");
+        self.forget_if_in_memory();
+    }
+
+    /// Resets the identity of an in-memory member, which loses its log when its process ends and
+    /// must be readmitted.
+    fn forget_if_in_memory(&self) {
+        if self.is_in_memory() {
+            count_event("members in memory that restarted");
+            self.reset_identity();
+        }
+    }
+
+    /// Returns whether the member's log is in memory.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.state.storage == StorageKind::Memory
+    }
+
+    /// Forgets the member's incarnation (the identity of its log; 0 means none), its configuration,
+    /// and the votes and acknowledgements that it has sent, after it has lost its log. The member
+    /// will join instead of bootstrapping.
+    fn reset_identity(&self) {
+        self.state.database.wipe();
+        self.state.is_founder.store(false, Ordering::Relaxed);
+        self.state.is_leaving.store(false, Ordering::Relaxed);
+        self.state.incarnation.store(0, Ordering::Relaxed);
+        self.state.durable_index.store(0, Ordering::Relaxed);
+        crate::node_sim::context::configurations::forget(self.node);
+        crate::node_sim::checkers::promises::forget(self.node);
+    }
+
+    /// Returns whether `node` belongs to the member's current process and has not stopped.
+    pub(crate) fn is_running(&self, node: &Node<Register>) -> bool {
+        // Two handles belong to the same node if they share its status channel.
+        let is_same_node = |running: Node<Register>| running.status().same_channel(&node.status());
+        self.running().is_some_and(is_same_node) && node.status().borrow().stopped.is_none()
+    }
+
+    /// Returns the timeout of client requests at this member.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_micros(self.state.shared.plan.settings.request_timeout)
+    }
+
+    /// Returns the member's simulated disk.
+    pub(crate) fn disk(&self) -> SimDisk {
+        self.state.host.disk()
+    }
+
+    /// Cuts the machine's power and replaces its disk by an empty one. Pending jobs of the old disk
+    /// still finish.
+    pub(crate) fn wipe(&self) {
+        self.power_cut();
+        self.state.host.replace_disk();
+        *self.state.joined_topology.lock().expect("lock is not poisoned") = None;
+        self.reset_identity();
+    }
+
+    /// Sets or clears the invitation with which the machine joins at its next start.
+    pub(crate) fn set_invitation(&self, invitation: Option<Invitation>) {
+        *self.state.invitation.lock().expect("lock is not poisoned") = invitation;
+    }
+
+    /// Returns the addresses of the members that match `filter`, that this member may dial, and
+    /// that serve join requests, as the witness does not.
+    pub(crate) fn addresses(&self, filter: impl Fn(u64) -> bool) -> Vec<String> {
+        let topology = &self.state.shared.topology;
+        let peers =
+            topology.members.iter().filter(|member| filter(member.id) && !member.is_witness());
+        let peers = peers.filter(|member| topology.may_dial(self.node, member.id));
+        peers.filter_map(|member| member.address.clone()).collect()
+    }
+
+    /// Returns the configuration and environment of a second machine that claims to be this member,
+    /// but has its own storage and key.
+    pub(crate) fn impostor(&self) -> (Config, Environment) {
+        let next_random = || self.state.host.random().next();
+        let mut config = self.state.join_config();
+        if let Security::Sealed { pair, .. } = &mut config.security {
+            *pair = KeyPair::generate(&mut |bytes: &mut [u8]| {
+                bytes.chunks_mut(8).for_each(|part| {
+                    part.copy_from_slice(&next_random().to_le_bytes()[..part.len()]);
+                });
+            });
+            // The topology in a join configuration lists only this member.
+            config.topology.members[0].key = Some(pair.public());
+        }
+        (config, Environment { disk: Arc::new(MemoryDisk::new()), ..self.state.env() })
+    }
+
+    /// Returns the configuration with which the member founds the cluster.
+    pub(crate) fn founding_config(&self) -> Config {
+        self.state.shared.config(self.node, Start::Bootstrap)
+    }
+
+    /// Returns the member's current or latest incarnation; 0 if its disk is empty.
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.state.incarnation.load(Ordering::Relaxed)
+    }
+
+    /// Returns the description needed to add this member, if its node is waiting to be added.
+    pub(crate) fn as_new_member(&self) -> Option<NewMember> {
+        let incarnation = self.status().filter(|status| status.role == "waiting")?.incarnation;
+        let member = self.state.shared.topology.member(self.node)?.clone();
+        Some(NewMember { incarnation, member, storage: self.state.storage })
+    }
+
+    /// Marks the member as being removed, so that its node may stop for that reason.
+    /// Returns `false` if an earlier request may have removed the member already.
+    pub(crate) fn begin_leaving(&self) -> bool {
+        !self.state.is_leaving.swap(true, Ordering::Relaxed)
+    }
+
+    /// Clears the removal mark after the removal was refused.
+    pub(crate) fn cancel_leaving(&self) {
+        self.state.is_leaving.store(false, Ordering::Relaxed);
+    }
+
+    /// Marks the disk as possibly having lost acknowledged writes. Until the mark is cleared, disk
+    /// errors are expected and the member does not count towards a quorum.
+    pub(crate) fn mark_suspect(&self) {
+        self.state.is_suspect.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn clear_suspect(&self) {
+        self.state.is_suspect.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.state.is_suspect.load(Ordering::Relaxed)
+    }
+
+    /// Tolerates stops and failed starts, until a call of `fail_syncs(0)`.
+    pub(crate) fn expect_disk_errors(&self) {
+        self.state.has_disk_errors.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes the next `count` reads of the member's disk fail.
+    pub(crate) fn fail_reads(&self, count: u32) {
+        self.state.has_disk_errors.store(count > 0, Ordering::Relaxed);
+        self.disk().fail_reads(count);
+    }
+
+    /// Makes the next `count` syncs of the member's disk fail.
+    pub(crate) fn fail_syncs(&self, count: u32) {
+        self.state.has_disk_errors.store(count > 0, Ordering::Relaxed);
+        self.disk().fail_syncs(count);
+    }
+}
+
+impl Shared {
+    /// Returns a member's link security: its key pair and the cluster secret, or `Insecure` if the
+    /// plan disables encryption.
+    fn security(&self, node: u64) -> Security {
+        if self.plan.settings.sealed == 0 {
+            return Security::Insecure;
+        }
+        let ring = KeyRing::from_secret(self.secret.clone());
+        Security::Sealed { pair: self.key_pairs[&node].clone(), ring }
+    }
+
+    /// Builds a member's node configuration from the plan's settings.
+    fn config(&self, node: u64, start: Start) -> Config {
+        let settings = &self.plan.settings;
+        let place = &self.plan.places[usize::try_from(node - 1).expect("small value")];
+        // Founders know only each other. New and returning members know the whole topology.
+        let topology = match start {
+            Start::Bootstrap => &self.founding_topology,
+            Start::Join => &self.topology,
+        };
+        let ticks = |value: u64| u32::try_from(value).expect("bounded by the settings");
+        limits::lower_config(Config {
+            listen: (place.listens == 1).then(|| Listen::Address(address(node))),
+            start,
+            // The plan gives the tick on the member's own skewed clock, but timers run in simulated
+            // time.
+            tick: Duration::from_micros(place.to_simulated_micros(settings.tick)),
+            election_ticks: ticks(settings.election_ticks),
+            heartbeat_ticks: ticks(settings.heartbeat_ticks),
+            segment_bytes: settings.segment_bytes,
+            command_bytes_max: if self.plan.is_wide_area() { 1 << 16 } else { 1 << 9 },
+            snapshot_entries: settings.snapshot_entries,
+            snapshot_chunk_bytes: settings.snapshot_chunk_bytes,
+            request_timeout: Duration::from_micros(settings.request_timeout),
+            session_secrets: Some(KeyRing::from_secret(self.secret.clone())),
+            ..Config::new("simulated", node, topology.clone(), self.security(node))
+        })
+    }
+}
+
+impl MemberState {
+    /// Creates the environment for a new process. An in-memory member gets a fresh, empty disk.
+    pub(crate) fn env(&self) -> Environment {
+        let env = match self.storage {
+            StorageKind::Disk => self.host.env(),
+            StorageKind::Memory => self.host.env_with_disk(Arc::new(MemoryDisk::new())),
+        };
+        crate::node_sim::world::network::proxy::configure(
+            env,
+            self.shared.plan.settings.seed,
+            self.node,
+        )
+    }
+
+    /// Returns the configuration with which the machine joins: its topology contains only the
+    /// machine itself, with its current key, and its island (network zone).
+    pub(crate) fn join_config(&self) -> Config {
+        let mut config = self.shared.config(self.node, Start::Join);
+        config.topology.members.retain(|member| member.id == self.node);
+        config.topology.links.clear();
+        self.use_new_key(&mut config);
+        let own_island = config.topology.members[0].island.clone();
+        config.topology.islands.retain(|island| island.name == own_island);
+        config
+    }
+
+    /// Opens the member's node with the run's state machine.
+    pub(crate) async fn open(&self, env: Environment) -> Result<AnyNode, OpenError> {
+        if !store::is_enabled() {
+            let open = |builder: NodeBuilder<Register>| builder.open(self.database.open());
+            return self.open_with(env, open).await.map(AnyNode::Registers);
+        }
+        let bytes_max = store::bytes_max(self.shared.plan.settings.seed, self.node);
+        let open = |builder| {
+            bytes_max.into_iter().fold(builder, NodeBuilder::store_bytes_max).open(Store::default())
+        };
+        self.open_with(env, open).await.map(AnyNode::Store)
+    }
+
+    /// Opens the member's node with its current keys and topology, and with settings that
+    /// `vary_settings` may randomize. A member of the initial configuration (a founder) tries to
+    /// bootstrap first; all other members join.
+    async fn open_with<S: StateMachine, F: Future<Output = Result<Node<S>, OpenError>>>(
+        &self,
+        env: Environment,
+        finish: impl Fn(NodeBuilder<S>) -> F,
+    ) -> Result<Node<S>, OpenError> {
+        let Self { node, shared, .. } = self;
+        let open = |start| {
+            let mut config = shared.config(*node, start);
+            self.use_new_key(&mut config);
+            if let Some(topology) = &*self.joined_topology.lock().expect("lock is not poisoned") {
+                config.topology.clone_from(topology);
+            }
+            vary_settings(&mut config, &shared.plan.settings, || env.entropy.draw());
+            if self.storage == StorageKind::Memory {
+                self.database.wipe();
+            }
+            let is_automatic = Random::new(shared.plan.settings.seed, 42).one_in(3);
+            let builder = Node::builder(config).upgrade_automatically(is_automatic);
+            let builder = builder.priority(shared.plan.priority(*node));
+            finish(builder.environment(env.clone()))
+        };
+        if !self.is_founder.load(Ordering::Relaxed) {
+            return open(Start::Join).await;
+        }
+        // Like an operator, bootstrap unless the storage already belongs to a cluster.
+        match open(Start::Bootstrap).await {
+            Err(OpenError::Storage(_)) => open(Start::Join).await,
+            result => result,
+        }
+    }
+
+    /// Waits before the next start attempt, like a service manager's restart delay.
+    pub(crate) async fn restart_delay(&self) {
+        let millis = self.host.random().between(50, 500);
+        sleep(Duration::from_millis(millis)).await;
+    }
+}
+
+impl Member {
+    /// Generates a new key pair for the machine, so that no other member recognizes it.
+    pub(crate) fn replace_key(&self) {
+        let mut random = self.state.host.random();
+        let pair =
+            KeyPair::generate(&mut |bytes| bytes.fill_with(|| random.next().to_le_bytes()[0]));
+        *self.state.new_key_pair.lock().expect("lock is not poisoned") = Some(pair);
+    }
+
+    /// Returns the member's current public key, or `None` if links are unencrypted.
+    pub(crate) fn key(&self) -> Option<PublicKey> {
+        // The topology in a join configuration lists only this member.
+        self.state.join_config().topology.members[0].key
+    }
+
+    /// Replaces the topology file that the machine reads at its next start.
+    pub(crate) fn write_topology(&self, topology: Topology) {
+        *self.state.joined_topology.lock().expect("lock is not poisoned") = Some(topology);
+    }
+}
+
+impl MemberState {
+    /// Puts the machine's replacement key pair, if it has one, into a configuration.
+    fn use_new_key(&self, config: &mut Config) {
+        let new_pair = self.new_key_pair.lock().expect("lock is not poisoned").clone();
+        if let (Some(new_pair), Security::Sealed { pair, .. }) = (new_pair, &mut config.security) {
+            let own_entry =
+                config.topology.members.iter_mut().filter(|own_entry| own_entry.id == self.node);
+            own_entry.for_each(|own_entry| own_entry.key = Some(new_pair.public()));
+            *pair = new_pair;
+        }
+    }
+}
+
+/// In a third of the runs, gives a member its own random timeouts and size limits at each start, so
+/// that members run with different settings. Runs whose faults exceed the fault model
+/// (`settings.beyond`) are exempt. The election timeout only grows, because the plan's value is the
+/// shortest that suits the network.
+pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl FnOnce() -> u64) {
+    if settings.beyond != 0 || !Random::new(settings.seed, 11).one_in(3) {
+        return;
+    }
+    count_event("starts with own settings");
+    let mut random = Random::new(seed(), 12);
+    // These are factors for the tick length and for the number of ticks per election timeout.
+    let (tick, election_ticks) = random.pick(&[(1, 1), (1, 1), (2, 1), (1, 5)]);
+    config.tick *= tick;
+    config.election_ticks *= election_ticks;
+    config.heartbeat_ticks =
+        random.pick(&[config.heartbeat_ticks, config.heartbeat_ticks.div_ceil(2)]);
+    config.idempotency_retention *= random.pick(&[1, 3]);
+    config.command_bytes_max *= random.pick(&[1, 2]);
+    config.waiting_bytes_max = config.waiting_bytes_max.max(config.command_bytes_max);
+    config.segment_bytes += random.pick(&[512, 1_024, 4_096]);
+    config.snapshot_entries *= random.pick(&[1, 3]);
+    config.snapshot_chunk_bytes *= random.pick(&[1, 3]);
+}

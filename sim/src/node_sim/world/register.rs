@@ -1,0 +1,287 @@
+//! The state machine of the node simulator. [`Register`] stores numbered integer registers, and
+//! keeps a hash of all applied commands. Each replica compares its hash with those of the other
+//! replicas after the same number of commands, so a divergence is detected at the first differing
+//! command.
+
+use super::database::Connection;
+use crate::checkers::linearizable::OperationKind;
+use crate::node_sim::checkers::outcomes;
+use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::plan::limits;
+use holm_runtime::{Applied, Index, Position, StateMachine, Table};
+use serde::{Deserialize, Serialize};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A map of integer registers that checks state machine safety, exactly-once execution, fencing and
+/// expiry as it applies commands.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Register {
+    values: BTreeMap<u64, u64>,
+    applied: u64,
+    hash: u64,
+    /// The log time and the reply of every applied command, by client and sequence number.
+    commands: BTreeMap<(u64, u64), (Duration, u64)>,
+    /// The latest command of each client, which expires after [`LATEST_TTL`]. The watch workload
+    /// mirrors this table.
+    latest: Table<u64, Latest>,
+    now: Duration,
+    /// The log index of the command that is being applied.
+    #[serde(skip)]
+    index: Index,
+    /// The latest version that `on_upgrade` has reported.
+    #[serde(with = "holm_runtime::Since::<1>")]
+    version: u32,
+    #[serde(skip)]
+    pub(crate) connection: Option<Connection>,
+}
+
+/// A client's latest command: its sequence number, and the log time at which it was applied.
+pub(crate) type Latest = (u64, Duration);
+
+/// The number of table keys that [`Change::Mark`] writes.
+const MARKED_KEYS: u64 = 4;
+
+/// The TTL of the entry for a client's latest command.
+pub(crate) const LATEST_TTL: Duration = Duration::from_secs(1);
+
+/// A write to a register, identified by its client and sequence number.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Command {
+    pub(crate) client: u64,
+    pub(crate) number: u64,
+    pub(crate) register: u64,
+    pub(crate) change: Change,
+    /// Padding that makes the log grow faster.
+    pub(crate) padding: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Put(u64),
+    Add(u64),
+    /// A write under the claim or the leadership with this fencing token.
+    Fenced(u64),
+    /// A write that needs this version of the state.
+    Versioned(u32),
+    /// A write that also puts this key and its successors into the table `latest`. The keys lie
+    /// around the point where `u64` wraps, and thus at both ends of the table.
+    Mark(u64),
+}
+
+impl Change {
+    /// Converts the change to an operation for the linearizability checker.
+    pub(crate) const fn operation(self) -> OperationKind {
+        match self {
+            Self::Put(value) | Self::Fenced(value) | Self::Mark(value) => OperationKind::Put(value),
+            Self::Add(value) => OperationKind::Add(value),
+            Self::Versioned(version) => OperationKind::Put(version as u64),
+        }
+    }
+}
+
+/// The checker's name (Raft paper, §5.4.3 and figure 3).
+const NAME: &str = "state machine safety";
+const VERSIONS: &str = "versions rise once and in order";
+
+std::thread_local! {
+    /// The hash that the first replica computed after each number of commands.
+    static HASHES: RefCell<BTreeMap<u64, u64>> = RefCell::default();
+    /// The client and sequence number of each command that was retried after its key had expired.
+    static LATE_RETRIES: RefCell<BTreeSet<(u64, u64)>> = RefCell::default();
+}
+
+impl Command {
+    /// Returns whether the command was retried after its idempotency key had expired, in which case
+    /// the reply names the index of the retry.
+    pub(crate) fn was_retried_late(&self) -> bool {
+        LATE_RETRIES.with_borrow(|late| late.contains(&(self.client, self.number)))
+    }
+}
+
+impl Register {
+    pub(crate) fn value(&self, register: u64) -> u64 {
+        self.values.get(&register).copied().unwrap_or(0)
+    }
+
+    /// Returns whether the client's command with this sequence number has been applied.
+    pub(crate) fn has_applied(&self, client: u64, number: u64) -> bool {
+        self.commands.contains_key(&(client, number))
+    }
+
+    /// Returns the table of each client's latest command, without the expired entries.
+    pub(crate) const fn latest(&self) -> &Table<u64, Latest> {
+        &self.latest
+    }
+
+    pub(crate) const fn version(&self) -> u32 {
+        self.version
+    }
+
+    /// Puts a command into the table `latest`, and returns the table's new revision.
+    fn record_latest(&mut self, command: &Command) -> u64 {
+        let (first, count) = match command.change {
+            Change::Mark(first) => (first, MARKED_KEYS),
+            _ => (command.client, 1),
+        };
+        for key in (0..count).map(|offset| first.wrapping_add(offset)) {
+            self.latest.insert(key, (command.number, self.now));
+            self.latest.expire_at(&key, self.now + LATEST_TTL);
+        }
+        self.latest.revision()
+    }
+
+    /// Mixes a value into the hash, using a variant of FNV-1a on 64-bit words.
+    const fn mix(&mut self, part: u64) {
+        self.hash = (self.hash ^ part).wrapping_mul(0x0100_0000_01b3).rotate_left(17);
+    }
+
+    /// The number of applied commands.
+    pub(crate) const fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// Reports a violation if another replica had a different hash after the same number of
+    /// commands.
+    fn check_hash(&self) {
+        let Self { applied, hash, .. } = self;
+        let expected = HASHES.with_borrow_mut(|hashes| *hashes.entry(*applied).or_insert(*hash));
+        if expected != *hash {
+            report_violation(
+                NAME,
+                format!("the state after {applied} commands differs from that of another replica"),
+            );
+        }
+    }
+}
+
+impl StateMachine for Register {
+    type Command = Command;
+    type Reply = u64;
+    type Snapshot = Self;
+
+    const STATE_VERSION: u32 = 3;
+
+    /// Applies a write and updates the hash that replicas compare. Returns the register's previous
+    /// value, or the new sum for an addition. Reports a violation if the command was already
+    /// applied or if its fencing token is outdated.
+    fn apply(&mut self, command: Command) -> u64 {
+        if let Some((applied_at, reply)) = self.commands.get(&(command.client, command.number)) {
+            // Holm guarantees nothing for a retry after the retention.
+            if self.now >= *applied_at + limits::retention() {
+                count_event("retries after the retention");
+                LATE_RETRIES.with_borrow_mut(|late| late.insert((command.client, command.number)));
+                outcomes::record_applied(
+                    command.id(),
+                    Applied { reply: *reply, index: self.index },
+                );
+                return *reply;
+            }
+            let Command { client, number, .. } = command;
+            report_violation(
+                "exactly once",
+                format!("command {number} of client {client} is applied again"),
+            );
+        }
+        let value = self.values.entry(command.register).or_default();
+        let (reply, operand) = match command.change {
+            Change::Put(new) | Change::Mark(new) => (std::mem::replace(value, new), new),
+            // A fenced write stores its fencing token, so the register holds the highest token so
+            // far.
+            Change::Fenced(token) if token < *value => {
+                let message = format!(
+                    "client {} writes with token {token} after token {value}",
+                    command.client
+                );
+                report_violation("stale fencing tokens are rejected", message);
+                (0, token)
+            }
+            Change::Fenced(token) => (std::mem::replace(value, token), token),
+            Change::Versioned(needed) => {
+                if needed > self.version {
+                    let message = format!("version {} applies a command of {needed}", self.version);
+                    report_violation(VERSIONS, message);
+                }
+                (std::mem::replace(value, needed.into()), needed.into())
+            }
+            Change::Add(increment) => {
+                *value = value.wrapping_add(increment);
+                (*value, increment)
+            }
+        };
+        // Record the client's latest command with a TTL, which exercises expiry and watches.
+        let revision = self.record_latest(&command);
+        // Hashing the revision detects replicas that expire keys at different log entries.
+        for part in [command.client, command.number, command.register, operand, revision] {
+            self.mix(part);
+        }
+        self.mix(self.version.into());
+        self.applied += 1;
+        self.check_hash();
+        self.commands.insert((command.client, command.number), (self.now, reply));
+        outcomes::record_applied(command.id(), Applied { reply, index: self.index });
+        reply
+    }
+
+    /// Blocks only when keys are due to expire, like the server's store, so that both inline and
+    /// blocking apply are simulated.
+    fn may_block(&self, position: Position) -> bool {
+        self.connection.is_some() || self.due().is_some_and(|due| due <= position.time)
+    }
+
+    fn required_version(command: &Command) -> u32 {
+        if let Change::Versioned(version) = command.change { version } else { 0 }
+    }
+
+    fn on_upgrade(&mut self, version: u32) {
+        let previous = std::mem::replace(&mut self.version, version);
+        if version != previous + 1 {
+            report_violation(VERSIONS, format!("version {previous} is upgraded to {version}"));
+        }
+    }
+
+    fn holm_database(&mut self) -> Option<holm_state::durable::Database<'_, Self>> {
+        self.connection.is_some().then(|| holm_state::durable::Database::new(self))
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot.check_hash();
+        snapshot
+    }
+
+    /// Expires the table's entries up to the new log time, and checks that exactly the entries
+    /// within their TTL remain.
+    fn advance(&mut self, position: Position) {
+        outcomes::check_batches(self);
+        let is_live = |row: &holm_runtime::TableEntry<'_, u64, Latest>| {
+            row.value.is_some_and(|(_, applied_at)| position.time < *applied_at + LATEST_TTL)
+        };
+        let live_count = self.latest.iter().filter(is_live).count();
+        (self.now, self.index) = (position.time, position.index);
+        self.latest.expire(position.time);
+        if self.latest.len() != live_count {
+            report_violation(
+                "nothing expires early or late",
+                format!(
+                    "{} keys remain at entry {}, but {live_count} are within their TTL",
+                    self.latest.len(),
+                    position.index
+                ),
+            );
+        }
+    }
+
+    /// Raises the table's revision after a recovery or a restore, so that no revision is reused.
+    fn on_new_epoch(&mut self, min_revision: u64) {
+        self.latest.raise_revision(min_revision);
+    }
+
+    fn due(&self) -> Option<Duration> {
+        self.latest.due()
+    }
+}

@@ -1,0 +1,360 @@
+//! A cluster of any [`Protocol`] on the core simulator's network, with a disk that stores whole
+//! writes. Schedules and experiments both run on it.
+
+mod faults;
+pub(crate) mod observer;
+
+pub(crate) use faults::generate;
+
+use super::{Effect, Output, Protocol, Setup};
+use crate::checkers::describe::seconds;
+use crate::common::active_member;
+use crate::common::outcome::catch_panic;
+use crate::core_sim::action::Action;
+use crate::core_sim::network::{HEADER_BYTES, Network, SendOutcome, index_of_member};
+use crate::core_sim::plan::{Plan, Settings};
+use crate::core_sim::random::RandomStreams;
+use crate::trace::Trace;
+use crate::{Coverage, Outcome, Violation};
+use observer::Observer;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The number of ticks between two reports of the reachable members.
+const CONNECTED_TICKS: u64 = 8;
+/// The pause between two commands of the liveness phase, in microseconds.
+const PROBE_MICROS: u64 = 100_000;
+/// The downtime of a member that restarts at once, in microseconds.
+const RESTART_MICROS: u64 = 1_000;
+/// More events than this at one instant mean that the members exchange messages without end.
+const INSTANT_EVENTS_MAX: u64 = 1_000_000;
+
+/// An event in the queue. Members are identified by their index.
+enum Event<M> {
+    /// The second value of `Tick` and `Synced` is the number of the member's process.
+    Tick(usize, u64),
+    Synced(usize, u64),
+    Deliver {
+        from: usize,
+        to: usize,
+        message: M,
+    },
+    Begin(Action),
+    End(Action),
+}
+
+/// One member's machine.
+struct Machine<P: Protocol> {
+    process: Option<Process<P>>,
+    /// The number of processes started so far.
+    starts: u64,
+    disk: Vec<P::Write>,
+    /// The numbers of active faults that keep the machine down, suspend it and stall its disk.
+    held_down: u32,
+    paused: u32,
+    stalled: u32,
+    /// The number of power cuts that wait for a sync.
+    planned_cuts: u64,
+    /// The events that wait for the end of a pause or a stall.
+    deferred: Vec<Event<P::Message>>,
+}
+
+struct Process<P: Protocol> {
+    protocol: P,
+    ticks: u64,
+    /// The writes that are not durable yet. The sync in flight covers the first `syncing`.
+    pending: VecDeque<P::Write>,
+    syncing: usize,
+    /// The effects that wait until the disk holds the given number of writes.
+    held: VecDeque<(usize, Effect<P>)>,
+}
+
+/// The complete state of one run.
+pub(crate) struct Cluster<P: Protocol> {
+    plan: Plan,
+    witness: Option<u64>,
+    /// The simulated time, in microseconds.
+    now: u64,
+    streams: RandomStreams,
+    /// The events by their time and the order of their scheduling.
+    queue: BTreeMap<(u64, u64), Event<P::Message>>,
+    scheduled: u64,
+    network: Network,
+    machines: Vec<Machine<P>>,
+    pub(crate) observer: Observer,
+}
+
+impl<P: Protocol> Cluster<P> {
+    /// Creates the cluster, and schedules the start of its members and the plan's actions.
+    pub(crate) fn new(plan: Plan, witness: Option<u64>) -> Self {
+        let count = plan.islands.len();
+        let machine = |_| Machine {
+            process: None,
+            starts: 0,
+            disk: Vec::new(),
+            held_down: 1,
+            paused: 0,
+            stalled: 0,
+            planned_cuts: 0,
+            deferred: Vec::new(),
+        };
+        let mut cluster = Self {
+            witness,
+            now: 0,
+            // 3 distinguishes the members' random streams from other uses of the seed.
+            streams: RandomStreams::new(&plan, 3, count),
+            queue: BTreeMap::new(),
+            scheduled: 0,
+            network: Network::new(&plan),
+            machines: (0..count).map(machine).collect(),
+            observer: Observer::new(count),
+            plan,
+        };
+        for member in 1..=count as u64 {
+            cluster.schedule(0, Event::End(Action::PowerCut { member, lasting: 0 }));
+        }
+        for (time, action) in std::mem::take(&mut cluster.plan.happenings) {
+            cluster.schedule(time, Event::Begin(action));
+        }
+        cluster
+    }
+
+    /// Runs the plan's faults, and then checks that the cluster recovers.
+    pub(crate) fn replay(plan: Plan) -> Outcome {
+        let mut cluster = Self::new(plan, None);
+        let result = catch_panic(|| {
+            cluster.run_until(cluster.plan.settings.faults_end)?;
+            cluster.end_faults()?;
+            cluster.check_liveness()
+        });
+        Outcome {
+            seed: cluster.plan.settings.plain_seed(),
+            commits: cluster.observer.commits(),
+            elections: 0,
+            installed: 0,
+            operations: 0,
+            answered: 0,
+            stale_leases: 0,
+            messages: 0,
+            events: cluster.scheduled,
+            micros: cluster.now,
+            digest: 0,
+            coverage: Coverage::default(),
+            violation: result.flatten().err(),
+            trace: Trace::default(),
+        }
+    }
+
+    /// Proposes commands until all members have committed one of them.
+    fn check_liveness(&mut self) -> Result<(), Violation> {
+        let (known, start) = (self.observer.commits(), self.now);
+        while let Some(member) = self.observer.member_without_more_than(known) {
+            if self.now - start > self.plan.settings.patience {
+                let seconds = self.plan.settings.patience / 1_000_000;
+                let says = format!("member {member} has committed no new command in {seconds} s");
+                return Err(self.observer.violation("liveness", &says));
+            }
+            self.propose(None, 0)?;
+            self.run_until(self.now + PROBE_MICROS)?;
+        }
+        Ok(())
+    }
+
+    /// Processes all events up to the time `end`, in microseconds.
+    pub(crate) fn run_until(&mut self, end: u64) -> Result<(), Violation> {
+        let mut instant_events = 0;
+        while let Some(first) = self.queue.first_entry().filter(|first| first.key().0 <= end) {
+            let ((time, _), event) = first.remove_entry();
+            instant_events = if time == self.now { instant_events + 1 } else { 0 };
+            if instant_events > INSTANT_EVENTS_MAX {
+                let says =
+                    format!("the members exchange messages without end at {}", seconds(time));
+                return Err(self.observer.violation("liveness", &says));
+            }
+            self.now = time;
+            self.dispatch(event)?;
+        }
+        self.now = end;
+        Ok(())
+    }
+
+    /// Gives a new command of `bytes` bytes to the member `preferred` if that member considers
+    /// itself the leader, and otherwise to the newest leader, if any.
+    pub(crate) fn propose(&mut self, preferred: Option<u64>, bytes: u64) -> Result<(), Violation> {
+        let preferred = preferred.map(index_of_member).filter(|it| self.observer.is_leader(*it));
+        let leader = preferred.or_else(|| self.observer.leader().map(index_of_member));
+        let Some(leader) = leader.filter(|leader| self.machines[*leader].paused == 0) else {
+            return Ok(());
+        };
+        let command = self.observer.new_command(self.now, leader, bytes);
+        self.step(leader, |protocol, out| protocol.propose(command, out))
+    }
+
+    fn schedule(&mut self, time: u64, event: Event<P::Message>) {
+        self.scheduled += 1;
+        self.queue.insert((time, self.scheduled), event);
+    }
+
+    fn dispatch(&mut self, event: Event<P::Message>) -> Result<(), Violation> {
+        let member = match event {
+            Event::Begin(action) => return self.begin(action),
+            Event::End(action) => return self.end(&action),
+            Event::Tick(member, start) | Event::Synced(member, start) => {
+                if self.machines[member].starts != start {
+                    return Ok(());
+                }
+                member
+            }
+            Event::Deliver { to, .. } => to,
+        };
+        let machine = &mut self.machines[member];
+        if machine.process.is_none() {
+            return Ok(());
+        }
+        if machine.paused > 0 || (machine.stalled > 0 && matches!(event, Event::Synced(..))) {
+            machine.deferred.push(event);
+            return Ok(());
+        }
+        match event {
+            Event::Deliver { from, message, .. } => {
+                self.step(member, |protocol, out| protocol.receive(from as u64 + 1, message, out))
+            }
+            Event::Synced(..) => self.finish_sync(member),
+            _ => self.tick(member),
+        }
+    }
+
+    /// Starts a process on the member's machine.
+    fn start(&mut self, member: usize) -> Result<(), Violation> {
+        let _scope = active_member::enter(member);
+        let settings = &self.plan.settings;
+        let ticks = |ticks: u64| u32::try_from(ticks).expect("bounded by the settings");
+        let random = self.streams.stream(member, self.now);
+        let setup = Setup {
+            id: member as u64 + 1,
+            members: self.machines.len() as u64,
+            witness: self.witness,
+            seed: random.next(),
+            tick_millis: settings.tick / 1_000,
+            election_ticks: ticks(settings.election_ticks),
+            heartbeat_ticks: ticks(settings.heartbeat_ticks),
+            pre_vote: settings.pre_vote == 1,
+            adaptive: settings.frozen_apart >= Settings::ADAPTIVE,
+        };
+        let first_tick = self.now + random.between(1, settings.tick);
+        let (machine, mut out) = (&mut self.machines[member], Output(Vec::new()));
+        let protocol = P::start(&setup, &machine.disk, &mut out);
+        let (pending, held) = Default::default();
+        machine.process = Some(Process { protocol, ticks: 0, pending, syncing: 0, held });
+        machine.starts += 1;
+        let tick = Event::Tick(member, machine.starts);
+        self.schedule(first_tick, tick);
+        self.network.up[member] = true;
+        self.network.invalidate_routes();
+        self.step(member, |_, output| *output = out)
+    }
+
+    fn tick(&mut self, member: usize) -> Result<(), Violation> {
+        let _scope = active_member::enter(member);
+        let (now, next) = (self.now, Event::Tick(member, self.machines[member].starts));
+        self.schedule(now + self.plan.settings.tick, next);
+        let process = self.machines[member].process.as_mut().expect("the member is running");
+        if process.ticks.is_multiple_of(CONNECTED_TICKS) {
+            let peers = (0..self.network.up.len()).filter(|peer| *peer != member);
+            let peers = peers.filter_map(|peer| {
+                let link = self.network.measure(now, member, peer)?;
+                self.network.up[peer].then_some((peer as u64 + 1, link.round_trip_millis))
+            });
+            process.protocol.connected(&peers.collect::<Vec<_>>());
+        }
+        process.ticks += 1;
+        self.step(member, |protocol, out| protocol.tick(now / 1_000, out))
+    }
+
+    /// Calls a running member, and executes the effects.
+    fn step(
+        &mut self,
+        member: usize,
+        call: impl FnOnce(&mut P, &mut Output<P>),
+    ) -> Result<(), Violation> {
+        let _scope = active_member::enter(member);
+        let machine = &mut self.machines[member];
+        let process = machine.process.as_mut().expect("the member is running");
+        let (mut out, mut immediate, mut awaited_writes) = (Output(Vec::new()), Vec::new(), 0);
+        call(&mut process.protocol, &mut out);
+        self.observer.on_leadership(self.now, member, process.protocol.leadership())?;
+        let is_commit = |effect: &Effect<P>| matches!(effect, Effect::Commit(_));
+        for effect in out.0 {
+            let writes = machine.disk.len() + process.pending.len();
+            match effect {
+                Effect::Persist(write) => process.pending.push_back(write),
+                Effect::WaitForDisk => awaited_writes = writes,
+                _ if awaited_writes > machine.disk.len() => {
+                    process.held.push_back((awaited_writes, effect));
+                }
+                // Commits keep their order.
+                Effect::Commit(_) if process.held.iter().any(|(_, held)| is_commit(held)) => {
+                    process.held.push_back((0, effect));
+                }
+                _ => immediate.push(effect),
+            }
+        }
+        self.start_sync(member);
+        immediate.into_iter().try_for_each(|effect| self.execute(member, effect))
+    }
+
+    fn execute(&mut self, from: usize, effect: Effect<P>) -> Result<(), Violation> {
+        match effect {
+            Effect::Commit(command) => return self.observer.on_commit(self.now, from, &command),
+            Effect::Send { to, message, payload_bytes } => {
+                assert!((1..=self.machines.len() as u64).contains(&to), "there is no member {to}");
+                let (to, bytes) = (index_of_member(to), HEADER_BYTES + payload_bytes);
+                self.observer.bytes_to[to] += bytes;
+                let outcome = if to == from {
+                    SendOutcome::Arrives { arrives_at: self.now, duplicate_at: None }
+                } else {
+                    self.network.send(self.now, (from, to), bytes, &mut Vec::new())
+                };
+                if let SendOutcome::Arrives { arrives_at, duplicate_at } = outcome {
+                    if let Some(time) = duplicate_at {
+                        self.schedule(time, Event::Deliver { from, to, message: message.clone() });
+                    }
+                    self.schedule(arrives_at, Event::Deliver { from, to, message });
+                }
+            }
+            Effect::Persist(_) | Effect::WaitForDisk => unreachable!("`step` has handled these"),
+        }
+        Ok(())
+    }
+
+    /// Starts one sync for all pending writes, unless a sync is in flight.
+    fn start_sync(&mut self, member: usize) {
+        let machine = &mut self.machines[member];
+        let Some(process) = machine.process.as_mut() else { return };
+        if process.syncing > 0 || process.pending.is_empty() {
+            return;
+        }
+        process.syncing = process.pending.len();
+        let (settings, random) = (&self.plan.settings, self.streams.stream(member, self.now));
+        let duration = random.between(settings.disk_low, settings.disk_high);
+        let event = Event::Synced(member, machine.starts);
+        self.schedule(self.now + duration, event);
+    }
+
+    fn finish_sync(&mut self, member: usize) -> Result<(), Violation> {
+        let machine = &mut self.machines[member];
+        if machine.planned_cuts > 0 {
+            machine.planned_cuts -= 1;
+            return self
+                .begin(Action::PowerCut { member: member as u64 + 1, lasting: RESTART_MICROS });
+        }
+        let process = machine.process.as_mut().expect("the member is running");
+        let count = std::mem::take(&mut process.syncing);
+        machine.disk.extend(process.pending.drain(..count));
+        let is_released = |(awaited, _): &&(usize, Effect<P>)| *awaited <= machine.disk.len();
+        let released = process.held.iter().take_while(is_released).count();
+        for (_, effect) in process.held.drain(..released).collect::<Vec<_>>() {
+            self.execute(member, effect)?;
+        }
+        (0..count).try_for_each(|_| self.step(member, P::persisted))
+    }
+}

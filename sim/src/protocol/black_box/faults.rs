@@ -1,0 +1,148 @@
+//! The actions of a plan that apply to any protocol: their generation and their effects.
+
+use super::{Cluster, Event, RESTART_MICROS};
+use crate::common::random::Random;
+use crate::core_sim::action::{Action, Class};
+use crate::core_sim::faults::{Phase, affected_links, apply_link_fault};
+use crate::core_sim::network::{Network, index_of_member};
+use crate::core_sim::plan::{Plan, Settings};
+use crate::core_sim::{Overrides, topology};
+use crate::protocol::Protocol;
+use crate::{Mode, Violation};
+
+/// The maximum number of repetitions of one action.
+const REPEATS_MAX: u64 = 1_000;
+
+/// Generates the plan of a seed, with a fixed membership and only the actions that apply.
+pub(crate) fn generate(seed: u64) -> Plan {
+    let mut plan = Plan::generate_with(seed, Mode::Within, &Overrides::NONE);
+    let members = plan.settings.members;
+    // Every member must commit in the end, so every member needs a path to the others.
+    if Network::new(&plan).components(&[]).iter().any(|component| *component != 0) {
+        (plan.islands, plan.links) = topology::one_island(members, &mut Random::new(seed, 1));
+    }
+    // Half of the runs adapt to their links.
+    let frozen_apart = seed % 2 * Settings::ADAPTIVE;
+    plan.settings = Settings { voters: members, frozen_apart, keep_down: 0, ..plan.settings };
+    plan.happenings.retain(|(_, action)| match action {
+        Action::Put { .. } | Action::AddTo { .. } | Action::Stall { .. } => true,
+        Action::Wipe { .. } | Action::SlowStart { .. } => false,
+        other => matches!(other.class(), Class::Link | Class::Process),
+    });
+    plan
+}
+
+impl<P: Protocol> Cluster<P> {
+    /// Begins an action now, and schedules its end.
+    pub(crate) fn begin(&mut self, action: Action) -> Result<(), Violation> {
+        match action {
+            Action::Put { at, .. } | Action::AddTo { at, .. } => return self.propose(Some(at), 0),
+            Action::IsolateLeader { lasting } => {
+                let Some(member) = self.observer.leader() else { return Ok(()) };
+                return self.begin(Action::Isolate { member, lasting });
+            }
+            Action::Flap { a, b, period, lasting } => {
+                let period = period.max(RESTART_MICROS);
+                self.repeat(
+                    lasting.div_ceil(2 * period),
+                    2 * period,
+                    &Action::Part { a, b, lasting: period },
+                );
+                return Ok(());
+            }
+            Action::RestartLoop { member, times, period } => {
+                self.repeat(times, period, &Action::Kill { member, lasting: RESTART_MICROS });
+                return Ok(());
+            }
+            Action::LightsOut { member, cuts, .. }
+            | Action::CutAtFiles { member, cuts, .. }
+            | Action::CutAtTerm { member, cuts } => {
+                self.machines[index_of_member(member)].planned_cuts = cuts;
+            }
+            Action::Kill { member, .. } => self.crash(index_of_member(member), u64::MAX),
+            Action::PowerCut { member, .. } => {
+                let member = index_of_member(member);
+                let pending =
+                    self.machines[member].process.as_ref().map_or(0, |it| it.pending.len());
+                let kept = self.streams.stream(member, self.now).between(0, pending as u64);
+                self.crash(member, kept);
+            }
+            Action::Pause { member, .. } => self.machines[index_of_member(member)].paused += 1,
+            Action::Stall { member, .. } => self.machines[index_of_member(member)].stalled += 1,
+            Action::NoRelay { .. } => self.network.no_relay += 1,
+            _ => self.change_links(&action, Phase::Begin),
+        }
+        if let Some(duration) = action.duration() {
+            self.schedule(self.now.saturating_add(duration), Event::End(action));
+        }
+        Ok(())
+    }
+
+    /// Undoes the effect of an action.
+    pub(super) fn end(&mut self, action: &Action) -> Result<(), Violation> {
+        match *action {
+            Action::Kill { member, .. } | Action::PowerCut { member, .. } => {
+                let member = index_of_member(member);
+                self.machines[member].held_down -= 1;
+                if self.machines[member].held_down == 0 {
+                    return self.start(member);
+                }
+            }
+            Action::Pause { member, .. } | Action::Stall { member, .. } => {
+                let machine = &mut self.machines[index_of_member(member)];
+                let is_pause = matches!(action, Action::Pause { .. });
+                *(if is_pause { &mut machine.paused } else { &mut machine.stalled }) -= 1;
+                for event in std::mem::take(&mut machine.deferred) {
+                    self.schedule(self.now, event);
+                }
+            }
+            Action::NoRelay { .. } => self.network.no_relay -= 1,
+            _ => self.change_links(action, Phase::End),
+        }
+        Ok(())
+    }
+
+    /// Ends all active faults, and cancels those that have not begun.
+    pub(super) fn end_faults(&mut self) -> Result<(), Violation> {
+        let is_action =
+            |_: &_, event: &mut Event<_>| matches!(event, Event::Begin(_) | Event::End(_));
+        let actions: Vec<_> = self.queue.extract_if(.., is_action).collect();
+        self.machines.iter_mut().for_each(|machine| machine.planned_cuts = 0);
+        for (_, event) in actions {
+            if let Event::End(action) = event {
+                self.end(&action)?;
+            }
+        }
+        self.network.heal();
+        Ok(())
+    }
+
+    /// Schedules `action` `times` times, once every `period` microseconds.
+    fn repeat(&mut self, times: u64, period: u64, action: &Action) {
+        for number in 0..times.min(REPEATS_MAX) {
+            let time = self.now + number * period;
+            self.schedule(time, Event::Begin(action.clone()));
+        }
+    }
+
+    /// Stops a member's process. The first `kept` of its pending writes become durable.
+    fn crash(&mut self, member: usize, kept: u64) {
+        let machine = &mut self.machines[member];
+        machine.held_down += 1;
+        machine.deferred.clear();
+        if let Some(process) = machine.process.take() {
+            let kept = usize::try_from(kept).unwrap_or(usize::MAX);
+            machine.disk.extend(process.pending.into_iter().take(kept));
+        }
+        self.observer.on_stop(self.now, member);
+        self.network.up[member] = false;
+        self.network.invalidate_routes();
+    }
+
+    fn change_links(&mut self, action: &Action, phase: Phase) {
+        for (from, to) in affected_links(action, &self.plan.islands) {
+            apply_link_fault(self.network.direction(from, to), action, phase);
+        }
+        self.network.invalidate_routes();
+    }
+}
