@@ -181,7 +181,8 @@ impl Nemesis {
             if loses_endorsements {
                 let _ = machine.disk().attach().remove("endorsements");
             }
-            if is_sleeper && updates_files {
+            // A running member with a slow disk may have missed the changes too.
+            if is_sleeper && updates_files || survives && loses_endorsements {
                 machine.write_topology(topology.clone());
             }
             if survives {
