@@ -2,33 +2,23 @@
 //! and limits. Any data member can serve any request. docs/reference/http.md documents the API.
 
 mod body;
-mod changes;
+mod cluster;
 mod conditions;
-mod counters;
-#[doc(hidden)]
-pub mod couriers;
 mod dispatch;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 mod gate;
 mod idempotency;
 mod input;
-mod keys;
-mod long_polls;
-mod members;
 mod metrics;
-mod monitoring;
 mod openapi;
 mod origin;
 #[doc(hidden)]
 pub mod page;
 mod permissions;
 mod quotas;
-mod rendezvous;
-mod selection;
-mod session_keys;
-mod snapshots;
-mod transactions;
+#[doc(hidden)]
+pub mod store;
 mod witness;
 
 use crate::routing::ClaimCache;
@@ -40,26 +30,25 @@ use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use axum::routing::{MethodRouter, delete, get, post, put};
-use couriers::{bundles, details};
+use axum::routing::MethodRouter;
+#[doc(hidden)]
+pub use cluster::members::MemberList;
+pub(crate) use cluster::monitoring::RepairRoutes;
 pub(crate) use dispatch::Dispatcher;
 pub(crate) use gate::ClientInfo;
 pub use gate::{Gate, Guarded};
-use holm_runtime::courier::CHUNK_BYTES_MAX;
+use holm_runtime::StateMachine;
 use holm_runtime::handle::Node;
 use holm_runtime::handle::read::{ReadOptions, ReadResult};
 use holm_runtime::store::Store;
-pub(crate) use long_polls::may_long_poll;
-#[doc(hidden)]
-pub use members::MemberList;
 use metrics::HttpMetrics;
-pub(crate) use monitoring::RepairRoutes;
 use openapi::document;
 pub(crate) use origin::{KnownHosts, WebOrigin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+pub(crate) use store::long_polls::may_long_poll;
 #[doc(hidden)]
-pub use transactions::KEYS_MAX as CHANGED_KEYS_MAX;
+pub use store::transactions::KEYS_MAX as CHANGED_KEYS_MAX;
 
 /// The maximum length of a counter name, in bytes after percent-decoding.
 #[doc(hidden)]
@@ -107,47 +96,7 @@ struct Context {
 
 /// Returns all routes. The files in `openapi/` document each route's responses and required role.
 fn route_table() -> Vec<(&'static str, MethodRouter<App>)> {
-    vec![
-        ("/v1/counters", get(counters::list)),
-        ("/v1/counters/{name}", get(counters::read).post(counters::add)),
-        ("/v1/kv", get(changes::changes).post(transactions::apply).delete(transactions::delete)),
-        ("/v1/kv/{key}", get(keys::read).put(keys::put).patch(keys::renew).delete(keys::delete)),
-        ("/v1/couriers", get(couriers::list)),
-        ("/v1/couriers/{name}", get(details::read).put(couriers::add).delete(couriers::remove)),
-        ("/v1/couriers/{name}/key", put(couriers::replace_key)),
-        ("/v1/couriers/{name}/requests", get(couriers::requests::list)),
-        ("/v1/couriers/{name}/requests/{number}", get(couriers::get_response)),
-        ("/v1/couriers/{name}/bundle", get(bundles::export)),
-        ("/v1/bundles/packed", post(bundles::record_full_export)),
-        ("/v1/bundles/pieces", post(bundles::import).layer(DefaultBodyLimit::max(CHUNK_BYTES_MAX))),
-        ("/v1/backup", get(snapshots::backup)),
-        ("/v1/snapshot", post(snapshots::take)),
-        ("/v1/verify", post(snapshots::verify)),
-        ("/v1/rendezvous/{key}", get(rendezvous::locate)),
-        (
-            "/v1/claims/{key}",
-            get(rendezvous::get_claim).put(rendezvous::claim).delete(rendezvous::release),
-        ),
-        ("/v1/members", get(members::list).post(members::change)),
-        ("/v1/members/invite", post(members::invite)),
-        ("/v1/transfer", post(members::transfer)),
-        ("/v1/session-keys", get(session_keys::list).post(session_keys::rotate)),
-        ("/v1/session-keys/{key}", delete(session_keys::revoke)),
-        ("/v1/status", get(monitoring::status)),
-        ("/v1/cluster", get(monitoring::cluster)),
-        ("/v1/history", get(page::history)),
-        ("/health/live", get(monitoring::live)),
-        ("/health/ready", get(monitoring::ready)),
-        ("/metrics", get(monitoring::metrics)),
-        ("/openapi.json", get(monitoring::openapi)),
-        ("/", get(page::index).options(monitoring::ready_without_details)),
-        ("/page.css", get(page::asset)),
-        ("/page.js", get(page::asset)),
-        ("/cluster.js", get(page::asset)),
-        ("/picture.js", get(page::asset)),
-        ("/icon.svg", get(page::asset)),
-        ("/modules/{name}", get(page::asset)),
-    ]
+    [store::routes(), cluster::routes()].concat()
 }
 
 /// The routes whose last parameter is the rest of the path, so that names may contain slashes. Each

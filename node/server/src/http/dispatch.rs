@@ -4,7 +4,8 @@
 //! If members have their own host names, requests for another member are forwarded.
 
 use super::quotas::check_key_quota;
-use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, counters, input, keys, page};
+use super::store::{counters, keys};
+use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, input, page};
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
 use crate::web::access::{ForwardedClient, Role};
@@ -183,7 +184,7 @@ impl Dispatcher {
     ) -> Result<Response, Problem> {
         let grant = self.app.gate.admit(&mut request, None)?;
         // A forwarded long poll also occupies a connection of this member.
-        let _permit = super::long_polls::acquire_permit(request.extensions().get())?;
+        let _permit = super::store::long_polls::acquire_permit(request.extensions().get())?;
         // Connection id 0 means that the client's connection is unknown.
         let connection = request.extensions().get::<ClientInfo>().map_or(0, |info| info.connection);
         request.extensions_mut().insert(ForwardedClient { grant, connection });

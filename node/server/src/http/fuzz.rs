@@ -1,11 +1,12 @@
 //! The parts of the fuzz target `server_inputs` that parse query strings, headers and bodies.
 
 use super::conditions::Conditions;
-use super::couriers::bundles::{decode_frame, encode_frame};
 use super::idempotency::IdempotencyKey;
 use super::input::{Query, TTL_MS_MAX};
 use super::origin::{KnownHosts, check_host_header};
-use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX, permissions, transactions};
+use super::store::couriers::bundles::{decode_frame, encode_frame};
+use super::store::transactions;
+use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX, permissions};
 use crate::web::access::parse_bearer;
 use axum::body::Body;
 use axum::extract::Request;

@@ -4,11 +4,11 @@
 
 use super::body::{BodyBudget, BodyReservation, check_announced_body};
 use super::idempotency::IdempotencyKey;
-use super::long_polls::may_long_poll;
 use super::openapi::document;
 use super::origin::{KnownHosts, check_host_header};
 use super::permissions::authorize;
 use super::quotas::check_key_quota;
+use super::store::long_polls::may_long_poll;
 use super::{App, Context, IDEMPOTENCY_HEADER, witness};
 use crate::limits::{IDLE_TIMEOUT, KEY_NAMES, Limits, NAMES, RateLimiter};
 use crate::web::access::{

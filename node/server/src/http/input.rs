@@ -1,7 +1,7 @@
 //! Validation of a request's path, query parameters and body, before the request reaches the node.
 
 use super::body::{BodyError, too_large_error};
-use super::changes::SinceCursor;
+use super::store::changes::SinceCursor;
 use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX};
 use crate::web::response::Problem;
 use axum::body::Bytes;

@@ -1,7 +1,7 @@
 //! The Prometheus output of `/metrics`. [`HttpMetrics`] records HTTP requests, and all other values
 //! come from the node. Metric names follow etcd's where etcd has an equivalent.
 
-use super::couriers::{imported_keys_age, now_ms};
+use super::store::couriers::{imported_keys_age, now_ms};
 use crate::log;
 use axum::http::{Method, StatusCode};
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};

@@ -72,7 +72,7 @@ pub(super) async fn index(
     Query::parse_known(query.as_deref(), &["timeout_ms"])?.timeout()?;
     if app.pages.is_empty() {
         // The call is made for its side effect: it records the members' URLs in `app.pages`.
-        super::monitoring::collect_member_views(&app, DISCOVERY_TIMEOUT).await;
+        super::cluster::monitoring::collect_member_views(&app, DISCOVERY_TIMEOUT).await;
     }
     let policy = app.pages.content_security_policy();
     let headers = [

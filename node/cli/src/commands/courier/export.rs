@@ -17,7 +17,7 @@ use holm_runtime::courier::{
     Directory, Label, Manifest, Medium, PART_BYTES_MIN, Summary, Writer, WrittenBundle, find,
     printable_name,
 };
-use holm_server::http::couriers::bundles::decode_frame;
+use holm_server::http::store::couriers::bundles::decode_frame;
 use holm_server::units::parse_size;
 use holm_transport::{KeyPair, PublicKey};
 use std::path::PathBuf;

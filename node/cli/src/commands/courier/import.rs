@@ -17,8 +17,8 @@ use holm_runtime::courier::{
     NewOrigin, Summary, find, printable_name,
 };
 use holm_runtime::store::remote::Delivery;
-use holm_server::http::couriers::bundles::ImportChecks;
-use holm_server::http::couriers::{
+use holm_server::http::store::couriers::bundles::ImportChecks;
+use holm_server::http::store::couriers::{
     FORK, MAYBE_OLDER, OLD_BUNDLE, OTHER_ORIGIN, REPLACED_KEY, now_ms,
 };
 use holm_server::setup::parent_directory;

@@ -7,7 +7,7 @@ use crate::commands::client::send_request;
 use crate::commands::{ClientArgs, Failure, print, print_error};
 use axum::http::Method;
 use holm_runtime::courier::{Policy, Summary};
-use holm_server::http::couriers::details::CourierDetails;
+use holm_server::http::store::couriers::details::CourierDetails;
 use holm_server::terminal::shell_word;
 use holm_transport::PublicKey;
 use serde_json::json;

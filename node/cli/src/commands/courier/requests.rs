@@ -5,7 +5,7 @@ use super::{courier_path, pluralize};
 use crate::client::ClientRequest;
 use crate::commands::client::fetch_json;
 use crate::commands::{ClientArgs, Failure, Output, print, print_error, table_cell};
-use holm_server::http::couriers::requests::{RequestEntry, RequestOutcome, RequestPage};
+use holm_server::http::store::couriers::requests::{RequestEntry, RequestOutcome, RequestPage};
 use holm_server::terminal::{align_columns, escape};
 
 /// The maximum number of keys that the description of one request names.

@@ -268,5 +268,5 @@ async fn age_grows_if_sender_clock_is_ahead() {
     let summary = serde_json::from_value(send(&plant, "GET", COURIER, "").await.json());
     let summary: holm_runtime::courier::Summary = summary.expect("a summary");
     let later_ms = summary.imported_at_ms.expect("imported") + 7_000;
-    assert_eq!(crate::http::couriers::imported_keys_age(&summary, later_ms), Some(7));
+    assert_eq!(crate::http::store::couriers::imported_keys_age(&summary, later_ms), Some(7));
 }

@@ -2,7 +2,7 @@
 //! state.
 
 use super::*;
-use crate::http::changes::SinceCursor;
+use crate::http::store::changes::SinceCursor;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::handle::read::ReadOptions;
 use holm_runtime::storage::restore::restore;

@@ -1,11 +1,12 @@
 //! The handlers of `/v1/kv/{key}`, which read, write, renew and delete one key.
 
-use super::conditions::Conditions;
 use super::counters::unexpected_reply;
+use super::couriers;
 use super::couriers::details::missing_key;
-use super::idempotency::{IdempotencyKey, resolve_key};
-use super::input::{BodyInput, PathInput, Query};
-use super::{App, KEY_BYTES_MAX, couriers, input};
+use crate::http::conditions::Conditions;
+use crate::http::idempotency::{IdempotencyKey, resolve_key};
+use crate::http::input::{BodyInput, PathInput, Query};
+use crate::http::{App, KEY_BYTES_MAX, input};
 use crate::web::response::{
     Problem, etag, index_header, json_response, revision_header, ttl_header,
 };
@@ -27,7 +28,7 @@ use std::time::{Duration, Instant};
 
 /// Handles `GET /v1/kv/{key}`: returns the value with its remaining TTL and with its revision as
 /// the ETag, honouring `If-Match` and `If-None-Match`.
-pub(super) async fn read(
+pub(crate) async fn read(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -72,7 +73,7 @@ pub(super) async fn read(
 
 /// Handles `PUT /v1/kv/{key}`: writes the value. With `of=NAME`, queues the write for the
 /// air-gapped remote cluster `NAME` instead.
-pub(super) async fn put(
+pub(crate) async fn put(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -113,7 +114,7 @@ pub(super) async fn put(
 }
 
 /// Handles `PATCH /v1/kv/{key}`: restarts the key's TTL, and keeps its value and revision.
-pub(super) async fn renew(
+pub(crate) async fn renew(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -144,7 +145,7 @@ pub(super) async fn renew(
 
 /// Handles `DELETE /v1/kv/{key}`: deletes the key. With `of=NAME`, queues the deletion for the
 /// air-gapped remote cluster `NAME` instead.
-pub(super) async fn delete(
+pub(crate) async fn delete(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -331,19 +332,19 @@ async fn propose_write(
 
 /// The JSON response to a successful write. The fields are serialized in this order.
 #[derive(Serialize)]
-pub(super) struct WriteResponse {
+pub(crate) struct WriteResponse {
     index: u64,
     revision: u64,
     /// The number of keys that a prefix deletion removed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) deleted: Option<u64>,
+    pub(crate) deleted: Option<u64>,
     /// A notice that the request probably did less than the client intended.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) warning: Option<String>,
+    pub(crate) warning: Option<String>,
 }
 
 impl WriteResponse {
-    pub(super) const fn new<R>(revision: u64, applied: &Applied<R>) -> Self {
+    pub(crate) const fn new<R>(revision: u64, applied: &Applied<R>) -> Self {
         Self { index: applied.index.0, revision, deleted: None, warning: None }
     }
 }

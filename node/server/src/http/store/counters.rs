@@ -1,8 +1,8 @@
 //! The handlers of `/v1/counters` and `/v1/counters/{name}`.
 
-use super::idempotency::{IdempotencyKey, resolve_key};
-use super::input::{BodyInput, PathInput, Query};
-use super::{App, NAME_BYTES_MAX, conditions, input};
+use crate::http::idempotency::{IdempotencyKey, resolve_key};
+use crate::http::input::{BodyInput, PathInput, Query};
+use crate::http::{App, NAME_BYTES_MAX, conditions, input};
 use crate::web::access::Grant;
 use crate::web::response::{Problem, index_header, json_response};
 use axum::extract::{Extension, RawQuery, State};
@@ -23,7 +23,7 @@ struct AddResponse {
 
 /// Handles `POST /v1/counters/{name}`: adds to the counter and returns the new value, or 409 on
 /// overflow.
-pub(super) async fn add(
+pub(crate) async fn add(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -60,7 +60,7 @@ pub(super) async fn add(
 }
 
 /// Handles `GET /v1/counters`: returns one page of counters, ordered by name.
-pub(super) async fn list(
+pub(crate) async fn list(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
@@ -96,7 +96,7 @@ fn page(store: &Store, prefixes: &[String], after: Option<&str>) -> (Vec<(String
 }
 
 /// Handles `GET /v1/counters/{name}`: returns the counter's value.
-pub(super) async fn read(
+pub(crate) async fn read(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -111,7 +111,7 @@ pub(super) async fn read(
 
 /// Builds the 500 response for a state machine reply that does not match the command, which
 /// indicates a bug.
-pub(super) fn unexpected_reply(reply: &impl std::fmt::Debug) -> Problem {
+pub(crate) fn unexpected_reply(reply: &impl std::fmt::Debug) -> Problem {
     Problem::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "unexpected reply",

@@ -28,7 +28,7 @@ pub(crate) fn may_long_poll(request: &Request) -> bool {
 
 /// Reserves a share of the connection limits for a long poll. A request that another member has
 /// forwarded has no `connection`, and needs no permit.
-pub(super) fn acquire_permit(
+pub(crate) fn acquire_permit(
     connection: Option<&Arc<Slot>>,
 ) -> Result<Option<LongPollPermit>, Problem> {
     connection.map(Slot::acquire_long_poll).transpose().map_err(|limit| {
@@ -38,7 +38,7 @@ pub(super) fn acquire_permit(
 
 /// The registry of requests that are waiting for a key change on this member.
 #[derive(Default)]
-pub(super) struct LongPolls(Mutex<Registry>);
+pub(crate) struct LongPolls(Mutex<Registry>);
 
 #[derive(Default)]
 struct Registry {
@@ -63,7 +63,7 @@ struct Waiter {
 }
 
 /// The registration of one waiting request. Dropping it unregisters the request.
-pub(super) struct LongPoll {
+pub(crate) struct LongPoll {
     long_polls: Arc<LongPolls>,
     id: u64,
     waiter: Arc<Waiter>,
@@ -75,7 +75,7 @@ impl LongPolls {
     /// Registers a request, which is then woken by every later change to a key that matches
     /// one of `filters`. Starts the watcher task if needed. Fails with 503 during shutdown or if
     /// too many requests are waiting.
-    pub(super) fn register(
+    pub(crate) fn register(
         self: &Arc<Self>,
         node: &Node<Store>,
         filters: Arc<[KeyFilter]>,
@@ -144,7 +144,7 @@ impl LongPolls {
 
     /// Wakes all waiting requests with an error and rejects new ones, because the member is
     /// shutting down.
-    pub(super) fn shut_down(&self) {
+    pub(crate) fn shut_down(&self) {
         let mut registry = self.lock();
         registry.is_shutting_down = true;
         registry.wake_all();
@@ -214,7 +214,7 @@ impl Waiter {
 impl LongPoll {
     /// Waits until a watched key may have changed since the previous call. Fails if the member is
     /// shutting down, or the client has probably departed.
-    pub(super) async fn wait_for_change(&self) -> Result<(), Problem> {
+    pub(crate) async fn wait_for_change(&self) -> Result<(), Problem> {
         let input_closed = async {
             self.permit.as_ref()?.input_closed().await;
             Some(())
@@ -233,14 +233,14 @@ impl LongPoll {
 
 impl LongPoll {
     /// Clears the changed flag. Call this before reading changes from the store.
-    pub(super) fn clear_changed(&self) {
+    pub(crate) fn clear_changed(&self) {
         self.waiter.changed.store(false, Ordering::Relaxed);
     }
 
     /// Returns the revision up to which no watched key has changed since [`Self::clear_changed`],
     /// or `None` if a key may have changed. The caller can advance its cursor to that revision
     /// without scanning.
-    pub(super) fn unchanged_until(&self) -> Option<u64> {
+    pub(crate) fn unchanged_until(&self) -> Option<u64> {
         let registry = self.long_polls.lock();
         (!self.waiter.changed.load(Ordering::Relaxed)).then_some(registry.notified_revision)
     }

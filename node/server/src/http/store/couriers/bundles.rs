@@ -3,9 +3,10 @@
 //! and decrypts the bundle files, because members never hold the private key.
 
 use super::{now_ms, propose_and_respond, read_epoch};
-use crate::http::counters::unexpected_reply;
 use crate::http::input::{BodyInput, PathInput, Query, TTL_MS_MAX};
-use crate::http::{App, KEY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX, input, transactions};
+use crate::http::store::counters::unexpected_reply;
+use crate::http::store::transactions;
+use crate::http::{App, KEY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX, input};
 use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::body::{Body, HttpBody};

@@ -1,8 +1,8 @@
 //! The handlers that work on the whole state: `/v1/snapshot`, which compacts the members' logs,
 //! `/v1/verify` and `/v1/backup`.
 
-use super::input::{BodyInput, Query};
-use super::{App, conditions, input};
+use crate::http::input::{BodyInput, Query};
+use crate::http::{App, conditions, input};
 use crate::web::response::{Problem, index_header, json_response};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{RawQuery, State};
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 /// Handles `POST /v1/snapshot`: takes a snapshot on all data members concurrently, or on the member
 /// `node`. Returns each member's report or error, and 409 if no member has succeeded.
-pub(super) async fn take(
+pub(crate) async fn take(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
@@ -73,7 +73,7 @@ pub(super) async fn take(
 }
 
 /// Handles `POST /v1/verify`: compares the members' states at one log index.
-pub(super) async fn verify(
+pub(crate) async fn verify(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
@@ -92,7 +92,7 @@ pub(super) async fn verify(
 }
 
 /// Handles `GET /v1/backup`: returns the whole replicated state as a backup file.
-pub(super) async fn backup(
+pub(crate) async fn backup(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {

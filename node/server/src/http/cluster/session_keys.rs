@@ -1,9 +1,9 @@
 //! The handlers of `/v1/session-keys`, which list, rotate and revoke the keys that encrypt session
 //! tokens.
 
-use super::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
-use super::input::{BodyInput, PathInput, Query};
-use super::{App, conditions, input};
+use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
+use crate::http::input::{BodyInput, PathInput, Query};
+use crate::http::{App, conditions, input};
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -17,7 +17,7 @@ use std::time::Duration;
 const NUMBER_BYTES_MAX: usize = 10;
 
 /// Handles `GET /v1/session-keys`: returns the session keys without their key material.
-pub(super) async fn list(
+pub(crate) async fn list(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -30,7 +30,7 @@ pub(super) async fn list(
 
 /// Handles `POST /v1/session-keys`: creates a new active key. With an idempotency key, a retry does
 /// not rotate again.
-pub(super) async fn rotate(
+pub(crate) async fn rotate(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
@@ -60,7 +60,7 @@ pub(super) async fn rotate(
 }
 
 /// Handles `DELETE /v1/session-keys/{key}`: revokes a session key.
-pub(super) async fn revoke(
+pub(crate) async fn revoke(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -89,7 +89,7 @@ fn parse_timeout(query: Option<&str>) -> Result<Option<Duration>, Problem> {
 impl Problem {
     /// Converts a session key error into an HTTP error. `map_node_error` converts the errors that
     /// come from the node.
-    pub(super) fn from_session_error(
+    pub(crate) fn from_session_error(
         error: &SessionError,
         map_node_error: fn(&Error) -> Self,
     ) -> Self {

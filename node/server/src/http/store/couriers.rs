@@ -13,10 +13,10 @@ pub mod details;
 pub mod requests;
 
 use super::counters::unexpected_reply;
-use super::idempotency::{IdempotencyKey, resolve_key};
-use super::input::{BodyInput, PathInput, Query};
-use super::{App, NAME_BYTES_MAX, conditions, input};
 use crate::encoding::from_json;
+use crate::http::idempotency::{IdempotencyKey, resolve_key};
+use crate::http::input::{BodyInput, PathInput, Query};
+use crate::http::{App, NAME_BYTES_MAX, conditions, input};
 use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::extract::rejection::PathRejection;
@@ -47,7 +47,7 @@ pub const MAYBE_OLDER: &str = "maybe older";
 pub const REPLACED_KEY: &str = "replaced key";
 
 /// Handles `GET /v1/couriers`: returns a summary of each courier.
-pub(super) async fn list(
+pub(crate) async fn list(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
@@ -59,7 +59,7 @@ pub(super) async fn list(
 }
 
 /// Reads a summary of each courier, the file-based link to an air-gapped remote cluster.
-pub(super) async fn read_summaries(
+pub(crate) async fn read_summaries(
     app: &App,
     options: ReadOptions,
 ) -> Result<Vec<Summary>, Problem> {
@@ -78,14 +78,14 @@ pub fn now_ms() -> u64 {
 /// Returns the age of a courier's imported keys at `now_ms`, in seconds. An export precedes its
 /// import, whatever the sender's clock says. If both times are in the future, the age is unknown,
 /// and the distance is returned so that an alert fires.
-pub(super) fn imported_keys_age(courier: &Summary, now_ms: u64) -> Option<u64> {
+pub(crate) fn imported_keys_age(courier: &Summary, now_ms: u64) -> Option<u64> {
     let exported_at_ms = courier.packed_at_ms?.min(courier.imported_at_ms.unwrap_or(u64::MAX));
     Some(now_ms.abs_diff(exported_at_ms) / 1000)
 }
 
 /// Handles `PUT /v1/couriers/{name}`: adds a courier (a file-based link to an air-gapped remote
 /// cluster), or replaces its settings if `replace=true`.
-pub(super) async fn add(
+pub(crate) async fn add(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -111,7 +111,7 @@ pub(super) async fn add(
 }
 
 /// Handles `PUT /v1/couriers/{name}/key`: replaces the remote cluster's public key.
-pub(super) async fn replace_key(
+pub(crate) async fn replace_key(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -136,7 +136,7 @@ pub(super) async fn replace_key(
 
 /// Handles `DELETE /v1/couriers/{name}`. With `force=true`, the courier is removed even if it has
 /// pending requests.
-pub(super) async fn remove(
+pub(crate) async fn remove(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -245,7 +245,7 @@ impl From<CourierError> for Problem {
 
 /// Queues a write for the air-gapped remote cluster `name`, to be included in the next export.
 /// Responds with 202 and the request number, by which the client can fetch the result later.
-pub(super) async fn enqueue(
+pub(crate) async fn enqueue(
     app: &App,
     name: String,
     request: Request,
@@ -271,7 +271,7 @@ pub(super) async fn enqueue(
 /// Handles `GET /v1/couriers/{name}/requests/{number}`: returns the result of a write that was
 /// queued for an air-gapped remote cluster. Responds with 202 while the request is pending, 404 for
 /// an unknown number, or 410 if the result is no longer stored.
-pub(super) async fn get_response(
+pub(crate) async fn get_response(
     State(app): State<App>,
     path: Result<Path<(String, u64)>, PathRejection>,
     RawQuery(query): RawQuery,

@@ -1,12 +1,13 @@
 //! The handlers that change several keys atomically: `POST /v1/kv`, and `DELETE /v1/kv`, which
 //! deletes keys by prefix.
 
-use super::idempotency::{IdempotencyKey, resolve_key};
-use super::input::{BodyInput, Query, TTL_MS_MAX};
+use super::couriers;
 use super::keys::WriteResponse;
-use super::quotas::Reservation;
-use super::{App, ClientInfo, KEY_BYTES_MAX, conditions, couriers, input};
 use crate::encoding::from_json;
+use crate::http::idempotency::{IdempotencyKey, resolve_key};
+use crate::http::input::{BodyInput, Query, TTL_MS_MAX};
+use crate::http::quotas::Reservation;
+use crate::http::{App, ClientInfo, KEY_BYTES_MAX, conditions, input};
 use crate::web::access::Grant;
 use crate::web::response::Problem;
 use axum::extract::{Extension, RawQuery, State};
@@ -67,7 +68,7 @@ struct UniqueMap<T>(BTreeMap<String, T>);
 
 /// Handles `POST /v1/kv`: proposes an atomic multi-key change. With `of=NAME`, queues the change
 /// for the air-gapped remote cluster `NAME` instead.
-pub(super) async fn apply(
+pub(crate) async fn apply(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
@@ -81,7 +82,7 @@ pub(super) async fn apply(
 }
 
 /// Handles `DELETE /v1/kv`: atomically deletes all keys that start with `prefix`.
-pub(super) async fn delete(
+pub(crate) async fn delete(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
@@ -174,7 +175,7 @@ async fn mistaken_prefix_warning(app: &App, grant: &Grant, change: &Change) -> O
 
 /// Parses the JSON body. Rejects too many keys, keys of invalid length, and keys that are changed
 /// twice.
-pub(super) fn parse_transaction(body: &Bytes) -> Result<Transaction, Problem> {
+pub(crate) fn parse_transaction(body: &Bytes) -> Result<Transaction, Problem> {
     let StrictObject(ChangeJson { expect, put, delete, delete_prefixes }) = from_json(body)
         .map_err(|error| Problem::bad_request(format!("invalid body: {error}"), BODY_HINT))?;
     let count = expect.0.len() + put.0.len() + delete.len() + delete_prefixes.len();

@@ -2,9 +2,9 @@
 //! one member's exclusive lease on a key. `/v1/rendezvous/{key}` returns a key's owner and claim
 //! holder. `/v1/claims/{key}` acquires, shows and releases this member's claim on a key.
 
-use super::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
-use super::input::{BodyInput, PathInput, Query};
-use super::{App, ClientInfo, conditions, input};
+use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
+use crate::http::input::{BodyInput, PathInput, Query};
+use crate::http::{App, ClientInfo, conditions, input};
 use crate::routing::Claimant;
 use crate::web::access::ForwardedClient;
 use crate::web::response::{Problem, json_response};
@@ -44,7 +44,7 @@ impl ClaimView {
 
 /// The id of a request's client connection, or `None` if the connection can't identify one client,
 /// for example because it comes from a proxy.
-pub(super) struct ClientConnection(Option<u64>);
+pub(crate) struct ClientConnection(Option<u64>);
 
 impl<S: Sync> FromRequestParts<S> for ClientConnection {
     type Rejection = Infallible;
@@ -66,7 +66,7 @@ impl<S: Sync> FromRequestParts<S> for ClientConnection {
 /// Handles `GET /v1/rendezvous/{key}`: returns, from local state, the member that owns the key by
 /// rendezvous hashing, the fallback order, and the holder of a claim (exclusive lease) on the key.
 /// The `island` parameter gives preference to the members of that network.
-pub(super) async fn locate(
+pub(crate) async fn locate(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -86,7 +86,7 @@ pub(super) async fn locate(
 /// Handles `PUT /v1/claims/{key}`: acquires or renews a claim, this member's exclusive lease on the
 /// key. The client is identified by the claim's fencing token, by its idempotency key or by its
 /// connection.
-pub(super) async fn claim(
+pub(crate) async fn claim(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -106,7 +106,7 @@ pub(super) async fn claim(
 }
 
 /// Handles `GET /v1/claims/{key}`: returns this member's claim on the key, or 412 if there is none.
-pub(super) async fn get_claim(
+pub(crate) async fn get_claim(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
@@ -119,7 +119,7 @@ pub(super) async fn get_claim(
 /// Handles `DELETE /v1/claims/{key}`: releases this member's claim (exclusive lease) on the key. A
 /// retry with the same idempotency key releases only the claim that the first attempt saw,
 /// identified by its fencing token, and succeeds if that claim has already ended.
-pub(super) async fn release(
+pub(crate) async fn release(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,

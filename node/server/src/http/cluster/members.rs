@@ -1,10 +1,10 @@
 //! The handlers of `/v1/members` and `/v1/transfer`, which list and change the membership and
 //! transfer leadership.
 
-use super::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
-use super::input::{BodyInput, Query};
-use super::{App, conditions, input};
 use crate::encoding;
+use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
+use crate::http::input::{BodyInput, Query};
+use crate::http::{App, conditions, input};
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -84,7 +84,7 @@ impl From<ChangeBody> for Change {
 }
 
 /// Handles `GET /v1/members`: returns the membership at the requested consistency level.
-pub(super) async fn list(
+pub(crate) async fn list(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -97,7 +97,7 @@ pub(super) async fn list(
 
 /// Handles `POST /v1/members`: applies one membership change. With an idempotency key, a retry
 /// detects whether an earlier attempt has already changed the membership.
-pub(super) async fn change(
+pub(crate) async fn change(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
@@ -141,7 +141,7 @@ pub(super) async fn change(
 }
 
 /// Handles `POST /v1/members/invite`: creates a single-use join ticket.
-pub(super) async fn invite(
+pub(crate) async fn invite(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
@@ -205,7 +205,7 @@ pub(super) async fn invite(
 
 /// Handles `POST /v1/transfer`: transfers leadership to the member `to`, or to a member that the
 /// leader chooses.
-pub(super) async fn transfer(
+pub(crate) async fn transfer(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,

@@ -1,11 +1,11 @@
 //! `GET /v1/kv`: lists keys, or returns the changes since the cursor of an earlier response. If
 //! there are no changes, the request long-polls until a key changes or the timeout approaches.
 
-use super::App;
-use super::input::Query;
 use super::long_polls::LongPoll;
-use super::monitoring::diverged_error;
 use super::selection::Selection;
+use crate::http::App;
+use crate::http::cluster::monitoring::diverged_error;
+use crate::http::input::Query;
 use crate::limits::Slot;
 use crate::web::access::Grant;
 use crate::web::response::{Problem, index_header, json_response};
@@ -104,7 +104,7 @@ type Expiries = BTreeMap<String, Duration>;
 /// Revisions are comparable only within one epoch, which changes when this cluster is recovered or
 /// restored, and one generation, which changes when the imported keys are replaced. If either
 /// changes during the request, the attempt is restarted.
-pub(super) async fn changes(
+pub(crate) async fn changes(
     State(app): State<App>,
     connection: Option<Extension<Arc<Slot>>>,
     RawQuery(query): RawQuery,
@@ -411,16 +411,16 @@ const GENERATION_BITS: u32 = 32;
 /// 0.1.1 would reject a new field with status 400, but only restarts the listing for an unknown
 /// generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SinceCursor {
+pub(crate) struct SinceCursor {
     /// The cluster's epoch when the cursor was issued. Revisions of different epochs are not
     /// comparable.
-    pub(super) epoch: u64,
+    pub(crate) epoch: u64,
     /// The generation of a courier's imported keys, or 0 for the cluster's own keys.
-    pub(super) generation: u64,
-    pub(super) position: Cursor,
+    pub(crate) generation: u64,
+    pub(crate) position: Cursor,
     /// The revision at which the last page was read, or the revision of `position` if that is
     /// unknown.
-    pub(super) min_revision: u64,
+    pub(crate) min_revision: u64,
 }
 
 impl SinceCursor {
@@ -428,7 +428,7 @@ impl SinceCursor {
     /// `FIELD` are the generation, and the upper bits are `min_revision` minus `REVISION`. `.KEY`
     /// is a position within the changes of `REVISION`, and `~KEY` a position within the initial
     /// listing of keys. Returns `None` unless the text is exactly what a member would have issued.
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.strip_prefix(VERSION)?;
         let (numbers, key) = match text.find(['.', '~']) {
             Some(separator) => (

@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 /// The keys that a client has requested and may read.
 #[derive(Clone, Debug)]
-pub(super) struct Selection {
+pub(crate) struct Selection {
     /// Sorted, disjoint and not empty.
-    pub(super) filters: Arc<[KeyFilter]>,
+    pub(crate) filters: Arc<[KeyFilter]>,
     /// Whether the client's token has prefixes.
     is_limited: bool,
     /// A hash of `filters` if the token's prefixes narrow the request, and 0 otherwise. Cursors
@@ -26,7 +26,7 @@ pub(super) struct Selection {
 
 impl Selection {
     /// Narrows the `requested` keys to those that `grant` allows. Fails with 403 if none remain.
-    pub(super) fn new(grant: &Grant, requested: KeyFilter) -> Result<Self, Problem> {
+    pub(crate) fn new(grant: &Grant, requested: KeyFilter) -> Result<Self, Problem> {
         let is_limited = grant.prefixes().is_some();
         let prefixes = match &requested {
             KeyFilter::Prefix(prefix) if !grant.allows_name(prefix) => grant.narrow(prefix)?,
@@ -44,7 +44,7 @@ impl Selection {
     /// Converts a client's cursor for use in the store. Returns `None`, which restarts the listing,
     /// if the cursor names a hidden key: the page after such a cursor would reveal how the names of
     /// other hidden keys compare with that name.
-    pub(super) fn import_cursor(&self, since: SinceCursor) -> Option<SinceCursor> {
+    pub(crate) fn import_cursor(&self, since: SinceCursor) -> Option<SinceCursor> {
         let is_forged = match &since.position {
             Cursor::Listed { key, .. } | Cursor::Seen { key: Some(key), .. } => self.hides(key),
             Cursor::Seen { key: None, .. } => false,
@@ -55,7 +55,7 @@ impl Selection {
     /// Converts the cursor that follows the page `keys` for the client. If the scan stopped at a
     /// hidden key, moves the cursor back to the last key of the page in the same revision, or else
     /// to the start of that revision.
-    pub(super) fn export_cursor(&self, mut since: SinceCursor, keys: &[PageEntry]) -> SinceCursor {
+    pub(crate) fn export_cursor(&self, mut since: SinceCursor, keys: &[PageEntry]) -> SinceCursor {
         if let Cursor::Seen { revision, key: Some(key) } = &mut since.position
             && self.hides(key)
         {

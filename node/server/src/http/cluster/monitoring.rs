@@ -3,9 +3,10 @@
 //! While a member waits for its peers to repair its corrupt log, its `Node` handle does not exist
 //! yet. [`RepairRoutes`] serves the health and status routes during that time.
 
-use super::input::Query;
-use super::openapi::document;
-use super::{App, Gate, couriers};
+use crate::http::input::Query;
+use crate::http::openapi::document;
+use crate::http::store::couriers;
+use crate::http::{App, Gate};
 use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::Extension;
@@ -36,13 +37,13 @@ const CLUSTER_ROUND_TRIPS: u64 = 3;
 const STATE_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Builds the 503 response of a member that is repairing its log.
-pub(super) fn repairing_error(node: u64) -> Problem {
+pub(crate) fn repairing_error(node: u64) -> Problem {
     let hint = "try another member; start all members, since one of them has the lost entries";
     Problem::unavailable(format!("member {node} is repairing its corrupt log"), hint)
 }
 
 /// Builds the 503 response of a member whose log has diverged from the leader's.
-pub(super) fn diverged_error(node: u64) -> Problem {
+pub(crate) fn diverged_error(node: u64) -> Problem {
     let detail = format!("member {node} has diverged: its log contradicts the leader's");
     Problem::unavailable(
         detail,
@@ -64,7 +65,7 @@ struct StatusJson {
 
 /// Handles `GET /v1/status`: returns this member's status, the size of its store, the timeouts
 /// in effect, and the state of the witness.
-pub(super) async fn status(
+pub(crate) async fn status(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -77,7 +78,7 @@ pub(super) async fn status(
 
 /// Handles `GET /v1/cluster`: returns each member's status and web page URL, or an error for
 /// members that do not respond. Also returns the client's role and prefixes, for the web page.
-pub(super) async fn cluster(
+pub(crate) async fn cluster(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
@@ -108,7 +109,7 @@ fn cluster_body(own_id: u64, grant: &Grant, members: &[Value]) -> Value {
 
 /// Requests the status and web page URL of all members concurrently. Returns one JSON object per
 /// member in id order, with an `error` field if the member did not respond.
-pub(super) async fn collect_member_views(app: &App, wait: Duration) -> Vec<Value> {
+pub(crate) async fn collect_member_views(app: &App, wait: Duration) -> Vec<Value> {
     let own_status = app.node.status().borrow().clone();
     let mut ids: BTreeSet<u64> = own_status.members.iter().map(|member| member.node).collect();
     ids.insert(own_status.node);
@@ -140,23 +141,23 @@ pub(super) async fn collect_member_views(app: &App, wait: Duration) -> Vec<Value
     views.into_values().collect()
 }
 
-pub(super) async fn live(RawQuery(query): RawQuery) -> Result<Response, Problem> {
+pub(crate) async fn live(RawQuery(query): RawQuery) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     Ok(live_response())
 }
 
-pub(super) fn live_response() -> Response {
+pub(crate) fn live_response() -> Response {
     json_response(StatusCode::OK, &json!({ "health": "live" }))
 }
 
-pub(super) async fn openapi(RawQuery(query): RawQuery) -> Result<Response, Problem> {
+pub(crate) async fn openapi(RawQuery(query): RawQuery) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     Ok(([(CONTENT_TYPE, "application/json")], document().text()).into_response())
 }
 
 /// Handles `GET /health/ready`: returns 200 if the member knows a leader and is neither repairing
 /// nor diverged, and 503 otherwise.
-pub(super) async fn ready(
+pub(crate) async fn ready(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -187,7 +188,7 @@ pub(super) async fn ready(
 
 /// Handles `OPTIONS /`, which is HAProxy's default health check. The status is that of [`ready`].
 /// The request needs no token, so the response has no details.
-pub(super) async fn ready_without_details(
+pub(crate) async fn ready_without_details(
     app: State<App>,
     query: RawQuery,
 ) -> Result<Response, Problem> {
@@ -199,7 +200,7 @@ pub(super) async fn ready_without_details(
 }
 
 /// Handles `GET /metrics`: renders all metrics in the Prometheus text format.
-pub(super) async fn metrics(
+pub(crate) async fn metrics(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
