@@ -81,15 +81,16 @@ pub fn router_behind(gate: Arc<Gate>, node: Node<Store>) -> Router {
 }
 
 /// The state shared by all handlers, cloned for each request.
-type App = Arc<Context>;
+type App<S = Store> = Arc<Context<S>>;
 
-struct Context {
-    node: Arc<Node<Store>>,
+pub(crate) struct Context<S: StateMachine = Store> {
+    node: Arc<Node<S>>,
+    store: Arc<dyn cluster::StoreMonitor>,
     metrics: Arc<HttpMetrics>,
     gate: Arc<Gate>,
-    claims: Arc<ClaimCache<Store>>,
+    claims: Arc<ClaimCache<S>>,
     shares: Arc<quotas::Quotas>,
-    waits: Arc<long_polls::LongPolls>,
+    waits: Arc<store::long_polls::LongPolls>,
     history: Arc<page::History>,
     pages: Arc<page::PeerPages>,
 }
@@ -128,12 +129,20 @@ impl Context {
         let (metrics, claims) = (Arc::default(), Arc::default());
         let (shares, waits) = (Arc::default(), Arc::default());
         let (history, pages) = (Arc::default(), Arc::default());
-        Arc::new(Self { node, metrics, gate, claims, shares, waits, history, pages })
+        let store = node.clone();
+        Arc::new(Self { node, store, metrics, gate, claims, shares, waits, history, pages })
     }
 
+    /// Returns the remaining TTL, in milliseconds, of a key that expires at the log time `expiry`.
+    fn ttl_ms(&self, expiry: Duration) -> u64 {
+        u64::try_from(self.node.time_until(expiry).as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+impl<S: StateMachine> Context<S> {
     /// Returns a node handle that uses the request's `timeout`, or the default handle if the
     /// request has none.
-    fn node_with_timeout(&self, timeout: Option<Duration>) -> Arc<Node<Store>> {
+    fn node_with_timeout(&self, timeout: Option<Duration>) -> Arc<Node<S>> {
         timeout.map_or_else(
             || Arc::clone(&self.node),
             |time| Arc::new(self.node.with_request_timeout(time)),
@@ -144,15 +153,10 @@ impl Context {
     async fn read<R: Send + 'static>(
         &self,
         options: ReadOptions,
-        read: impl FnOnce(&Store) -> R + Send + 'static,
+        read: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<ReadResult<R>, Problem> {
         let result = self.node.read_with(options, read).await;
         result.map_err(|error| Problem::from_read_error_at(&error, options.consistency))
-    }
-
-    /// Returns the remaining TTL, in milliseconds, of a key that expires at the log time `expiry`.
-    fn ttl_ms(&self, expiry: Duration) -> u64 {
-        u64::try_from(self.node.time_until(expiry).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Records a response in the metrics, and adds `Cache-Control: no-store` unless the header

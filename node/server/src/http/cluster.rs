@@ -9,30 +9,46 @@ mod snapshots;
 
 use super::{App, page};
 use axum::routing::{MethodRouter, delete, get, post};
+use holm_runtime::courier::Summary;
+use holm_runtime::store::StoreUsage;
+use holm_runtime::{ReadOptions, StateMachine};
+use std::pin::Pin;
 
-pub(super) fn routes() -> Vec<(&'static str, MethodRouter<App>)> {
+pub(super) type Summaries<'a> = Pin<Box<dyn Future<Output = Vec<Summary>> + Send + 'a>>;
+
+/// The store's part of the status and the metrics.
+pub(crate) trait StoreMonitor: Send + Sync {
+    fn usage(&self) -> StoreUsage;
+
+    /// Summarizes the couriers. The list is empty if the read fails.
+    fn couriers(&self, options: ReadOptions) -> Summaries<'_>;
+}
+
+pub(super) fn routes<S: StateMachine>() -> Vec<(&'static str, MethodRouter<App<S>>)> {
     vec![
-        ("/v1/backup", get(snapshots::backup)),
-        ("/v1/snapshot", post(snapshots::take)),
-        ("/v1/verify", post(snapshots::verify)),
-        ("/v1/rendezvous/{key}", get(rendezvous::locate)),
+        ("/v1/backup", get(snapshots::backup::<S>)),
+        ("/v1/snapshot", post(snapshots::take::<S>)),
+        ("/v1/verify", post(snapshots::verify::<S>)),
+        ("/v1/rendezvous/{key}", get(rendezvous::locate::<S>)),
         (
             "/v1/claims/{key}",
-            get(rendezvous::get_claim).put(rendezvous::claim).delete(rendezvous::release),
+            get(rendezvous::get_claim::<S>)
+                .put(rendezvous::claim::<S>)
+                .delete(rendezvous::release::<S>),
         ),
-        ("/v1/members", get(members::list).post(members::change)),
-        ("/v1/members/invite", post(members::invite)),
-        ("/v1/transfer", post(members::transfer)),
-        ("/v1/session-keys", get(session_keys::list).post(session_keys::rotate)),
-        ("/v1/session-keys/{key}", delete(session_keys::revoke)),
-        ("/v1/status", get(monitoring::status)),
-        ("/v1/cluster", get(monitoring::cluster)),
-        ("/v1/history", get(page::history)),
+        ("/v1/members", get(members::list::<S>).post(members::change::<S>)),
+        ("/v1/members/invite", post(members::invite::<S>)),
+        ("/v1/transfer", post(members::transfer::<S>)),
+        ("/v1/session-keys", get(session_keys::list::<S>).post(session_keys::rotate::<S>)),
+        ("/v1/session-keys/{key}", delete(session_keys::revoke::<S>)),
+        ("/v1/status", get(monitoring::status::<S>)),
+        ("/v1/cluster", get(monitoring::cluster::<S>)),
+        ("/v1/history", get(page::history::<S>)),
         ("/health/live", get(monitoring::live)),
-        ("/health/ready", get(monitoring::ready)),
-        ("/metrics", get(monitoring::metrics)),
+        ("/health/ready", get(monitoring::ready::<S>)),
+        ("/metrics", get(monitoring::metrics::<S>)),
         ("/openapi.json", get(monitoring::openapi)),
-        ("/", get(page::index).options(monitoring::ready_without_details)),
+        ("/", get(page::index::<S>).options(monitoring::ready_without_details::<S>)),
         ("/page.css", get(page::asset)),
         ("/page.js", get(page::asset)),
         ("/cluster.js", get(page::asset)),

@@ -11,9 +11,9 @@ use crate::web::response::{Problem, json_response};
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use holm_runtime::StateMachine;
 use holm_runtime::cluster::error::Error;
 use holm_runtime::handle::{Node, NodeInternals};
-use holm_runtime::store::Store;
 use holm_state::digest;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -81,7 +81,7 @@ impl IdempotencyKey {
     ///   used.
     /// - If an older member has already used the quoted key, this request is a retry, and the
     ///   quoted key is used.
-    pub(super) async fn resolve(&self, node: &Node<Store>) -> Result<Bytes, Problem> {
+    pub(super) async fn resolve<S: StateMachine>(&self, node: &Node<S>) -> Result<Bytes, Problem> {
         // With its quotes, a key may exceed the length limit. No member accepts that spelling, so
         // it needs no reservation.
         let quoted = self.quoted.as_ref().filter(|key| key.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
@@ -98,8 +98,8 @@ impl IdempotencyKey {
 
 /// Returns the idempotency key under which to propose a request's command, or `None` if the request
 /// has no key.
-pub(super) async fn resolve_key(
-    node: &Node<Store>,
+pub(super) async fn resolve_key<S: StateMachine>(
+    node: &Node<S>,
     key: Option<&IdempotencyKey>,
 ) -> Result<Option<Bytes>, Problem> {
     match key {
@@ -128,8 +128,8 @@ fn unquote(raw: &[u8]) -> Option<Vec<u8>> {
 const RESPONSE_PREFIX: &[u8] = b"answered";
 
 /// A multi-step operation that takes effect at most once per idempotency key.
-pub(super) struct IdempotentOperation<'a> {
-    node: &'a Node<Store>,
+pub(super) struct IdempotentOperation<'a, S: StateMachine> {
+    node: &'a Node<S>,
     /// The idempotency key. If `None`, the request is never treated as a retry.
     key: Option<Bytes>,
     pub(super) attempt: Attempt,
@@ -157,7 +157,7 @@ struct AttemptRecord {
     nonce: u64,
 }
 
-impl<'a> IdempotentOperation<'a> {
+impl<'a, S: StateMachine> IdempotentOperation<'a, S> {
     /// Starts an attempt at the operation that `request` describes, and determines whether the
     /// attempt is a retry. Without an idempotency key, every attempt counts as the first.
     ///
@@ -166,7 +166,7 @@ impl<'a> IdempotentOperation<'a> {
     /// caller compares with the current state to find out whether the operation has taken effect.
     /// Fails with 422 if the key was used for a different `request`.
     pub(super) async fn begin(
-        node: &'a Node<Store>,
+        node: &'a Node<S>,
         key: Option<IdempotencyKey>,
         request: &[&[u8]],
         baseline: impl Future<Output = Result<u64, Error>>,

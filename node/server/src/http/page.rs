@@ -17,8 +17,8 @@ use axum::http::header::{
 };
 use axum::response::{IntoResponse, Response};
 use holm_runtime::Distribution;
+use holm_runtime::StateMachine;
 use holm_runtime::handle::{Node, NodeInternals};
-use holm_runtime::store::Store;
 use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
@@ -65,8 +65,8 @@ impl PeerPages {
 
 /// Handles `GET /`: serves the HTML page. First queries the other members if none of their URLs is
 /// known, because the content security policy must list them.
-pub(super) async fn index(
-    State(app): State<App>,
+pub(super) async fn index<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse_known(query.as_deref(), &["timeout_ms"])?.timeout()?;
@@ -118,7 +118,7 @@ struct Sample {
 
 impl History {
     /// Records a sample at each interval, until the history is dropped.
-    pub(super) async fn record(history: Weak<Self>, node: Node<Store>) {
+    pub(super) async fn record<S: StateMachine>(history: Weak<Self>, node: Node<S>) {
         let mut previous = node.proposal_latencies();
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
@@ -138,7 +138,11 @@ impl History {
 impl Sample {
     /// Takes a sample. The latency percentiles come from the difference between the `previous` and
     /// `current` cumulative histograms.
-    fn capture(node: &Node<Store>, previous: &Distribution, current: &Distribution) -> Self {
+    fn capture<S: StateMachine>(
+        node: &Node<S>,
+        previous: &Distribution,
+        current: &Distribution,
+    ) -> Self {
         let counts: Vec<u64> = current
             .counts
             .iter()
@@ -176,8 +180,8 @@ fn quantile(bounds: &[u64], counts: &[u64], rank: u64) -> Option<u64> {
 }
 
 /// Handles `GET /v1/history`: returns the recorded samples, oldest first.
-pub(super) async fn history(
-    State(app): State<App>,
+pub(super) async fn history<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
@@ -187,7 +191,7 @@ pub(super) async fn history(
 }
 
 /// Spawns the task that records samples into `history`.
-pub(super) fn start_recording(history: &Arc<History>, node: Node<Store>) {
+pub(super) fn start_recording<S: StateMachine>(history: &Arc<History>, node: Node<S>) {
     tokio::spawn(History::record(Arc::downgrade(history), node));
 }
 

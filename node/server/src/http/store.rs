@@ -9,10 +9,13 @@ pub(super) mod selection;
 pub(super) mod transactions;
 
 use super::App;
+use super::cluster::{StoreMonitor, Summaries};
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{MethodRouter, get, post, put};
 use couriers::{bundles, details};
-use holm_runtime::courier::CHUNK_BYTES_MAX;
+use holm_runtime::courier::{CHUNK_BYTES_MAX, Summary};
+use holm_runtime::store::{Store, StoreUsage};
+use holm_runtime::{Node, ReadOptions};
 
 pub(super) fn routes() -> Vec<(&'static str, MethodRouter<App>)> {
     vec![
@@ -29,4 +32,14 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<App>)> {
         ("/v1/bundles/packed", post(bundles::record_full_export)),
         ("/v1/bundles/pieces", post(bundles::import).layer(DefaultBodyLimit::max(CHUNK_BYTES_MAX))),
     ]
+}
+
+impl StoreMonitor for Node<Store> {
+    fn usage(&self) -> StoreUsage {
+        self.store_usage()
+    }
+
+    fn couriers(&self, options: ReadOptions) -> Summaries<'_> {
+        Box::pin(async move { couriers::read_summaries(self, options).await.unwrap_or_default() })
+    }
 }

@@ -10,6 +10,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use holm_raft_core::Index;
+use holm_runtime::StateMachine;
 use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::members::{
     Change, ChangeOptions, IncarnationNumber, Members, MembershipError, NewMember, Promotion,
@@ -84,8 +85,8 @@ impl From<ChangeBody> for Change {
 }
 
 /// Handles `GET /v1/members`: returns the membership at the requested consistency level.
-pub(crate) async fn list(
-    State(app): State<App>,
+pub(crate) async fn list<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref(), &["consistency", "timeout_ms"])?;
@@ -97,8 +98,8 @@ pub(crate) async fn list(
 
 /// Handles `POST /v1/members`: applies one membership change. With an idempotency key, a retry
 /// detects whether an earlier attempt has already changed the membership.
-pub(crate) async fn change(
-    State(app): State<App>,
+pub(crate) async fn change<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
     body: BodyInput,
@@ -141,8 +142,8 @@ pub(crate) async fn change(
 }
 
 /// Handles `POST /v1/members/invite`: creates a single-use join ticket.
-pub(crate) async fn invite(
-    State(app): State<App>,
+pub(crate) async fn invite<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
     body: BodyInput,
@@ -205,8 +206,8 @@ pub(crate) async fn invite(
 
 /// Handles `POST /v1/transfer`: transfers leadership to the member `to`, or to a member that the
 /// leader chooses.
-pub(crate) async fn transfer(
-    State(app): State<App>,
+pub(crate) async fn transfer<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
     body: BodyInput,

@@ -5,7 +5,6 @@
 
 use crate::http::input::Query;
 use crate::http::openapi::document;
-use crate::http::store::couriers;
 use crate::http::{App, Gate};
 use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
@@ -14,6 +13,7 @@ use axum::extract::{RawQuery, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use holm_runtime::StateMachine;
 use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::status;
 use holm_runtime::cluster::status::Status;
@@ -65,12 +65,12 @@ struct StatusJson {
 
 /// Handles `GET /v1/status`: returns this member's status, the size of its store, the timeouts
 /// in effect, and the state of the witness.
-pub(crate) async fn status(
-    State(app): State<App>,
+pub(crate) async fn status<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
-    let store = (!app.node.is_witness()).then(|| app.node.store_usage());
+    let store = (!app.node.is_witness()).then(|| app.store.usage());
     let (timeouts, witness) = (app.node.timeouts(), app.node.witness());
     let body = StatusJson { status: app.node.status_now(), store, timeouts, witness };
     Ok(json_response(StatusCode::OK, &body))
@@ -78,8 +78,8 @@ pub(crate) async fn status(
 
 /// Handles `GET /v1/cluster`: returns each member's status and web page URL, or an error for
 /// members that do not respond. Also returns the client's role and prefixes, for the web page.
-pub(crate) async fn cluster(
-    State(app): State<App>,
+pub(crate) async fn cluster<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
@@ -92,7 +92,7 @@ pub(crate) async fn cluster(
     let wait = timeout.map_or(wait, |timeout| (timeout / 2).min(wait));
     let mut body = cluster_body(app.node.id(), &grant, &collect_member_views(&app, wait).await);
     if !app.node.is_witness() {
-        body["store"] = json!(app.node.store_usage());
+        body["store"] = json!(app.store.usage());
     }
     if let Some(witness) = app.node.witness() {
         body["witness"] = json!(witness);
@@ -109,7 +109,10 @@ fn cluster_body(own_id: u64, grant: &Grant, members: &[Value]) -> Value {
 
 /// Requests the status and web page URL of all members concurrently. Returns one JSON object per
 /// member in id order, with an `error` field if the member did not respond.
-pub(crate) async fn collect_member_views(app: &App, wait: Duration) -> Vec<Value> {
+pub(crate) async fn collect_member_views<S: StateMachine>(
+    app: &App<S>,
+    wait: Duration,
+) -> Vec<Value> {
     let own_status = app.node.status().borrow().clone();
     let mut ids: BTreeSet<u64> = own_status.members.iter().map(|member| member.node).collect();
     ids.insert(own_status.node);
@@ -157,8 +160,8 @@ pub(crate) async fn openapi(RawQuery(query): RawQuery) -> Result<Response, Probl
 
 /// Handles `GET /health/ready`: returns 200 if the member knows a leader and is neither repairing
 /// nor diverged, and 503 otherwise.
-pub(crate) async fn ready(
-    State(app): State<App>,
+pub(crate) async fn ready<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
@@ -173,13 +176,14 @@ pub(crate) async fn ready(
         }
         None => Err(Problem::unavailable(
             format!("member {} is {} and knows no leader", status.node, status.role),
-            match status.role.as_str() {
-                // The role `waiting` means that the member belongs to no cluster yet.
-                "waiting" => {
+            match status.role() {
+                status::Role::Waiting => {
                     "form the cluster with --bootstrap; if it already exists, add this \
                      member to it"
                 }
-                "stopped" => "check this member's log output, fix the cause and restart it",
+                status::Role::Stopped => {
+                    "check this member's log output, fix the cause and restart it"
+                }
                 _ => "wait for an election, or start the members that are down",
             },
         )),
@@ -188,8 +192,8 @@ pub(crate) async fn ready(
 
 /// Handles `OPTIONS /`, which is HAProxy's default health check. The status is that of [`ready`].
 /// The request needs no token, so the response has no details.
-pub(crate) async fn ready_without_details(
-    app: State<App>,
+pub(crate) async fn ready_without_details<S: StateMachine>(
+    app: State<App<S>>,
     query: RawQuery,
 ) -> Result<Response, Problem> {
     match ready(app, query).await {
@@ -200,8 +204,8 @@ pub(crate) async fn ready_without_details(
 }
 
 /// Handles `GET /metrics`: renders all metrics in the Prometheus text format.
-pub(crate) async fn metrics(
-    State(app): State<App>,
+pub(crate) async fn metrics<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
@@ -211,7 +215,7 @@ pub(crate) async fn metrics(
     // stopped, omit them rather than fail, so that the other metrics stay available.
     let options =
         ReadOptions { consistency: Consistency::Local, timeout: Some(STATE_READ_TIMEOUT) };
-    let couriers = couriers::read_summaries(&app, options).await.unwrap_or_default();
+    let couriers = app.store.couriers(options).await;
     let (rejections, corruptions) = (app.gate.rejections(), app.node.corruptions());
     let text = app.metrics.render(
         (&status, &app.node.timeouts(), app.node.witness().as_ref()),
@@ -219,7 +223,7 @@ pub(crate) async fn metrics(
         &proposal_latency,
         &rejections,
         &corruptions,
-        (&app.node.store_usage(), &couriers),
+        (&app.store.usage(), &couriers),
     );
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
 }

@@ -12,8 +12,8 @@ use axum::extract::{FromRequestParts, RawQuery, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use holm_runtime::StateMachine;
 use holm_runtime::rendezvous::{Affinity, Claim, ClaimError, Placement};
-use holm_runtime::store::Store;
 use serde::Serialize;
 use serde_json::json;
 use std::convert::Infallible;
@@ -32,7 +32,7 @@ struct ClaimView {
 }
 
 impl ClaimView {
-    fn from_claim(claim: &Claim<Store>) -> Self {
+    fn from_claim<S: StateMachine>(claim: &Claim<S>) -> Self {
         Self {
             key: String::from_utf8_lossy(claim.key()).into_owned(),
             member: claim.member(),
@@ -66,8 +66,8 @@ impl<S: Sync> FromRequestParts<S> for ClientConnection {
 /// Handles `GET /v1/rendezvous/{key}`: returns, from local state, the member that owns the key by
 /// rendezvous hashing, the fallback order, and the holder of a claim (exclusive lease) on the key.
 /// The `island` parameter gives preference to the members of that network.
-pub(crate) async fn locate(
-    State(app): State<App>,
+pub(crate) async fn locate<S: StateMachine>(
+    State(app): State<App<S>>,
     path: PathInput,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -86,8 +86,8 @@ pub(crate) async fn locate(
 /// Handles `PUT /v1/claims/{key}`: acquires or renews a claim, this member's exclusive lease on the
 /// key. The client is identified by the claim's fencing token, by its idempotency key or by its
 /// connection.
-pub(crate) async fn claim(
-    State(app): State<App>,
+pub(crate) async fn claim<S: StateMachine>(
+    State(app): State<App<S>>,
     path: PathInput,
     RawQuery(query): RawQuery,
     ClientConnection(connection): ClientConnection,
@@ -106,8 +106,8 @@ pub(crate) async fn claim(
 }
 
 /// Handles `GET /v1/claims/{key}`: returns this member's claim on the key, or 412 if there is none.
-pub(crate) async fn get_claim(
-    State(app): State<App>,
+pub(crate) async fn get_claim<S: StateMachine>(
+    State(app): State<App<S>>,
     path: PathInput,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -119,8 +119,8 @@ pub(crate) async fn get_claim(
 /// Handles `DELETE /v1/claims/{key}`: releases this member's claim (exclusive lease) on the key. A
 /// retry with the same idempotency key releases only the claim that the first attempt saw,
 /// identified by its fencing token, and succeeds if that claim has already ended.
-pub(crate) async fn release(
-    State(app): State<App>,
+pub(crate) async fn release<S: StateMachine>(
+    State(app): State<App<S>>,
     path: PathInput,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
@@ -160,7 +160,9 @@ pub(crate) async fn release(
     Ok(operation.complete(&json!(released)).await)
 }
 
-fn claim_response(claim: Result<Claim<Store>, ClaimError>) -> Result<Response, Problem> {
+fn claim_response<S: StateMachine>(
+    claim: Result<Claim<S>, ClaimError>,
+) -> Result<Response, Problem> {
     match claim {
         Ok(claim) => Ok(json_response(StatusCode::OK, &ClaimView::from_claim(&claim))),
         Err(error) => Err(Problem::from_claim_error(&error)),

@@ -10,6 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::Error;
+use holm_runtime::StateMachine;
 use holm_runtime::handle::{BackupStream, NodeInternals};
 use hyper::body::{Frame, SizeHint};
 use serde_json::json;
@@ -20,8 +21,8 @@ use tokio::task::JoinSet;
 
 /// Handles `POST /v1/snapshot`: takes a snapshot on all data members concurrently, or on the member
 /// `node`. Returns each member's report or error, and 409 if no member has succeeded.
-pub(crate) async fn take(
-    State(app): State<App>,
+pub(crate) async fn take<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
     body: BodyInput,
@@ -73,8 +74,8 @@ pub(crate) async fn take(
 }
 
 /// Handles `POST /v1/verify`: compares the members' states at one log index.
-pub(crate) async fn verify(
-    State(app): State<App>,
+pub(crate) async fn verify<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
     body: BodyInput,
@@ -92,8 +93,8 @@ pub(crate) async fn verify(
 }
 
 /// Handles `GET /v1/backup`: returns the whole replicated state as a backup file.
-pub(crate) async fn backup(
-    State(app): State<App>,
+pub(crate) async fn backup<S: StateMachine>(
+    State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;

@@ -53,19 +53,18 @@ pub(crate) async fn list(
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
-    let mut couriers = read_summaries(&app, options).await?;
+    let mut couriers = read_summaries(&app.node, options).await?;
     couriers.retain(|courier| grant.allows_courier(&courier.name));
     Ok(json_response(StatusCode::OK, &json!({ "couriers": couriers })))
 }
 
-/// Reads a summary of each courier, the file-based link to an air-gapped remote cluster.
-pub(crate) async fn read_summaries(
-    app: &App,
+pub(super) async fn read_summaries(
+    node: &Node<Store>,
     options: ReadOptions,
 ) -> Result<Vec<Summary>, Problem> {
-    // The epoch identifies this cluster's history, and changes with each recovery or restore.
-    let epoch = app.node.system().epoch();
-    Ok(app.read(options, move |store| store.couriers().list(epoch)).await?.value)
+    let epoch = node.system().epoch();
+    let read = node.read_with(options, move |store| store.couriers().list(epoch)).await;
+    Ok(read.map_err(|error| Problem::from_read_error_at(&error, options.consistency))?.value)
 }
 
 /// Returns this machine's wall clock, in milliseconds since the Unix epoch.
