@@ -10,6 +10,7 @@ pub(crate) mod member_info;
 pub mod members;
 pub(crate) mod message_batch;
 pub(crate) mod placement;
+pub mod route;
 pub mod status;
 pub mod timeouts;
 pub mod topology;

@@ -158,3 +158,5 @@ mod cluster_and_storage_methods {
         }
     }
 }
+
+mod fields;

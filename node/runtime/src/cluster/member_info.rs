@@ -2,7 +2,7 @@
 //! core treats them as opaque bytes.
 
 use crate::cluster::members::StorageKind;
-use crate::cluster::topology::{Member, WITNESS_WEIGHT};
+use crate::cluster::topology::Member;
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{Configuration, MemberId};
@@ -19,15 +19,23 @@ pub(crate) struct MemberInfo {
     pub(crate) island: String,
     pub(crate) key: Option<PublicKey>,
     pub(crate) relay: bool,
-    /// The member's share of the keys in rendezvous hashing, relative to the other members'
-    /// weights, or `WITNESS_WEIGHT`.
-    pub(crate) weight: u16,
+    pub(crate) kind: MemberKind,
     /// Whether the member stores its log on disk or in memory.
     pub(crate) storage: StorageKind,
     /// The epoch of the cluster when this info was written. The epoch of a configuration is the
     /// maximum over its members ([`epoch_of`]).
     #[serde(skip)]
     pub(crate) epoch: u64,
+}
+
+/// Whether a member holds data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberKind {
+    /// `weight` is the member's relative share of the keys in rendezvous hashing.
+    Data {
+        weight: u16,
+    },
+    Witness,
 }
 
 /// Returns the cluster epoch of a configuration: the highest epoch in the info of any of its
@@ -131,7 +139,7 @@ impl Default for MemberInfo {
             island: String::new(),
             key: None,
             relay: false,
-            weight: 1,
+            kind: MemberKind::Data { weight: 1 },
             storage: StorageKind::Disk,
             epoch: 0,
         }
@@ -169,13 +177,13 @@ impl MemberInfo {
     }
 
     pub(crate) const fn is_witness(&self) -> bool {
-        self.weight == WITNESS_WEIGHT
+        matches!(self.kind, MemberKind::Witness)
     }
 
     /// Converts the info into the topology entry of the member with this id.
     pub(crate) fn into_topology_member(self, id: u64) -> Member {
-        let Self { address, island, key, relay, weight, .. } = self;
-        Member { id, island, address, key, relay, weight }
+        let Self { address, island, key, relay, kind, .. } = self;
+        Member { id, island, address, key, relay, weight: kind.encode() }
     }
 }
 
@@ -190,7 +198,7 @@ impl From<&Member> for MemberInfo {
             island: member.island.clone(),
             key: member.key,
             relay: member.relay,
-            weight: member.weight,
+            kind: MemberKind::decode(member.weight),
             storage: StorageKind::Disk,
             epoch: 0,
         }
@@ -216,7 +224,7 @@ mod tests {
             island: "i".repeat(crate::cluster::topology::Topology::ISLAND_BYTES_MAX),
             key: Some(PublicKey([7; 32])),
             relay: true,
-            weight: u16::MAX,
+            kind: MemberKind::Witness,
             storage: StorageKind::Memory,
             epoch: u64::MAX,
         };
@@ -234,7 +242,13 @@ mod tests {
         assert_eq!(&info.encode()[..], b"\x03\x01\x03a:1\x01n\x00\x00\x01\x00");
         let key = PublicKey([0; 32]);
         let storage = StorageKind::Memory;
-        info = MemberInfo { key: Some(key), relay: true, weight: 300, storage, ..info };
+        info = MemberInfo {
+            key: Some(key),
+            relay: true,
+            kind: MemberKind::Data { weight: 300 },
+            storage,
+            ..info
+        };
         let expected = format!("\x03\x01\x03a:1\x01n\x01\x3c{key}\x01");
         // 300 = 0b10_0101100 is a varint with seven bits per byte, least significant first.
         assert_eq!(&info.encode()[..], [expected.as_bytes(), b"\xac\x02\x01"].concat());

@@ -8,9 +8,8 @@
 pub use crate::compat::members::*;
 
 use crate::cluster::error::Error;
-use crate::cluster::member_info::{MemberInfo, MemberInfoError};
+use crate::cluster::member_info::{MemberInfo, MemberInfoError, MemberKind};
 use crate::cluster::topology;
-use crate::cluster::topology::WITNESS_WEIGHT;
 use holm_raft_core::{self as raft, Incarnation, Index, MemberId, NodeId};
 use holm_state::error::ErrorMessage;
 use holm_transport::{Epoch, PublicKey};
@@ -92,7 +91,10 @@ impl<'de> Deserialize<'de> for Member {
             return Self::deserialize(deserializer);
         }
         let ReadableMember { member, witness } = ReadableMember::deserialize(deserializer)?;
-        Ok(Self { weight: if witness { WITNESS_WEIGHT } else { member.weight }, ..member })
+        Ok(Self {
+            weight: if witness { MemberKind::Witness.encode() } else { member.weight },
+            ..member
+        })
     }
 }
 
@@ -548,7 +550,7 @@ impl Member {
     /// Whether the member is the [witness](topology::Member::witness).
     #[must_use]
     pub const fn is_witness(&self) -> bool {
-        self.weight == WITNESS_WEIGHT
+        matches!(MemberKind::decode(self.weight), MemberKind::Witness)
     }
 
     /// Returns the member's properties as they are stored in a configuration entry, such as its
@@ -560,7 +562,7 @@ impl Member {
             island: self.island.clone(),
             key: self.key,
             relay: self.relay,
-            weight: self.weight,
+            kind: MemberKind::decode(self.weight),
             storage: self.storage,
             epoch: 0,
         }

@@ -5,7 +5,7 @@
 //! Scores use only XXH64 and integer arithmetic, so they are identical on every machine and in
 //! every language.
 
-use crate::cluster::member_info::MemberInfo;
+use crate::cluster::member_info::{MemberInfo, MemberKind};
 use holm_raft_core::{Configuration, Index};
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -106,9 +106,10 @@ impl Placement {
         let voters = voters.filter(|(member, _)| !configuration.is_witness(member.id));
         let to_weighted = |(member, _): &(holm_raft_core::Member, _)| {
             let info = MemberInfo::decode(&member.info).unwrap_or_default();
-            WeightedMember { id: member.id.node.0, island: info.island, weight: info.weight }
+            let MemberKind::Data { weight } = info.kind else { return None };
+            Some(WeightedMember { id: member.id.node.0, island: info.island, weight })
         };
-        Self::new(index, voters.map(to_weighted))
+        Self::new(index, voters.filter_map(to_weighted))
     }
 
     /// The log index of the configuration, or 0 if none is committed locally yet.

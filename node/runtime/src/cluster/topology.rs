@@ -37,7 +37,6 @@ mod reach;
 mod sites;
 
 pub use member::Member;
-pub(crate) use member::WITNESS_WEIGHT;
 
 use crate::cluster::placement::Placement;
 use holm_raft_core::Configuration;

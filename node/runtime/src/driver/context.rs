@@ -86,6 +86,10 @@ pub(super) enum SecretsUse {
 }
 
 impl Context {
+    pub(super) fn is_leader(&self) -> bool {
+        self.raft.leader() == Some(self.me)
+    }
+
     /// Creates the context, and the channel on which background disk jobs report their completion.
     pub(super) fn new(parts: ContextParts) -> (Self, mpsc::UnboundedReceiver<DiskEvent>) {
         let ContextParts { config, env, me, boot_id, raft, transport, system, metrics } = parts;
@@ -261,7 +265,7 @@ impl Context {
         }
         let timeout_ticks = self.exchange_ticks(u64::from(self.config.election_ticks) * 2);
         self.shutdown = Some(Shutdown { stop, deadline: self.ticks + timeout_ticks });
-        if self.raft.status_summary().role == "leader"
+        if self.is_leader()
             && let Some(to) = self.best_successor()
         {
             tracing::info!(
@@ -276,8 +280,7 @@ impl Context {
     /// has reached its deadline. `is_drained` states that no local caller waits for a response.
     pub(super) fn check_shutdown(&self, is_drained: bool) -> Result<(), Stop> {
         let Some(shutdown) = &self.shutdown else { return Ok(()) };
-        let awaits_transfer =
-            self.raft.status_summary().role == "leader" && self.best_successor().is_some();
+        let awaits_transfer = self.is_leader() && self.best_successor().is_some();
 
         if (awaits_transfer || !is_drained) && self.ticks < shutdown.deadline {
             return Ok(());

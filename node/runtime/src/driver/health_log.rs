@@ -26,15 +26,15 @@ pub(super) struct HealthLog {
 
 #[derive(Default)]
 struct PeerLog {
-    route: Route,
+    route: RouteKind,
     /// The time at which `route` last changed.
     changed_at: u64,
-    logged_route: Route,
+    logged_route: RouteKind,
     outage: Outage,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Route {
+enum RouteKind {
     #[default]
     None,
     Direct,
@@ -74,11 +74,11 @@ impl HealthLog {
     pub(super) fn observe(&mut self, status: &Status, wiped: &[u64], now: u64) {
         let node = status.node;
         for member in status.members.iter().filter(|member| member.node != node) {
-            let route = match member.reached.as_str() {
-                "not connected" => Route::None,
-                _ if wiped.contains(&member.node) => Route::OtherIncarnation,
-                "direct" | "inbound" => Route::Direct,
-                _ => Route::Relayed,
+            let route = match member.route() {
+                route if !route.is_connected() => RouteKind::None,
+                _ if wiped.contains(&member.node) => RouteKind::OtherIncarnation,
+                route if route.is_direct() => RouteKind::Direct,
+                _ => RouteKind::Relayed,
             };
             self.peers.entry(member.node).or_default().observe(node, member, route, now);
         }
@@ -132,23 +132,23 @@ impl HealthLog {
 }
 
 impl PeerLog {
-    fn observe(&mut self, node: u64, member: &MemberStatus, route: Route, now: u64) {
+    fn observe(&mut self, node: u64, member: &MemberStatus, route: RouteKind, now: u64) {
         if route != self.route {
-            if route == Route::OtherIncarnation {
+            if route == RouteKind::OtherIncarnation {
                 // The peer has started, and needs another warning than an unreachable peer.
                 (self.outage.was_ever_present, self.outage.has_warned) = (true, false);
             }
             (self.route, self.changed_at) = (route, now);
         }
-        if route == Route::Relayed && now - self.changed_at < RELAY_DELAY_MS {
+        if route == RouteKind::Relayed && now - self.changed_at < RELAY_DELAY_MS {
             return;
         }
         let is_new = std::mem::replace(&mut self.logged_route, route) != route;
         let id = member.node;
         let error = member.last_error.as_deref().unwrap_or("it has not connected");
         match route {
-            Route::Direct | Route::Relayed if is_new => {
-                let relay = if route == Route::Relayed {
+            RouteKind::Direct | RouteKind::Relayed if is_new => {
+                let relay = if route == RouteKind::Relayed {
                     format!(" {}", member.reached)
                 } else {
                     "".into()
@@ -160,8 +160,8 @@ impl PeerLog {
                     None => tracing::info!(node, "connected to member {id}{relay}"),
                 }
             }
-            Route::Direct | Route::Relayed => {}
-            Route::None => {
+            RouteKind::Direct | RouteKind::Relayed => {}
+            RouteKind::None => {
                 if is_new {
                     tracing::info!(node, "disconnected from member {id}: {error}");
                 }
@@ -173,7 +173,7 @@ impl PeerLog {
                     );
                 }
             }
-            Route::OtherIncarnation => {
+            RouteKind::OtherIncarnation => {
                 if is_new {
                     tracing::info!(node, "member {id} has connected with new storage");
                 }

@@ -399,7 +399,7 @@ impl LogWriter {
         let end = entries.last().map_or(Index(0), |entry| entry.id.index);
         // A leader's commit index is authoritative only once an entry of its own term is committed.
         let is_commit_current =
-            status.role == "leader" && self.wal.term(status.committed) == Some(status.term);
+            cx.is_leader() && self.wal.term(status.committed) == Some(status.term);
         let committed = is_commit_current && end <= status.committed;
         Some(RepairOffer { committed, before: EntryId::new(term, prev_index), entries })
     }

@@ -63,9 +63,7 @@ impl PendingChanges {
     ) {
         let summary = cx.raft.status_summary();
         match summary.leader {
-            _ if summary.role == "leader" => {
-                self.serve_as_leader(cx, request, Requester::Local(reply))
-            }
+            _ if cx.is_leader() => self.serve_as_leader(cx, request, Requester::Local(reply)),
             Some(leader) => {
                 rpc.call(
                     cx,
@@ -98,7 +96,7 @@ impl PendingChanges {
     /// submitted to the Raft core, and its response follows after the commit. All other requests
     /// get an immediate response.
     fn serve_as_leader(&mut self, cx: &mut Context, request: LeaderRequest, requester: Requester) {
-        if cx.raft.status_summary().role != "leader" || cx.is_stopping() {
+        if !cx.is_leader() || cx.is_stopping() {
             return respond_to_requester(cx, requester, LeaderResponse::NotStarted);
         }
         // `expected_index` is the index of the configuration on which the caller based the change,
@@ -197,8 +195,7 @@ fn respond_to_requester(cx: &Context, requester: Requester, response: LeaderResp
 ///
 /// The same goes for a witness that has not voted yet, so that it can be added by its key alone.
 pub(super) fn readmit_restarted_members(cx: &mut Context) {
-    let is_due =
-        cx.ticks.is_multiple_of(READMIT_TICKS) && cx.raft.status_summary().role == "leader";
+    let is_due = cx.ticks.is_multiple_of(READMIT_TICKS) && cx.is_leader();
     bug!(MemoryLeftOutside => return);
     if !is_due || cx.is_stopping() {
         return;

@@ -12,6 +12,7 @@ use crate::cluster::control::{ControlMessage, Overview, WitnessFlags};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
 use crate::cluster::placement::Placement;
+use crate::cluster::route::Route;
 use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, OUTDATED, Role, Status};
 use crate::cluster::topology;
 use crate::config::security::Security;
@@ -237,15 +238,15 @@ impl StatusPublisher {
             let (matched, trails) = view.progress(node);
             let (reached, reached_for_ms) = match view.peer(node) {
                 _ if member.id == cx.me => {
-                    ("self".into(), millis(cx.config.tick).saturating_mul(cx.ticks))
+                    (Route::Local.encode(), millis(cx.config.tick).saturating_mul(cx.ticks))
                 }
                 // The connected process is another incarnation of the node: its disk was wiped or
                 // replaced.
                 Some(peer) if peer.member.is_some_and(|connected| connected != member.id) => {
-                    ("in another incarnation".into(), millis(peer.held))
+                    (Route::OtherIncarnation.encode(), millis(peer.held))
                 }
-                Some(peer) => (describe_connection(peer), millis(peer.held)),
-                None => ("not connected".into(), 0),
+                Some(peer) => (Route::from(peer.reached).encode(), millis(peer.held)),
+                None => (Route::None.encode(), 0),
             };
             Member {
                 node: node.0,
@@ -254,7 +255,7 @@ impl StatusPublisher {
                 island: info.island,
                 address: info.address,
                 relay: info.relay,
-                weight: info.weight,
+                weight: info.kind.encode(),
                 storage: info.storage,
                 key: info.key,
                 matched,
@@ -320,14 +321,14 @@ impl StatusPublisher {
             owns_ppm: self.placement.borrow().share_ppm(node.0),
             matched,
             trails,
-            reached: if node == cx.me.node { "self" } else { "not connected" }.into(),
+            reached: if node == cx.me.node { Route::Local } else { Route::None }.encode(),
             ..MemberStatus::default()
         };
         let Some(peer) = view.peer(node) else { return status };
         let to_micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let lost = peer.lost.iter().map(|(reason, count)| (reason.name().to_owned(), *count));
         MemberStatus {
-            reached: describe_connection(peer),
+            reached: Route::from(peer.reached).encode(),
             round_trip_us: peer.round_trip.map(to_micros),
             sent_bytes: peer.sent.bytes,
             received_bytes: peer.received.bytes,
@@ -345,7 +346,7 @@ impl StatusPublisher {
     /// On the leader, sends an overview of all members' match indexes to the followers that are due
     /// for one. Called on each tick.
     pub(super) fn broadcast_overview(&mut self, cx: &Context) {
-        if !cx.ticks.is_multiple_of(SLOT_TICKS) || cx.raft.status_summary().role != "leader" {
+        if !cx.ticks.is_multiple_of(SLOT_TICKS) || !cx.is_leader() {
             return;
         }
         let overview = leader_overview(cx, &cx.raft.status());
@@ -379,7 +380,7 @@ impl StatusPublisher {
         cx: &Context,
         raft_status: &raft::Status,
     ) -> Option<Overview> {
-        if raft_status.role == "leader" {
+        if cx.is_leader() {
             return Some(leader_overview(cx, raft_status));
         }
         let (from, overview) = &self.overview;
@@ -456,14 +457,4 @@ fn leader_overview(cx: &Context, raft_status: &raft::Status) -> Overview {
         is_redundant: witness.is_redundant,
     });
     Overview { term: raft_status.term.0, last: raft_status.last.index.0, matched, witness }
-}
-
-/// Describes how a peer is connected, for the status.
-fn describe_connection(peer: &PeerStatus) -> String {
-    match peer.reached {
-        Reachability::Direct => "direct".into(),
-        Reachability::Inbound => "inbound".into(),
-        Reachability::Via(next) => format!("via {next}"),
-        Reachability::Not => "not connected".into(),
-    }
 }

@@ -61,8 +61,7 @@ impl Announcer {
             let is_same_link = |peer: &Member| peer.node == *id && peer.reached_for_ms >= age_ms;
             acknowledged == limits && members.iter().any(is_same_link)
         });
-        let peers =
-            members.iter().filter(|peer| peer.node != me && peer.reached != "not connected");
+        let peers = members.iter().filter(|peer| peer.node != me && peer.route().is_connected());
         let peers = peers.filter(|peer| !(is_quiet && is_learner(peer))).map(|peer| peer.node);
         peers.filter(|id| !self.acknowledged.contains_key(id)).collect()
     }

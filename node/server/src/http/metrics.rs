@@ -349,7 +349,7 @@ fn write_peers(text: &mut PrometheusWriter, status: &Status, metrics: &Metrics) 
         // `reached` is `direct`, `inbound`, `via N` or `not connected`. Only the first word becomes
         // the label, so that each relay does not create a new time series.
         let route = member.reached.split(' ').next().unwrap_or_default();
-        text.sample(&[("peer", peer), ("how", route)], u8::from(route != "not"));
+        text.sample(&[("peer", peer), ("how", route)], u8::from(member.route().is_connected()));
     }
     let help = "Round-trip time to the peer, over its current route.";
     text.family("holm_peer_round_trip_time_seconds", "histogram", help);

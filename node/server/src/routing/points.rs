@@ -376,7 +376,7 @@ impl<S: StateMachine> PointsInner<S> {
         let status = self.node.status();
         let status = status.borrow();
         let peer = status.members.iter().find(|peer| peer.node == member);
-        member == self.node.id() || peer.is_some_and(|peer| peer.reached != "not connected")
+        member == self.node.id() || peer.is_some_and(|peer| peer.route().is_connected())
     }
 
     /// Returns a redirect to the host of `member`, or `None` if [`Options::redirect`] is not

@@ -3,6 +3,7 @@
 
 use super::diagnosis::name_members;
 use super::text::{UNKNOWN, WIDTH, append_line, append_table, append_wrapped};
+use holm_runtime::cluster::route::Route;
 use holm_runtime::cluster::status::{MemberStatus, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,12 +133,11 @@ fn matrix_cell(statuses: &BTreeMap<u64, &Status>, from: u64, to: u64) -> String 
     }
     if let Some(status) = statuses.get(&from) {
         let peer = status.members.iter().find(|member| member.node == to);
-        return match peer.map(|member| member.reached.as_str()) {
-            // `reached` describes the route. `inbound` is a direct link that the peer has dialled.
-            Some("direct" | "inbound") => "=".into(),
-            Some("not connected") => "-".into(),
-            Some(via) => via.strip_prefix("via ").unwrap_or("?").into(),
-            None => "?".into(),
+        return match peer.map(|member| member.route()) {
+            Some(Route::Outbound | Route::Inbound) => "=".into(),
+            Some(Route::None) => "-".into(),
+            Some(Route::Via(next)) => next.to_string(),
+            _ => "?".into(),
         };
     }
     // `from` was not contacted. Each row of `status.links` lists the direct links that one member

@@ -6,6 +6,7 @@
 use super::survey::{Reporter, Survey, authority};
 use bytesize::ByteSize;
 use holm_runtime::cluster::members::MemberRole;
+use holm_runtime::cluster::route::Route;
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Role, Status};
 use holm_runtime::store::StoreUsage;
 use holm_runtime::{WitnessState, WitnessStatus};
@@ -372,7 +373,7 @@ impl<'a> Cluster<'a> {
             for other in &status.members {
                 if Some(&other.island) == island
                     && other.address.is_some()
-                    && other.reached.starts_with("via ")
+                    && matches!(other.route(), Route::Via(_))
                     && self.is_up(other.node)
                     && reported.insert((id.min(other.node), id.max(other.node)))
                 {
@@ -472,7 +473,7 @@ fn peer(status: &Status, id: u64) -> Option<&MemberStatus> {
 }
 
 fn is_unrouted(member: &MemberStatus) -> bool {
-    member.reached == "not connected"
+    !member.route().is_connected()
 }
 
 /// Returns the member's epoch, or `None` before the first recovery or restore. Until then the first

@@ -1,13 +1,11 @@
 //! A member's entry in the topology, and its form in a file.
 
 use super::{MEMBER_PORT, with_port};
+use crate::cluster::member_info::MemberKind;
 use crate::cluster::placement::Placement;
 use holm_transport::PublicKey;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The weight that marks a witness. The released member types can't take a new field, and no
-/// release accepts this weight.
-pub(crate) const WITNESS_WEIGHT: u16 = u16::MAX;
 const DEFAULT_WEIGHT: u16 = 1;
 
 /// One member's entry in the topology.
@@ -50,13 +48,13 @@ impl Member {
     /// voters, and its links must be encrypted.
     #[must_use]
     pub fn witness(self) -> Self {
-        Self { weight: WITNESS_WEIGHT, ..self }
+        Self { weight: MemberKind::Witness.encode(), ..self }
     }
 
     /// Whether the member is a [witness](Self::witness).
     #[must_use]
     pub const fn is_witness(&self) -> bool {
-        self.weight == WITNESS_WEIGHT
+        matches!(MemberKind::decode(self.weight), MemberKind::Witness)
     }
 }
 
@@ -93,7 +91,7 @@ impl TryFrom<Entry> for Member {
     fn try_from(entry: Entry) -> Result<Self, String> {
         let Entry { id, island, address, key, relay, weight, witness } = entry;
         let weight = match weight {
-            None | Some(0) if witness => WITNESS_WEIGHT,
+            None | Some(0) if witness => MemberKind::Witness.encode(),
             _ if witness => {
                 return Err(format!("a witness owns no keys; remove the weight of member {id}"));
             }
@@ -110,10 +108,9 @@ const fn default_relay() -> bool {
 /// Deserializes a weight. `Topology::check` rejects all other weights that are too high.
 fn weight<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u16>, D::Error> {
     match u16::deserialize(deserializer)? {
-        WITNESS_WEIGHT => Err(serde::de::Error::custom(format!(
-            "is {WITNESS_WEIGHT}; use 0 to {}",
-            Placement::WEIGHT_MAX
-        ))),
+        weight if MemberKind::decode(weight) == MemberKind::Witness => Err(
+            serde::de::Error::custom(format!("is {weight}; use 0 to {}", Placement::WEIGHT_MAX)),
+        ),
         weight => Ok(Some(weight)),
     }
 }

@@ -21,6 +21,7 @@ use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{
     Change, IncarnationNumber, Members, MembershipError, NewMember, Promotion, Refusal,
 };
+use crate::cluster::route::Route;
 use crate::cluster::topology::{Link, Member, Topology};
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
@@ -225,7 +226,7 @@ fn apply_ticket(kind: TicketKind, mut entry: Member, members: &Members) -> Resul
             find(id).map_or(Topology::WITNESS_ISLAND, |old| old.island.as_str()).into()
         } else {
             // In the list, `reached == "self"` marks the local member.
-            let this_member = members.members.iter().find(|member| member.reached == "self");
+            let this_member = members.members.iter().find(|member| member.route() == Route::Local);
             this_member.map(|member| member.island.clone()).unwrap_or_default()
         };
     }
