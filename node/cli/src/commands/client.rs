@@ -255,7 +255,7 @@ pub(super) struct ClientArgs {
     cert_key: Option<PathBuf>,
     /// The time by which the default timeout grows because the members are far apart.
     #[arg(skip)]
-    distance_allowance: OnceLock<Duration>,
+    timeout_extension: OnceLock<Duration>,
     /// The client, whose connections all requests of the command share.
     #[arg(skip)]
     client: OnceLock<Box<Client>>,
@@ -347,7 +347,7 @@ impl ClientArgs {
     pub(super) fn timeout_for(&self, request: &ClientRequest) -> Duration {
         match self.timeout_source {
             TimeoutSource::Default => {
-                let allowance = self.distance_allowance.get().copied().unwrap_or_default();
+                let allowance = self.timeout_extension.get().copied().unwrap_or_default();
                 self.timeout + allowance + request.transmission_time()
             }
             TimeoutSource::Flag => self.timeout,
@@ -356,7 +356,7 @@ impl ClientArgs {
 
     /// Lengthens the default timeout in proportion to the round trip between the members, as the
     /// first endpoint reports it. For a request that takes the cluster several steps.
-    pub(super) async fn allow_for_distance(&self) -> Result<(), Failure> {
+    pub(super) async fn extend_timeout_by_round_trips(&self) -> Result<(), Failure> {
         // The longest such request, an invitation through a follower, takes twelve round trips.
         const ROUND_TRIPS: u64 = 16;
         let is_default = self.timeout_source == TimeoutSource::Default;
@@ -367,7 +367,7 @@ impl ClientArgs {
         let round_trip_ms = status.and_then(|status| status["timeouts"]["round_trip_ms"].as_u64());
         // Whole seconds only, so that the timeout stays the same on a LAN.
         let seconds = round_trip_ms.unwrap_or(0).saturating_mul(ROUND_TRIPS) / 1_000;
-        self.distance_allowance.get_or_init(|| Duration::from_secs(seconds));
+        self.timeout_extension.get_or_init(|| Duration::from_secs(seconds));
         Ok(())
     }
 

@@ -202,7 +202,7 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
             let learner = if *learner { "&learner=true" } else { "" };
             let witness = if *witness { "&witness=true" } else { "" };
             let path = format!("/v1/members/invite?ttl_s={ttl}{node}{learner}{witness}");
-            client_args.allow_for_distance().await?;
+            client_args.extend_timeout_by_round_trips().await?;
             let response: Value =
                 fetch_json(client_args, &ClientRequest::idempotent(Method::POST, path, "")).await?;
             let ticket = || format!("{}\n", response["ticket"].as_str().unwrap_or_default());
@@ -236,7 +236,7 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
             (change, format!("member {id} was {outcome}"), args)
         }
     };
-    client_args.allow_for_distance().await?;
+    client_args.extend_timeout_by_round_trips().await?;
     let response: Value = fetch_json(
         client_args,
         &ClientRequest::idempotent(Method::POST, args.path(), change.to_string()),
@@ -305,7 +305,7 @@ fn check_is_witness(id: u64, members: &Members) -> Result<(), String> {
 pub(super) async fn transfer(client_args: &ClientArgs, args: &TransferArgs) -> Result<(), Failure> {
     let to = args.to.map_or(String::new(), |to| format!("?to={to}"));
     let request = ClientRequest::idempotent(Method::POST, format!("/v1/transfer{to}"), "");
-    client_args.allow_for_distance().await?;
+    client_args.extend_timeout_by_round_trips().await?;
     let response: Value = fetch_json(client_args, &request).await?;
     print_output(args.output, &response, || format!("member {} leads\n", response["leader"]))
 }

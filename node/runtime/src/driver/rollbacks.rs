@@ -73,8 +73,7 @@ impl RollbackDetector {
         let mut history = record_file::load(disk, HISTORY_FILE, me).map_err(failure)?;
         bug!(HistoryForgottenOnRestart => history = None);
         raft.exchange_reports(&history.unwrap_or_default());
-        let mut alarm = Alarm::load(disk).map_err(failure)?;
-        bug!(AlarmForgottenOnRestart => alarm = None);
+        let alarm = Alarm::load(disk).map_err(failure)?;
         if alarm == Some(Alarm::Diverged) {
             raft.recall_divergence();
         }

@@ -23,6 +23,7 @@ impl Alarm {
     }
 
     pub(crate) fn load(disk: &dyn Disk) -> io::Result<Option<Self>> {
+        holm_raft_core::bug!(AlarmForgottenOnRestart => return Ok(None));
         let names = disk.list()?;
         Ok(Self::ALL.into_iter().find(|alarm| names.iter().any(|name| name == alarm.file_name())))
     }

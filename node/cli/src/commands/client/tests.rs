@@ -65,7 +65,7 @@ async fn default_timeout_grows_with_distance() {
     {
         let mock = MockServer::start(&[status]).await;
         let client_args = client_args(&[&mock], flags);
-        assert!(client_args.allow_for_distance().await.is_ok());
+        assert!(client_args.extend_timeout_by_round_trips().await.is_ok());
         assert_eq!(client_args.timeout_for(&write()), Duration::from_secs(seconds), "{status:?}");
     }
 }

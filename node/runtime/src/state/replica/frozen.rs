@@ -178,20 +178,24 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         time: LogTime,
     ) -> Result<(), ReplicaError> {
-        let mut retries = self.system.retries();
-        bug!(SnapshotWithoutRetries => own.retries.keys = retries.keys.clone());
-        bug!(SnapshotWithoutSessions => own.retries.sessions = retries.sessions.clone());
-        bug!(SnapshotWithoutOwn => own.system = Box::default());
-        let old_retries = std::mem::replace(&mut *retries, own.retries);
-        // Release the lock before freeing the old cache, because other threads wait for the lock.
-        drop(retries);
-        drop(old_retries);
+        self.replace_retries(own.retries);
         // Tell the member's other tasks the feature level and the next expiry time of the new
         // state.
         self.publish_extension();
         self.publish_expiry()?;
+        bug!(SnapshotWithoutOwn => own.system = Box::default());
         self.system.restore(*own.system, index, time);
         Ok(())
+    }
+
+    fn replace_retries(&self, mut new: RetryCache) {
+        let mut retries = self.system.retries();
+        bug!(SnapshotWithoutRetries => new.keys = retries.keys.clone());
+        bug!(SnapshotWithoutSessions => new.sessions = retries.sessions.clone());
+        let old_retries = std::mem::replace(&mut *retries, new);
+        // Release the lock before freeing the old cache, because other threads wait for the lock.
+        drop(retries);
+        drop(old_retries);
     }
 
     /// Restores the state machine from a snapshot of any supported format version, and returns

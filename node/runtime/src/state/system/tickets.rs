@@ -107,6 +107,19 @@ struct TicketRecord {
     spent: bool,
 }
 
+impl TicketRecord {
+    fn is_used(&self) -> bool {
+        bug!(TicketAdmitsTwice => return false);
+        self.consumer.is_some()
+    }
+
+    fn is_retry_by(&self, consumer: &[u8]) -> bool {
+        bug!(TicketForEverybody => return self.is_used());
+        bug!(TicketRetryRefused => return false);
+        self.consumer.as_deref() == Some(consumer) && !self.spent
+    }
+}
+
 impl Entry<TicketHash> for TicketRecord {
     fn expires_at(&self) -> u64 {
         self.drop_at
@@ -195,15 +208,10 @@ impl TicketTable {
         if ticket.purpose != purpose {
             return Reply::Refused(RejectReason::Unknown);
         }
-        let mut is_used = ticket.consumer.is_some();
-        let mut is_retry = ticket.consumer.as_ref() == Some(&consumer) && !ticket.spent;
-        bug!(TicketForEverybody => is_retry = is_used);
-        bug!(TicketRetryRefused => is_retry = false);
-        bug!(TicketAdmitsTwice => is_used = false);
-        if is_retry {
+        if ticket.is_retry_by(&consumer) {
             return Reply::Consumed { payload: ticket.payload.clone() };
         }
-        if is_used {
+        if ticket.is_used() {
             return Reply::Refused(RejectReason::Used);
         }
         if now.0 >= ticket.expires {
