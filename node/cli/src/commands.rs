@@ -35,6 +35,7 @@ pub(crate) use output::print;
 use output::{StdoutWriter, print_error, print_output, print_raw, table_cell};
 use std::fmt::Display;
 use std::future::Future;
+use std::pin::Pin;
 use std::process::ExitCode;
 use tokio::runtime::Runtime;
 
@@ -363,6 +364,8 @@ enum Output {
 }
 
 fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    // Without the trait object, tokio would be instantiated for each command.
+    let command: Pin<Box<dyn Future<Output = _>>> = Box::pin(command);
     build_runtime(ThreadLayout::Auto)?.block_on(command)
 }
 

@@ -62,7 +62,21 @@ pub enum ServeError {
 
 /// Opens the node and serves HTTP until shutdown is requested or the node stops. On each reload
 /// signal, calls `load_config` and applies the settings that can change at run time.
-pub async fn serve(
+// Neither generic nor `async`, so that it is compiled with this crate's optimization level.
+#[inline(never)]
+pub fn serve(
+    runtime: &tokio::runtime::Runtime,
+    config: (ServeConfig, HttpOptions),
+    load_config: &dyn Fn() -> Result<ServeConfig, FileError>,
+    start: Start,
+    control: Control,
+) -> Result<(), ServeError> {
+    let member: std::pin::Pin<Box<dyn Future<Output = _>>> =
+        Box::pin(run_member(config, load_config, start, control));
+    runtime.block_on(member)
+}
+
+async fn run_member(
     (config, http_options): (ServeConfig, HttpOptions),
     load_config: impl Fn() -> Result<ServeConfig, FileError>,
     start: Start,

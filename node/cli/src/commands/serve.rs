@@ -107,7 +107,7 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     let control = control.map_err(signal_error)?;
     // `config` is a pair of the member's configuration and the HTTP options.
     let runtime = build_runtime(config.1.thread_layout)?;
-    runtime.block_on(serve(config, reload, start_mode(args), control)).map_err(to_failure)
+    serve(&runtime, config, &reload, start_mode(args), control).map_err(to_failure)
 }
 
 fn load_config(args: &ServeArgs) -> Result<(ServeConfig, HttpOptions), Failure> {

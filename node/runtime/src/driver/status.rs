@@ -23,7 +23,7 @@ use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{Index, MemberId, MemberRole, NodeId};
 use holm_state::extension::Extension;
-use holm_transport::{PeerStatus, Reachability};
+use holm_transport::PeerStatus;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use super::cluster::{StoreMonitor, Summaries};
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{MethodRouter, get, post, put};
 use couriers::{bundles, details};
-use holm_runtime::courier::{CHUNK_BYTES_MAX, Summary};
+use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::store::{Store, StoreUsage};
 use holm_runtime::{Node, ReadOptions};
 

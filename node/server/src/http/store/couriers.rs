@@ -244,7 +244,7 @@ impl From<CourierError> for Problem {
 
 /// Queues a write for the air-gapped remote cluster `name`, to be included in the next export.
 /// Responds with 202 and the request number, by which the client can fetch the result later.
-pub(crate) async fn enqueue(
+pub(super) async fn enqueue(
     app: &App,
     name: String,
     request: Request,

@@ -2,9 +2,11 @@
 //! routes.
 
 use super::*;
+use crate::http::store::couriers::bundles;
 use bytes::{Bytes, BytesMut};
 use holm_runtime::PublicKey;
 use holm_runtime::config::environment::Environment;
+use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::courier::NewOrigin;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::remote::{Chunk, Delivery};

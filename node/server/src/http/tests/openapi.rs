@@ -7,6 +7,7 @@ use crate::web::access::{KnownToken, RequiredAccess, Role, Token, Tokens};
 use axum::body::{Bytes, HttpBody};
 use axum::http::Method;
 use axum::http::header::AUTHORIZATION;
+use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::handle::NodeInternals;
 use hyper::body::Frame;
 use std::collections::{BTreeMap, BTreeSet};
