@@ -18,8 +18,9 @@ struct Report<'a> {
 
 /// Runs the ignored tests that match `filters`, and prints one result per test.
 pub(super) fn run(filters: &[String]) -> Result<ExitCode, String> {
-    super::run(cargo(&["test", "--locked", "--tests", "--no-run"]))?;
-    let mut tests = cargo(&["test", "--locked", "--tests", "--no-fail-fast", "--", "--ignored"]);
+    super::run(cargo(&["test", "--locked", "--workspace", "--tests", "--no-run"]))?;
+    let mut tests =
+        cargo(&["test", "--locked", "--workspace", "--tests", "--no-fail-fast", "--", "--ignored"]);
     tests.args(["--format", "pretty", "--color", "never"]).args(filters);
     let output = tests.env_remove("RUST_TEST_NOCAPTURE").stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("cargo did not start: {error}"))?;

@@ -144,10 +144,7 @@ fn no_todo_or_unexplained_ignore() {
             assert!(!text.contains(word), "{name} contains {word}");
         }
         for line in text.lines().filter(|line| line.trim_start().starts_with("#[ignore")) {
-            // The examples are a separate workspace, which `cargo xtask` does not test.
-            let hint =
-                if name.starts_with("examples/") { "; run `cargo " } else { "; run `cargo xtask " };
-            let has_reason = line.contains("= \"needs ") && line.contains(hint);
+            let has_reason = line.contains("= \"needs ") && line.contains("; run `cargo ");
             assert!(has_reason, "{name}: write \"needs WHAT; run `cargo xtask ignored`\": {line}");
         }
     }

@@ -1,36 +1,25 @@
-//! Runs a few seeds of the node simulator from plain `cargo test`, and tests the subcommands for a
-//! failing seed. `core.rs` tests the core simulator.
+//! Runs some seeds of the node simulator, and tests the subcommands for a failing seed. Run these
+//! tests with `cargo sim-test`.
+#![cfg(madsim)]
 
+#[path = "simulators/browser.rs"]
 mod browser;
 
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("sim is in the workspace")
-}
-
-/// Runs a cargo command for the madsim build, which has its own `cfg` and therefore its own target
-/// directory.
-fn run_cargo(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO"))
-        .args(arguments)
-        .current_dir(root())
-        .env_remove("CARGO_ENCODED_RUSTFLAGS")
-        .env_remove("RUSTFLAGS")
-        .env_remove("CARGO_TARGET_DIR")
-        .output()
-        .expect("cargo is there")
+fn run(arguments: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_holm-sim")).args(arguments).output().expect("it starts")
 }
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Runs a cargo command, asserts that it succeeds, and returns its standard output.
-fn cargo_stdout(arguments: &[&str]) -> String {
-    let output = run_cargo(arguments);
+/// Runs the simulator, asserts that it succeeds, and returns its standard output.
+fn stdout(arguments: &[&str]) -> String {
+    let output = run(arguments);
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{out}\n{err}");
     out
@@ -44,21 +33,9 @@ fn empty_directory(name: &str) -> PathBuf {
 }
 
 #[test]
-fn simulated_network_tests_pass() {
-    let out = cargo_stdout(&["sim-test", "network"]);
-    assert!(out.contains("test result: ok. 7 passed"), "{out}");
-}
-
-#[test]
-fn check_node_tests_pass() {
-    let out = cargo_stdout(&["sim-test", "node_sim::check"]);
-    assert!(out.contains("test result: ok. 3 passed"), "{out}");
-}
-
-#[test]
 fn node_sweep_passes_and_is_deterministic() {
-    let sweep = ["sim", "sweep", "--seeds", "0..60", "--twice", "--jobs", "2", "--json"];
-    let out = cargo_stdout(&sweep);
+    let sweep = ["sweep", "--seeds", "0..60", "--twice", "--jobs", "2", "--json"];
+    let out = stdout(&sweep);
     let lines: Vec<Value> =
         out.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     assert_eq!(lines.len(), 60, "{out}");
@@ -70,8 +47,8 @@ fn node_sweep_passes_and_is_deterministic() {
     }
     for seed in ["0", "7"] {
         // Another process must get the same result.
-        let trace = ["sim", "trace", "--form", "json", "--seed", seed];
-        let (one, other) = (cargo_stdout(&trace), cargo_stdout(&trace));
+        let trace = ["trace", "--form", "json", "--seed", seed];
+        let (one, other) = (stdout(&trace), stdout(&trace));
         assert!(one.lines().count() > 1_000);
         assert!(one == other, "seed {seed}");
     }
@@ -79,19 +56,19 @@ fn node_sweep_passes_and_is_deterministic() {
 
 #[test]
 fn courier_sweep_passes_and_is_deterministic() {
-    let out = cargo_stdout(&["sim", "couriers", "--seeds", "0..20"]);
+    let out = stdout(&["couriers", "--seeds", "0..20"]);
     assert!(out.ends_with("20 seeds; 0 failing\n"), "{out}");
     let path = empty_directory("couriers").join("7.schedule").display().to_string();
-    let schedule = cargo_stdout(&["sim", "schedule", "--world", "couriers", "--seed", "7"]);
+    let schedule = stdout(&["schedule", "--world", "couriers", "--seed", "7"]);
     std::fs::write(&path, schedule).expect("written");
-    let trace = cargo_stdout(&["sim", "trace", &path]);
+    let trace = stdout(&["trace", &path]);
     assert!(trace.contains("the import of revision "), "{trace}");
-    assert!(cargo_stdout(&["sim", "couriers", "--seeds", "7..8"]).starts_with(&trace));
+    assert!(stdout(&["couriers", "--seeds", "7..8"]).starts_with(&trace));
 }
 
 #[test]
 fn excess_drift_breaks_only_lease_reads() {
-    let out = cargo_stdout(&["sim", "sweep", "--seeds", "0..20", "--beyond-drift", "--jobs", "2"]);
+    let out = stdout(&["sweep", "--seeds", "0..20", "--beyond-drift", "--jobs", "2"]);
     let last = out.lines().last().expect("a line");
     assert!(last.ends_with("; 0 failing"), "{last}");
     let stale = last.split([',', ';']).find_map(|part| part.strip_suffix(" stale leases"));
@@ -101,7 +78,7 @@ fn excess_drift_breaks_only_lease_reads() {
 
 #[test]
 fn majority_disk_loss_fails_as_expected() {
-    let out = cargo_stdout(&["sim", "sweep", "--seeds", "0..20", "--beyond-disks", "--jobs", "2"]);
+    let out = stdout(&["sweep", "--seeds", "0..20", "--beyond-disks", "--jobs", "2"]);
     let last = out.lines().last().expect("a line");
     assert!(last.ends_with("; 0 failing"), "{last}");
     for checker in ["durability of acknowledgements", "liveness"] {
@@ -117,7 +94,7 @@ fn node_regression_schedules_pass() {
     for file in std::fs::read_dir(regressions).expect("the directory is accessible") {
         let path = file.expect("listed").path();
         if path.extension().is_some_and(|extension| extension == "schedule") {
-            cargo_stdout(&["sim", "replay", &path.display().to_string()]);
+            stdout(&["replay", &path.display().to_string()]);
             replayed += 1;
         }
     }
@@ -127,7 +104,7 @@ fn node_regression_schedules_pass() {
 /// Writes a schedule that leaves no time for recovery and therefore violates liveness. Returns its
 /// path.
 fn write_failing_schedule(directory: &Path) -> String {
-    let complete = cargo_stdout(&["sim", "schedule", "--seed", "3"]);
+    let complete = stdout(&["schedule", "--seed", "3"]);
     let text = complete.replace("set patience 20000000\n", "set patience 0\n");
     assert_ne!(text, complete);
     let path = directory.join("hurried.schedule");
@@ -139,44 +116,30 @@ fn write_failing_schedule(directory: &Path) -> String {
 fn failing_schedule_shrinks_and_replays() {
     let directory = empty_directory("failing");
     let schedule_path = write_failing_schedule(&directory);
-    let replay = run_cargo(&["sim", "replay", &schedule_path]);
+    let replay = run(&["replay", &schedule_path]);
     assert!(!replay.status.success());
     let output = text(&replay.stdout);
     let (_, violation) = output.split_once("BROKEN: liveness: ").expect(&output);
     assert!(violation.contains("; the voters in force are 1, 2"), "{violation}");
     assert_eq!(holm_sim::checkers::describe::find_debug_output(violation), None);
     let regressions = directory.join("kept").display().to_string();
-    let message = cargo_stdout(&[
-        "sim",
-        "regress",
-        &schedule_path,
-        "--tries",
-        "60",
-        "--folder",
-        &regressions,
-    ]);
+    let message = stdout(&["regress", &schedule_path, "--tries", "60", "--folder", &regressions]);
     let (path, summary) = message.trim_end().split_once(": ").expect("a path, and what is left");
     assert!(path.ends_with("kept/node/liveness-3.schedule"), "{message}");
     assert!(summary.contains("0 operations of 0 clients"), "{summary}");
-    let again = run_cargo(&["sim", "replay", path]);
+    let again = run(&["replay", path]);
     assert!(text(&again.stdout).contains("BROKEN: liveness: "), "{}", text(&again.stdout));
     let page = directory.join("page.html");
-    cargo_stdout(&["sim", "view", path, "--out", &page.display().to_string()]);
+    stdout(&["view", path, "--out", &page.display().to_string()]);
     assert!(std::fs::read_to_string(page).expect("written").contains("id=\"trace\""));
 }
 
 #[test]
-#[ignore = "needs Chromium; run `cargo xtask ignored`"]
+#[ignore = "needs Chromium; run `cargo sim-test --ignored`"]
 fn node_view_opens_at_violation() {
     let directory = empty_directory("viewed");
     let page = directory.join("page.html");
-    cargo_stdout(&[
-        "sim",
-        "view",
-        &write_failing_schedule(&directory),
-        "--out",
-        &page.display().to_string(),
-    ]);
+    stdout(&["view", &write_failing_schedule(&directory), "--out", &page.display().to_string()]);
     let document = browser::render(&page, "");
     let (shown, _) = document.split_once("id=\"trace\"").expect("the trace's place");
     assert!(shown.contains("data-ready=") && !shown.contains("data-error"), "it was shown");

@@ -2,8 +2,6 @@
 //! fault, equal seeds produce equal traces, saved regressions stay fixed, and schedule errors are
 //! reported precisely.
 
-mod research;
-
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, Coverage, Mode, Tracing};
 use std::path::Path;

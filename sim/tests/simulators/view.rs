@@ -1,9 +1,7 @@
 //! Tests the HTML trace viewer: the page contains the whole trace, works offline, escapes text and
 //! renders correctly in a browser. Invalid traces are rejected.
 
-mod browser;
-
-use browser::render;
+use crate::browser::render;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, Mode, Tracing};
 use holm_sim::trace::check;

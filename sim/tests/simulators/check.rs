@@ -2,8 +2,6 @@
 //! `snapshot` and `restore` is detected and reported.
 
 #[cfg(not(madsim))]
-mod restarts;
-
 use holm::topology::Topology;
 use holm::{Position, StateMachine};
 use holm_sim::core_sim::action::Action;
@@ -411,7 +409,7 @@ fn panic_reports_seed_and_location() {
 #[test]
 fn holm_view_writes_html_and_text() {
     let report = failure_report::<Panicking>();
-    let test_name = "holm_view_writes_html_and_text";
+    let test_name = "check::holm_view_writes_html_and_text";
     let Some(file) = std::env::var_os("HOLM_VIEW") else {
         assert!(
             report.contains(&format!("`HOLM_VIEW=run.html cargo test {test_name}`")),

@@ -1,4 +1,0 @@
-//! Tests of the black-box simulation of any protocol, and of experiments.
-
-mod experiments;
-mod protocols;

@@ -1,1 +1,0 @@
-../../../node/tests/library/bank.rs

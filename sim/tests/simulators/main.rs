@@ -1,0 +1,14 @@
+//! Tests of the core simulator, the command line and the checks for applications. `madsim.rs`
+//! tests the node simulator.
+#![cfg(not(madsim))]
+
+mod browser;
+mod campaign;
+mod check;
+mod core;
+mod experiments;
+mod node;
+mod protocols;
+mod restarts;
+mod topology;
+mod view;

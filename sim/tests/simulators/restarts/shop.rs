@@ -1,0 +1,1 @@
+../../../../node/tests/library/shop.rs
