@@ -618,7 +618,7 @@ impl Driver {
                 self.snapshots.on_saved(&mut self.cx, &self.log, &mut self.applier, result)?
             }
             DiskEvent::SnapshotVerified(result) => self.snapshots.on_verified(&self.cx, result),
-            DiskEvent::Exported(result) => self.snapshots.on_exported(&self.cx, result),
+            DiskEvent::Exported(result) => self.snapshots.on_exported(&mut self.cx, result),
             DiskEvent::ExportVerified(result) => {
                 self.snapshots.on_export_verified(&self.cx, result)
             }

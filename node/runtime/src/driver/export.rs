@@ -91,8 +91,7 @@ enum ExportState {
 }
 
 impl Exporter {
-    /// Returns the export for the follower `to`, or requests one. The Raft core repeats its offer
-    /// to the follower after an election timeout.
+    /// Returns the export for the follower `to`, or requests one.
     pub(super) fn get_or_request(&mut self, cx: &Context, to: NodeId) -> Option<Arc<Export>> {
         match &self.state {
             ExportState::Ready(export) => return Some(Arc::clone(export)),

@@ -66,6 +66,8 @@ pub(super) struct SnapshotManager {
     requests: Vec<(Index, SnapshotReply)>,
     /// Set if the state is in a database, whose snapshots on this disk are usually checkpoints.
     exporter: Option<Exporter>,
+    /// The term and the chunk size of each offer that waits for an export.
+    deferred_offers: BTreeMap<MemberId, (Term, u64)>,
     /// Whether the snapshot before the newest one still holds a whole database.
     retains_image: bool,
 }
@@ -161,6 +163,7 @@ impl SnapshotManager {
             outgoing,
             requests: Vec::new(),
             exporter: (state_kind == StateKind::Database).then(Exporter::default),
+            deferred_offers: BTreeMap::new(),
             retains_image: false,
         }
     }
@@ -247,9 +250,16 @@ impl SnapshotManager {
         self.exporter.as_ref().is_some_and(|exporter| exporter.needs_entry(applier))
     }
 
-    /// Handles the completion of an export.
-    pub(super) fn on_exported(&mut self, cx: &Context, result: Result<Export, String>) {
+    /// Handles the completion of an export, and offers it to the followers that wait for it. The
+    /// core would repeat its offer only after a timeout, which takes seconds on a long link.
+    pub(super) fn on_exported(&mut self, cx: &mut Context, result: Result<Export, String>) {
         self.exporter.as_mut().expect("an export was started").on_saved(cx, result);
+        for (to, (term, bytes_max)) in std::mem::take(&mut self.deferred_offers) {
+            let is_waiting = cx.raft.installing().any(|node| node == to.node);
+            if is_waiting && term == cx.raft.status_summary().term {
+                self.send_chunk(cx, to, term, None, 0, bytes_max);
+            }
+        }
     }
 
     /// Starts a snapshot if one is due and none is in progress.
@@ -507,7 +517,10 @@ impl SnapshotManager {
             let body = Body::Snapshot(chunk.into());
             return cx.send_message(Message { from: cx.me, to, term, body });
         }
-        let Some(chunk) = self.chunk(cx, to.node, requested, (offset, bytes_max)) else { return };
+        let Some(chunk) = self.chunk(cx, to.node, requested, (offset, bytes_max)) else {
+            self.deferred_offers.insert(to, (term, bytes_max));
+            return;
+        };
         // `chunk.length` is the length of the whole snapshot, so this is the last chunk. Start a
         // background check of the local file's checksum. If the file is corrupt, the follower
         // rejects it every time, so this member must replace it.
