@@ -344,6 +344,9 @@ impl Core {
             receiver.id == id
         };
         if !self.snapshot_receiver.as_deref().is_some_and(is_same_transfer) {
+            if self.has_received_snapshot() {
+                return self.install_received(leader);
+            }
             if let Some(receiver) = self.superseding_transfer(&chunk) {
                 // Repeat the report on the current transfer, which the leader may have missed.
                 let (snapshot, stored) = (receiver.id, receiver.stored_bytes());
@@ -402,6 +405,14 @@ impl Core {
     fn issue_chunk(&mut self, chunk: Chunk) {
         self.pending_chunk = Some((chunk.id(), chunk.end()));
         self.out.chunks.push(chunk);
+    }
+
+    /// Whether a transfer has completed since the start, at a time when no leader was known. No
+    /// other transfer may replace it: the driver may already have made it the newest snapshot, and
+    /// would then reject every snapshot that ends no later.
+    fn has_received_snapshot(&self) -> bool {
+        let receiver = self.snapshot_receiver.as_deref();
+        receiver.is_some_and(|receiver| receiver.is_complete() && receiver.term > Term(0))
     }
 
     /// Returns the current transfer if it makes a chunk of another snapshot stale: in this term,
@@ -795,19 +806,22 @@ mod tests {
     }
 
     #[test]
-    fn complete_snapshot_waits_for_next_leader() {
-        let mut raft = follower();
+    fn complete_snapshot_is_installed_at_any_next_offer() {
         let only_chunk = chunk(9, 4, 0, 4);
-        receive(&mut raft, only_chunk.clone());
-        _ = run_ready(&mut raft);
-        for now in 0..60 {
-            raft.handle(Event::Tick { now });
+        for offer in [only_chunk.clone(), chunk(9, 8, 0, 4), chunk(8, 8, 0, 4), chunk(12, 8, 0, 4)]
+        {
+            let mut raft = follower();
+            receive(&mut raft, only_chunk.clone());
+            _ = run_ready(&mut raft);
+            for now in 0..60 {
+                raft.handle(Event::Tick { now });
+            }
+            assert_eq!(raft.leader(), None);
+            stored(&mut raft, &only_chunk, Some(4));
+            assert_eq!(raft.status().start, EntryId::ZERO);
+            receive(&mut raft, offer);
+            assert_eq!(raft.status().start.index, Index(9));
         }
-        assert_eq!(raft.leader(), None);
-        stored(&mut raft, &only_chunk, Some(4));
-        assert_eq!(raft.status().start, EntryId::ZERO);
-        receive(&mut raft, only_chunk);
-        assert_eq!(raft.status().start.index, Index(9));
     }
 
     #[test]
