@@ -39,6 +39,9 @@ mod epoch;
 mod fuzz;
 mod keys;
 mod link;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod memory_network;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
 mod mutation;
 mod network;

@@ -31,6 +31,7 @@ const CRATES: [(&str, &[&str]); 13] = [
 const LAYERS: [(&str, &[&str]); 1] = [(
     "node/runtime/src/",
     &[
+        "testing",
         "fuzzing",
         "rendezvous",
         "session",

@@ -20,6 +20,8 @@ pub mod rendezvous;
 pub mod session;
 pub mod state;
 pub mod storage;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 
 // The `bug!` macro expects the mutations at `crate::mutation`.
 use holm_state::mutation;

@@ -1,0 +1,176 @@
+//! The disk, clock and entropy source of one member of a test cluster, which survive its restarts.
+
+use crate::config::environment::{Clock, Entropy, Environment};
+use crate::config::time::millis;
+use holm_raft_core::split_mix;
+use holm_transport::Network;
+use holm_wal::{Disk, File, Job, JobCallback, MemoryDisk, RealDisk, SimDisk};
+use std::cell::Cell;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+/// The wall-clock time at the start of a test, in 2027.
+const WALL_TIME_AT_START: Duration = Duration::from_secs(1_800_000_000);
+/// After this time all members panic, so that a test that waits for them fails instead of hanging.
+const TEST_DURATION_MAX: Duration = Duration::from_secs(30 * 60);
+
+// Each test has its own thread. Its clusters share the wall clock, and differ in their entropy.
+thread_local! {
+    static TEST_START: Instant = Instant::now();
+    static MACHINE_COUNT: Cell<u64> = const { Cell::new(0) };
+}
+
+/// The kind of a machine's storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Medium {
+    /// A [`SimDisk`], which can inject faults.
+    Simulated,
+    /// Real files in a temporary directory.
+    Files,
+    /// Memory, which is empty at each start.
+    Memory,
+}
+
+pub(super) struct Machine {
+    /// A number that is unique within the test.
+    pub(super) serial: u64,
+    /// Whether the member forms the cluster if its storage is empty.
+    pub(super) is_founder: bool,
+    pub(super) medium: Medium,
+    pub(super) disk: SimDisk,
+    pub(super) clock: Arc<VirtualClock>,
+    entropy: Arc<SeededEntropy>,
+    directory: OnceLock<TempDir>,
+}
+
+impl Machine {
+    pub(super) fn new(medium: Medium) -> Self {
+        let serial = MACHINE_COUNT.replace(MACHINE_COUNT.get() + 1) + 1;
+        let seed: u64 = std::env::var("TEST_SEED").map_or(0, |it| it.parse().expect("a number"));
+        let entropy = Arc::new(SeededEntropy(Mutex::new(seed << 32 | serial)));
+        let disk = SimDisk::new(entropy.draw(), SimDisk::inline_runner());
+        // The monotonic clocks of two machines are unrelated.
+        let offset_ms = AtomicU64::new(entropy.draw() >> 40);
+        let clock = Arc::new(VirtualClock { start: TEST_START.with(|it| *it), offset_ms });
+        Self { serial, is_founder: false, medium, disk, clock, entropy, directory: OnceLock::new() }
+    }
+
+    pub(super) fn env(&self, network: Arc<dyn Network>) -> Environment {
+        let disk: Arc<dyn Disk> = match self.medium {
+            Medium::Simulated => self.disk.attach(),
+            Medium::Memory => Arc::new(MemoryDisk::new()),
+            Medium::Files => {
+                let disk = RealDisk::open(&self.path("log")).expect("the directory is not in use");
+                Arc::new(ZeroLatencyDisk { disk, runtime: Handle::current() })
+            }
+        };
+        Environment { disk, clock: self.clock.clone(), entropy: self.entropy.clone(), network }
+    }
+
+    pub(super) fn sim_disk(&self) -> &SimDisk {
+        assert_eq!(self.medium, Medium::Simulated, "only a simulated disk injects faults");
+        &self.disk
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.directory.get_or_init(|| TempDir::new().expect("a directory")).path().join(name)
+    }
+
+    pub(super) fn wipe(&mut self) {
+        self.is_founder = false;
+        self.disk = SimDisk::new(self.entropy.draw(), SimDisk::inline_runner());
+        if self.medium == Medium::Files {
+            std::fs::remove_dir_all(self.path("log")).expect("the member has stored files");
+        }
+    }
+}
+
+/// Tokio's clock plus an offset.
+pub struct VirtualClock {
+    start: Instant,
+    offset_ms: AtomicU64,
+}
+
+impl VirtualClock {
+    /// Advances the monotonic time without firing any timer, as a suspension of the machine does.
+    pub fn advance(&self, duration: Duration) {
+        self.offset_ms.fetch_add(millis(duration), Ordering::SeqCst);
+    }
+}
+
+impl Clock for VirtualClock {
+    fn now(&self) -> u64 {
+        let elapsed = self.start.elapsed();
+        assert!(elapsed < TEST_DURATION_MAX, "the test has not ended after {elapsed:?}");
+        millis(elapsed) + self.offset_ms.load(Ordering::SeqCst)
+    }
+
+    fn wall_time(&self) -> Duration {
+        WALL_TIME_AT_START + self.start.elapsed()
+    }
+}
+
+struct SeededEntropy(Mutex<u64>);
+
+impl Entropy for SeededEntropy {
+    fn draw(&self) -> u64 {
+        split_mix(&mut self.0.lock().expect("drawing does not panic"))
+    }
+}
+
+/// A real disk whose jobs take no virtual time.
+struct ZeroLatencyDisk {
+    disk: RealDisk,
+    runtime: Handle,
+}
+
+impl Disk for ZeroLatencyDisk {
+    fn run(&self, job: Job, done: JobCallback) {
+        // Tokio does not know the disk's threads, but its paused clock waits for a blocking task.
+        let (running, finished) = mpsc::channel::<()>();
+        self.runtime.spawn_blocking(move || finished.recv());
+        let done = move |result| {
+            done(result);
+            drop(running);
+        };
+        self.disk.run(job, Box::new(done));
+    }
+
+    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
+        self.disk.create(name, bytes)
+    }
+
+    fn create_to_fill(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
+        self.disk.create_to_fill(name, bytes)
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
+        self.disk.open(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.disk.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.disk.remove(name)
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.disk.list()
+    }
+
+    fn used_bytes(&self) -> io::Result<u64> {
+        self.disk.used_bytes()
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        self.disk.sync_directory()
+    }
+}
