@@ -1,32 +1,16 @@
 //! Tests of members whose host names resolve late, or whose addresses all change at once.
 
-use crate::support::Counter;
-use holm::backup::{RecoverError, Recovery};
-use holm::config::{Listen, Start, Storage};
-use holm::env::{BoxFuture, Environment, Listener, Network, Stream, Tcp};
-use holm::topology::Topology;
-use holm::{Config, Node};
+use holm::backup::RecoverError;
+use holm::env::{BoxFuture, Environment, Listener, Network, Stream};
+use holm_runtime::testing::{Cluster, Counter, wait_for_status};
 use std::io::ErrorKind;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const LONG_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Returns the configurations of three members that bind their addresses on startup.
-async fn configs() -> Vec<Config> {
-    let configs = Config::local_cluster(3).await.unwrap();
-    let with_listen_address = |config: Config| {
-        let address = config.topology.member(config.node).unwrap().address.clone();
-        Config { listen: address.map(Listen::Address), request_timeout: LONG_TIMEOUT, ..config }
-    };
-    configs.into_iter().map(with_listen_address).collect()
-}
-
-/// The real network, except that no host name resolves until the flag is set.
-#[derive(Debug, Default)]
-struct LateDns(AtomicBool);
+/// A network on which no host name resolves until the flag is set.
+#[derive(Debug)]
+struct LateDns(Arc<AtomicBool>, Arc<dyn Network>);
 
 impl LateDns {
     fn resolve(&self, address: &str) -> std::io::Result<String> {
@@ -38,62 +22,42 @@ impl LateDns {
 impl Network for LateDns {
     fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
         let resolved = self.resolve(address);
-        Box::pin(async move { Tcp.dial(&resolved?).await })
+        Box::pin(async move { self.1.dial(&resolved?).await })
     }
 
     fn listen(&self, address: &str) -> BoxFuture<'_, Listener> {
         let resolved = self.resolve(address);
-        Box::pin(async move { Tcp.listen(&resolved?).await })
+        Box::pin(async move { self.1.listen(&resolved?).await })
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cluster_forms_after_late_dns() {
-    let network = Arc::<LateDns>::default();
-    let mut nodes = Vec::new();
-    for config in configs().await {
-        let env = Environment { network: network.clone(), ..Environment::in_memory() };
-        nodes.push(Node::open_with(config, env, Counter::default()).await.expect("it waits"));
+    let (cluster, resolves) = (Cluster::<Counter>::new(3), Arc::<AtomicBool>::default());
+    let mut members = Vec::new();
+    for id in 1..=3 {
+        let network = Arc::new(LateDns(resolves.clone(), cluster.network.attach(id)));
+        let builder = cluster.builder(id).environment(Environment { network, ..cluster.env(id) });
+        members.push(builder.open(Counter(0)).await.expect("it waits"));
     }
-    assert!(nodes.iter().all(|node| !node.status().borrow().formed));
-    network.0.store(true, Ordering::Relaxed);
-    assert_eq!(nodes[0].propose(1).await.unwrap().reply, 1);
-    for node in &nodes {
-        node.status().wait_for(|status| status.members.len() == 3).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(members.iter().all(|node| !node.status().borrow().formed));
+    resolves.store(true, Ordering::Relaxed);
+    assert_eq!(members[0].propose(1).await.unwrap().reply, 1);
+    for node in &members {
+        wait_for_status(node, |status| status.members.len() == 3).await;
     }
 }
 
-fn with_storage_and_topology(directory: &Path, topology: &Topology, config: Config) -> Config {
-    let storage = Storage::Disk(directory.join(config.node.to_string()));
-    Config { storage, topology: topology.clone(), ..config }
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn moved_members_reconnect_via_topology() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut nodes = Vec::new();
-    for config in configs().await {
-        let config = with_storage_and_topology(directory.path(), &config.topology.clone(), config);
-        nodes.push(Node::open(config, Counter::default()).await.unwrap());
-    }
-    nodes[0].propose(5).await.unwrap();
-    for node in nodes.drain(..) {
-        node.shutdown().await;
-    }
-    let moved = |config| Config { start: Start::Join, ..config };
-    let mut moved: Vec<_> = configs().await.into_iter().map(moved).collect();
-    let topology = moved[0].topology.clone();
-    let first = moved.remove(0);
-    for config in moved {
-        let config = with_storage_and_topology(directory.path(), &topology, config);
-        nodes.push(Node::open(config, Counter::default()).await.unwrap());
-    }
-    assert_eq!(nodes[0].propose(1).await.unwrap().reply, 6);
-    let first = with_storage_and_topology(directory.path(), &topology, first);
-    let env = Environment::in_directory(&directory.path().join("1")).unwrap();
-    let refused = Recovery::plan(first, env, &[1], LONG_TIMEOUT)
-        .await
-        .err()
-        .expect("the other members have a quorum");
+    let mut cluster = Cluster::<Counter>::start(3).await;
+    cluster[1].propose(5).await.unwrap();
+    cluster.stop(1..=3).await;
+    (1..=3).for_each(|id| cluster.member(id).address = Some(format!("moved-{id}.test:7600")));
+    cluster.open(2).await;
+    cluster.open(3).await;
+    assert_eq!(cluster[2].propose(1).await.unwrap().reply, 6);
+    let refused = cluster.plan_recovery(1, &[1]).await.err().expect("the others have a quorum");
     assert!(matches!(refused, RecoverError::Quorum { .. }), "{refused}");
 }

@@ -1,12 +1,12 @@
 //! Tests that the state machine runs on its own task, so that a slow `apply` does not delay the
 //! Raft protocol, and tests of the read consistency levels and the snapshot thresholds.
 
-use crate::support::{first_to_stop, open};
-use holm::config::Start;
+use crate::support::first_to_stop;
 use holm::store::{self, Store};
 use holm::{
-    Config, Consistency, Error, Index, Node, Position, ReadOptions, ReadResult, StateMachine, Stop,
+    Config, Consistency, Error, Index, Position, ReadOptions, ReadResult, StateMachine, Stop,
 };
+use holm_runtime::testing::{Cluster, TIMEOUT, wait_for_status, wait_until};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::time::Duration;
@@ -69,29 +69,34 @@ impl StateMachine for Sum {
 }
 
 /// Proposes `commands` commands concurrently, distributed round-robin over the members.
-async fn propose_all(nodes: &[Node<Sum>], commands: usize, command: Command) {
-    let propose = |position: usize| {
-        let node = nodes[position % nodes.len()].clone();
+async fn propose_all(cluster: &Cluster<Sum>, commands: u64, command: Command) {
+    let propose = |position: u64| {
+        let node = cluster[position % 3 + 1].clone();
         tokio::task::spawn(async move { node.propose(command).await })
     };
     let proposals: Vec<_> = (0..commands).map(propose).collect();
     for proposal in proposals {
         if let Err(error) = proposal.await.unwrap() {
-            let all: Vec<_> = nodes.iter().map(|node| node.status().borrow().clone()).collect();
+            let all: Vec<_> = cluster.nodes().map(|node| node.status_now()).collect();
             panic!("{error}; the members are {all:#?}");
         }
     }
 }
 
+/// Starts a cluster for a test in real time. In virtual time, `apply` is never slow.
+async fn start_in_real_time(adjust: fn(&mut Config)) -> Cluster<Sum> {
+    Cluster::new(3).configure(|it| it.request_timeout = TIMEOUT).configure(adjust).started().await
+}
+
 async fn check_slow_apply_causes_no_election() {
     // An election would start after 300 ms without a heartbeat.
-    let nodes = open::<Sum>(|config| config.election_ticks = 30).await;
-    nodes[0].propose(Command::Add(1)).await.unwrap();
-    let elections = || nodes.iter().map(|node| node.status().borrow().elections).sum::<u64>();
+    let cluster = start_in_real_time(|config| config.election_ticks = 30).await;
+    cluster[1].propose(Command::Add(1)).await.unwrap();
+    let elections = || cluster.nodes().map(|node| node.status().borrow().elections).sum::<u64>();
     let before = elections();
-    propose_all(&nodes, 30, Command::AddSlowly(1)).await;
+    propose_all(&cluster, 30, Command::AddSlowly(1)).await;
     assert_eq!(elections(), before, "a slow apply caused an election");
-    assert_eq!(nodes[2].read(|sum| sum.0).await.unwrap(), 31);
+    assert_eq!(cluster[3].read(|sum| sum.0).await.unwrap(), 31);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,18 +109,18 @@ async fn slow_apply_single_thread_causes_no_election() {
     check_slow_apply_causes_no_election().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn snapshot_runs_off_runtime_thread() {
-    let nodes = open::<Sum>(|config| config.snapshot_entries = 2).await;
+    let cluster = Cluster::<Sum>::start_with(3, |config| config.snapshot_entries = 2).await;
     // Set the flag only now: opening a member takes an initial snapshot on this thread, before any
     // task runs.
     IS_RUNTIME_THREAD.set(true);
-    propose_all(&nodes, 6, Command::Add(1)).await;
+    propose_all(&cluster, 6, Command::Add(1)).await;
     let has_snapshot_or_stopped =
         |status: &holm::status::Status| status.snapshot > 0 || status.stopped.is_some();
-    let status = nodes[0].status().wait_for(has_snapshot_or_stopped).await.unwrap().clone();
+    let status = wait_for_status(&cluster[1], has_snapshot_or_stopped).await;
     assert_eq!(status.stopped, None);
-    nodes[0].backup(ReadOptions::default()).await.unwrap();
+    cluster[1].backup(ReadOptions::default()).await.unwrap();
 }
 
 /// A timer that records whether its expiry ran on the runtime's thread.
@@ -156,32 +161,35 @@ impl StateMachine for Alarm {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn first_apply_and_expiry_run_off_runtime_thread() {
-    let nodes = open::<Alarm>(|_| ()).await;
+    let cluster = Cluster::<Alarm>::start(3).await;
     IS_RUNTIME_THREAD.set(true);
-    nodes[0].propose(Duration::from_millis(100)).await.unwrap();
-    while nodes[0].read(|alarm| alarm.due.is_some()).await.unwrap() {}
-    assert_eq!(nodes[0].read(|alarm| alarm.expired_on_runtime_thread).await.unwrap(), Some(false));
+    cluster[1].propose(Duration::from_millis(100)).await.unwrap();
+    wait_until(async || cluster[1].read(|alarm| alarm.due.is_none()).await.unwrap()).await;
+    assert_eq!(
+        cluster[1].read(|alarm| alarm.expired_on_runtime_thread).await.unwrap(),
+        Some(false)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn confirmed_read_waits_for_slow_apply() {
-    let nodes = open::<Sum>(|_| ()).await;
-    let before = nodes[0].propose(Command::Add(1)).await.unwrap().index.0;
-    let slow = nodes[0].clone();
+    let cluster = start_in_real_time(|_| ()).await;
+    let before = cluster[1].propose(Command::Add(1)).await.unwrap().index.0;
+    let slow = cluster[1].clone();
     let slow = tokio::task::spawn(async move { slow.propose(Command::AddVerySlowly(1)).await });
-    nodes[2].status().wait_for(|status| status.commit > before).await.unwrap();
-    assert_eq!(nodes[2].read(|sum| sum.0).await.unwrap(), 2);
+    wait_for_status(&cluster[3], |status| status.commit > before).await;
+    assert_eq!(cluster[3].read(|sum| sum.0).await.unwrap(), 2);
     slow.await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_apply_limits_waiting_requests() {
-    let nodes = open::<Sum>(|config| config.waiting_requests_max = 5).await;
-    nodes[0].propose(Command::Add(1)).await.unwrap();
+    let cluster = start_in_real_time(|config| config.waiting_requests_max = 5).await;
+    cluster[1].propose(Command::Add(1)).await.unwrap();
     let propose = || {
-        let node = nodes[0].clone();
+        let node = cluster[1].clone();
         tokio::task::spawn(async move { node.propose(Command::AddSlowly(1)).await })
     };
     let proposals: Vec<_> = (0..50).map(|_| propose()).collect();
@@ -194,29 +202,27 @@ async fn slow_apply_limits_waiting_requests() {
         }
     }
     assert!(applied >= 5 && busy >= 20, "{applied} applied, {busy} refused");
-    assert_eq!(nodes[0].read(|sum| sum.0).await.unwrap(), 1 + applied);
+    assert_eq!(cluster[1].read(|sum| sum.0).await.unwrap(), 1 + applied);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn apply_panic_stops_member_with_fault() {
-    let nodes = open::<Sum>(|_| ()).await;
-    let caller = nodes[0].clone();
+    let cluster = Cluster::<Sum>::start(3).await;
+    let caller = cluster[1].clone();
     let proposed = tokio::task::spawn(async move { caller.propose(Command::Panic).await });
-    let Stop::Fault(why) = first_to_stop(&nodes).await else { panic!("expected a fault") };
+    let Stop::Fault(why) = first_to_stop(&cluster).await else { panic!("expected a fault") };
     assert!(why.contains("the state machine panicked at the command with index "), "{why}");
-    for node in nodes {
-        node.shutdown().await;
-    }
+    cluster.stop(1..=3).await;
     let failed = proposed.await.unwrap().unwrap_err();
     assert!(matches!(failed, Error::Stopped { .. } | Error::Unknown { .. }), "{failed}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_from_index_sees_remote_write() {
-    let nodes = open::<Sum>(|_| ()).await;
-    for (position, writer) in nodes.iter().enumerate() {
+    let cluster = Cluster::<Sum>::start(3).await;
+    for (position, writer) in cluster.nodes().enumerate() {
         let written = writer.propose(Command::Add(1)).await.unwrap();
-        for reader in &nodes {
+        for reader in cluster.nodes() {
             let result = reader.read_from(written.index, |sum| sum.0).await.unwrap();
             assert_eq!(result.value, position as u64 + 1);
             assert!(result.index >= written.index);
@@ -226,46 +232,47 @@ async fn read_from_index_sees_remote_write() {
         consistency: Consistency::From(Index(1_000)),
         timeout: Some(Duration::from_millis(100)),
     };
-    let early = nodes[0].read_with(options, |sum| sum.0).await.unwrap_err();
+    let early = cluster[1].read_with(options, |sum| sum.0).await.unwrap_err();
     assert!(matches!(early, Error::Unavailable { .. }), "{early}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lease_read_sees_earlier_writes() {
-    let nodes = open::<Sum>(|_| ()).await;
+    let cluster = Cluster::<Sum>::start(3).await;
     for written in 1..=20 {
-        nodes[0].propose(Command::Add(1)).await.unwrap();
-        for reader in &nodes {
+        cluster[1].propose(Command::Add(1)).await.unwrap();
+        for reader in cluster.nodes() {
             assert_eq!(reader.read_lease(|sum| sum.0).await.unwrap(), written);
         }
     }
-    let ReadResult { value, index } = nodes[0].read_local(|sum| sum.0).await.unwrap();
+    let ReadResult { value, index } = cluster[1].read_local(|sum| sum.0).await.unwrap();
     assert_eq!(value, 20);
     assert!(index.0 > 20, "{index}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn log_bytes_threshold_triggers_snapshot() {
-    let nodes = open::<Sum>(|config| config.snapshot_log_bytes = 2_000).await;
+    let cluster = Cluster::<Sum>::start_with(3, |config| config.snapshot_log_bytes = 2_000).await;
     for _ in 0..40 {
-        nodes[0].propose(Command::Add(1)).await.unwrap();
+        cluster[1].propose(Command::Add(1)).await.unwrap();
     }
-    let mut status = nodes[0].status();
+    let mut status = cluster[1].status();
     let snapshot_index = status.wait_for(|status| status.snapshot > 0).await.unwrap().snapshot;
     assert!(snapshot_index < 40, "{snapshot_index}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn snapshot_interval_scales_with_state_size() {
     let mut seed = 21;
     let noise = (0..100_000).map(|_| holm_raft_core::split_mix(&mut seed).to_le_bytes()[0]);
     for (large, entries) in [(vec![7; 100_000], 50), (noise.collect(), 100)] {
-        let nodes = open::<Store>(|config| config.snapshot_log_bytes = 4_096).await;
+        let cluster =
+            Cluster::<Store>::start_with(3, |config| config.snapshot_log_bytes = 4_096).await;
         let put = async |key: &str, value: Vec<u8>| {
             let put = store::Command::Put { key: key.into(), value: value.into(), expect: None };
-            nodes[0].propose(put).await.unwrap().index.0
+            cluster[1].propose(put).await.unwrap().index.0
         };
-        let mut status = nodes[0].status();
+        let mut status = cluster[1].status();
         let first = put("large", large).await;
         let first = status.wait_for(|status| status.snapshot >= first).await.unwrap().snapshot;
         for _ in 0..entries + 10 {
@@ -277,11 +284,9 @@ async fn snapshot_interval_scales_with_state_size() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn large_state_defers_next_snapshot() {
-    let mut config = Config::local_cluster(1).await.unwrap().remove(0);
-    (config.start, config.snapshot_entries) = (Start::Bootstrap, 10);
-    let node = Node::open(config, Store::default()).await.unwrap();
+    let node = Cluster::<Store>::start_with(1, |config| config.snapshot_entries = 10).await.take(1);
     let put = async |key: &str, bytes: usize| {
         let value = vec![7; bytes].into();
         node.propose(store::Command::Put { key: key.into(), value, expect: None }).await.unwrap()

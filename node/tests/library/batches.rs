@@ -1,41 +1,41 @@
 //! Tests of `propose_batch`. The node simulator covers faults.
 
-use crate::support::{Counter, open};
 use holm::store::{Command, Store};
-use holm::{Config, Error, Node, ProposeOptions};
+use holm::{Error, ProposeOptions};
+use holm_runtime::testing::{Cluster, Counter};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_is_one_entry_with_ordered_replies() {
-    let nodes = open::<Counter>(|_| ()).await;
+    let cluster = Cluster::<Counter>::start(3).await;
     let options = || ProposeOptions { key: Some("batch".into()), timeout: None };
-    nodes[0].read(|_| ()).await.unwrap();
-    let first = nodes[0].propose_batch_with([1, 20, 300], options()).await.unwrap();
+    cluster[1].read(|_| ()).await.unwrap();
+    let first = cluster[1].propose_batch_with([1, 20, 300], options()).await.unwrap();
     assert_eq!(first.reply, [1, 21, 321]);
-    assert_eq!(nodes[1].propose_batch_with([1, 20, 300], options()).await, Ok(first.clone()));
-    assert_eq!(nodes[2].propose_batch_with([1, 20], options()).await, Err(Error::KeyReused));
-    let client = nodes[2].client();
+    assert_eq!(cluster[2].propose_batch_with([1, 20, 300], options()).await, Ok(first.clone()));
+    assert_eq!(cluster[3].propose_batch_with([1, 20], options()).await, Err(Error::KeyReused));
+    let client = cluster[3].client();
     let second = client.propose_batch([4_000, 50_000]).await.unwrap();
     assert_eq!((second.reply, second.index > first.index), (vec![4_321, 54_321], true));
     assert_eq!(client.propose_batch([]).await.unwrap().reply, [0; 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_first_batch_needs_all_members() {
     for (is_first, expected) in [(true, Err(Error::OldMember { node: 3 })), (false, Ok(vec![7]))] {
-        let nodes = open::<Counter>(|_| ()).await;
-        nodes[0].members().await.unwrap();
+        let cluster = Cluster::<Counter>::start(3).await;
+        cluster[1].members().await.unwrap();
         if !is_first {
-            nodes[2].client().propose_batch([0]).await.unwrap();
+            cluster[3].client().propose_batch([0]).await.unwrap();
         }
-        nodes[2].shutdown().await;
-        assert_eq!(nodes[0].client().propose_batch([7]).await.map(|it| it.reply), expected);
+        cluster[3].shutdown().await;
+        assert_eq!(cluster[1].client().propose_batch([7]).await.map(|it| it.reply), expected);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_above_a_limit_has_no_effect() {
-    let config = Config::local_cluster(1).await.unwrap().remove(0);
-    let node = Node::builder(config).store_bytes_max(1_000).open(Store::default()).await.unwrap();
+    let builder = Cluster::<Store>::new(1).builder(1);
+    let node = builder.store_bytes_max(1_000).open(Store::default()).await.unwrap();
     let put =
         |key: u32| Command::Put { key: key.to_string(), value: vec![1; 300].into(), expect: None };
     let endless = node.propose_batch((0..).map(put)).await;

@@ -1,26 +1,22 @@
 //! Tests of calls between members, and of the threads on which the application's code runs.
 
-use crate::support::{Counter, Site, await_links, open};
+use holm::StateMachine;
 use holm::rpc::{CallError, RpcError};
-use holm::{Node, StateMachine};
-use std::time::Duration;
+use holm_runtime::testing::{Cluster, Counter, Medium, TIMEOUT};
 use tokio::runtime::Handle;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn call_reaches_member_that_serves_calls() {
-    let nodes = open::<Counter>(|_| ()).await;
-    await_links(&nodes[0], 3).await;
-    let mut calls = nodes[1].serve_calls().await;
+    let cluster = Cluster::<Counter>::start(3).await;
+    let mut calls = cluster[2].serve_calls().await;
     let serve = async {
         let call = calls.recv().await.unwrap();
         let response = format!("{:?} from {}", call.request, call.id.caller());
-        nodes[1].respond_to_call(call.id, response.into()).await;
+        cluster[2].respond_to_call(call.id, response.into()).await;
     };
-    let (response, ()) = tokio::join!(nodes[0].call(2, "ping".into(), TIMEOUT), serve);
+    let (response, ()) = tokio::join!(cluster[1].call(2, "ping".into(), TIMEOUT), serve);
     assert_eq!(response.unwrap(), "b\"ping\" from 1");
-    let refused = nodes[0].call(3, "ping".into(), TIMEOUT).await;
+    let refused = cluster[1].call(3, "ping".into(), TIMEOUT).await;
     assert_eq!(refused, Err(RpcError::Refused(CallError::Unserved)));
 }
 
@@ -29,6 +25,7 @@ fn block() -> u8 {
     Handle::current().block_on(async { 7 })
 }
 
+#[derive(Default)]
 struct Blocking(u8);
 
 impl StateMachine for Blocking {
@@ -47,13 +44,11 @@ impl StateMachine for Blocking {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn open_and_reads_may_block() {
-    let site = Site::new(1).await;
-    let node = Node::open_or_form(site.config(1), Blocking(0)).await.unwrap();
-    node.snapshot().await.unwrap();
-    node.shutdown().await;
-    let node = Node::open(site.config(1), Blocking(0)).await.unwrap();
+    let mut cluster = Cluster::<Blocking>::on(Medium::Files, 1).started().await;
+    cluster[1].snapshot().await.unwrap();
+    let node = cluster.restart(1).await;
     for _ in 0..20 {
         assert_eq!(node.read(|state| state.0 + block()).await.unwrap(), 21);
     }

@@ -1,11 +1,11 @@
 //! Tests of clusters without hand-written files: keys and topology built in code, the directories
 //! that `Config::init` creates, and `Node::open_or_form`.
 
-use crate::support::Counter;
 use holm::config::{KeyPair, KeyRing, Listen, PrivateKey, Secret, Security, Start, Storage};
 use holm::status::Role;
 use holm::topology::{Member, Topology};
 use holm::{Config, Node, OpenError, Stop};
+use holm_runtime::testing::Counter;
 use std::path::Path;
 use std::time::Duration;
 

@@ -1,15 +1,15 @@
 //! Tests of a state machine whose state is in a database, with redb.
 
 use crate::bank::{BALANCES, Bank};
-use crate::support::{Site, await_links, readmit};
-use holm::backup::{BackupFile, Recovery, restore_from};
-use holm::env::Environment;
+use crate::support::copy_directory;
+use holm::backup::{BackupFile, restore_from};
+use holm::config::Security;
 use holm::{Applied, Config, Durable, Node, OpenError, ProposeOptions, ReadOptions, Stop};
+use holm_runtime::testing::{Cluster, Medium, readmit, wait_for_links};
 use std::fs;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
+type Banks = Cluster<Durable<Bank>>;
 type Member = Node<Durable<Bank>>;
 
 /// The methods that Holm has called, and the method that should fail.
@@ -26,7 +26,7 @@ impl Calls {
     }
 
     /// Opens a member's database. Every method calls `block_on`, which panics on an async thread.
-    fn database(&self, site: &Site, node: u64) -> Durable<Bank> {
+    fn database(&self, cluster: &Banks, node: u64) -> Durable<Bank> {
         let (calls, runtime) = (self.clone(), tokio::runtime::Handle::current());
         let observer = move |method| {
             runtime.block_on(async {});
@@ -34,19 +34,19 @@ impl Calls {
             called.push(method);
             if *failing == method { Err("out of ink".into()) } else { Ok(()) }
         };
-        Bank::open(&site.path(node, "bank"), None, Arc::new(observer)).unwrap()
+        Bank::open(&cluster.path(node, "bank"), None, Arc::new(observer)).unwrap()
     }
 
-    async fn try_open(&self, site: &Site, node: u64) -> Result<Member, OpenError> {
-        Node::open_or_form(site.config(node), self.database(site, node)).await
+    async fn try_open(&self, cluster: &Banks, node: u64) -> Result<Member, OpenError> {
+        cluster.builder(node).open(self.database(cluster, node)).await
     }
 
-    async fn open(&self, site: &Site, node: u64) -> Member {
-        self.try_open(site, node).await.unwrap()
+    async fn open(&self, cluster: &Banks, node: u64) -> Member {
+        self.try_open(cluster, node).await.unwrap()
     }
 
-    async fn open_three(&self, site: &Site) -> [Member; 3] {
-        [self.open(site, 1).await, self.open(site, 2).await, self.open(site, 3).await]
+    async fn open_three(&self, cluster: &Banks) -> [Member; 3] {
+        [self.open(cluster, 1).await, self.open(cluster, 2).await, self.open(cluster, 3).await]
     }
 }
 
@@ -59,63 +59,55 @@ async fn balance(member: &Member) -> u64 {
     member.read(|bank| bank.balance(1)).await.unwrap()
 }
 
-async fn refusal(site: &Site, node: u64) -> String {
-    match Calls::default().try_open(site, node).await {
+async fn refusal(cluster: &Banks, node: u64) -> String {
+    match Calls::default().try_open(cluster, node).await {
         Err(OpenError::State(message)) => message,
         other => panic!("member {node} was not refused: {:?}", other.err()),
     }
 }
 
-fn copy_directory(from: &Path, to: &Path) {
-    let _ = fs::remove_dir_all(to);
-    fs::create_dir(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-    }
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restart_applies_only_missing_commands() {
-    let (site, calls) = (Site::new(1).await, Calls::default());
-    let member = calls.open(&site, 1).await;
+    let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
+    let member = calls.open(&cluster, 1).await;
     deposit(&member, 1, "before the snapshot").await;
     member.snapshot().await.unwrap();
     let first = deposit(&member, 5, "stored").await;
     deposit(&member, 7, "stored too").await;
     member.shutdown().await;
-    fs::copy(site.path(1, "bank"), site.path(1, "older")).unwrap();
-    let member = calls.open(&site, 1).await;
+    fs::copy(cluster.path(1, "bank"), cluster.path(1, "older")).unwrap();
+    let member = calls.open(&cluster, 1).await;
     assert_eq!(deposit(&member, 100, "lost").await.reply, 113);
     member.shutdown().await;
     assert_eq!((calls.count("apply"), calls.count("save")), (4, 0), "compaction copies nothing");
 
     // The database loses its newest commit.
-    fs::rename(site.path(1, "older"), site.path(1, "bank")).unwrap();
-    let member = calls.open(&site, 1).await;
+    fs::rename(cluster.path(1, "older"), cluster.path(1, "bank")).unwrap();
+    let member = calls.open(&cluster, 1).await;
     assert_eq!(deposit(&member, 5, "stored").await, first);
     assert_eq!((balance(&member).await, calls.count("apply")), (113, 5));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_is_one_transaction_and_survives_restart() {
-    let (site, calls) = (Site::new(1).await, Calls::default());
+    let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
     let options = || ProposeOptions { key: Some("batch".into()), timeout: None };
-    let member = calls.open(&site, 1).await;
+    let member = calls.open(&cluster, 1).await;
     deposit(&member, 1, "first").await;
     let commits = calls.count("commit");
     let first = member.propose_batch_with([(1, 10); 100], options()).await.unwrap();
     assert_eq!((first.reply.last(), calls.count("commit") - commits), (Some(&1_001), 1));
     member.shutdown().await;
 
-    let member = calls.open(&site, 1).await;
+    let member = calls.open(&cluster, 1).await;
     assert_eq!(member.propose_batch_with([(1, 10); 100], options()).await, Ok(first));
     assert_eq!((balance(&member).await, calls.count("apply")), (1_001, 101));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wiped_member_loads_database_on_demand() {
-    let (site, calls) = (Site::new(3).await, Calls::default());
-    let [first, second, third] = calls.open_three(&site).await;
+    let (mut cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    let [first, second, third] = calls.open_three(&cluster).await;
     let applied = deposit(&first, 5, "key").await;
     // A database has no owner until its first commit.
     assert_eq!(balance(&third).await, 5);
@@ -125,13 +117,13 @@ async fn wiped_member_loads_database_on_demand() {
     }
     assert_eq!(calls.count("save"), 0, "a member that is down gets no snapshot");
 
-    fs::remove_dir_all(site.path(3, "log")).unwrap();
-    let message = refusal(&site, 3).await;
+    cluster.wipe(3);
+    let message = refusal(&cluster, 3).await;
     let incarnation = third.status_now().incarnation;
     let owner = format!("belongs to member 3 of cluster \"local\", incarnation {incarnation}");
     assert!(message.contains(&owner), "{message}");
-    fs::remove_file(site.path(3, "bank")).unwrap();
-    let third = Node::open(site.config(3), calls.database(&site, 3)).await.unwrap();
+    fs::remove_file(cluster.path(3, "bank")).unwrap();
+    let third = calls.open(&cluster, 3).await;
     let mut changes = third.watch(|bank| Some(bank.balance(1)).filter(|it| *it > 0)).unwrap();
     readmit(&first, 3).await;
     assert_eq!(changes.next().await, Some(5));
@@ -140,33 +132,34 @@ async fn wiped_member_loads_database_on_demand() {
 
     third.shutdown().await;
     let loads = calls.count("load");
-    assert_eq!(balance(&calls.open(&site, 3).await).await, 5);
+    assert_eq!(balance(&calls.open(&cluster, 3).await).await, 5);
     assert_eq!(calls.count("load"), loads, "a restart loads nothing");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reverted_database_or_storage_is_refused() {
-    let (site, calls) = (Site::new(1).await, Calls::default());
-    let member = calls.open(&site, 1).await;
+    let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
+    let member = calls.open(&cluster, 1).await;
     deposit(&member, 5, "first").await;
     member.shutdown().await;
-    copy_directory(&site.path(1, "log"), &site.path(1, "older log"));
-    fs::copy(site.path(1, "bank"), site.path(1, "older bank")).unwrap();
-    let member = calls.open(&site, 1).await;
+    copy_directory(&cluster.path(1, "log"), &cluster.path(1, "older log"));
+    fs::copy(cluster.path(1, "bank"), cluster.path(1, "older bank")).unwrap();
+    let member = calls.open(&cluster, 1).await;
     member.snapshot().await.unwrap();
     member.shutdown().await;
 
-    fs::rename(site.path(1, "bank"), site.path(1, "newer bank")).unwrap();
-    fs::rename(site.path(1, "older bank"), site.path(1, "bank")).unwrap();
-    assert!(refusal(&site, 1).await.contains("it was deleted or reverted"));
-    fs::rename(site.path(1, "newer bank"), site.path(1, "bank")).unwrap();
-    copy_directory(&site.path(1, "older log"), &site.path(1, "log"));
-    assert!(refusal(&site, 1).await.contains("which the log lacks"));
+    fs::rename(cluster.path(1, "bank"), cluster.path(1, "newer bank")).unwrap();
+    fs::rename(cluster.path(1, "older bank"), cluster.path(1, "bank")).unwrap();
+    assert!(refusal(&cluster, 1).await.contains("it was deleted or reverted"));
+    fs::rename(cluster.path(1, "newer bank"), cluster.path(1, "bank")).unwrap();
+    copy_directory(&cluster.path(1, "older log"), &cluster.path(1, "log"));
+    assert!(refusal(&cluster, 1).await.contains("which the log lacks"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn backup_file_restores_into_empty_database() {
-    let (old, new, calls) = (Site::new(1).await, Site::new(1).await, Calls::default());
+    let (old, new, calls) =
+        (Banks::on(Medium::Files, 1), Banks::on(Medium::Files, 1), Calls::default());
     let member = calls.open(&old, 1).await;
     let applied = deposit(&member, 5, "key").await;
     let file = fs::File::create(old.path(1, "backup")).unwrap();
@@ -176,8 +169,7 @@ async fn backup_file_restores_into_empty_database() {
 
     let backup = BackupFile::open(old.path(1, "backup")).unwrap();
     assert_eq!(backup.header().index(), index);
-    let env = Environment::in_directory(&new.path(1, "log")).unwrap();
-    restore_from(&backup, "local", &[(new.config(1), env)]).await.unwrap();
+    restore_from(&backup, "local", &[(new.config(1), new.env(1))]).await.unwrap();
     fs::rename(old.path(1, "bank"), new.path(1, "bank")).unwrap();
     assert!(refusal(&new, 1).await.contains("the database belongs to member 1"));
     fs::remove_file(new.path(1, "bank")).unwrap();
@@ -188,21 +180,19 @@ async fn backup_file_restores_into_empty_database() {
     assert_eq!((deposit(&member, 5, "key").await, balance(&member).await), (applied, 5));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recovery_keeps_database_and_replies() {
-    let (site, calls) = (Site::new(3).await, Calls::default());
-    let members = calls.open_three(&site).await;
+    let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    let members = calls.open_three(&cluster).await;
     deposit(&members[0], 1, "before the snapshot").await;
     members[0].snapshot().await.unwrap();
     let applied = deposit(&members[0], 5, "key").await;
     for member in &members {
         member.shutdown().await;
     }
-    let env = Environment::in_directory(&site.path(1, "log")).unwrap();
-    let recovery = Recovery::plan(site.config(1), env, &[1], Duration::from_millis(1)).await;
-    recovery.unwrap().execute().await.unwrap();
+    cluster.plan_recovery(1, &[1]).await.unwrap().execute().await.unwrap();
     for _ in 0..2 {
-        let member = calls.open(&site, 1).await;
+        let member = calls.open(&cluster, 1).await;
         assert_eq!(
             (deposit(&member, 5, "key").await, balance(&member).await),
             (applied.clone(), 6)
@@ -211,29 +201,29 @@ async fn recovery_keeps_database_and_replies() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn verify_names_member_with_edited_database() {
-    let (site, calls) = (Site::new(3).await, Calls::default());
-    let [first, second, third] = calls.open_three(&site).await;
+    let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    let [first, second, third] = calls.open_three(&cluster).await;
     deposit(&second, 5, "key").await;
     second.shutdown().await;
     let verdicts = first.verify().await.unwrap();
     assert!(!verdicts.all_match() && verdicts.differing().is_empty(), "{verdicts:?}");
-    let database = redb::Database::open(site.path(2, "bank")).unwrap();
+    let database = redb::Database::open(cluster.path(2, "bank")).unwrap();
     let transaction = database.begin_write().unwrap();
     transaction.open_table(BALANCES).unwrap().insert(1, 6).unwrap();
     transaction.commit().unwrap();
     drop(database);
-    let second = calls.open(&site, 2).await;
-    await_links(&second, 3).await;
+    let second = calls.open(&cluster, 2).await;
+    wait_for_links(&second).await;
     assert_eq!(second.verify().await.unwrap().differing(), [2]);
     drop(third);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_commit_stops_member_without_reply() {
-    let (site, calls) = (Site::new(1).await, Calls::default());
-    let member = calls.open(&site, 1).await;
+    let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
+    let member = calls.open(&cluster, 1).await;
     assert_eq!(balance(&member).await, 0);
     calls.fail("save");
     let error = member.backup(ReadOptions::default()).await.unwrap_err();
@@ -243,7 +233,7 @@ async fn failed_commit_stops_member_without_reply() {
     let stop = member.stopped().await;
     assert!(matches!(&stop, Stop::Disk(why) if why.contains("`commit` (out of ink)")), "{stop}");
     calls.fail("");
-    let member = calls.open(&site, 1).await;
+    let member = calls.open(&cluster, 1).await;
     assert_eq!(balance(&member).await, 5);
     calls.fail("apply");
     member.propose((1, 5)).await.unwrap_err();
@@ -251,12 +241,13 @@ async fn failed_commit_stops_member_without_reply() {
     assert_eq!(calls.count("rollback"), 1, "only the last transaction was still open");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn empty_member_takes_under_16_megabytes() {
-    let site = Site::new(1).await;
-    let defaults = Config::local_cluster(1).await.unwrap().remove(0);
-    let config = Config { segment_bytes: defaults.segment_bytes, ..site.config(1) };
-    let member = Node::open_or_form(config, Calls::default().database(&site, 1)).await.unwrap();
+    let cluster = Banks::on(Medium::Files, 1);
+    let default =
+        Config::new("local", 1, cluster.topology.clone(), Security::Insecure).segment_bytes;
+    let cluster = cluster.configure(move |config| config.segment_bytes = default);
+    let member = Calls::default().open(&cluster, 1).await;
     let bytes = member.snapshot().await.unwrap().disk_bytes_after;
     assert!((12 << 20..16_000_000).contains(&bytes), "{bytes}");
 }

@@ -1,37 +1,15 @@
 //! Tests of full and stalled disks: the other members continue, no acknowledged write is lost, and
 //! the affected member reports the problem and recovers afterwards.
 
-use holm::config::{Start, VerifyLog};
-use holm::env::{Clock, Entropy, Environment};
+use holm::config::VerifyLog;
 use holm::status::{DiskState, Status};
 use holm::{Config, Error, Node, OpenError, ProposeOptions, StateMachine};
+use holm_runtime::testing::{Cluster, TIMEOUT, wait_for_status, wait_until};
 use holm_wal::{File, SimDisk, Wal};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-
-const SEGMENT_BYTES: u64 = 64 << 10;
-/// The timeout for events that must happen.
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A clock that follows the test's tokio runtime.
-struct RuntimeClock(tokio::time::Instant);
-
-impl Clock for RuntimeClock {
-    fn now(&self) -> u64 {
-        u64::try_from(self.0.elapsed().as_millis()).unwrap()
-    }
-}
-
-struct CountingEntropy(AtomicU64);
-
-impl Entropy for CountingEntropy {
-    fn draw(&self) -> u64 {
-        self.0.fetch_add(0x9e37_79b9, Ordering::Relaxed)
-    }
-}
 
 /// A state machine that records the number of each command.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -55,53 +33,13 @@ impl StateMachine for Numbers {
     }
 }
 
-struct Member {
-    node: Node<Numbers>,
-    disk: SimDisk,
+fn with_small_segments(members: u64) -> Cluster<Numbers> {
+    Cluster::new(members)
+        .configure(|it| (it.segment_bytes, it.command_bytes_max) = (64 << 10, 8 << 10))
 }
 
-impl Member {
-    fn node_number(&self) -> u64 {
-        self.node.status().borrow().node
-    }
-}
-
-async fn start(members: u64) -> Vec<Member> {
-    start_with(members, |_| ()).await
-}
-
-async fn start_with(members: u64, settings: impl Fn(&mut Config)) -> Vec<Member> {
-    let mut started = Vec::new();
-    for mut config in Config::local_cluster(members).await.unwrap() {
-        settings(&mut config);
-        let disk = SimDisk::new(config.node, SimDisk::inline_runner());
-        let node = open(config, &disk).await.unwrap();
-        started.push(Member { node, disk });
-    }
-    started
-}
-
-async fn open(mut config: Config, disk: &SimDisk) -> Result<Node<Numbers>, OpenError> {
-    config.segment_bytes = SEGMENT_BYTES;
-    config.command_bytes_max = 8 << 10;
-    config.request_timeout = Duration::from_secs(30);
-    let env = Environment {
-        disk: disk.attach(),
-        clock: Arc::new(RuntimeClock(tokio::time::Instant::now())),
-        entropy: Arc::new(CountingEntropy(AtomicU64::new(config.node << 32 | 1))),
-        network: holm::env::Tcp::shared(),
-    };
-    Node::open_with(config, env, Numbers::default()).await
-}
-
-/// Waits until a member's status satisfies `condition`.
-async fn wait_for_status(member: &Member, condition: impl FnMut(&Status) -> bool) -> Status {
-    member.node.status().wait_for(condition).await.unwrap().clone()
-}
-
-async fn leader(members: &[Member]) -> usize {
-    let status = wait_for_status(&members[0], |status| status.leader.is_some()).await;
-    usize::try_from(status.leader.unwrap() - 1).unwrap()
+async fn wait_for_disk(member: &Node<Numbers>, state: DiskState) -> Status {
+    wait_for_status(member, |status| status.disk.state == state).await
 }
 
 /// Returns a command with a number and 4 KiB of padding.
@@ -110,131 +48,111 @@ fn command(number: u64) -> (u64, Vec<u8>) {
 }
 
 /// Proposes each number through `member`, with an idempotency key, and waits for each reply.
-async fn propose(member: &Member, numbers: Range<u64>) {
+async fn propose(member: &Node<Numbers>, numbers: Range<u64>) {
     for number in numbers {
         let options = ProposeOptions { key: Some(format!("{number}").into()), timeout: None };
-        member.node.propose_with(command(number), options).await.unwrap();
+        member.propose_with(command(number), options).await.unwrap();
     }
 }
 
 /// Returns the sorted numbers on a member, from a linearizable read.
-async fn numbers(member: &Member) -> Vec<u64> {
-    let mut numbers = member.node.read(|numbers| numbers.0.clone()).await.unwrap();
+async fn numbers(member: &Node<Numbers>) -> Vec<u64> {
+    let mut numbers = member.read(|numbers| numbers.0.clone()).await.unwrap();
     numbers.sort_unstable();
     numbers
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_follower_reports_and_recovers() {
-    let members = start(3).await;
-    let leader = leader(&members).await;
-    let follower = &members[(leader + 1) % 3];
-    propose(&members[leader], 0..3).await;
-    follower.disk.set_capacity(0);
-    propose(&members[leader], 3..60).await;
-    let status = wait_for_status(follower, |status| status.disk.state == DiskState::Full).await;
+    let cluster = with_small_segments(3).started().await;
+    let [leader, follower, _] = cluster.leader_and_followers().await;
+    propose(&cluster[leader], 0..3).await;
+    cluster.disk(follower).set_capacity(0);
+    propose(&cluster[leader], 3..60).await;
+    let status = wait_for_disk(&cluster[follower], DiskState::Full).await;
     assert!(status.stopped.is_none());
-    let refused = follower.node.propose(command(1000)).await;
+    let refused = cluster[follower].propose(command(1000)).await;
     assert_eq!(refused, Err(Error::DiskFull));
-    propose(&members[leader], 60..70).await;
-    follower.disk.set_capacity(u64::MAX);
-    wait_for_status(follower, |status| status.disk.state == DiskState::Ok).await;
-    assert_eq!(numbers(follower).await, Vec::from_iter(0..70));
-    propose(follower, 70..72).await;
-    assert_eq!(numbers(&members[leader]).await, Vec::from_iter(0..72));
+    propose(&cluster[leader], 60..70).await;
+    cluster.disk(follower).set_capacity(u64::MAX);
+    wait_for_disk(&cluster[follower], DiskState::Ok).await;
+    assert_eq!(numbers(&cluster[follower]).await, Vec::from_iter(0..70));
+    propose(&cluster[follower], 70..72).await;
+    assert_eq!(numbers(&cluster[leader]).await, Vec::from_iter(0..72));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_leader_transfers_without_data_loss() {
-    let members = start(3).await;
-    let leader = leader(&members).await;
-    let other = &members[(leader + 1) % 3];
-    propose(other, 0..3).await;
-    members[leader].disk.set_capacity(0);
-    propose(other, 3..60).await;
-    let old_leader = &members[leader];
-    let status = wait_for_status(old_leader, |status| {
+    let cluster = with_small_segments(3).started().await;
+    let [leader, other, _] = cluster.leader_and_followers().await;
+    propose(&cluster[other], 0..3).await;
+    cluster.disk(leader).set_capacity(0);
+    propose(&cluster[other], 3..60).await;
+    let status = wait_for_status(&cluster[leader], |status| {
         status.disk.state == DiskState::Full && status.leader.is_some_and(|id| id != status.node)
     });
     assert_eq!(status.await.role, "follower");
-    assert_eq!(numbers(other).await, Vec::from_iter(0..60));
-    old_leader.disk.set_capacity(u64::MAX);
-    wait_for_status(old_leader, |status| status.disk.state == DiskState::Ok).await;
-    assert_eq!(numbers(old_leader).await, Vec::from_iter(0..60));
+    assert_eq!(numbers(&cluster[other]).await, Vec::from_iter(0..60));
+    cluster.disk(leader).set_capacity(u64::MAX);
+    wait_for_disk(&cluster[leader], DiskState::Ok).await;
+    assert_eq!(numbers(&cluster[leader]).await, Vec::from_iter(0..60));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_leader_transfers_and_catches_up() {
-    let members = start(3).await;
-    let leader = leader(&members).await;
-    let (old_leader, other) = (&members[leader], &members[(leader + 1) % 3]);
-    propose(other, 0..3).await;
-    old_leader.disk.stall();
-    propose(other, 3..10).await;
-    let has_new_leader =
-        |status: &Status| status.leader.is_some_and(|id| id != old_leader.node_number());
-    wait_for_status(other, has_new_leader).await;
-    let status =
-        wait_for_status(old_leader, |status| status.disk.state == DiskState::Stalled).await;
+    let cluster = with_small_segments(3).started().await;
+    let [leader, other, _] = cluster.leader_and_followers().await;
+    propose(&cluster[other], 0..3).await;
+    cluster.disk(leader).stall();
+    propose(&cluster[other], 3..10).await;
+    let has_new_leader = |status: &Status| status.leader.is_some_and(|id| id != leader);
+    wait_for_status(&cluster[other], has_new_leader).await;
+    let status = wait_for_disk(&cluster[leader], DiskState::Stalled).await;
     assert!(status.disk.for_ms >= 150, "{}", status.disk);
-    propose(other, 10..20).await;
-    old_leader.disk.resume();
-    wait_for_status(old_leader, |status| status.disk.state == DiskState::Ok).await;
-    assert_eq!(numbers(old_leader).await, Vec::from_iter(0..20));
+    propose(&cluster[other], 10..20).await;
+    cluster.disk(leader).resume();
+    wait_for_disk(&cluster[leader], DiskState::Ok).await;
+    assert_eq!(numbers(&cluster[leader]).await, Vec::from_iter(0..20));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_follower_acknowledges_nothing() {
-    let members = start(3).await;
-    let leader = leader(&members).await;
-    let (stalled, third) = (&members[(leader + 1) % 3], &members[(leader + 2) % 3]);
-    propose(&members[leader], 0..3).await;
-    stalled.disk.stall();
-    propose(&members[leader], 3..10).await;
-    let status = wait_for_status(stalled, |status| status.disk.state == DiskState::Stalled).await;
+    let cluster = with_small_segments(3).started().await;
+    let [leader, stalled, third] = cluster.leader_and_followers().await;
+    propose(&cluster[leader], 0..3).await;
+    cluster.disk(stalled).stall();
+    propose(&cluster[leader], 3..10).await;
+    let status = wait_for_disk(&cluster[stalled], DiskState::Stalled).await;
     assert!(status.stopped.is_none());
     // A quorum needs two members, and only the leader can still write.
-    third.disk.stall();
+    cluster.disk(third).stall();
     let short_timeout = ProposeOptions { key: None, timeout: Some(Duration::from_millis(500)) };
-    let lost = members[leader].node.propose_with(command(1000), short_timeout).await.unwrap_err();
+    let lost = cluster[leader].propose_with(command(1000), short_timeout).await.unwrap_err();
     assert!(matches!(lost, Error::Unknown { .. } | Error::Unavailable { .. }), "{lost}");
-    for member in [stalled, third] {
-        member.disk.resume();
-        wait_for_status(member, |status| status.disk.state == DiskState::Ok).await;
+    for id in [stalled, third] {
+        cluster.disk(id).resume();
+        wait_for_disk(&cluster[id], DiskState::Ok).await;
     }
-    propose(stalled, 10..20).await;
-    let applied = numbers(stalled).await;
+    propose(&cluster[stalled], 10..20).await;
+    let applied = numbers(&cluster[stalled]).await;
     assert!(Vec::from_iter(0..20).iter().all(|number| applied.contains(number)), "{applied:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_leader_power_loss_keeps_writes() {
-    let configs = Config::local_cluster(3).await.unwrap();
-    let topology = configs[0].topology.clone();
-    let mut members = Vec::new();
-    for config in configs {
-        let disk = SimDisk::new(config.node, SimDisk::inline_runner());
-        members.push(Member { node: open(config, &disk).await.unwrap(), disk });
-    }
-    let leader = leader(&members).await;
-    let old_leader = members.remove(leader);
-    propose(&members[0], 0..3).await;
-    old_leader.disk.stall();
+    let mut cluster = with_small_segments(3).started().await;
+    let [leader, second, third] = cluster.leader_and_followers().await;
+    propose(&cluster[second], 0..3).await;
+    cluster.disk(leader).stall();
     // These entries include some that the member with the stalled disk acknowledged.
-    propose(&members[0], 3..30).await;
-    wait_for_status(&old_leader, |status| status.disk.state == DiskState::Stalled).await;
-    let number = old_leader.node_number();
-    old_leader.disk.power_cut();
-    old_leader.node.shutdown().await;
-    old_leader.disk.resume();
-    propose(&members[1], 30..40).await;
-    let address = topology.member(number).unwrap().address.clone().unwrap();
-    let mut config = Config::new("local", number, topology, holm::config::Security::Insecure);
-    config.listen = Some(holm::config::Listen::Address(address));
-    let restarted_member =
-        Member { node: open(config, &old_leader.disk).await.unwrap(), disk: old_leader.disk };
-    assert_eq!(numbers(&restarted_member).await, Vec::from_iter(0..40));
-    propose(&restarted_member, 40..42).await;
+    propose(&cluster[second], 3..30).await;
+    wait_for_disk(&cluster[leader], DiskState::Stalled).await;
+    cluster.kill(leader);
+    cluster.disk(leader).power_cut();
+    propose(&cluster[third], 30..40).await;
+    let restarted = cluster.open(leader).await;
+    assert_eq!(numbers(&restarted).await, Vec::from_iter(0..40));
+    propose(&restarted, 40..42).await;
 }
 
 /// Returns a disk that stalls as soon as a snapshot from the leader is completely stored, and a
@@ -263,118 +181,78 @@ fn disk_stalling_after_snapshot() -> (SimDisk, Arc<Mutex<Option<SimDisk>>>) {
     (disk, armed)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stall_after_snapshot_still_forwards_proposals() {
-    let configs = Config::local_cluster(3).await.unwrap();
-    let topology = configs[0].topology.clone();
     let (stalling_disk, armed) = disk_stalling_after_snapshot();
-    let mut members = Vec::new();
-    for mut config in configs {
-        config.snapshot_entries = 4;
-        let normal_disk = SimDisk::new(config.node, SimDisk::inline_runner());
-        let disk = if config.node == 3 { stalling_disk.clone() } else { normal_disk };
-        members.push(Member { node: open(config, &disk).await.unwrap(), disk });
-    }
-    propose(&members[0], 0..3).await;
-    members.pop().unwrap().node.shutdown().await;
-    propose(&members[0], 3..60).await;
+    let mut cluster = with_small_segments(3).configure(|config| config.snapshot_entries = 4);
+    cluster.set_disk(3, stalling_disk);
+    cluster.open_all().await;
+    propose(&cluster[1], 0..3).await;
+    cluster[3].shutdown().await;
+    propose(&cluster[1], 3..60).await;
 
-    let address = topology.member(3).unwrap().address.clone().unwrap();
-    let mut config = Config::new("local", 3, topology, holm::config::Security::Insecure);
-    config.listen = Some(holm::config::Listen::Address(address));
-    let restarted_member =
-        Member { node: open(config, &stalling_disk).await.unwrap(), disk: stalling_disk };
-    while armed.lock().unwrap().is_some() {
-        tokio::task::yield_now().await;
-    }
+    cluster.open(3).await;
+    wait_until(async || armed.lock().unwrap().is_none()).await;
     let forwarded = async {
-        while numbers(&members[0]).await.len() < 61 {}
-        restarted_member.disk.resume();
+        wait_until(async || numbers(&cluster[1]).await.len() == 61).await;
+        cluster.disk(3).resume();
     };
-    tokio::join!(propose(&restarted_member, 60..61), forwarded);
-    assert_eq!(numbers(&restarted_member).await, Vec::from_iter(0..61));
+    tokio::join!(propose(&cluster[3], 60..61), forwarded);
+    assert_eq!(numbers(&cluster[3]).await, Vec::from_iter(0..61));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn snapshot_on_full_disk_is_retried() {
-    let members = start_with(1, |config| config.snapshot_entries = 4).await;
-    let member = &members[0];
-    leader(&members).await;
-    member.disk.set_capacity(0);
+    let cluster = with_small_segments(1).configure(|it| it.snapshot_entries = 4).started().await;
+    let member = &cluster[1];
+    cluster.disk(1).set_capacity(0);
     propose(member, 0..10).await;
     assert_eq!(numbers(member).await, Vec::from_iter(0..10));
-    assert_eq!(member.node.status().borrow().snapshot, 0);
-    member.disk.set_capacity(u64::MAX);
+    assert_eq!(member.status().borrow().snapshot, 0);
+    cluster.disk(1).set_capacity(u64::MAX);
     wait_for_status(member, |status| status.snapshot > 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn verify_tail_skips_sealed_segments() {
-    let configs = || async { Config::local_cluster(1).await.unwrap().pop().unwrap() };
-    let restarted = async |verify_log, disk: &SimDisk| {
-        let config = Config { verify_log, start: Start::Join, ..configs().await };
-        open(config, disk).await
-    };
-    let disk = SimDisk::new(1, SimDisk::inline_runner());
-    let node = open(Config { verify_log: VerifyLog::Tail, ..configs().await }, &disk).await;
-    let member = Member { node: node.unwrap(), disk };
-    propose(&member, 0..60).await;
-    member.node.shutdown().await;
-    let Member { disk, .. } = member;
-    let node = restarted(VerifyLog::Tail, &disk).await.unwrap();
-    let restarted_member = Member { node, disk };
-    assert_eq!(numbers(&restarted_member).await, Vec::from_iter(0..60));
-    restarted_member.node.shutdown().await;
+    let mut cluster = with_small_segments(1).configure(|it| it.verify_log = VerifyLog::Tail);
+    propose(&cluster.open(1).await, 0..60).await;
+    assert_eq!(numbers(&cluster.restart(1).await).await, Vec::from_iter(0..60));
+    cluster[1].shutdown().await;
     // Corrupt an entry in the first segment.
-    restarted_member.disk.flip("segment-00000001.wal", 20_000, 1);
-    let Err(error) = restarted(VerifyLog::All, &restarted_member.disk).await else {
-        panic!("opened")
-    };
+    cluster.disk(1).flip("segment-00000001.wal", 20_000, 1);
+    let config = Config { verify_log: VerifyLog::All, ..cluster.config(1) };
+    let error = Node::open_with(config, cluster.env(1), Numbers::default()).await.err().unwrap();
     assert!(matches!(error, OpenError::Log(holm_wal::Error::Damaged { .. })), "{error}");
-    assert!(restarted(VerifyLog::Tail, &restarted_member.disk).await.is_ok());
+    cluster.open(1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn corruption_below_snapshot_loses_no_data() {
-    let config = || async {
-        let config = Config::local_cluster(1).await.unwrap().pop().unwrap();
-        Config { snapshot_entries: 12, ..config }
-    };
-    let disk = SimDisk::new(1, SimDisk::inline_runner());
-    let node = open(config().await, &disk).await.unwrap();
-    let member = Member { node, disk };
+    let mut cluster = with_small_segments(1).configure(|config| config.snapshot_entries = 12);
+    let member = cluster.open(1).await;
     propose(&member, 0..30).await;
     // The log starts after the second newest snapshot, within the first segment, which ends at
     // about entry 17.
     wait_for_status(&member, |status| status.snapshot >= 24).await;
-    member.node.shutdown().await;
-    let Member { disk, .. } = member;
+    member.shutdown().await;
+    let disk = cluster.disk(1);
     // Corrupt an entry after entry 12.
     disk.flip("segment-00000001.wal", 56_000, 1);
     assert!(Wal::plan_repair(&*disk.attach()).unwrap().is_some());
-    let restarted_member =
-        open(Config { start: Start::Join, ..config().await }, &disk).await.unwrap();
-    let restarted_member = Member { node: restarted_member, disk };
+    let restarted_member = cluster.open(1).await;
     assert_eq!(numbers(&restarted_member).await, Vec::from_iter(0..30));
     propose(&restarted_member, 30..40).await;
     assert_eq!(numbers(&restarted_member).await, Vec::from_iter(0..40));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn verify_tail_does_not_wait_for_repair() {
-    let mut members = start_with(3, |config| config.verify_log = VerifyLog::Tail).await;
-    propose(&members[0], 0..60).await;
-    for member in &members {
-        wait_for_status(member, |status| status.applied >= 60).await;
-        member.node.shutdown().await;
-    }
-    let Member { disk, node } = members.pop().unwrap();
-    drop((node, members));
-    disk.flip("segment-00000001.wal", 20_000, 1);
-    // The original peers are gone: this topology belongs to another cluster.
-    let config = Config::local_cluster(3).await.unwrap().pop().unwrap();
-    let config = Config { verify_log: VerifyLog::Tail, start: Start::Join, ..config };
-    let opened = tokio::time::timeout(TEST_TIMEOUT, open(config, &disk)).await;
-    let node = opened.expect("opening does not wait for peers").unwrap();
-    assert!(node.status().borrow().stopped.is_none());
+    let mut cluster = with_small_segments(3).configure(|it| it.verify_log = VerifyLog::Tail);
+    cluster.open_all().await;
+    propose(&cluster[3], 0..60).await;
+    cluster.stop(1..=3).await;
+    cluster.disk(3).flip("segment-00000001.wal", 20_000, 1);
+    let opened = tokio::time::timeout(TIMEOUT, cluster.open(3)).await;
+    assert_eq!(opened.expect("opening does not wait for peers").status_now().stopped, None);
 }

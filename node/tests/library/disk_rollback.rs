@@ -1,72 +1,34 @@
 //! Tests of a member whose disk was rolled back to an older copy.
 
-use crate::support::Counter;
-use holm::config::{Listen, Start, Storage};
+use crate::support::copy_directory;
 use holm::status::Status;
-use holm::{Config, Node, Stop};
+use holm::{Config, Stop};
+use holm_runtime::testing::{Cluster, Counter, Medium, TIMEOUT, wait_for_status};
 use std::fs;
-use std::path::Path;
-use std::time::Duration;
 use tokio::time::timeout;
 
-const LONG_TIMEOUT: Duration = Duration::from_secs(60);
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for file in fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        fs::copy(file.path(), to.join(file.file_name())).unwrap();
-    }
-}
-
-async fn open(config: &mut Config, directory: &Path) -> Node<Counter> {
-    let again = Config::new("local", config.node, config.topology.clone(), config.security.clone());
-    let address = again.topology.member(again.node).unwrap().address.clone();
-    let next = Config {
-        storage: Storage::Disk(directory.join(again.node.to_string())),
-        listen: address.map(Listen::Address),
-        request_timeout: LONG_TIMEOUT,
-        election_ticks: 100,
-        start: Start::Join,
-        ..again
-    };
-    let mut current = std::mem::replace(config, next);
-    current.storage = config.storage.clone();
-    current.request_timeout = LONG_TIMEOUT;
-    Node::open(current, Counter::default()).await.unwrap()
-}
-
-/// Opens three members, and also returns the configurations for their next start.
-async fn open_three(
-    directory: &Path,
-    adapt: impl Fn(&mut Config),
-) -> (Vec<Config>, Vec<Node<Counter>>) {
-    let mut configs = Config::local_cluster(3).await.unwrap();
-    let mut nodes = Vec::new();
-    for config in &mut configs {
-        // A leadership transfer is aborted after two election timeouts, which must be long enough
-        // for a busy machine.
-        config.election_ticks = 100;
-        adapt(config);
-        nodes.push(open(config, directory).await);
-    }
-    (configs, nodes)
-}
-
-/// Writes entries that an earlier disk copy lacks, and waits until `nodes` know that the third
-/// member has stored those entries.
-async fn outdate_copy(nodes: &[Node<Counter>]) {
+/// Stops member 3, and copies its storage to `older`. Then restarts it, writes more entries, waits
+/// until the others know that it has stored them, and rolls it back. `newest` has the lost storage.
+async fn roll_back_third(cluster: &mut Cluster<Counter>) {
+    let [log, older, newest] = ["log", "older", "newest"].map(|name| cluster.path(3, name));
+    cluster[3].shutdown().await;
+    copy_directory(&log, &older);
+    // Neither a restart nor entries written during the downtime count as a rollback.
+    cluster[1].propose(1).await.unwrap();
+    cluster.open(3).await;
     let mut last = None;
     for _ in 0..20 {
-        last = Some(nodes[0].propose(1).await.unwrap().index.0);
+        last = Some(cluster[1].propose(1).await.unwrap().index.0);
     }
     let third_has_matched = |status: &Status| {
         status.members.iter().any(|member| member.node == 3 && member.matched >= last)
     };
-    for node in nodes {
-        node.status().wait_for(third_has_matched).await.unwrap();
-        assert_eq!(rollback_error(&node.status().borrow()), None);
+    for id in [1, 2] {
+        assert_eq!(rollback_error(&wait_for_status(&cluster[id], third_has_matched).await), None);
     }
+    cluster[3].shutdown().await;
+    fs::rename(&log, newest).unwrap();
+    fs::rename(older, &log).unwrap();
 }
 
 /// Returns the error with which a member refuses the rolled-back third member, if any.
@@ -75,96 +37,60 @@ fn rollback_error(status: &Status) -> Option<&String> {
     third.last_error.as_ref().filter(|error| error.contains("`holm members replace 3`"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rolled_back_member_stops_and_is_reported() {
-    let directory = tempfile::tempdir().unwrap();
-    let (third, older) = (directory.path().join("3"), directory.path().join("older"));
-    let (mut configs, mut nodes) = open_three(directory.path(), |_| ()).await;
-    nodes[0].propose(1).await.unwrap();
-    nodes.pop().expect("three").shutdown().await;
-    copy(&third, &older);
-    // Neither a restart nor entries written during the downtime count as a rollback.
-    nodes[0].propose(1).await.unwrap();
-    let restarted = open(&mut configs[2], directory.path()).await;
-    outdate_copy(&nodes).await;
-    restarted.shutdown().await;
-    fs::remove_dir_all(&third).unwrap();
-    fs::rename(&older, &third).unwrap();
+    let mut cluster = Cluster::on(Medium::Files, 3).started().await;
+    roll_back_third(&mut cluster).await;
 
-    let rolled_back = open(&mut configs[2], directory.path()).await;
-    for node in &nodes {
-        let mut status = node.status();
-        let reported = status.wait_for(|status| rollback_error(status).is_some());
-        let reported = timeout(LONG_TIMEOUT, reported)
-            .await
-            .expect("the rollback is detected")
-            .unwrap()
-            .clone();
+    let rolled_back = cluster.open(3).await;
+    for id in [1, 2] {
+        let reported = wait_for_status(&cluster[id], |it| rollback_error(it).is_some()).await;
         assert_eq!(reported.refused.get("older_copy"), Some(&1), "{reported:?}");
     }
     let Stop::Disk(why) = rolled_back.stopped().await else { panic!("expected a disk error") };
     assert!(why.contains("has lost data that it acknowledged"), "{why}");
-    assert!(nodes[1].propose(1).await.is_ok(), "the other members continue");
+    assert!(cluster[2].propose(1).await.is_ok(), "the other members continue");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn newest_disk_is_accepted_after_leader_change() {
-    let directory = tempfile::tempdir().unwrap();
-    let [third, older, newest] = ["3", "older", "newest"].map(|name| directory.path().join(name));
-    let (mut configs, mut nodes) = open_three(directory.path(), |_| ()).await;
-    nodes[0].transfer(Some(1)).await.unwrap();
-    nodes.pop().expect("three").shutdown().await;
-    copy(&third, &older);
-    let restarted = open(&mut configs[2], directory.path()).await;
-    outdate_copy(&nodes).await;
-    restarted.shutdown().await;
-    fs::rename(&third, &newest).unwrap();
-    fs::rename(&older, &third).unwrap();
-    let rolled_back = open(&mut configs[2], directory.path()).await;
+    let mut cluster = Cluster::on(Medium::Files, 3).started().await;
+    cluster[1].transfer(Some(1)).await.unwrap();
+    roll_back_third(&mut cluster).await;
+    let rolled_back = cluster.open(3).await;
     assert!(matches!(rolled_back.stopped().await, Stop::Disk(_)));
 
     // The next leader reports the progress of all members, then stops.
-    nodes[1].transfer(Some(2)).await.unwrap();
+    cluster[2].transfer(Some(2)).await.unwrap();
     let has_progress = |status: &Status| {
         status.leader == Some(2) && status.members.iter().any(|member| member.matched.is_some())
     };
-    nodes[0].status().wait_for(has_progress).await.unwrap();
-    nodes.pop().expect("two").shutdown().await;
-    nodes[0].status().wait_for(|status| status.leader.is_none()).await.unwrap();
-    fs::remove_dir_all(&third).unwrap();
-    fs::rename(&newest, &third).unwrap();
-    let _restarted = open(&mut configs[2], directory.path()).await;
-    nodes[0].propose(1).await.expect("two of three are a majority");
+    wait_for_status(&cluster[1], has_progress).await;
+    cluster[2].shutdown().await;
+    wait_for_status(&cluster[1], |status| status.leader.is_none()).await;
+    copy_directory(&cluster.path(3, "newest"), &cluster.path(3, "log"));
+    cluster.open(3).await;
+    cluster[1].propose(1).await.expect("two of three are a majority");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_stops_rolled_back_member_permanently() {
-    let directory = tempfile::tempdir().unwrap();
-    let (third, older) = (directory.path().join("3"), directory.path().join("older"));
     // The first member never becomes leader.
-    let delay_first_member = |config: &mut Config| {
-        config.election_ticks = if config.node == 1 { 100_000 } else { config.election_ticks };
-    };
-    let (mut configs, mut nodes) = open_three(directory.path(), delay_first_member).await;
-    nodes[1].transfer(Some(2)).await.unwrap();
-    nodes.pop().expect("three").shutdown().await;
-    copy(&third, &older);
-    let restarted = open(&mut configs[2], directory.path()).await;
-    outdate_copy(&nodes).await;
-    restarted.shutdown().await;
-    fs::remove_dir_all(&third).unwrap();
-    fs::rename(&older, &third).unwrap();
+    let delay_first = |it: &mut Config| it.election_ticks = if it.node == 1 { 100_000 } else { 15 };
+    let mut cluster = Cluster::on(Medium::Files, 3).configure(delay_first).started().await;
+    cluster[2].transfer(Some(2)).await.unwrap();
+    roll_back_third(&mut cluster).await;
 
     // Dropping the handle stops the leader immediately, without a leadership transfer.
-    let mut ended = nodes.pop().expect("two").status();
+    let mut ended = cluster.take(2).status();
     while ended.changed().await.is_ok() {}
-    let rolled_back = open(&mut configs[2], directory.path()).await;
-    nodes[0].status().wait_for(|status| rollback_error(status).is_some()).await.unwrap();
+    let rolled_back = cluster.open(3).await;
+    wait_for_status(&cluster[1], |status| rollback_error(status).is_some()).await;
     assert!(matches!(rolled_back.stopped().await, Stop::Disk(_)));
 
     // No member remembers the rollback any more.
-    nodes.pop().expect("one").shutdown().await;
-    let restarted = open(&mut configs[2], directory.path()).await;
-    let stop = timeout(LONG_TIMEOUT, restarted.stopped()).await.expect("the member stops again");
+    cluster[1].shutdown().await;
+    let restarted = cluster.open(3).await;
+    let stop = timeout(TIMEOUT, restarted.stopped()).await.expect("the member stops again");
     assert!(stop.to_string().contains("the file `rolled-back`"), "{stop}");
 }

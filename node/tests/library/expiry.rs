@@ -1,13 +1,10 @@
 //! Tests of state that expires in log time. All members expire the state at the same entry, without
 //! a wall clock and without further commands.
 
-use crate::support::{OffsetClock, open};
-use holm::config::{Start, Storage};
-use holm::env::Environment;
-use holm::{Config, Index, Node, Position, StateMachine};
+use holm::{Index, Node, Position, StateMachine};
+use holm_runtime::testing::{Cluster, Medium, wait_for_status, wait_until};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The users who are logged in, and the expiry of each login.
@@ -53,24 +50,18 @@ impl StateMachine for Logins {
 
 /// Waits until all logins on this member have expired, and returns the member's state.
 async fn until_empty(node: &Node<Logins>) -> Logins {
-    let mut status = node.status();
-    loop {
-        status.borrow_and_update();
-        let state = node.read_local(Logins::clone).await.unwrap().value;
-        if state.ends.is_empty() && !state.history.is_empty() {
-            return state;
-        }
-        status.changed().await.unwrap();
-    }
+    let is_empty = |state: &Logins| state.ends.is_empty() && !state.history.is_empty();
+    wait_until(async || node.read_local(is_empty).await.unwrap().value).await;
+    node.read_local(Logins::clone).await.unwrap().value
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_members_expire_at_same_entry() {
-    let nodes = open::<Logins>(|_| ()).await;
+    let cluster = Cluster::<Logins>::start(3).await;
     let ttl = Duration::from_millis(300);
-    let first = nodes[0].propose(("ada".into(), ttl)).await.unwrap();
+    let first = cluster[1].propose(("ada".into(), ttl)).await.unwrap();
     assert_eq!(first.reply.0, first.index.0, "`apply` knew its index");
-    let states = [until_empty(&nodes[0]).await, until_empty(&nodes[1]).await];
+    let states = [until_empty(&cluster[1]).await, until_empty(&cluster[2]).await];
     assert_eq!(states[0].history, states[1].history);
     let [(_, login_time, _), (expiry_index, expiry_time, _)] = &states[0].history[..] else {
         panic!("{states:?}")
@@ -78,22 +69,14 @@ async fn idle_members_expire_at_same_entry() {
     assert!(*expiry_index > first.index.0 && *expiry_time >= *login_time + ttl, "{states:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replay_repeats_indexes_and_log_times() {
-    let directory = tempfile::tempdir().unwrap();
-    let open = async |start: Start, snapshot_entries: u64| {
-        let mut config = Config::local_cluster(1).await.unwrap().remove(0);
-        config.storage = Storage::Disk(directory.path().into());
-        (config.start, config.snapshot_entries) = (start, snapshot_entries);
-        config.request_timeout = Duration::from_secs(60);
-        Node::open(config, Logins::default()).await.unwrap()
-    };
+    let mut cluster = Cluster::<Logins>::on(Medium::Files, 1);
     // The restarts first replay the log, then restore a snapshot.
     let mut before = None;
-    for (start, snapshot_entries) in
-        [(Start::Bootstrap, 1_000), (Start::Join, 1_000), (Start::Join, 3), (Start::Join, 3)]
-    {
-        let node = open(start, snapshot_entries).await;
+    for snapshot_entries in [1_000, 1_000, 3, 3] {
+        cluster = cluster.configure(move |config| config.snapshot_entries = snapshot_entries);
+        let node = &cluster.open(1).await;
         let state = node.read(Logins::clone).await.unwrap();
         if let Some(before) = before {
             assert_eq!(state.history, before);
@@ -105,29 +88,25 @@ async fn replay_repeats_indexes_and_log_times() {
             assert!(time >= state.now, "log time goes back");
         }
         if snapshot_entries == 3 {
-            node.status().wait_for(|status| status.snapshot > 0).await.unwrap();
+            wait_for_status(node, |status| status.snapshot > 0).await;
         }
         before = Some(node.read(|logins| logins.history.clone()).await.unwrap());
         node.shutdown().await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ttl_accumulates_across_idle_restarts() {
-    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::<Logins>::new(1);
     // Three terms of 20 s. Each term is shorter than the TTL and than the longest interval between
     // clock entries.
-    for (start, logins) in [(Start::Bootstrap, 1), (Start::Join, 1), (Start::Join, 0)] {
-        let mut config = Config::local_cluster(1).await.unwrap().remove(0);
-        (config.start, config.request_timeout) = (start, Duration::from_secs(60));
-        let (env, clock) =
-            OffsetClock::install(Environment::in_directory(directory.path()).unwrap());
-        let node = Node::open_with(config, env, Logins::default()).await.unwrap();
-        if start == Start::Bootstrap {
+    for (term, logins) in [(1, 1), (2, 1), (3, 0)] {
+        let node = cluster.open(1).await;
+        if term == 1 {
             node.propose(("ada".into(), Duration::from_secs(59))).await.unwrap();
         }
         let before = node.read(|state| state.now).await.unwrap();
-        clock.offset_ms.store(20_000, Ordering::SeqCst);
+        cluster.advance_clocks(Duration::from_secs(20));
         let advanced = move |state: &Logins| {
             (state.now >= before + Duration::from_secs(20)).then_some(state.ends.len())
         };

@@ -1,4 +1,4 @@
-//! Tests of the library's public API, with members in one process on loopback. All files form one
+//! Tests of the library's public API, mostly on the cluster in virtual time. All files form one
 //! binary, because linking a binary per file takes longer than running the tests. To run one file:
 //! `cargo test -p holm --test library claims`.
 
@@ -17,6 +17,7 @@ mod disk_rollback;
 mod embedding;
 mod examples;
 mod expiry;
+mod failover;
 mod leadership;
 mod learners;
 mod leases;

@@ -1,32 +1,9 @@
 //! Tests of the metrics that members collect, with real disks and without a quorum.
 
-use crate::support::open;
-use holm::config::Storage;
 use holm::status::Distribution;
-use holm::{Error, Node, ProposeOptions, StateMachine};
+use holm::{Config, Error, ProposeOptions, StateMachine};
+use holm_runtime::testing::{Cluster, Counter, Medium, TIMEOUT};
 use std::time::Duration;
-
-struct NoOp;
-
-impl StateMachine for NoOp {
-    type Command = ();
-    type Reply = ();
-    type Snapshot = ();
-
-    fn apply(&mut self, (): ()) {}
-
-    fn snapshot(&self) {}
-
-    fn restore((): ()) -> Self {
-        Self
-    }
-}
-
-impl Default for NoOp {
-    fn default() -> Self {
-        Self
-    }
-}
 
 fn count(distribution: &Distribution) -> u64 {
     distribution.counts.iter().sum()
@@ -34,22 +11,19 @@ fn count(distribution: &Distribution) -> u64 {
 
 #[tokio::test]
 async fn metrics_cover_driver_disk_and_links() {
-    let directory = tempfile::tempdir().unwrap();
-    let nodes: Vec<Node<NoOp>> = open(|config| {
-        config.storage = Storage::Disk(directory.path().join(config.node.to_string()));
-        config.snapshot_entries = 5;
-    })
-    .await;
+    // This test runs in real time, because it measures the duration of syncs.
+    let adjust = |it: &mut Config| (it.snapshot_entries, it.request_timeout) = (5, TIMEOUT);
+    let cluster = Cluster::<Counter>::on(Medium::Files, 3).configure(adjust).started().await;
     for _ in 0..20 {
-        nodes[0].propose(()).await.unwrap();
+        cluster[1].propose(1).await.unwrap();
     }
-    let mut status = nodes[0].status();
+    let mut status = cluster[1].status();
     let pinged = |status: &holm::status::Status| {
         let others = status.members.iter().filter(|member| member.node != 1);
         status.snapshot > 0 && others.clone().all(|member| member.round_trip_us.is_some())
     };
     status.wait_for(pinged).await.unwrap();
-    let metrics = nodes[0].metrics();
+    let metrics = cluster[1].metrics();
     assert!(metrics.leader_changes >= 1);
     assert_eq!((metrics.proposals_pending, metrics.proposals_failed), (0, 0));
     assert!(metrics.turn_inputs.sum >= 20 && count(&metrics.turns) > 0);
@@ -65,21 +39,19 @@ async fn metrics_cover_driver_disk_and_links() {
     assert!(metrics.round_trips.values().all(|trips| count(trips) > 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn proposal_without_quorum_counts_as_failed() {
-    let mut nodes: Vec<Node<NoOp>> = open(|_| ()).await;
-    nodes[0].propose(()).await.unwrap();
-    for node in nodes.drain(1..) {
-        node.shutdown().await;
-    }
+    let cluster = Cluster::<Counter>::start(3).await;
+    cluster[1].propose(1).await.unwrap();
+    cluster.stop([2, 3]).await;
     let options = ProposeOptions { timeout: Some(Duration::from_millis(300)), key: None };
-    let proposing = nodes[0].propose_with((), options);
+    let proposing = cluster[1].propose_with(1, options);
     let mut proposing = std::pin::pin!(proposing);
     let first_poll = std::future::poll_fn(|cx| std::task::Poll::Ready(proposing.as_mut().poll(cx)));
     assert!(first_poll.await.is_pending());
-    assert_eq!(nodes[0].metrics().proposals_pending, 1);
+    assert_eq!(cluster[1].metrics().proposals_pending, 1);
     let error = proposing.await.unwrap_err();
     assert!(matches!(error, Error::Unavailable { .. } | Error::Unknown { .. }), "{error}");
-    let metrics = nodes[0].metrics();
+    let metrics = cluster[1].metrics();
     assert_eq!((metrics.proposals_pending, metrics.proposals_failed), (0, 1));
 }

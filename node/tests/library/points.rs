@@ -1,26 +1,24 @@
 //! Tests of HTTP request routing with `Points` on three members: which member serves a request, and
 //! the response if no member can.
 
-use crate::support::OffsetClock;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, Request, Response, StatusCode};
 use axum::{Extension, Router};
-use holm::Node;
 use holm::rendezvous::Affinity;
 use holm::rendezvous::http::{FORWARDED_BY, Hosts, KeyFrom, Options, Point, Points, Redirect};
 use holm::store::Store;
+use holm_runtime::testing::{Cluster, VirtualClock, is_connected, wait_for_status};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tower::ServiceExt;
 
 const CLAIM_DURATION: Duration = Duration::from_secs(60);
 
-struct Cluster {
-    nodes: Vec<Node<Store>>,
-    clocks: Vec<Arc<OffsetClock>>,
+/// A cluster with an HTTP service on each member.
+struct Service {
+    cluster: Cluster<Store>,
     points: Vec<Points<Store>>,
 }
 
@@ -33,27 +31,14 @@ struct TestResponse {
     text: String,
 }
 
-impl Cluster {
+impl Service {
     async fn start(options: Options) -> Self {
-        let (nodes, clocks) = crate::support::open_with_offset_clocks().await;
-        let mut points = Vec::new();
-        for (node, clock) in nodes.iter().zip(&clocks) {
-            node.read(|_| ()).await.unwrap();
-            let is_ready = |node: &Node<Store>| {
-                let status = node.status();
-                let reached =
-                    |member: &holm::status::MemberStatus| member.reached != "not connected";
-                let status = status.borrow();
-                status.members.iter().all(reached) && !node.placement().members().is_empty()
-            };
-            let mut status = node.status();
-            while !is_ready(node) {
-                status.changed().await.unwrap();
-            }
-            let app = Router::new().fallback(echo).with_state(Arc::clone(clock));
+        let (cluster, mut points) = (Cluster::start(3).await, Vec::new());
+        for node in cluster.nodes() {
+            let app = Router::new().fallback(echo).with_state(cluster.clock(node.id()).clone());
             points.push(Points::new(node.clone(), options.clone(), app).await);
         }
-        Self { nodes, clocks, points }
+        Self { cluster, points }
     }
 
     async fn post(
@@ -83,44 +68,25 @@ impl Cluster {
         read_response(response).await
     }
 
-    async fn post_with_key(&self, member: u64, post_with_key: &str) -> TestResponse {
-        self.post(member, "/", &[("holm-key", post_with_key)], "").await
+    async fn post_with_key(&self, member: u64, key: &str) -> TestResponse {
+        self.post(member, "/", &[("holm-key", key)], "").await
     }
 
     fn owner(&self, key: &str) -> u64 {
-        self.nodes[0].placement().owner(key.as_bytes()).unwrap()
+        self.cluster[1].placement().owner(key.as_bytes()).unwrap()
     }
 
-    fn advance_clocks(&self, time: Duration) {
-        let millis = u64::try_from(time.as_millis()).unwrap();
-        self.clocks
-            .iter()
-            .for_each(|clock| _ = clock.offset_ms.fetch_add(millis, Ordering::SeqCst));
+    fn order(&self, key: &str) -> Vec<u64> {
+        self.cluster[1].placement().order(key.as_bytes(), Affinity::None).order
     }
 
     /// Stops a member and waits until the others notice.
     async fn stop(&self, stopped: u64) {
-        self.nodes[index_of(stopped)].shutdown().await;
-        for node in &self.nodes {
-            let mut status = node.status();
-            let has_noticed = |status: &holm::status::Status| {
-                let member = status.members.iter().find(|member| member.node == stopped).unwrap();
-                member.reached == "not connected" && status.leader.is_some_and(|id| id != stopped)
-            };
-            while node.number_of_status() != stopped && !has_noticed(&status.borrow()) {
-                status.changed().await.unwrap();
-            }
+        self.cluster[stopped].shutdown().await;
+        for node in self.cluster.nodes().filter(|node| node.id() != stopped) {
+            wait_for_status(node, |status| !is_connected(status, stopped)).await;
+            wait_for_status(node, |status| status.leader.is_some_and(|id| id != stopped)).await;
         }
-    }
-}
-
-trait Number {
-    fn number_of_status(&self) -> u64;
-}
-
-impl Number for Node<Store> {
-    fn number_of_status(&self) -> u64 {
-        self.status().borrow().node
     }
 }
 
@@ -162,7 +128,7 @@ impl Drop for DropSignal {
 
 /// A handler that responds with the forwarding member, the routing key and the request body.
 async fn echo(
-    State(clock): State<Arc<OffsetClock>>,
+    State(clock): State<Arc<VirtualClock>>,
     point: Option<Extension<Point<Store>>>,
     headers: HeaderMap,
     body: String,
@@ -173,9 +139,7 @@ async fn echo(
         std::future::pending::<()>().await;
     }
     if body == "stand still" {
-        clock
-            .offset_ms
-            .fetch_add(u64::try_from(CLAIM_DURATION.as_millis()).unwrap(), Ordering::SeqCst);
+        clock.advance(CLAIM_DURATION);
     }
     let forwarder =
         headers.get(FORWARDED_BY).map_or("client", |forwarder| forwarder.to_str().unwrap());
@@ -190,45 +154,45 @@ fn options_with_claims() -> Options {
     Options { claim: Some(CLAIM_DURATION), ..Options::default() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn abandoned_read_is_cancelled_on_owner() {
-    let cluster = Cluster::start(options_with_claims()).await;
-    let other = cluster.owner("host-1") % 3 + 1;
+    let service = Service::start(options_with_claims()).await;
+    let other = service.owner("host-1") % 3 + 1;
     tokio::select! {
-        response = cluster.send("GET", other, "/", &[("holm-key", "host-1")], "hang") => panic!("{response:?}"),
+        response = service.send("GET", other, "/", &[("holm-key", "host-1")], "hang") => panic!("{response:?}"),
         () = HANDLER_STARTED.notified() => {}
     }
     HANDLER_DROPPED.notified().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_is_forwarded_once_to_owner() {
-    let cluster = Cluster::start(options_with_claims()).await;
+    let service = Service::start(options_with_claims()).await;
     for key in ["host-1", "host-2", "host-3", "host-4"] {
-        let owner = cluster.owner(key);
+        let owner = service.owner(key);
         for member in 1..=3 {
             // A forged `holm-forwarded-by` header from a client is ignored.
             let headers = [("holm-key", key), ("holm-forwarded-by", "9")];
-            let response = cluster.post(member, "/a?b=c", &headers, "body").await;
+            let response = service.post(member, "/a?b=c", &headers, "body").await;
             let forwarder = if member == owner { "client".into() } else { member.to_string() };
             assert_eq!(response.text, format!("from {forwarder}, {key} claimed, body"));
             assert_eq!((response.status, response.served_by), (200, owner.to_string()));
         }
-        assert_eq!(cluster.nodes[0].holder(key.as_bytes()).map(|held| held.member), Some(owner));
+        assert_eq!(service.cluster[1].holder(key.as_bytes()).map(|held| held.member), Some(owner));
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_claims_placement_decides() {
-    let cluster = Cluster::start(Options { claim: None, ..Options::default() }).await;
-    let order = cluster.nodes[0].placement().order(b"host-1", Affinity::None).order;
-    let response = cluster.post_with_key(order[1], "host-1").await;
+    let service = Service::start(Options { claim: None, ..Options::default() }).await;
+    let order = service.order("host-1");
+    let response = service.post_with_key(order[1], "host-1").await;
     assert_eq!((response.status, &response.served_by), (200, &order[0].to_string()));
     assert_eq!(response.text, format!("from {}, host-1 placed, ", order[1]));
-    cluster.stop(order[0]).await;
+    service.stop(order[0]).await;
     for member in [order[1], order[2]] {
-        assert_eq!(cluster.post_with_key(member, "host-1").await.served_by, order[1].to_string());
-        let own = cluster.post(member, "/", &[], "").await;
+        assert_eq!(service.post_with_key(member, "host-1").await.served_by, order[1].to_string());
+        let own = service.post(member, "/", &[], "").await;
         assert_eq!(
             (own.served_by, own.text),
             (member.to_string(), "from client, nothing, ".into())
@@ -236,14 +200,14 @@ async fn without_claims_placement_decides() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stopped_owner_yields_503_until_claim_expires() {
-    let cluster = Cluster::start(options_with_claims()).await;
-    let order = cluster.nodes[0].placement().order(b"host-1", Affinity::None).order;
-    assert_eq!(cluster.post_with_key(order[2], "host-1").await.served_by, order[0].to_string());
-    cluster.stop(order[0]).await;
+    let service = Service::start(options_with_claims()).await;
+    let order = service.order("host-1");
+    assert_eq!(service.post_with_key(order[2], "host-1").await.served_by, order[0].to_string());
+    service.stop(order[0]).await;
     for member in [order[1], order[2]] {
-        let response = cluster.post_with_key(member, "host-1").await;
+        let response = service.post_with_key(member, "host-1").await;
         assert_eq!(response.status, 503, "{response:?}");
         assert!((1..=60).contains(&response.retry_after.unwrap()), "{response:?}");
         assert!(
@@ -251,9 +215,9 @@ async fn stopped_owner_yields_503_until_claim_expires() {
             "{response:?}"
         );
     }
-    cluster.advance_clocks(CLAIM_DURATION);
+    service.cluster.advance_clocks(CLAIM_DURATION);
     for member in [order[2], order[1]] {
-        let response = cluster.post_with_key(member, "host-1").await;
+        let response = service.post_with_key(member, "host-1").await;
         assert_eq!(
             (response.status, response.served_by),
             (200, order[1].to_string()),
@@ -263,45 +227,45 @@ async fn stopped_owner_yields_503_until_claim_expires() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn foreign_claim_blocks_owner() {
-    let cluster = Cluster::start(options_with_claims()).await;
-    let order = cluster.nodes[0].placement().order(b"host-1", Affinity::None).order;
-    cluster.post_with_key(order[0], "host-1").await;
+    let service = Service::start(options_with_claims()).await;
+    let order = service.order("host-1");
+    service.post_with_key(order[0], "host-1").await;
     // The owner's claim expires, and another member claims the key.
-    cluster.advance_clocks(CLAIM_DURATION);
-    let taken = cluster.nodes[index_of(order[2])].claim("host-1", CLAIM_DURATION).await.unwrap();
+    service.cluster.advance_clocks(CLAIM_DURATION);
+    let taken = service.cluster[order[2]].claim("host-1", CLAIM_DURATION).await.unwrap();
     // `Points` did not make that claim, so the holder cannot serve requests under it.
     for member in &order {
-        let response = cluster.post_with_key(*member, "host-1").await;
+        let response = service.post_with_key(*member, "host-1").await;
         assert_eq!((response.status, response.served_by.as_str()), (503, ""), "{response:?}");
     }
     taken.release().await.unwrap();
-    assert_eq!(cluster.post_with_key(order[2], "host-1").await.served_by, order[0].to_string());
+    assert_eq!(service.post_with_key(order[2], "host-1").await.served_by, order[0].to_string());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn response_after_claim_expiry_is_discarded() {
-    let cluster = Cluster::start(options_with_claims()).await;
-    let owner = cluster.owner("host-1");
+    let service = Service::start(options_with_claims()).await;
+    let owner = service.owner("host-1");
     for member in 1..=3 {
-        let response = cluster.post(member, "/", &[("holm-key", "host-1")], "stand still").await;
+        let response = service.post(member, "/", &[("holm-key", "host-1")], "stand still").await;
         assert_eq!((response.status, response.retry_after), (504, None), "{response:?}");
         assert!(response.text.contains("ended while the request was served"), "{response:?}");
-        cluster.advance_clocks(CLAIM_DURATION);
-        assert_eq!(cluster.post_with_key(member, "host-1").await.served_by, owner.to_string());
+        service.cluster.advance_clocks(CLAIM_DURATION);
+        assert_eq!(service.post_with_key(member, "host-1").await.served_by, owner.to_string());
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn host_routing_and_redirects_work() {
     let hosts = Some(Hosts::new("connect.example").unwrap());
     let redirect = Some(Redirect { scheme: "https".into(), port: Some(8443) });
     let keys = vec![KeyFrom::Path("/approvals/".into())];
-    let cluster = Cluster::start(Options { hosts, redirect, keys, ..options_with_claims() }).await;
+    let service = Service::start(Options { hosts, redirect, keys, ..options_with_claims() }).await;
     for member in 1..=3 {
         let to_two = [("host", "app-2.connect.example")];
-        let response = cluster.post(member, "/approvals/host-1", &to_two, "").await;
+        let response = service.post(member, "/approvals/host-1", &to_two, "").await;
         let forwarder = if member == 2 { "client" } else { &member.to_string() };
         assert_eq!((response.status, response.served_by.as_str()), (200, "2"));
         assert_eq!(
@@ -309,25 +273,25 @@ async fn host_routing_and_redirects_work() {
             format!("from {forwarder}, nothing, "),
             "the host counts, not the key"
         );
-        let other = cluster.post(member, "/", &[("host", "connect.example")], "").await;
+        let other = service.post(member, "/", &[("host", "connect.example")], "").await;
         assert_eq!(other.served_by, member.to_string());
         let unknown_member =
-            cluster.post(member, "/", &[("host", "app-9.connect.example")], "").await;
+            service.post(member, "/", &[("host", "app-9.connect.example")], "").await;
         assert_eq!(unknown_member.status, 404);
     }
-    let order = cluster.nodes[0].placement().order(b"host-1", Affinity::None).order;
+    let order = service.order("host-1");
     let redirected =
-        cluster.post(order[1], "/approvals/host-1?x=1", &[("host", "connect.example")], "").await;
+        service.post(order[1], "/approvals/host-1?x=1", &[("host", "connect.example")], "").await;
     let location = format!("https://app-{}.connect.example:8443/approvals/host-1?x=1", order[0]);
     assert_eq!((redirected.status, redirected.text), (307, location));
-    let own = cluster.post(order[0], "/approvals/host-1", &[], "").await;
+    let own = service.post(order[0], "/approvals/host-1", &[], "").await;
     assert_eq!((own.status, own.served_by), (200, order[0].to_string()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unforwardable_requests_are_rejected() {
-    let cluster = Cluster::start(Options { body_bytes_max: 10, ..options_with_claims() }).await;
-    let owner = cluster.owner("host-1");
+    let service = Service::start(Options { body_bytes_max: 10, ..options_with_claims() }).await;
+    let owner = service.owner("host-1");
     let other = owner % 3 + 1;
     let key = ("holm-key", "host-1");
     for (member, headers, body, status) in [
@@ -339,7 +303,7 @@ async fn unforwardable_requests_are_rejected() {
         // The response exceeds the body limit.
         (other, &[key], "", 502),
     ] {
-        let response = cluster.post(member, "/", headers, body).await;
+        let response = service.post(member, "/", headers, body).await;
         assert_eq!(response.status, status, "{headers:?} {body}: {response:?}");
         assert!(status == 200 || response.text.contains("\"mend\""), "{response:?}");
     }

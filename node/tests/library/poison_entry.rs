@@ -3,11 +3,9 @@
 //! so replicas cannot diverge.
 
 use crate::support::first_to_stop;
-use holm::config::{Listen, Storage};
-use holm::{Config, Node, ProposeOptions, StateMachine, Stop};
+use holm::{Node, ProposeOptions, StateMachine, Stop};
+use holm_runtime::testing::{Cluster, TIMEOUT};
 use serde::{Deserialize, Deserializer, Serialize};
-use std::path::Path;
-use std::time::Duration;
 
 /// A sum in two builds. The second build handles division by zero, and no longer has the command
 /// `Old`.
@@ -90,74 +88,44 @@ impl StateMachine for Sum<2> {
     }
 }
 
-async fn members(directory: &Path) -> Vec<Config> {
-    let mut configs = Config::local_cluster(3).await.unwrap();
-    for config in &mut configs {
-        config.storage = Storage::Disk(directory.join(config.node.to_string()));
-        config.request_timeout = Duration::from_secs(60);
-    }
-    configs
+async fn open_new_build(cluster: &Cluster<Sum<1>>, id: u64) -> Node<Sum<2>> {
+    cluster.builder(id).open(Sum(0)).await.unwrap()
 }
 
-async fn open<S: StateMachine + Default>(config: Config) -> Node<S> {
-    Node::open_or_form(config, S::default()).await.unwrap()
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fixed_build_resumes_after_poison_entry() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut nodes = Vec::new();
-    for config in members(directory.path()).await {
-        nodes.push(open::<Sum<1>>(config).await);
-    }
-    nodes[0].propose(First::Add(6)).await.unwrap();
-    let caller = nodes[0].clone();
+    let mut cluster = Cluster::<Sum<1>>::start(3).await;
+    cluster[1].propose(First::Add(6)).await.unwrap();
+    let caller = cluster[1].clone();
     let fatal = tokio::task::spawn(async move { caller.propose(First::DivideBy(0)).await });
-    assert!(matches!(first_to_stop(&nodes).await, Stop::Fault(_)));
-    for node in nodes {
-        node.shutdown().await;
-    }
+    assert!(matches!(first_to_stop(&cluster).await, Stop::Fault(_)));
+    cluster.stop(1..=3).await;
     fatal.await.unwrap().unwrap_err();
 
     // Two members run the new build, and one the old one.
-    let mut configs = members(directory.path()).await;
-    let old = configs.pop().unwrap();
-    let (topology, address) = (old.topology.clone(), old.topology.members[2].address.clone());
-    let old = open::<Sum<1>>(old).await;
-    let mut nodes = Vec::new();
-    for config in configs {
-        nodes.push(open::<Sum<2>>(config).await);
-    }
+    let old = cluster.open(3).await;
+    let (first, second) = (open_new_build(&cluster, 1).await, open_new_build(&cluster, 2).await);
     // The old build may be the leader briefly. The key makes a retry safe.
     let options = ProposeOptions { key: Some("key".into()), timeout: None };
-    let added = nodes[0].propose_with(Second::Add(1), options).await.unwrap();
+    let added = first.propose_with(Second::Add(1), options).await.unwrap();
     assert_eq!(added.reply, Some(7));
-    assert!(matches!(old.stopped().await, Stop::Fault(_)), "it can't pass that entry");
-    drop(old);
+    let stop = tokio::time::timeout(TIMEOUT, old.stopped()).await;
+    assert!(matches!(stop, Ok(Stop::Fault(_))), "it can't pass that entry");
 
-    let mut third = Config::new("local", 3, topology, holm::config::Security::Insecure);
-    third.storage = Storage::Disk(directory.path().join("3"));
-    third.listen = address.map(Listen::Address);
-    third.request_timeout = Duration::from_secs(60);
-    nodes.push(open::<Sum<2>>(third).await);
-    for node in &nodes {
+    for node in &[first, second, open_new_build(&cluster, 3).await] {
         assert_eq!(node.read(Sum::clone).await.unwrap(), Sum(7));
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_build_can_skip_undecodable_entry() {
-    let directory = tempfile::tempdir().unwrap();
-    let config = async || {
-        let config = Config::local_cluster(1).await.unwrap().remove(0);
-        Config { storage: Storage::Disk(directory.path().into()), ..config }
-    };
-    let node = open::<Sum<1>>(config().await).await;
+    let cluster = Cluster::<Sum<1>>::start(1).await;
+    let node = &cluster[1];
     node.propose(First::Add(6)).await.unwrap();
     node.propose(First::Old("gone".into())).await.unwrap();
     node.propose(First::Add(1)).await.unwrap();
     node.shutdown().await;
-    let node = open::<Sum<2>>(config().await).await;
+    let node = open_new_build(&cluster, 1).await;
     assert_eq!(node.propose(Second::Add(1)).await.unwrap().reply, Some(8));
     node.shutdown().await;
 }

@@ -7,10 +7,10 @@ use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, COOKIE, SET_COOKIE};
 use axum::http::{Request, Response};
 use axum::routing::get;
-use holm::config::{KeyRing, Secret};
+use holm::Node;
 use holm::session::{Opener, Session, SessionLayer, SessionOptions};
 use holm::store::Store;
-use holm::{Config, Node};
+use holm_runtime::testing::Cluster;
 use tower::ServiceExt;
 
 type NodeState = State<Node<Store>>;
@@ -22,9 +22,7 @@ struct App {
 }
 
 async fn open() -> App {
-    let mut config = Config::local_cluster(1).await.unwrap().remove(0);
-    config.session_secrets = Some(KeyRing::from_secret(Secret::generate(&mut |out| out.fill(1))));
-    let node = Node::open(config, Store::default()).await.unwrap();
+    let node = Cluster::<Store>::new(1).encrypted().open(1).await;
     let sessions = node.sessions(SessionOptions::new("app")).await.unwrap();
     let opener = sessions.opener();
     let login = async |session: Session<u32>| session.set_for(b"ada", 1).unwrap();
@@ -74,7 +72,7 @@ impl App {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn revocation_ends_in_flight_sessions() {
     let app = open().await;
     let cookie = app.cookie("/login", "").await.unwrap();
@@ -90,7 +88,7 @@ async fn revocation_ends_in_flight_sessions() {
     assert_eq!(app.cookie("/log-out-and-look", &resealed).await, None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn session_response_is_marked_private() {
     let app = open().await;
     let cached = async |path: &str, cookie: &str| {

@@ -1,16 +1,14 @@
 //! Tests of how requests and members end: panics in closures, a dropped runtime, a shutdown during
 //! a request, abandoned requests and unlimited timeouts.
 
-use crate::support::{Counter, open};
-use holm::{Config, Consistency, Error, Index, Node, ProposeOptions, ReadOptions, Stop};
+use holm::{Consistency, Error, Index, Node, ProposeOptions, ReadOptions, Stop};
+use holm_runtime::testing::{Cluster, Counter, TIMEOUT};
 use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::task::JoinError;
 
 async fn single_member() -> Node<Counter> {
-    let mut config = Config::local_cluster(1).await.unwrap().remove(0);
-    config.request_timeout = Duration::from_secs(60);
-    Node::open(config, Counter(0)).await.unwrap()
+    Cluster::new(1).configure(|config| config.request_timeout = TIMEOUT).open(1).await
 }
 
 /// The payload of the closures' panics.
@@ -21,7 +19,7 @@ fn payload(error: JoinError) -> Payload {
     *error.into_panic().downcast().expect("the closure's own payload")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_panic_reaches_caller_only() {
     let node = single_member().await;
     let from = Consistency::From(Index(1));
@@ -36,7 +34,7 @@ async fn read_panic_reaches_caller_only() {
     assert_eq!(node.read(|counter| counter.0).await, Ok(4));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn watch_panic_reaches_caller_only() {
     let node = single_member().await;
     let mut healthy = node.watch(|counter| (counter.0 == 2).then_some(counter.0)).unwrap();
@@ -88,34 +86,35 @@ async fn abandon(node: &Node<Counter>) {
     assert!(result.is_err(), "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn abandoned_requests_free_their_slots() {
-    let nodes = open::<Counter>(|config| config.waiting_requests_max = 5).await;
-    nodes[0].propose(1).await.unwrap();
+    let cluster = Cluster::<Counter>::start_with(3, |config| config.waiting_requests_max = 5).await;
+    cluster[1].propose(1).await.unwrap();
     for _ in 0..5 {
-        abandon(&nodes[0]).await;
+        abandon(&cluster[1]).await;
     }
-    assert_eq!(nodes[0].propose(1).await.unwrap().reply, 2);
+    assert_eq!(cluster[1].propose(1).await.unwrap().reply, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_fails_waiting_read() {
-    let nodes = open::<Counter>(|_| ()).await;
+    let cluster = Cluster::<Counter>::start(3).await;
     let options =
         ReadOptions { consistency: UNREACHED_INDEX, timeout: Some(Duration::from_secs(20)) };
     let stopping = async {
-        nodes[0].read_local(|_| ()).await.unwrap();
-        nodes[0].shutdown().await
+        cluster[1].read_local(|_| ()).await.unwrap();
+        cluster[1].shutdown().await
     };
-    let (read, _) = tokio::join!(nodes[0].read_with(options, |counter| counter.0), stopping);
+    let (read, _) = tokio::join!(cluster[1].read_with(options, |counter| counter.0), stopping);
     assert!(matches!(read, Err(Error::Stopped { .. })), "{read:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn maximum_timeout_does_not_overflow() {
-    let nodes = open::<Counter>(|config| config.request_timeout = Duration::MAX).await;
+    let cluster =
+        Cluster::<Counter>::start_with(3, |config| config.request_timeout = Duration::MAX).await;
     let options = ProposeOptions { key: None, timeout: Some(Duration::MAX) };
-    assert_eq!(nodes[0].propose_with(1, options).await.unwrap().reply, 1);
-    assert_eq!(nodes[1].read_within(Duration::MAX, |counter| counter.0).await.unwrap(), 1);
-    assert_eq!(nodes[2].client().propose(1).await.unwrap().reply, 2);
+    assert_eq!(cluster[1].propose_with(1, options).await.unwrap().reply, 1);
+    assert_eq!(cluster[2].read_within(Duration::MAX, |counter| counter.0).await.unwrap(), 1);
+    assert_eq!(cluster[3].client().propose(1).await.unwrap().reply, 2);
 }

@@ -2,44 +2,38 @@
 
 use holm::session::TicketError;
 use holm::store::Store;
-use holm::{Config, Node};
+use holm_runtime::testing::Cluster;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-async fn open(members: u64) -> Vec<Node<Store>> {
-    let mut nodes = Vec::new();
-    for mut config in Config::local_cluster(members).await.unwrap() {
-        config.request_timeout = Duration::from_secs(60);
-        config.snapshot_entries = 200;
-        nodes.push(Node::open(config, Store::default()).await.unwrap());
-    }
-    nodes
-}
-
 const HOUR: Duration = Duration::from_secs(3600);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ticket_is_consumed_once_across_members() {
-    let nodes = open(3).await;
-    let ticket = nodes[0].tickets("login").issue(HOUR, b"ada").await.unwrap();
+    let cluster = Cluster::<Store>::start(3).await;
+    let ticket = cluster[1].tickets("login").issue(HOUR, b"ada").await.unwrap();
     let text = ticket.reveal();
-    assert_eq!(nodes[2].tickets("login").count_valid().await, Ok(1));
+    assert_eq!(cluster[3].tickets("login").count_valid().await, Ok(1));
     let refused = Err(TicketError::Refused);
-    assert_eq!(nodes[1].tickets("mail").consume(&text, b"x").await, refused, "another purpose");
-    assert_eq!(nodes[1].tickets("login").consume(&text[..30], b"x").await, refused);
-    assert_eq!(nodes[1].tickets("login").consume(&text, b"x").await, Ok(b"ada".to_vec()));
-    assert_eq!(nodes[2].tickets("login").consume(&text, b"x").await, Ok(b"ada".to_vec()), "again");
-    assert_eq!(nodes[2].tickets("login").consume(&text, b"y").await, refused);
-    assert_eq!(nodes[0].tickets("login").withdraw(&text).await, Err(TicketError::Refused));
-    assert_eq!(nodes[2].tickets("login").count_valid().await, Ok(0));
-    let refused: Vec<_> = nodes.iter().map(|node| node.metrics().refused["ticket"]).collect();
+    assert_eq!(cluster[2].tickets("mail").consume(&text, b"x").await, refused, "another purpose");
+    assert_eq!(cluster[2].tickets("login").consume(&text[..30], b"x").await, refused);
+    assert_eq!(cluster[2].tickets("login").consume(&text, b"x").await, Ok(b"ada".to_vec()));
+    assert_eq!(
+        cluster[3].tickets("login").consume(&text, b"x").await,
+        Ok(b"ada".to_vec()),
+        "again"
+    );
+    assert_eq!(cluster[3].tickets("login").consume(&text, b"y").await, refused);
+    assert_eq!(cluster[1].tickets("login").withdraw(&text).await, Err(TicketError::Refused));
+    assert_eq!(cluster[3].tickets("login").count_valid().await, Ok(0));
+    let refused: Vec<_> = cluster.nodes().map(|node| node.metrics().refused["ticket"]).collect();
     assert_eq!(refused, [1, 2, 1], "each member counts its own refusals");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ticket_over_limit_is_rejected() {
-    let nodes = open(1).await;
-    let tickets = nodes[0].tickets("login");
+    let cluster = Cluster::<Store>::start(1).await;
+    let tickets = cluster[1].tickets("login");
     let message = |error: TicketError| error.to_string();
     let error = tickets.issue(HOUR, &[0; 1025]).await.unwrap_err();
     assert_eq!(
@@ -48,16 +42,16 @@ async fn ticket_over_limit_is_rejected() {
     );
     let error = tickets.issue(Duration::from_millis(999), b"").await.unwrap_err();
     assert_eq!(message(error), "invalid ticket TTL 999ms; choose 1 s to 400 days");
-    let error = nodes[0].tickets(&"p".repeat(65)).issue(HOUR, b"").await.unwrap_err();
+    let error = cluster[1].tickets(&"p".repeat(65)).issue(HOUR, b"").await.unwrap_err();
     assert_eq!(message(error), "a ticket's purpose of 65 bytes is over the limit of 64; send less");
     assert_eq!(tickets.count_valid().await, Ok(0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn contended_tickets_are_consumed_once() {
-    let nodes = open(3).await;
-    let issue = |position: usize| {
-        let tickets = nodes[position % 3].tickets("login");
+    let cluster = Cluster::<Store>::start_with(3, |config| config.snapshot_entries = 200).await;
+    let issue = |position: u64| {
+        let tickets = cluster[position % 3 + 1].tickets("login");
         tokio::task::spawn(async move { tickets.issue(HOUR, b"").await.unwrap().reveal() })
     };
     let mut texts = Vec::new();
@@ -65,7 +59,7 @@ async fn contended_tickets_are_consumed_once() {
         texts.push(issued.await.unwrap());
     }
     let present = |client: u8| {
-        let (tickets, texts) = (nodes[usize::from(client) % 3].tickets("login"), texts.clone());
+        let (tickets, texts) = (cluster[u64::from(client) % 3 + 1].tickets("login"), texts.clone());
         let consumer = [client];
         tokio::task::spawn(async move {
             let present = |position: usize| tickets.consume(&texts[position], &consumer);
@@ -88,5 +82,5 @@ async fn contended_tickets_are_consumed_once() {
         }
     }
     assert_eq!(seen.len(), 1_000);
-    assert_eq!(nodes[0].tickets("login").count_valid().await, Ok(0));
+    assert_eq!(cluster[1].tickets("login").count_valid().await, Ok(0));
 }

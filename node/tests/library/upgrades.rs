@@ -1,11 +1,10 @@
 //! Tests of versions of the state: rolling upgrades, builds that are too old, and left-over bytes.
 
 use crate::shop::{new, old};
-use crate::support::{Counter, Site, await_links};
-use holm::env::Environment;
 use holm::join::{JoinError, join_as};
 use holm::members::Change;
-use holm::{Config, Error, Node, OpenError, StateMachine, Stop};
+use holm::{Error, Node, OpenError, StateMachine, Stop};
+use holm_runtime::testing::{Cluster, Counter, Medium, TIMEOUT, wait_for_links, wait_until};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::marker::PhantomData;
@@ -13,19 +12,20 @@ use std::time::Duration;
 
 const TOO_OLD: &str = "the cluster's state has version 1, but this build supports only version 0";
 
-async fn open<S: StateMachine + Default>(site: &Site, node: u64) -> Node<S> {
-    Node::open_or_form(site.config(node), S::default()).await.unwrap()
+async fn open<S: StateMachine + Default>(cluster: &Cluster<Counter>, node: u64) -> Node<S> {
+    cluster.builder(node).open(S::default()).await.unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn version_rises_after_last_member_upgrades() {
-    let site = Site::new(3).await;
-    let (first, second) = (open::<new::Shop>(&site, 1).await, open::<new::Shop>(&site, 2).await);
-    let third = open::<old::Shop>(&site, 3).await;
+    let cluster = Cluster::new(3);
+    let (first, second) =
+        (open::<new::Shop>(&cluster, 1).await, open::<new::Shop>(&cluster, 2).await);
+    let third = open::<old::Shop>(&cluster, 3).await;
     for item in (0..20).chain([7]) {
         third.propose(old::Command::Restock(item)).await.unwrap();
     }
-    await_links(&first, 3).await;
+    wait_for_links(&first).await;
     let refused = first.client().propose(new::Command::CountDeliveries(7)).await.unwrap_err();
     assert!(
         matches!(refused, Error::NotUpgraded { needed: 1, version: 0, node: 3, .. }),
@@ -36,29 +36,27 @@ async fn version_rises_after_last_member_upgrades() {
     // Only the third member restarts from a snapshot, which lacks the new field.
     third.snapshot().await.unwrap();
     third.shutdown().await;
-    let third = open::<new::Shop>(&site, 3).await;
-    while second.version().await.unwrap() == 0 {
-        second.status().changed().await.unwrap();
-    }
+    let third = open::<new::Shop>(&cluster, 3).await;
+    wait_until(async || second.version().await.unwrap() > 0).await;
     first.propose(new::Command::Restock(7)).await.unwrap();
     for node in [&first, &second, &third] {
         assert_eq!(node.propose(new::Command::CountDeliveries(7)).await.unwrap().reply, 1);
     }
 
     third.shutdown().await;
-    let stop = open::<old::Shop>(&site, 3).await.stopped().await;
+    let stop = open::<old::Shop>(&cluster, 3).await.stopped().await;
     assert!(matches!(&stop, Stop::Refused(why) if why.contains(TOO_OLD)), "{stop}");
     first.snapshot().await.unwrap();
     first.shutdown().await;
-    let error = Node::open(site.config(1), old::Shop::default()).await.err().unwrap();
+    let error = cluster.builder(1).open(old::Shop::default()).await.err().unwrap();
     assert!(matches!(&error, OpenError::State(why) if why.contains(TOO_OLD)), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn manual_upgrade_waits_for_raise_version() {
-    let site = Site::new(2).await;
-    let first = open::<new::Shop>(&site, 1).await;
-    let second = Node::builder(site.config(2)).form_if_new(true).upgrade_automatically(false);
+    let cluster = Cluster::new(2);
+    let first = open::<new::Shop>(&cluster, 1).await;
+    let second = cluster.builder(2).upgrade_automatically(false);
     let second: Node<new::Shop> = second.open(new::Shop::default()).await.unwrap();
     let refused = first.propose(new::Command::CountDeliveries(7)).await.unwrap_err();
     assert!(matches!(refused, Error::NotUpgraded { node: 2, .. }), "{refused}");
@@ -68,26 +66,23 @@ async fn manual_upgrade_waits_for_raise_version() {
     assert_eq!(second.propose(new::Command::CountDeliveries(7)).await.unwrap().reply, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn old_build_cannot_join() {
-    let site = Site::new(1).await;
-    let first = open::<new::Shop>(&site, 1).await;
+    let mut cluster = Cluster::new(1);
+    let first = open::<new::Shop>(&cluster, 1).await;
     first.propose(new::Command::CountDeliveries(7)).await.unwrap();
     let ticket = first.invite(Some(2), Duration::from_secs(600)).await.unwrap();
-    let addresses = [site.config(1).topology.members[0].address.clone().unwrap()];
-    let mut config = Config::local_cluster(2).await.unwrap().remove(1);
-    (config.start, config.storage) = (holm::config::Start::Join, site.config(2).storage);
+    cluster.add_machine(2, Medium::Simulated);
+    let (mut config, env, addresses) = (cluster.config(2), cluster.env(2), [cluster.address(1)]);
     config.topology.members.remove(0);
-    let env = Environment::in_directory(&site.path(2, "log")).unwrap();
-    let timeout = Duration::from_secs(60);
-    let error = join_as::<old::Shop>(&mut config, &env, &ticket, &addresses, timeout).await;
+    let error = join_as::<old::Shop>(&mut config, &env, &ticket, &addresses, TIMEOUT).await;
     assert!(
         matches!(&error, Err(JoinError::Refused { why }) if why.contains(TOO_OLD)),
         "{error:?}"
     );
 
     // A caller that does not state its version is admitted, but stops before it has any entry.
-    holm::join::join(&mut config, &env, &ticket, &addresses, timeout).await.unwrap();
+    holm::join::join(&mut config, &env, &ticket, &addresses, TIMEOUT).await.unwrap();
     let second = Node::open_with(config, env, old::Shop::default()).await.unwrap();
     assert!(second.stopped().await.to_string().contains(TOO_OLD));
     assert_eq!(second.status_now().last, 0);
@@ -136,13 +131,13 @@ async fn read_with_fewer_fields<E, const VERSION: u32>(last: (u8, u8)) -> Result
 where
     E: Clone + Default + Serialize + DeserializeOwned + Send + 'static,
 {
-    let site = Site::new(1).await;
-    let node = open::<Tally<(u8, u8), E, VERSION>>(&site, 1).await;
+    let cluster = Cluster::new(1);
+    let node = open::<Tally<(u8, u8), E, VERSION>>(&cluster, 1).await;
     node.propose((0, 0)).await.unwrap();
     node.snapshot().await.unwrap();
     node.propose(last).await.unwrap();
     node.shutdown().await;
-    let node = Node::open(site.config(1), Tally::<u8, (), VERSION>::default()).await;
+    let node = cluster.builder(1).open(Tally::<u8, (), VERSION>::default()).await;
     let node = node.map_err(|error| error.to_string())?;
     match node.read(|tally| tally.0).await {
         Ok(count) => Ok(count),
@@ -150,7 +145,7 @@ where
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leftover_bytes_stop_only_versioned_state() {
     assert_eq!(read_with_fewer_fields::<u8, 0>((1, 2)).await, Ok(2));
     let error = read_with_fewer_fields::<u8, 1>((1, 2)).await.unwrap_err();
@@ -183,12 +178,12 @@ impl StateMachine for Doubling {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn verify_names_member_that_applies_differently() {
-    let site = Site::new(3).await;
-    let (first, _second) = (open::<Counter>(&site, 1).await, open::<Counter>(&site, 2).await);
-    let _third = open::<Doubling>(&site, 3).await;
-    await_links(&first, 3).await;
+    let cluster = Cluster::new(3);
+    let (first, _second) = (open::<Counter>(&cluster, 1).await, open::<Counter>(&cluster, 2).await);
+    let _third = open::<Doubling>(&cluster, 3).await;
+    wait_for_links(&first).await;
     assert!(first.verify().await.unwrap().all_match());
     let index = first.propose(5).await.unwrap().index;
     let verification = first.verify().await.unwrap();

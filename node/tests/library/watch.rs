@@ -1,106 +1,105 @@
 //! Tests of `Node::watch` and `Node::change_keys`.
 
-use crate::support::Counter;
-use crate::support::open;
 use holm::store::{Change, Changed, Put, Store};
 use holm::{Error, ProposeOptions};
+use holm_runtime::testing::{Cluster, Counter};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_watcher_skips_to_latest_state() {
-    let nodes = open::<Counter>(|_| ()).await;
+    let cluster = Cluster::<Counter>::start(3).await;
     let calls = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&calls);
     let select = move |counter: &Counter| {
         counted.fetch_add(1, Ordering::Relaxed);
         (counter.0 >= 3).then_some(counter.0)
     };
-    let mut sums = nodes[1].watch(select).unwrap();
+    let mut sums = cluster[2].watch(select).unwrap();
     let writing = async {
         for _ in 0..3 {
-            nodes[0].propose(1).await.unwrap();
+            cluster[1].propose(1).await.unwrap();
         }
     };
     assert_eq!(tokio::join!(sums.next(), writing).0, Some(3));
     let before = calls.load(Ordering::Relaxed);
     for _ in 0..20 {
-        nodes[1].propose(1).await.unwrap();
+        cluster[2].propose(1).await.unwrap();
     }
     assert_eq!(calls.load(Ordering::Relaxed), before, "no result was requested");
     assert_eq!(sums.next().await, Some(23));
     assert_eq!(calls.load(Ordering::Relaxed), before + 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_next_loses_no_result() {
-    let nodes = open::<Counter>(|_| ()).await;
-    nodes[0].propose(1).await.unwrap();
+    let cluster = Cluster::<Counter>::start(3).await;
+    cluster[1].propose(1).await.unwrap();
     let mut seen = 0;
     let select = move |counter: &Counter| {
         (std::mem::replace(&mut seen, counter.0) != counter.0).then_some(counter.0)
     };
-    let mut sums = nodes[0].watch(select).unwrap();
+    let mut sums = cluster[1].watch(select).unwrap();
     assert_eq!(sums.next().await, Some(1));
     let abandoned = tokio::time::timeout(Duration::ZERO, sums.next()).await;
     assert!(abandoned.is_err());
-    nodes[0].propose(1).await.unwrap();
+    cluster[1].propose(1).await.unwrap();
     assert_eq!(sums.next().await, Some(2), "the closure would not find it again");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn watch_ends_when_member_stops() {
-    let mut nodes = open::<Counter>(|_| ()).await;
-    nodes[0].propose(1).await.unwrap();
-    let last = nodes.remove(2);
+    let mut cluster = Cluster::<Counter>::start(3).await;
+    cluster[1].propose(1).await.unwrap();
+    let last = cluster.take(3);
     let mut never = last.watch(|_: &Counter| None::<()>).unwrap();
     let dropping = async { drop(last) };
     assert_eq!(tokio::join!(never.next(), dropping).0, None);
     assert_eq!(never.next().await, None);
-    let mut never = nodes[0].watch(|_: &Counter| None::<()>).unwrap();
-    nodes[0].shutdown().await;
+    let mut never = cluster[1].watch(|_: &Counter| None::<()>).unwrap();
+    cluster[1].shutdown().await;
     assert_eq!(never.next().await, None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn watch_limit_is_256() {
-    let nodes = open::<Counter>(|_| ()).await;
-    let stream = || nodes[0].watch(|counter: &Counter| Some(counter.0));
+    let cluster = Cluster::<Counter>::start(3).await;
+    let stream = || cluster[1].watch(|counter: &Counter| Some(counter.0));
     let mut streams: Vec<_> = (0..256).map(|_| stream().unwrap()).collect();
     assert_eq!(stream().err(), Some(Error::Busy { limit: "watches_max" }));
     streams.pop();
     assert_eq!(stream().unwrap().next().await, Some(0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn multi_key_change_is_atomic_and_idempotent() {
-    let mut nodes = open::<Store>(|_| ()).await;
-    nodes[0].members().await.unwrap();
+    let cluster = Cluster::<Store>::start(3).await;
+    cluster[1].members().await.unwrap();
     let put = |value: &'static str| Put { value: value.into(), ttl_ms: None };
     let put = [("a".into(), put("one")), ("b".into(), put("two"))].into();
     let change = Change { expect: [("a".into(), 0)].into(), put, ..Change::default() };
     let options = || ProposeOptions { key: Some("once".into()), timeout: None };
-    let first = nodes[1].change_keys(&change, options()).await.unwrap();
+    let first = cluster[2].change_keys(&change, options()).await.unwrap();
     assert_eq!(first.reply, Changed::Applied { revision: 1 });
-    let again = nodes[2].change_keys(&change, options()).await.unwrap();
+    let again = cluster[3].change_keys(&change, options()).await.unwrap();
     assert_eq!(again, first);
-    let refused = nodes[2].change_keys(&change, ProposeOptions::default()).await.unwrap();
+    let refused = cluster[3].change_keys(&change, ProposeOptions::default()).await.unwrap();
     assert_eq!(refused.reply, Changed::Conflict { revisions: [("a".into(), 1)].into() });
     // After the first change, later changes no longer need a response from every member.
-    nodes.remove(0).shutdown().await;
+    cluster[1].shutdown().await;
     let change = Change { delete: ["a".into()].into(), ..Change::default() };
-    let removed = nodes[0].change_keys(&change, ProposeOptions::default()).await.unwrap();
+    let removed = cluster[2].change_keys(&change, ProposeOptions::default()).await.unwrap();
     assert_eq!(removed.reply, Changed::Applied { revision: 2 });
-    assert_eq!(nodes[1].read(|store| store.key("a").cloned()).await.unwrap(), None);
+    assert_eq!(cluster[3].read(|store| store.key("a").cloned()).await.unwrap(), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn first_multi_key_change_needs_all_members() {
-    let mut nodes = open::<Store>(|_| ()).await;
-    nodes[0].members().await.unwrap();
-    nodes.remove(2).shutdown().await;
+    let cluster = Cluster::<Store>::start(3).await;
+    cluster[1].members().await.unwrap();
+    cluster[3].shutdown().await;
     let change = Change { delete: ["a".into()].into(), ..Change::default() };
-    let refused = nodes[0].change_keys(&change, ProposeOptions::default()).await;
+    let refused = cluster[1].change_keys(&change, ProposeOptions::default()).await;
     assert_eq!(refused, Err(Error::OldMember { node: 3 }));
 }
