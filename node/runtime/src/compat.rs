@@ -3,6 +3,8 @@
 //!
 //! Each submodule holds the aliases for the public module of the same name, which re-exports them.
 
+pub(crate) mod capabilities;
+
 // ---- The handle, sessions and claims ----
 
 pub(crate) mod join {

@@ -16,11 +16,11 @@
 
 mod applier;
 mod batching;
+mod capabilities;
 mod clock_entries;
 mod context;
 mod entry_cache;
 mod export;
-mod extension_check;
 mod file_writer;
 mod formation;
 mod forwarding;
@@ -29,6 +29,7 @@ mod link_monitor;
 mod log_writer;
 mod membership;
 pub(crate) mod memory_budget;
+mod negotiation;
 pub(crate) mod open;
 mod overview_schedule;
 mod peer_access;
@@ -37,7 +38,6 @@ mod requests;
 mod rollbacks;
 mod rpc;
 mod snapshots;
-mod state_version;
 mod status;
 mod trace;
 mod witness;
@@ -51,11 +51,13 @@ pub(crate) use rpc::OUTGOING_CALLS_MAX;
 pub use rpc::{CallId, Cancellation, IncomingCall};
 pub(crate) use rpc::{INCOMING_CALLS_MAX, Service};
 
+use crate::cluster::capabilities::Capability;
 use crate::cluster::control::{Call, ControlMessage, RpcResponse};
 use crate::cluster::error::Error;
 use crate::cluster::message_batch::MessageBatch;
 use crate::config::stop::Stop;
 use crate::state::applier::Report;
+use crate::state::replica::ReplicaError;
 use crate::state::reply::RequestError;
 use applier::ApplierHandle;
 use batching::Batcher;
@@ -63,21 +65,22 @@ use bytes::Bytes;
 use clock_entries::ClockEntries;
 use context::{Context, ContextParts, DiskEvent, SecretsUse};
 use export::Exporter;
-use extension_check::ExtensionCheck;
 use formation::Formation;
 use forwarding::Forwarder;
-use holm_raft_core::{Body, Event, MemberId, Message, Outbound, Ready, SnapshotMeta, bug, limit};
+use holm_raft_core::{
+    Body, Event, MemberId, Message, NodeId, Outbound, Ready, SnapshotMeta, bug, limit,
+};
 use holm_transport::{Inbound, KeyRing};
 use link_monitor::LinkMonitor;
 use log_writer::LogWriter;
 use membership::{PendingChanges, readmit_restarted_members};
+use negotiation::Negotiation;
 use peer_access::PeerAccess;
 use removal_check::RemovalCheck;
 use requests::PendingRequests;
 use rollbacks::RollbackDetector;
 use rpc::{Rpc, RpcCaller, respond_urgently};
 use snapshots::SnapshotManager;
-use state_version::StateVersion;
 use status::{LocalStatus, StatusPublisher};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -118,10 +121,9 @@ struct Driver {
     rollbacks: RollbackDetector,
     access: PeerAccess,
     removal_check: RemovalCheck,
-    extension_check: ExtensionCheck,
+    negotiation: Negotiation,
     status: StatusPublisher,
     tracer: Tracer,
-    state_version: StateVersion,
     witness: WitnessMonitor,
     /// The number of undecodable control messages. A warning is logged whenever it has doubled.
     undecodable_total: u64,
@@ -175,10 +177,9 @@ impl Driver {
             rollbacks: RollbackDetector::default(),
             access,
             removal_check: RemovalCheck::default(),
-            extension_check: ExtensionCheck::default(),
+            negotiation: Negotiation::default(),
             status,
             tracer: Tracer::default(),
-            state_version: StateVersion::default(),
             witness: WitnessMonitor::default(),
             undecodable_total: 0,
         }
@@ -295,7 +296,7 @@ impl Driver {
             Input::Inbound(Inbound::Note { from, note }) => self.on_control_message(from, note),
             Input::Inbound(Inbound::Up { peer }) => {
                 tracing::debug!(node = self.cx.config.node, %peer, "connected");
-                StateVersion::on_connect(&self.cx, peer.node);
+                negotiation::on_connect(&mut self.cx, peer.node);
                 self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
                 self.status.on_connect(&self.cx, peer.node);
                 self.cx.raft.peer_connected(peer);
@@ -307,7 +308,7 @@ impl Driver {
                 self.rpc.fail_calls_to(peer.node);
                 self.cx.read_clock();
                 self.cx.raft.peer_disconnected(peer);
-                self.extension_check.on_disconnect(&mut self.cx, peer.node);
+                self.cx.capabilities.on_disconnect(peer.node);
                 Ok(())
             }
         }
@@ -373,7 +374,7 @@ impl Driver {
         if self.snapshots.needs_entry(&self.applier) {
             self.clock_entries.request();
         }
-        self.state_version.announce_upgrade(&self.cx);
+        self.negotiation.advance(&mut self.cx)?;
         // On the leader, propose housekeeping entries, such as a timestamp that lets keys expire.
         self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
         // If this member is bootstrapping a new cluster, continue with that.
@@ -463,7 +464,7 @@ impl Driver {
     /// message that only announces a new commit index is queued instead, because entries that
     /// follow soon may make it unnecessary, unless the follower's callers are waiting for it.
     fn send_outbound(&mut self, outbound: Outbound) -> Result<(), Stop> {
-        if !self.extension_check.allows(&mut self.cx, &mut self.rpc, &outbound) {
+        if !self.negotiation.allows(&mut self.cx, &outbound) {
             return Ok(());
         }
         match outbound {
@@ -520,15 +521,13 @@ impl Driver {
             DriverRequest::ChangeSecrets { ring, reply } => {
                 drop(reply.send(self.change_secrets(ring)))
             }
-            // The request would show the witness application data.
-            DriverRequest::Call { to, call: Call::Service(_), reply, .. }
-                if self.access.is_witness(&self.cx, to) =>
-            {
-                drop(reply.send(Err(CallError::Unserved)))
-            }
             DriverRequest::Call { to, call, deadline, reply } => {
-                self.rpc.call(&self.cx, to, call, deadline, RpcCaller::Member(reply));
+                match self.local_response(to, &call) {
+                    Some(response) => drop(reply.send(response)),
+                    None => self.rpc.call(&self.cx, to, call, deadline, RpcCaller::Member(reply)),
+                }
             }
+            DriverRequest::Survey(reply) => drop(reply.send(negotiation::survey(&mut self.cx))),
             DriverRequest::ServeCalls(service, calls) => self.rpc.register_service(service, calls),
             DriverRequest::RespondToCall(id, response) => {
                 self.rpc.on_service_response(&self.cx, id, response)
@@ -563,6 +562,20 @@ impl Driver {
             DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
         }
         Ok(())
+    }
+
+    /// Returns the result of a call that must not or need not be sent.
+    fn local_response(&self, to: NodeId, call: &Call) -> Option<Result<Bytes, CallError>> {
+        let has_maintenance = self.cx.capabilities.supports(to, Capability::MaintenanceCalls);
+        match call {
+            // The request would show the witness application data.
+            Call::Service(_) if self.access.is_witness(&self.cx, to) => {
+                Some(Err(CallError::Unserved))
+            }
+            // An empty response means that the request is not supported.
+            Call::Maintenance(_) if has_maintenance == Some(false) => Some(Ok(Bytes::new())),
+            _ => None,
+        }
     }
 
     /// Adds a proposal to the next batch, unless this member could not reply to it.
@@ -674,16 +687,13 @@ impl Driver {
             }
             // Only a member that repairs its log during startup handles repair offers.
             Ok(ControlMessage::RepairOffer(_)) => {}
-            Ok(ControlMessage::Version(version)) => StateVersion::check(version, &self.applier)?,
+            Ok(ControlMessage::Version(version)) => {
+                ReplicaError::check_version(version, self.cx.capabilities.own.version)?
+            }
             Ok(ControlMessage::Batch(batch)) => self.on_batch(from, batch)?,
             Ok(ControlMessage::Call(number, call)) => self.on_call(call_id(number), call),
-            Ok(ControlMessage::Response(number, RpcResponse::Service(Ok(status))))
-                if rollbacks::is_substitute(number) =>
-            {
-                rollbacks::on_substitute(&mut self.cx, from, number, &status)
-            }
             Ok(ControlMessage::Response(number, response)) => {
-                self.rpc.on_call_response(&self.cx, call_id(number), response)
+                self.on_response(call_id(number), response)
             }
             Ok(ControlMessage::CallCancelled(number)) => {
                 self.rpc.on_call_cancelled(call_id(number))
@@ -702,8 +712,21 @@ impl Driver {
         Ok(())
     }
 
+    /// Dispatches the response to one of this member's calls.
+    fn on_response(&mut self, id: CallId, response: RpcResponse) {
+        match response {
+            RpcResponse::Service(Ok(status)) if rollbacks::is_substitute(id.number) => {
+                rollbacks::on_substitute(&mut self.cx, id.member, id.number, &status)
+            }
+            RpcResponse::Service(Ok(response)) if negotiation::is_query(&self.cx, id.number) => {
+                negotiation::on_response(&mut self.cx, &self.access, id, &response)
+            }
+            response => self.rpc.on_call_response(&self.cx, id, response),
+        }
+    }
+
     /// Dispatches a call from another member: a request to the leader, a call for the application,
-    /// a maintenance request, or a request for the status or for the last entry.
+    /// a maintenance request, or a request for the status, the capabilities or the last entry.
     fn on_call(&mut self, id: CallId, call: Call) {
         match call {
             Call::Leader(request) => self.membership.on_leader_call(&mut self.cx, id, request),
@@ -720,6 +743,11 @@ impl Driver {
                 self.publish_status(None);
                 let status = self.status.encode_for_peer(&self.cx);
                 respond_urgently(&self.cx, id, RpcResponse::Service(Ok(status)));
+            }
+            Call::Capabilities => {
+                let Context { capabilities, raft, env, .. } = &self.cx;
+                let response = capabilities.response(raft.configuration(), env.clock.now());
+                respond_urgently(&self.cx, id, RpcResponse::Service(Ok(response)));
             }
             Call::LastEntry => {
                 let last = self.cx.raft.status_summary().last;

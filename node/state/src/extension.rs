@@ -1,8 +1,7 @@
 //! The levels of features of the built-in store, [`Extension`].
 
-/// The groups of key-value store commands that were added after version 0.1.0, oldest first. When a
-/// member sends its status to a peer, it appends one byte with the newest extension that it
-/// supports. Version 0.1.0 neither sends nor reads that byte.
+/// The groups of key-value store commands that not every build has, oldest first. The numbers are
+/// sent to peers and stored in snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Extension {
     /// Only the variants of `Command`.
@@ -10,9 +9,9 @@ pub enum Extension {
     None = 0,
     /// Changes of several keys.
     Changes = 1,
-    /// The newest extension of version 0.1.1.
+    /// The steps of couriers.
     Couriers = 2,
-    /// Courier checkpoints, and snapshots that older versions refuse to load.
+    /// Courier checkpoints, prefix deletion, TTL renewal, and snapshots that name their extension.
     Checkpoints = 3,
 }
 

@@ -228,8 +228,8 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
-    /// The extension point for Holm's built-in store. The constant is sealed: other crates cannot
-    /// construct a value that differs from the default.
+    /// The extension point for Holm's built-in store. `holm` does not export its type, so an
+    /// application cannot override it.
     #[doc(hidden)]
     const HOLM_HOOKS: Hooks<Self> = Hooks::DEFAULT;
 
@@ -243,7 +243,8 @@ pub trait StateMachine: Send + 'static {
 /// Lets the built-in store work directly on encoded commands, and apply *extensions*: commands
 /// outside its `Command` enum. That enum is public API, so a new variant would break programs.
 ///
-/// The hooks are a constant, so the compiler turns each call into a direct call.
+/// The generic runtime reaches the store only through these hooks. They are a constant, so the
+/// compiler turns each call into a direct call.
 pub struct Hooks<S: StateMachine + ?Sized> {
     /// Checks, before a proposal, that a command can be decoded from its own encoding.
     pub check_encoded: fn(&[u8]) -> Result<(), String>,
@@ -251,10 +252,16 @@ pub struct Hooks<S: StateMachine + ?Sized> {
     pub apply_encoded: Option<ApplyEncoded<S>>,
     /// Returns the number of keys and the size in bytes.
     pub size: fn(&S) -> (u64, u64),
+    /// Returns an upper bound of the bytes that an encoded command adds to the size of any state.
+    /// Called for each proposal if the size has a limit.
+    pub growth_max: fn(&[u8]) -> u64,
+    /// Returns the exact number of bytes that encoded commands add to a copy of the state. Called
+    /// on a blocking thread if the upper bound does not fit the limit.
+    pub growth: fn(S::Snapshot, EncodedCommands<'_, '_>) -> u64,
     /// Frees the state before a snapshot replaces it, so that memory never holds both.
     pub clear: fn(&mut S),
     /// Announces the next commands, so that the state machine can prefetch their memory.
-    pub prefetch_encoded: fn(&S, &mut dyn Iterator<Item = &[u8]>),
+    pub prefetch_encoded: fn(&S, EncodedCommands<'_, '_>),
     /// Returns whether an encoded command may take long enough to delay a heartbeat.
     pub is_slow: fn(&[u8]) -> bool,
     /// Returns whether an encoded command is an extension.
@@ -263,10 +270,14 @@ pub struct Hooks<S: StateMachine + ?Sized> {
     pub apply_extension: fn(&mut S, &[u8], Index) -> ExtensionResult,
     /// Returns the number of the newest extension that a binary must support to run this state.
     pub required_extension: fn(&S) -> u8,
+    /// Encodes the command that upgrades the state to the newest extension. The leader proposes it
+    /// if the state uses an older extension, once all members support the newest.
+    pub upgrade_command: fn() -> Vec<u8>,
     /// Takes the message that operators should see about the latest extension, if there is one.
     pub take_event: fn(&mut S) -> Option<String>,
 }
 
+type EncodedCommands<'a, 'b> = &'a mut dyn Iterator<Item = &'b [u8]>;
 type ApplyEncoded<S> = fn(&mut S, &[u8]) -> postcard::Result<<S as StateMachine>::Reply>;
 
 /// The encoded reply to an extension, or the reason why the extension cannot be decoded.
@@ -278,12 +289,15 @@ impl<S: StateMachine + ?Sized> Hooks<S> {
         check_encoded: |command| codec::check_for_version::<S::Command>(command, S::STATE_VERSION),
         apply_encoded: None,
         size: |_| (0, 0),
+        growth_max: |_| 0,
+        growth: |_, _| 0,
         clear: |_| (),
         prefetch_encoded: |_, _| (),
         is_slow: |_| false,
         is_extension: |_| false,
         apply_extension: |_, _, _| Err("this state machine has no extensions".to_owned()),
         required_extension: |_| 0,
+        upgrade_command: Vec::new,
         take_event: |_| None,
     };
 }

@@ -118,6 +118,8 @@ holm_raft_core::mutations! {
     SnapshotWithoutVersion,
     /// A command is proposed although the cluster's version is too low for it.
     VersionNotRequired,
+    /// A member knows only the capabilities of its connected peers.
+    CapabilitiesForgotten,
     /// A table does not report removed keys.
     RemovalForgotten,
     /// Watchers are not notified of a change.

@@ -299,12 +299,15 @@ impl StateMachine for Store {
         check_encoded: |_| Ok(()),
         apply_encoded: Some(Self::apply_encoded),
         size: |store| (store.keys.len() as u64, store.bytes()),
+        growth_max: Self::growth_max,
+        growth: |store, commands| store.growth(commands),
         clear: |store| *store = Self::default(),
         prefetch_encoded: |store, commands| store.prefetch_encoded(commands),
         is_slow: edit::is_transaction,
         is_extension: Self::is_extension,
         apply_extension: Self::apply_extension,
         required_extension: |store| store.extension() as u8,
+        upgrade_command: || upgrade::encode(&[]),
         take_event: |store| store.couriers.take_event(),
     };
 }

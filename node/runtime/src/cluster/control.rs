@@ -21,6 +21,7 @@
 //! 17  report               │ 0 │ u64::MAX │ 1 u8 │ epoch │ Report (`holm_raft_core`)
 //! 18  call for the status  │ boot │ number
 //! 18  maintenance call     │ boot │ number │ request (postcard)
+//! 18  capabilities call    │ boot │ number │ 2 u8; the response is in `compat/capabilities.rs`
 //! 19  call ended           │ boot │ number
 //! 32  chain request        │ the recipients' ids (postcard)
 //! 33  chain                │ Chain (postcard)
@@ -33,6 +34,7 @@
 use crate::cluster::endorsement::Chain;
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
 use crate::cluster::message_batch::MessageBatch;
+use crate::compat::capabilities::QUERY;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
     Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Report,
@@ -136,8 +138,9 @@ pub(crate) enum Call {
     Service(Bytes),
     /// A request for the called member's postcard-encoded `Status`.
     Status,
-    /// A non-empty request for the called member's maintenance task. It has the kind byte of
-    /// `Status`, so that versions 0.1.0 and 0.1.1 respond with their status instead of ignoring it.
+    /// A request for the called member's capabilities.
+    Capabilities,
+    /// A non-empty request for the called member's maintenance task.
     Maintenance(Bytes),
     /// A request for the id of the last entry in the called member's log. Versions 0.1.0 and 0.1.1
     /// do not respond.
@@ -281,9 +284,9 @@ impl ControlMessage {
                 }
             }
             Self::Call(number, Call::Status) => number.encode_into(18, &mut buffer),
+            Self::Call(number, Call::Capabilities) => return number.encode_with(18, QUERY),
             Self::Call(number, Call::Maintenance(request)) => {
-                number.encode_into(18, &mut buffer);
-                buffer.put_slice(request);
+                return number.encode_with(18, request);
             }
             Self::Call(number, Call::LastEntry) => number.encode_into(36, &mut buffer),
             Self::CallCancelled(number) => number.encode_into(19, &mut buffer),
@@ -328,11 +331,10 @@ impl ControlMessage {
                 };
                 Some(Self::Response(call, RpcResponse::Service(response)))
             }),
-            18 => CallNumber::decode(&mut buffer).map(|call| {
-                Self::Call(
-                    call,
-                    if buffer.is_empty() { Call::Status } else { Call::Maintenance(buffer) },
-                )
+            18 => CallNumber::decode(&mut buffer).map(|call| match &buffer[..] {
+                [] => Self::Call(call, Call::Status),
+                QUERY => Self::Call(call, Call::Capabilities),
+                _ => Self::Call(call, Call::Maintenance(buffer)),
             }),
             19 => CallNumber::decode(&mut buffer).map(Self::CallCancelled),
             32 => postcard::from_bytes(&buffer).ok().map(Self::ChainRequest),
@@ -421,6 +423,12 @@ impl CallNumber {
         buffer.put_u8(kind);
         buffer.put_u64_le(self.boot.0);
         buffer.put_u64_le(self.number);
+    }
+
+    fn encode_with(self, kind: u8, request: &[u8]) -> Bytes {
+        [&[kind][..], &self.boot.0.to_le_bytes(), &self.number.to_le_bytes(), request]
+            .concat()
+            .into()
     }
 
     fn decode(buffer: &mut Bytes) -> Option<Self> {
@@ -567,6 +575,7 @@ mod tests {
             (response(Ok(Bytes::from_static(b"!"))), bytes(17, &[300, 1], b"\0!")),
             (response(Err(CallError::Unserved)), bytes(17, &[300, 1], &[1])),
             (response(Err(CallError::Busy)), bytes(17, &[300, 1], &[2])),
+            (call(Call::Capabilities), bytes(18, &[300, 1], &[2])),
             (call(Call::Status), bytes(18, &[300, 1], b"")),
             (call(Call::Maintenance(Bytes::from_static(b"?"))), bytes(18, &[300, 1], b"?")),
             (ControlMessage::CallCancelled(number), bytes(19, &[300, 1], b"")),

@@ -72,9 +72,8 @@ pub enum Error {
         /// The name of the limit.
         limit: &'static str,
     },
-    /// The command was introduced after version 0.1.0, and a member has not confirmed that it
-    /// supports the command: that member runs an older version or is unreachable. The command had
-    /// no effect.
+    /// A member has not confirmed that it supports the command: it runs an older version, or is
+    /// unreachable and its version is not known to suffice. The command had no effect.
     OldMember {
         /// The id of that member.
         node: u64,

@@ -1,26 +1,11 @@
 //! The status that a node reports about itself and about the other members.
 
 use crate::cluster::members::IncarnationNumber;
-use holm_state::extension::Extension;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Returns the newest extension of the member that sent this response to a status call. An
-/// unknown number comes from a later version.
-pub(crate) fn extension_from_status(response: &[u8]) -> Extension {
-    let trailer = postcard::take_from_bytes::<Status>(response).map(|(_, trailer)| trailer);
-    let number = trailer.ok().and_then(<[u8]>::first).copied().unwrap_or(0);
-    Extension::from_number(number).unwrap_or(Extension::NEWEST)
-}
-
-/// The `last_error` of a learner that the leader refuses because it lacks an extension. `holm
-/// status` recognizes the first words.
-pub(crate) const OUTDATED: &str = concat!(
-    "its binary is too old for the cluster's state; upgrade it to holm ",
-    env!("CARGO_PKG_VERSION"),
-    " and restart it with the same data"
-);
+pub use crate::compat::capabilities::Outdated;
 
 /// A point-in-time view of one member: its Raft state, its disk, and its connections to the other
 /// members.

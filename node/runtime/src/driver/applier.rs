@@ -41,8 +41,6 @@ pub(super) enum StateKind {
 /// applier, and applied.
 pub(super) struct ApplierHandle {
     state_kind: StateKind,
-    /// The newest version of the state that this build supports.
-    supported_version: u32,
     /// The highest index that is known to be committed and is durable on this member.
     committed: Index,
     /// The highest index that may have been applied before the last restart. Reads wait for this
@@ -87,11 +85,9 @@ impl ApplierHandle {
             clock,
             metrics,
         };
-        let supported_version = replica.supported_version();
         let task = replica.start(applied, channels);
         Self {
             state_kind,
-            supported_version,
             committed: applied,
             read_floor,
             sent: applied,
@@ -108,10 +104,6 @@ impl ApplierHandle {
 
     pub(super) const fn state_kind(&self) -> StateKind {
         self.state_kind
-    }
-
-    pub(super) const fn supported_version(&self) -> u32 {
-        self.supported_version
     }
 
     /// Requests a view of the database for a follower.

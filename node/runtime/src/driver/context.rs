@@ -1,6 +1,7 @@
 //! The state and the services that all components of the driver share: the member's identity and
 //! settings, the Raft core, the transport, and the graceful shutdown.
 
+use super::capabilities::CapabilityTable;
 use super::export::Export;
 use super::trace;
 use crate::cluster::control::ControlMessage;
@@ -49,8 +50,7 @@ pub(super) struct Context {
     pub(super) metrics: Arc<MetricsRecorder>,
     /// The number of ticks since startup.
     pub(super) ticks: u64,
-    /// The connected learners that this member has refused as too old.
-    pub(super) outdated_learners: BTreeSet<NodeId>,
+    pub(super) capabilities: CapabilityTable,
     pub(super) disk_events: mpsc::UnboundedSender<DiskEvent>,
     last_request_number: u64,
     /// The graceful shutdown in progress, if any.
@@ -105,7 +105,7 @@ impl Context {
             system,
             metrics,
             ticks: 0,
-            outdated_learners: BTreeSet::new(),
+            capabilities: CapabilityTable::default(),
             disk_events,
             last_request_number: 0,
             shutdown: None,

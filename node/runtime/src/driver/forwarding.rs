@@ -1,12 +1,10 @@
 //! `Forwarder` sends the proposals that a follower forwards in one iteration of the event loop as
 //! one message, and likewise the leader's responses. The core on either side still sees single
 //! messages, so a batch that is lost, repeated or late is no new case for the protocol.
-//!
-//! Versions 0.1.0 and 0.1.1 ignore a batch. They send no announcement either, so only a peer with
-//! an announcement gets batches.
 
 use super::context::Context;
 use super::trace;
+use crate::cluster::capabilities::Capability;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::message_batch::MessageBatch;
 use holm_raft_core::{Body, Event, Index, Message, NodeId, bug, limit};
@@ -72,7 +70,9 @@ impl Forwarder {
 impl Queue {
     fn send(self, cx: &mut Context) {
         let Message { to, term, .. } = self.messages[0];
-        if self.messages.len() == 1 || cx.raft.announcement_of(to.node).is_none() {
+        if self.messages.len() == 1
+            || cx.capabilities.supports(to.node, Capability::MessageBatches) != Some(true)
+        {
             return self.messages.into_iter().for_each(|message| cx.send_message(message));
         }
         limit::record_hit("batches of forwarded messages");

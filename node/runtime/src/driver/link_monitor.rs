@@ -3,6 +3,7 @@
 //! timeouts in effect to the node's handles.
 
 use super::context::Context;
+use crate::cluster::capabilities::Capabilities;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
@@ -22,11 +23,12 @@ const ATTEMPT_MS_MIN: u64 = 500;
 /// The number of attempts for which the default request timeout leaves time.
 const ATTEMPTS_PER_REQUEST: u64 = 3;
 
-/// The options of [`NodeBuilder`](crate::NodeBuilder) that depend on the links.
+/// The options of [`NodeBuilder`](crate::NodeBuilder) that concern the links and the peers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkOptions {
     pub(crate) adaptive_timeouts: bool,
     pub(crate) priority: u8,
+    pub(crate) capabilities: Capabilities,
 }
 
 impl LinkOptions {
@@ -39,7 +41,11 @@ impl LinkOptions {
 
 impl Default for LinkOptions {
     fn default() -> Self {
-        Self { adaptive_timeouts: true, priority: Raft::DEFAULT_PRIORITY }
+        Self {
+            adaptive_timeouts: true,
+            priority: Raft::DEFAULT_PRIORITY,
+            capabilities: Capabilities::CURRENT,
+        }
     }
 }
 

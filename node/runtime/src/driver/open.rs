@@ -7,6 +7,7 @@ use super::applier::{ApplierHandle, StateKind};
 use super::context::ContextParts;
 use super::link_monitor::{LinkMonitor, LinkOptions};
 use super::log_writer::LogWriter;
+use super::negotiation::Negotiation;
 use super::peer_access::PeerAccess;
 use super::requests::DriverRequest;
 use super::rollbacks::RollbackDetector;
@@ -178,6 +179,7 @@ pub(super) async fn open(
     driver.links = LinkMonitor::start(&mut driver.cx, link_options, timeouts_sender);
     driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
     driver.rollbacks = rollbacks;
+    driver.negotiation = Negotiation::open(&mut driver.cx, link_options.capabilities)?;
     driver.publish_status(None);
     Ok((driver, handle))
 }

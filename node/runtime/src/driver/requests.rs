@@ -4,6 +4,7 @@
 use super::applier::ApplierHandle;
 use super::context::Context;
 use super::rpc::{CallId, IncomingCall};
+use crate::cluster::capabilities::Survey;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::endorsement::Credential;
 use crate::cluster::error::Error;
@@ -46,6 +47,8 @@ pub(crate) enum DriverRequest {
         ring: KeyRing,
         reply: oneshot::Sender<Result<(), Error>>,
     },
+    /// Returns the members' capabilities as this member knows them.
+    Survey(oneshot::Sender<Survey>),
     /// Returns the member list as this member knows it.
     Members {
         reply: oneshot::Sender<Members>,

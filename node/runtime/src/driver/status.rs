@@ -13,8 +13,9 @@ use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
 use crate::cluster::placement::Placement;
 use crate::cluster::route::Route;
-use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, OUTDATED, Role, Status};
+use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, Role, Status};
 use crate::cluster::topology;
+use crate::compat::capabilities::{Outdated, encode_status};
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
@@ -22,7 +23,6 @@ use crate::storage::alarm::Alarm;
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{Index, MemberId, MemberRole, NodeId};
-use holm_state::extension::Extension;
 use holm_transport::PeerStatus;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -121,15 +121,9 @@ impl StatusPublisher {
         published.leader != leader || published.formed != formed
     }
 
-    /// Encodes the response to a peer's status call: the last published status, one byte for the
-    /// newest group of key-value store commands that this member supports (`Extension`), and the
-    /// URL of this member's web page.
+    /// Encodes the last published status as the response to a peer's status call.
     pub(super) fn encode_for_peer(&self, cx: &Context) -> Bytes {
-        let bytes = postcard::to_extend(&*self.status.borrow(), Vec::new());
-        let mut bytes = bytes.expect("a status is always serializable");
-        bytes.push(Extension::NEWEST as u8);
-        bytes.extend(cx.system.page_url().as_bytes());
-        bytes.into()
+        encode_status(&self.status.borrow(), cx.system.page_url())
     }
 
     /// Publishes the member's current `Status` to the node's handles, and logs changes of leader
@@ -296,7 +290,8 @@ impl StatusPublisher {
             let status = self.member_status(cx, member.id.node, info, view);
             // If the member has lost acknowledged data, report that instead of a connection error.
             let rolled_back = rollbacks.rollback_of(member.id).cloned();
-            let outdated = cx.outdated_learners.get(&member.id.node).map(|_| OUTDATED.to_owned());
+            let is_outdated = cx.capabilities.outdated.contains(&member.id.node);
+            let outdated = is_outdated.then(|| Outdated::BY_THIS_BUILD.to_string());
             MemberStatus { last_error: rolled_back.or(outdated).or(status.last_error), ..status }
         };
         configuration.members().zip(infos).map(status).collect()

@@ -17,7 +17,6 @@ use crate::state::capacity::{Capacity, Charge};
 use crate::state::envelope::{Body, Dedup};
 use holm_state::usage::StoreUsage;
 use holm_store::store::Store;
-use std::any::Any;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -40,8 +39,11 @@ impl<S: StateMachine> Node<S> {
     /// Admits a command without reading the store. Returns `None` if the command may not fit.
     pub(super) fn admit_quickly(&self, body: &Body) -> Option<Charge<'_>> {
         let capacity = &self.system.capacity;
-        let growth_max =
-            if capacity.has_limit() { body.commands().map(Store::growth_max).sum() } else { 0 };
+        let growth_max = if capacity.has_limit() {
+            body.commands().map(S::HOLM_HOOKS.growth_max).sum()
+        } else {
+            0
+        };
         match growth_max {
             0 => Some(capacity.no_charge()),
             _ if !capacity.is_current.load(Relaxed) => None,
@@ -59,13 +61,13 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Charge<'_>, Error> {
         let capacity = &self.system.capacity;
         loop {
-            let store = self.current_store(deadline.remaining()).await;
-            let store = store.map_err(|error| deadline.not_proposed(error))?;
+            let state = self.current_state(deadline.remaining()).await;
+            let (bytes, state) = state.map_err(|error| deadline.not_proposed(error))?;
             // The retry gets the cached reply of the first attempt.
             if self.system.retries().has_reply(dedup) {
                 return Ok(capacity.no_charge());
             }
-            let (bytes, growth) = (store.bytes(), measure(capacity, store, body.clone()).await);
+            let growth = measure::<S>(capacity, state, body.clone()).await;
             let usage = capacity.usage();
             let (Some(limit), Some(node), 1..) = (usage.limit_bytes, usage.limit_node, growth)
             else {
@@ -88,22 +90,21 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Returns a clone of the store that includes every committed write, and therefore settles the
-    /// charges of the writes whose outcome this member did not see.
-    async fn current_store(&self, timeout: Duration) -> Result<Store, Error> {
+    /// Returns the size and a copy of a state that includes every committed write, and therefore
+    /// settles the charges of the writes whose outcome this member did not see.
+    async fn current_state(&self, timeout: Duration) -> Result<(u64, S::Snapshot), Error> {
         let unsettled = self.system.capacity.take_unsettled();
-        let clone = |state: &S| (state as &dyn Any).downcast_ref::<Store>().cloned();
-        let store = self.read_within(timeout, clone).await?;
-        unsettled.settle();
-        Ok(store.expect("only the built-in store can have a limit"))
+        let copy = |state: &S| ((S::HOLM_HOOKS.size)(state).1, state.snapshot());
+        self.read_within(timeout, copy).await.inspect(|_| unsettled.settle())
     }
 }
 
 /// Measures a command's growth on a blocking thread, because a command may change many keys.
-async fn measure(capacity: &Capacity, store: Store, body: Body) -> u64 {
+async fn measure<S: StateMachine>(capacity: &Capacity, state: S::Snapshot, body: Body) -> u64 {
     let _exclusive = capacity.trial_lock.lock().await;
     #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
-    let growth = tokio::task::spawn_blocking(move || store.growth(body.commands()));
+    let growth =
+        tokio::task::spawn_blocking(move || (S::HOLM_HOOKS.growth)(state, &mut body.commands()));
     // The task fails only if the runtime is shutting down, or if `apply` would panic too.
     growth.await.unwrap_or(0)
 }
@@ -140,7 +141,7 @@ pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
         {
             let capacity = &node.system.capacity;
             let needs_read = !capacity.is_current.load(Relaxed) || capacity.has_unsettled();
-            let has_read = needs_read && node.current_store(node.request_timeout()).await.is_ok();
+            let has_read = needs_read && node.current_state(node.request_timeout()).await.is_ok();
             announcer.announce_changes(&node).await;
             capacity.is_current.fetch_or(has_read, Relaxed);
             log_usage(capacity, node.id());

@@ -1,21 +1,13 @@
 //! `Node::propose_batch`: many commands in one log entry.
-//!
-//! Versions 0.1.0 and 0.1.1 stop at such an entry, so a cluster's first batch is proposed only
-//! after the members have reported a newer version. The system state then records that batches are
-//! in use, which keeps older binaries from joining and from receiving the log as learners.
 
 use crate::StateMachine;
+use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
-use crate::handle::{Deadline, Node, NodeInternals, ProposeOptions, check_size};
+use crate::handle::{Node, NodeInternals, ProposeOptions, check_size};
 use crate::state::command_list::CommandListBuilder;
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::Applied;
 use holm_state::codec;
-use holm_state::extension::Extension;
-use std::time::Duration;
-
-/// The time for which a cluster's first batch waits for a member that is not connected yet.
-const CONNECT_GRACE: Duration = Duration::from_secs(1);
 
 impl<S: StateMachine> Node<S> {
     /// Proposes several commands as one log entry, and returns their replies in order. A batch
@@ -26,8 +18,8 @@ impl<S: StateMachine> Node<S> {
     /// state machine rejects in its reply does not affect the others. The commands share one log
     /// index and one call of [`advance`](StateMachine::advance).
     ///
-    /// The first batch in a cluster requires every member, except learners that are offline, to
-    /// confirm that it runs at least version 0.1.2. Afterwards, no member may run an older version.
+    /// The first batch in a cluster requires that every member, except learners that are offline,
+    /// has confirmed its support for batches. Afterwards, a member without that support is refused.
     ///
     /// Dropping the future does not cancel the batch.
     ///
@@ -74,7 +66,7 @@ impl<S: StateMachine> Node<S> {
         let key = |key| self.idempotency_key(key, &[b"holm batch ", &body.bytes()[..]].concat());
         let dedup = options.key.map(key).transpose()?.map_or(Dedup::None, Dedup::Keyed);
         let deadline = self.proposal_deadline(options.timeout);
-        self.require_batches(&deadline).await?;
+        self.require(Capability::Batches, &deadline).await?;
         self.require_version(version, &deadline).await?;
         Ok(self.propose_with_retries(body, dedup, &deadline).await?.into_batch())
     }
@@ -94,52 +86,5 @@ impl<S: StateMachine> Node<S> {
             version = version.max(S::required_version(&command));
         }
         Ok((Body::Batch(list.finish()), version))
-    }
-
-    /// Returns once all members are known to support batches.
-    pub(super) async fn require_batches(&self, deadline: &Deadline) -> Result<(), Error> {
-        if self.system.has_batches() {
-            Ok(())
-        } else {
-            Box::pin(self.survey_batches(deadline)).await
-        }
-    }
-
-    async fn survey_batches(&self, deadline: &Deadline) -> Result<(), Error> {
-        // The local state may lack an earlier batch, or the current members.
-        let caught_up = self.read_within(deadline.remaining(), |_| ()).await;
-        caught_up.map_err(|error| deadline.not_proposed(error))?;
-        let grace = deadline.at_most(CONNECT_GRACE.min(deadline.remaining() / 2));
-        while !self.system.has_batches() {
-            let newest = Extension::NEWEST;
-            match self.query_member_extensions(newest, newest, deadline).await {
-                Err(Error::OldMember { .. }) if self.pause_before_retry(&grace).await => {}
-                result => return result.map(drop),
-            }
-        }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::join_protocol::JoinResponse;
-    use crate::config::Config;
-    use crate::handle::join::server::check_extension;
-    use crate::state::system::State;
-    use holm_store::store::Store;
-
-    #[tokio::test]
-    async fn first_batch_blocks_old_binaries_from_joining() {
-        let config = Config::local_cluster(1).await.unwrap().remove(0);
-        let node = Node::open(config, Store::default()).await.unwrap();
-        let released = Extension::Couriers as u8;
-        assert_eq!(check_extension(&node, released).await, Ok(()));
-        node.propose_batch([]).await.unwrap();
-        assert!(matches!(check_extension(&node, released).await, Err(JoinResponse::Refused(_))));
-        let snapshot = postcard::to_stdvec(&node.system.freeze()).unwrap();
-        assert_eq!(snapshot, [1, 6, 0]);
-        assert!(postcard::from_bytes::<State>(&snapshot).unwrap().has_batches);
     }
 }

@@ -2,12 +2,11 @@
 
 use super::admission::spawn_limit_monitor;
 use super::backup::BackupState;
+use super::capabilities::upgrade_in_background;
 use super::deadline::Settings;
-use super::extension::spawn_upgrade;
 use super::join::server::serve_non_members;
 use super::maintenance::spawn_maintenance;
 use super::read::WATCHES_MAX;
-use super::versions::spawn_version_raiser;
 use super::{Node, WeakNode};
 use crate::StateMachine;
 use crate::cluster::status::Status;
@@ -42,7 +41,7 @@ use tokio::sync::watch;
 #[must_use = "the member starts only when `open` is called"]
 pub struct NodeBuilder<S: StateMachine> {
     config: Config,
-    link_options: LinkOptions,
+    pub(super) link_options: LinkOptions,
     form_if_new: bool,
     upgrades_automatically: bool,
     env: Option<Environment>,
@@ -184,7 +183,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// # Errors
     /// If the configuration, the storage or the listen address is unusable.
-    pub async fn open(self, state: S) -> Result<Node<S>, OpenError> {
+    pub async fn open(mut self, state: S) -> Result<Node<S>, OpenError> {
         let Self { config, form_if_new, env, startup_status, store_bytes_max, .. } = self;
         // Validate first, so that an invalid configuration creates no data directory.
         config.check().and(self.link_options.check()).map_err(OpenError::Config)?;
@@ -195,8 +194,12 @@ impl<S: StateMachine> NodeBuilder<S> {
         });
         let policy =
             if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
-        let upgrades_automatically = self.upgrades_automatically;
-        let settings = Settings { upgrades_automatically, ..Settings::from_config(&config) };
+        let own = &mut self.link_options.capabilities;
+        // A witness runs no state machine, so no version excludes it.
+        own.version = if config.is_witness() { u32::MAX } else { S::STATE_VERSION };
+        own.automatic_version = if self.upgrades_automatically { own.version } else { 0 };
+        let settings =
+            Settings { automatic_version: own.automatic_version, ..Settings::from_config(&config) };
         let (clock, entropy) = (Arc::clone(&env.clock), Arc::clone(&env.entropy));
         let command_budget = MemoryBudget::new(config.waiting_bytes_max);
         let cluster = config.cluster.clone();
@@ -240,15 +243,10 @@ impl<S: StateMachine> NodeBuilder<S> {
             metrics,
             state_machine: PhantomData,
         };
-        // Background tasks serve nodes that ask to join, serve maintenance calls, upgrade the
-        // built-in store to newer command formats, and track its size limit.
         tokio::task::spawn(serve_non_members(non_members, WeakNode::downgrade(&node), links));
-        if !node.is_witness() {
-            spawn_upgrade(&node);
-            spawn_version_raiser(&node);
-            if let Some(limit) = store_bytes_max {
-                spawn_limit_monitor(&node, limit);
-            }
+        tokio::task::spawn(upgrade_in_background(WeakNode::downgrade(&node)));
+        if let Some(limit) = store_bytes_max.filter(|_| !node.is_witness()) {
+            spawn_limit_monitor(&node, limit);
         }
         spawn_maintenance(&node).await;
         Ok(node)

@@ -5,6 +5,7 @@
 //! the cluster can discard them.
 
 use crate::StateMachine;
+use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
 use crate::handle::{Deadline, Node, NodeInternals};
 use crate::state::envelope::{Body, Dedup, SessionPosition};
@@ -135,7 +136,7 @@ impl<S: StateMachine> Client<S> {
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
         let (body, version) = self.node.encode_batch(commands)?;
         let deadline = self.node.proposal_deadline(None);
-        self.node.require_batches(&deadline).await?;
+        self.node.require(Capability::Batches, &deadline).await?;
         self.propose_in_session(deadline, body, version).await.map(ProposalOutput::into_batch)
     }
 

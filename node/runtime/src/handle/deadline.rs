@@ -48,8 +48,8 @@ pub(crate) struct Settings {
     pub(crate) command_bytes_max: usize,
     /// If set, proposals succeed only while this member is the leader of this term.
     pub(crate) leader_term: Option<Term>,
-    /// Whether the member lets the cluster's version rise without `Node::raise_version`.
-    pub(crate) upgrades_automatically: bool,
+    /// The version to which the member lets the cluster rise without `Node::raise_version`.
+    pub(crate) automatic_version: u32,
 }
 
 impl Settings {
@@ -63,7 +63,7 @@ impl Settings {
             retention_ms: millis(config.idempotency_retention),
             command_bytes_max: config.command_bytes_max,
             leader_term: None,
-            upgrades_automatically: true,
+            automatic_version: 0,
         }
     }
 }
@@ -180,7 +180,8 @@ impl Deadline {
     /// Converts the error of a preparatory step, such as opening a client session, to the error of
     /// the command itself. `Unknown` becomes `Unavailable`, because the command was never proposed.
     pub(crate) fn not_proposed(&self, error: Error) -> Error {
-        if matches!(error, Error::Unknown { .. }) { self.unavailable() } else { error }
+        let is_timeout = matches!(error, Error::Unknown { .. } | Error::Unavailable { .. });
+        if is_timeout { self.unavailable() } else { error }
     }
 
     /// Converts a failure that the driver reported to the public error.

@@ -11,6 +11,7 @@ use crate::cluster::control::Call;
 use crate::cluster::error::Error;
 use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
 use crate::cluster::status::Status;
+use crate::compat::capabilities::decode_status;
 use crate::config::environment::Clock;
 use crate::config::metrics::Distribution;
 use crate::driver::CallError;
@@ -187,12 +188,9 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
             }
             RpcError::Unknown => format!("it did not respond within {timeout:?}"),
         })?;
-        let status = postcard::take_from_bytes(&response);
-        let (status, trailer) = status.map_err(|_| "it runs another version of holm".to_owned())?;
-        // The encoded status is followed by one byte for the member's supported command format, and
-        // then by the URL of its web page.
-        let page = trailer.get(1..).and_then(|page| std::str::from_utf8(page).ok());
-        Ok((status, page.unwrap_or_default().to_owned()))
+        let (status, _, page) =
+            decode_status(&response).ok_or("it runs another version of holm")?;
+        Ok((status, page.to_owned()))
     }
 
     async fn snapshot_on(&self, to: u64) -> Result<SnapshotReport, String> {

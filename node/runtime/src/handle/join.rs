@@ -11,6 +11,7 @@ pub(crate) mod server;
 pub use crate::compat::join::*;
 
 use crate::StateMachine;
+use crate::cluster::capabilities::{Capability, Presence};
 use crate::cluster::join_protocol::{
     Admission, JoinRequest, JoinResponse, OTHER_VERSION, decode, encode,
 };
@@ -21,9 +22,8 @@ use crate::config::environment::Environment;
 use crate::config::security::Security;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
-use crate::handle::Node;
-use crate::handle::maintenance::Request;
 use crate::handle::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError};
+use crate::handle::{Deadline, Node};
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::MemberId;
 use holm_state::digest;
@@ -192,12 +192,9 @@ impl<S: StateMachine> Node<S> {
         if !members.iter().any(|member| member.is_witness()) {
             return Ok(false);
         }
-        let others = members.iter().filter(|it| !it.is_witness() && it.node != self.id());
-        let others: Vec<_> = others.map(|member| member.node).collect();
-        let timeout = Duration::from_millis(self.timeouts().attempt_timeout_ms);
-        // This request and encrypted tickets were both added in version 0.1.3.
-        let responses = self.call_members::<usize>(&others, Request::CallsInFlight, timeout).await;
-        Ok(!responses.contains(&Ok(None)))
+        let deadline = self.attempt_within(&Deadline::new(self.default_timeout()));
+        let result = self.negotiate(Capability::EncryptedTickets, &deadline).await;
+        Ok(!matches!(result, Ok(Err(member)) if member.presence == Presence::Confirmed))
     }
 
     /// Reserves and returns the next member id that no member and no open invitation (join ticket)

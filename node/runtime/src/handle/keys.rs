@@ -1,6 +1,7 @@
 //! Prefix deletion and TTLs in the built-in [`Store`]: `Node::transact`, `Node::renew_key` and
 //! `Node::time_until`.
 
+use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
 use crate::handle::deadline::Deadline;
 use crate::handle::{Node, ProposeOptions};
@@ -17,9 +18,8 @@ impl Node<Store> {
     /// Applies a transaction atomically, and waits until this member has applied it. With a
     /// `fence`, the transaction is applied only if the claim that the fence identifies is valid.
     ///
-    /// Prefix deletion and `keep_ttl` require every member to run a version after 0.1.1, which each
-    /// member must confirm before their first use. A transaction without them is an ordinary
-    /// [`change_keys`](Self::change_keys).
+    /// The members must have confirmed their support before the first prefix deletion or
+    /// `keep_ttl`. A transaction without them is an ordinary [`change_keys`](Self::change_keys).
     ///
     /// # Errors
     /// [`Error::ClaimOver`], [`Error::OldMember`], or as for [`propose`](Self::propose).
@@ -38,7 +38,7 @@ impl Node<Store> {
     }
 
     /// Restarts a key's TTL without changing the key's value or revision. `fence` works as for
-    /// [`transact`](Self::transact). Every member must run a version after 0.1.1.
+    /// [`transact`](Self::transact), and the same confirmations are needed.
     ///
     /// # Errors
     /// As for [`transact`](Self::transact).
@@ -70,7 +70,8 @@ impl Node<Store> {
             return Err(Error::ClaimOver);
         }
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
-        let supported = self.cluster_extension(Extension::NEWEST, &deadline).await?;
+        let supported =
+            self.require(Capability::Extension(Extension::Checkpoints), &deadline).await?;
         let command = edit.encode();
         let dedup = self.dedup_for_key(options.key, &command)?;
         self.propose_extension(supported, command, (fence, dedup), &deadline).await

@@ -1,11 +1,10 @@
 //! Compaction on request ([`Node::snapshot`]), and the task that serves the maintenance calls of
-//! other members: requests for a snapshot, a hash of the state, the supported version, and the
-//! size limits of the store.
+//! other members: requests for a snapshot, a hash of the state, and the size limits of the store.
 
-use super::survey::join_all;
 use crate::StateMachine;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::error::Error;
+use crate::compat::capabilities::{decode_response, encode_response};
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::store_limits::Announcement;
 use crate::handle::{Node, RpcError, WeakNode};
@@ -13,6 +12,8 @@ use crate::state::system::Command;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -20,9 +21,6 @@ use tokio::task::JoinHandle;
 const REMOTE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The interval at which a caller checks that the other member is still serving its call.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
-/// The first byte of a response. Older versions respond with their status, which begins with the
-/// length of the cluster's name.
-const RESPONSE_TAG: u8 = u8::MAX;
 
 /// The result of [`Node::snapshot`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,8 +46,8 @@ pub(super) enum Request {
     Snapshot,
     /// The response has the store's size limit of each member that the called member knows.
     StoreLimits(Announcement),
-    /// The response is a `VersionSupport`.
-    Version,
+    /// Reserves the encoding of `Call::Capabilities`, to which the driver responds.
+    Capabilities,
     /// The member will hash its state at the entry with this marker. The response is `()`.
     PrepareHash(u64),
     /// The response is the `Result<(u64, StateHash), String>` for this marker.
@@ -134,7 +132,7 @@ impl<S: StateMachine> Node<S> {
     ) -> MemberResponse<T> {
         let request = postcard::to_stdvec(&request).expect("a request is always serializable");
         let response = self.send_call(Call::Maintenance(request.into()), to, timeout).await?;
-        Ok(response.strip_prefix(&[RESPONSE_TAG]).and_then(|body| postcard::from_bytes(body).ok()))
+        Ok(decode_response(&response))
     }
 
     /// Calls the members `to` concurrently, and returns their responses in the same order.
@@ -161,7 +159,6 @@ impl<S: StateMachine> Node<S> {
                     encode_response(&self.snapshot().await.map_err(|error| error.to_string()))
                 }
                 Ok(Request::StoreLimits(limits)) => encode_response(&self.on_announcement(limits)),
-                Ok(Request::Version) => encode_response(&self.version_support()),
                 Ok(Request::PrepareHash(marker)) => {
                     self.prepare_hash(marker);
                     encode_response(&())
@@ -169,7 +166,7 @@ impl<S: StateMachine> Node<S> {
                 Ok(Request::Hash(marker)) => encode_response(&self.collect_hash(marker).await),
                 Ok(Request::CallsInFlight) => encode_response(&calls_in_flight),
                 // The request comes from a later version.
-                Err(_) => Bytes::new(),
+                Ok(Request::Capabilities) | Err(_) => Bytes::new(),
             };
             self.respond_to_call(id, response).await;
         };
@@ -198,9 +195,21 @@ pub(super) fn explain<T>(response: MemberResponse<T>) -> Result<T, String> {
     Err(problem.to_owned())
 }
 
-fn encode_response(response: &impl Serialize) -> Bytes {
-    let encoded = postcard::to_extend(response, vec![RESPONSE_TAG]);
-    encoded.expect("a response is always serializable").into()
+/// Runs `futures` concurrently, and returns their outputs in the same order.
+pub(super) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    let mut slots: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
+    poll_fn(|context| {
+        for (future, output) in slots.iter_mut().filter(|(_, output)| output.is_none()) {
+            if let Poll::Ready(value) = future.as_mut().poll(context) {
+                *output = Some(value);
+            }
+        }
+        if slots.iter().any(|(_, output)| output.is_none()) {
+            return Poll::Pending;
+        }
+        Poll::Ready(slots.drain(..).filter_map(|(_, output)| output).collect())
+    })
+    .await
 }
 
 /// Spawns the task that serves maintenance calls until the member stops.

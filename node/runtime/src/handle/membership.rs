@@ -5,6 +5,7 @@
 //! includes the index of the configuration that the change applies to.
 
 use crate::StateMachine;
+use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
 use crate::cluster::members::{
     Attempt, Change, ChangeOptions, LeaderRequest, LeaderResponse, Members, MembershipError,
@@ -14,7 +15,6 @@ use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{Deadline, Effect, Node};
 use holm_raft_core::Index;
-use holm_state::extension::Extension;
 use tokio::sync::oneshot;
 
 impl<S: StateMachine> Node<S> {
@@ -100,10 +100,8 @@ impl<S: StateMachine> Node<S> {
         attempt: Attempt,
     ) -> Result<Index, MembershipError> {
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
-        // Older versions can't decode a configuration with a witness.
         if matches!(&change, Change::Add { new, .. } if new.member.is_witness()) {
-            self.require_data()?;
-            self.query_member_extensions(Extension::NEWEST, Extension::NEWEST, &deadline).await?;
+            self.require(Capability::Witness, &deadline).await?;
         }
         let mut effect = Effect::None;
         let attempts =

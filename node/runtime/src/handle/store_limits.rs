@@ -8,8 +8,7 @@ use crate::StateMachine;
 use crate::cluster::members::{Member, MemberRole};
 use crate::config::time::millis;
 use crate::handle::Node;
-use crate::handle::maintenance::Request;
-use crate::handle::survey::join_all;
+use crate::handle::maintenance::{Request, join_all};
 use crate::state::capacity::Limits;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -71,10 +70,10 @@ impl Announcer {
 async fn announce<S: StateMachine>(node: &Node<S>, to: u64, limits: &Limits) -> Option<u64> {
     let request = Request::StoreLimits(Announcement(limits.clone()));
     let response = node.call_member::<Limits>(to, request, CALL_TIMEOUT).await.ok()?;
-    // A member without a limit, such as one of an older version, never announces that.
+    // A member without a limit never announces that.
     let known = response.unwrap_or_default();
     let current = if known.contains_key(&to) { Limits::new() } else { [(to, None)].into() };
-    // The response is only hearsay, because a later announcement may be handled before it.
+    // The response may be stale, because a later announcement may be handled before it.
     node.system.capacity.learn_limits(current, known);
     Some(to)
 }

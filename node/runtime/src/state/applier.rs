@@ -130,9 +130,6 @@ pub(crate) trait AnyReplica: Send {
         snapshot: Option<&Snapshot>,
     ) -> Result<Option<EntryId>, ReplicaError>;
 
-    /// Returns [`StateMachine::STATE_VERSION`].
-    fn supported_version(&self) -> u32;
-
     /// Spawns the applier task, which takes ownership of the replica. `applied` is the replica's
     /// applied index.
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()>;
@@ -146,10 +143,6 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
     ) -> Result<Option<EntryId>, ReplicaError> {
         let snapshot = snapshot.map(|it| (&it.data[..], it.meta.last.index, it.meta.time));
         Self::open(self, home, snapshot)
-    }
-
-    fn supported_version(&self) -> u32 {
-        S::STATE_VERSION
     }
 
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()> {

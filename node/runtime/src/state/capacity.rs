@@ -89,12 +89,12 @@ impl Capacity {
         self.limits().of_members().collect()
     }
 
-    /// Replaces the limits in `current`. The limits in `hearsay` may be outdated, so they only
+    /// Replaces the limits in `current`. The limits in `fallback` may be outdated, so they only
     /// supply those that are unknown, such as the limit of a member that is down.
-    pub(crate) fn learn_limits(&self, current: Limits, hearsay: Limits) {
+    pub(crate) fn learn_limits(&self, current: Limits, fallback: Limits) {
         let mut limits = self.limits();
         limits.reported.extend(current);
-        for (node, limit) in hearsay {
+        for (node, limit) in fallback {
             limits.reported.entry(node).or_insert(limit);
         }
         self.publish_limit(&limits);

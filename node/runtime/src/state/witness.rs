@@ -20,10 +20,6 @@ impl AnyReplica for Stateless {
         Ok(None)
     }
 
-    fn supported_version(&self) -> u32 {
-        u32::MAX
-    }
-
     fn start(self: Box<Self>, _: Index, mut channels: Channels) -> JoinHandle<()> {
         tokio::task::spawn(async move {
             while let Some(work) = channels.work.recv().await {

@@ -7,7 +7,7 @@ use super::survey::{Reporter, Survey, authority};
 use bytesize::ByteSize;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::route::Route;
-use holm_runtime::cluster::status::{DiskState, MemberStatus, Role, Status};
+use holm_runtime::cluster::status::{DiskState, MemberStatus, Outdated, Role, Status};
 use holm_runtime::store::StoreUsage;
 use holm_runtime::{WitnessState, WitnessStatus};
 use holm_server::http::VALUE_BYTES_MAX;
@@ -241,11 +241,9 @@ impl<'a> Cluster<'a> {
                 format!("start it on the newest copy of its storage, or {}", replace_hint(id)),
             ));
         }
-        let mut errors = self.statuses.values().filter_map(|status| last_error(status, id));
-        // The hint names the version of the member that refuses, which may differ from this build.
-        let refusal = errors.find(|error| error.starts_with("its binary is too old"));
-        if let Some((reason, hint)) = refusal.and_then(|error| error.split_once("; ")) {
-            let problem = format!("member {id} is refused: {reason}");
+        let mut reports = self.statuses.values().filter_map(|status| peer(status, id));
+        if let Some(Outdated { hint }) = reports.find_map(Outdated::of) {
+            let problem = format!("member {id} is refused: {}", Outdated::REASON);
             return Some(Severity::Persistent.problem(problem, hint.to_owned()));
         }
         if self.statuses.contains_key(&id) {

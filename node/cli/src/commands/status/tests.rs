@@ -216,7 +216,10 @@ fn faulty_member_degrades_the_cluster() {
             "member 1 has lost data",
         ),
         (
-            |own| own.members[0].last_error = Some("its binary is too old; upgrade it".into()),
+            |own| {
+                own.members[0].last_error =
+                    Some("its binary is too old for the cluster's state; upgrade it".into())
+            },
             "member 1 is refused: its binary is too old",
         ),
     ];

@@ -12,6 +12,7 @@ use super::{
     AT_WITNESS, JOIN_PURPOSE, TicketKind, WRONG_MEMBER, consumer_id, topology_from_admission,
 };
 use crate::StateMachine;
+use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::endorsement::Credential;
 use crate::cluster::error::Error;
 use crate::cluster::join_protocol::{
@@ -23,6 +24,7 @@ use crate::cluster::members::{
 };
 use crate::cluster::route::Route;
 use crate::cluster::topology::{Link, Member, Topology};
+use crate::compat::capabilities::Outdated;
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::tickets::Ticket;
@@ -283,40 +285,28 @@ fn failed_change_response(error: &MembershipError) -> JoinResponse {
     }
 }
 
-/// Refuses a joining node whose build is too old for the built-in store or for the application's
-/// state.
-async fn check_build<S: StateMachine>(
+/// Refuses a joining node whose build is too old for the replicated state. The check runs before
+/// the node's ticket is consumed, so the ticket remains usable after an upgrade.
+pub(crate) async fn check_build<S: StateMachine>(
     node: &Node<S>,
     extension: u8,
     version: Option<u32>,
 ) -> Result<(), JoinResponse> {
-    if let Some(build) = version.filter(|build| *build < S::STATE_VERSION) {
-        let cluster = node.version().await.map_err(|it| JoinResponse::Later(it.to_string()))?;
-        let result = ReplicaError::check_version(cluster, build);
-        result.map_err(|error| JoinResponse::Refused(error.to_string()))?;
-    }
-    check_extension(node, extension).await
-}
-
-/// Refuses a joining node whose binary is too old to load the replicated state. `supported` is the
-/// newest extension (level of store commands) that the node can decode. The check runs before the
-/// node's one-time join ticket is consumed, so the ticket remains usable after an upgrade.
-pub(crate) async fn check_extension<S: StateMachine>(
-    node: &Node<S>,
-    supported: u8,
-) -> Result<(), JoinResponse> {
-    if supported >= Extension::NEWEST as u8 {
+    let version = version.unwrap_or(S::STATE_VERSION);
+    if extension >= Capabilities::CURRENT.extension && version >= S::STATE_VERSION {
         return Ok(());
     }
-    match node.read(S::HOLM_HOOKS.required_extension).await {
-        Ok(required) if required <= supported && !node.system.has_batches() => Ok(()),
-        Ok(_) => Err(JoinResponse::Refused(format!(
-            "its binary is too old for the cluster's state; upgrade it to holm {}, and join with \
-             the same ticket",
-            env!("CARGO_PKG_VERSION")
-        ))),
-        Err(error) => Err(JoinResponse::Later(error.to_string())),
+    let cluster = node.version().await.map_err(|it| JoinResponse::Later(it.to_string()))?;
+    let result = ReplicaError::check_version(cluster, version);
+    result.map_err(|error| JoinResponse::Refused(error.to_string()))?;
+    let build =
+        Capabilities::from_extension(extension).union(Capability::AutomaticVersion(version));
+    if build.includes(node.system.in_use()) {
+        return Ok(());
     }
+    let (reason, version) = (Outdated::REASON, env!("CARGO_PKG_VERSION"));
+    let hint = format!("upgrade it to holm {version}, and join with the same ticket");
+    Err(JoinResponse::Refused(format!("{reason}; {hint}")))
 }
 
 /// Explains why a join ticket was refused. The peer has proved that it knows the cluster's secret,

@@ -2,6 +2,7 @@
 //! other tasks read it under a lock without going through the applier.
 
 use super::{Command, Reply, State};
+use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
 use crate::config::environment::{Clock, Entropy};
@@ -47,7 +48,7 @@ pub struct SharedState {
     name: String,
     /// The cluster's epoch.
     epoch: AtomicU64,
-    /// The newest `Extension` of the store that every member is known to support.
+    /// The newest `Extension` of the store that the applied state uses.
     pub(crate) extension: AtomicU8,
     /// The size and the size limit of the built-in store.
     pub(crate) capacity: Capacity,
@@ -176,13 +177,21 @@ impl SharedState {
         self.read().state.version
     }
 
-    /// Returns whether this member has applied a batch of commands, or a snapshot after one.
-    pub(crate) fn has_batches(&self) -> bool {
-        self.read().state.has_batches
+    /// Returns the number of the newest extension that the applied state uses.
+    pub(crate) fn extension(&self) -> u8 {
+        self.extension.load(Ordering::Relaxed)
+    }
+
+    /// Returns the capabilities that the applied state requires of every member.
+    pub(crate) fn in_use(&self) -> Capabilities {
+        let State { version, has_batches, .. } = self.read().state;
+        let in_use = Capabilities::from_extension(self.extension());
+        let in_use = in_use.union(Capability::AutomaticVersion(version));
+        if has_batches { in_use.union(Capability::Batches) } else { in_use }
     }
 
     pub(crate) fn record_batch(&self) {
-        if !self.has_batches() {
+        if !self.read().state.has_batches {
             self.write().state.has_batches = true;
         }
     }

@@ -1,0 +1,203 @@
+//! The table of the peers' capabilities.
+//!
+//! A member queries each peer that connects. The response also has the confirmations of the other
+//! voters, so a member learns about a voter that it has never met. The voters' confirmations are
+//! saved in a file, and never enter the log, which would rule out a downgrade.
+
+use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
+use crate::cluster::member_info::MemberInfo;
+use crate::compat::capabilities::{AgedConfirmation, encode_capabilities};
+use bytes::Bytes;
+use holm_raft_core::{Configuration, Incarnation, MemberId, MemberRole, NodeId, bug};
+use holm_transport::Neighbours;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The pause before a query is repeated doubles up to this many milliseconds.
+const QUERY_PAUSE_MS_MAX: u64 = 2_000;
+
+/// The latest confirmation of each member, and the state of the query to each connected peer.
+#[derive(Default)]
+pub(super) struct CapabilityTable {
+    pub(super) own: Capabilities,
+    confirmations: BTreeMap<MemberId, Confirmation>,
+    connections: BTreeMap<NodeId, Connection>,
+    /// The connected members that this member refuses.
+    pub(super) outdated: BTreeSet<NodeId>,
+}
+
+struct Confirmation {
+    capabilities: Capabilities,
+    /// The time on this member's clock. `None` for a confirmation from a file, which is the oldest.
+    at_ms: Option<i128>,
+}
+
+#[derive(Default)]
+struct Connection {
+    /// The peer's incarnation and capabilities, once it has responded.
+    confirmed: Option<(MemberId, Capabilities)>,
+    /// Whether to query the peer although it has responded.
+    needs_refresh: bool,
+    since_ms: u64,
+    next_query_ms: u64,
+}
+
+impl CapabilityTable {
+    /// Returns the capabilities that `node` has confirmed on its current connection.
+    pub(super) fn of(&self, node: NodeId) -> Option<Capabilities> {
+        Some(self.connections.get(&node)?.confirmed?.1)
+    }
+
+    /// Returns whether the connected peer `node` has `capability`, if that is known.
+    pub(super) fn supports(&self, node: NodeId, capability: Capability) -> Option<bool> {
+        self.of(node).map(|capabilities| capabilities.includes(capability))
+    }
+
+    pub(super) fn on_connect(&mut self, node: NodeId, now: u64) {
+        self.connections.insert(node, Connection { since_ms: now, ..Connection::default() });
+    }
+
+    pub(super) fn on_disconnect(&mut self, node: NodeId) {
+        self.connections.remove(&node);
+        self.outdated.remove(&node);
+        bug!(CapabilitiesForgotten => self.confirmations.retain(|id, _| id.node != node));
+    }
+
+    /// Returns the peers to contact now: those that owe a response, and those that lack `version`.
+    pub(super) fn take_due(&mut self, version: u32, now: u64, pause_ms_min: u64) -> Vec<NodeId> {
+        let due = self.connections.iter_mut().filter(|(_, it)| {
+            let is_open = it.confirmed.is_none_or(|(_, peer)| peer.version < version);
+            (is_open || it.needs_refresh) && it.next_query_ms <= now
+        });
+        let postpone = |(node, connection): (&NodeId, &mut Connection)| {
+            let pause_ms = now.saturating_sub(connection.since_ms).min(QUERY_PAUSE_MS_MAX);
+            connection.next_query_ms = now + pause_ms.max(pause_ms_min);
+            *node
+        };
+        due.map(postpone).collect()
+    }
+
+    /// Returns the response to a peer's query.
+    pub(super) fn response(&self, configuration: &Configuration, now: u64) -> Bytes {
+        encode_capabilities(self.own, &self.of_voters(configuration, Some(now)))
+    }
+
+    /// Records the response to a query that was sent at `sent_ms`, unless that was on an earlier
+    /// connection.
+    pub(super) fn confirm(&mut self, from: MemberId, capabilities: Capabilities, sent_ms: u64) {
+        let connection = self.connections.get_mut(&from.node).filter(|it| it.since_ms <= sent_ms);
+        let Some(connection) = connection else { return };
+        (connection.confirmed, connection.needs_refresh) = (Some((from, capabilities)), false);
+        self.confirmations.insert(from, Confirmation { capabilities, at_ms: Some(sent_ms.into()) });
+    }
+
+    /// Adds the confirmations that are newer than the known ones. Their ages count back from
+    /// `sent_ms`, so that the time in transit never makes one look newer.
+    pub(super) fn merge(&mut self, voters: &[AgedConfirmation], sent_ms: u64) {
+        bug!(CapabilitiesForgotten => return);
+        for &((node, incarnation), capabilities, age_ms) in voters {
+            let member = MemberId::new(NodeId(node), Incarnation(incarnation));
+            let at_ms = age_ms.map(|age_ms| i128::from(sent_ms) - i128::from(age_ms));
+            if self.confirmations.get(&member).is_none_or(|known| known.at_ms < at_ms) {
+                self.confirmations.insert(member, Confirmation { capabilities, at_ms });
+            }
+        }
+    }
+
+    /// Limits the table's size. Until then it keeps non-members, because the local log may lag.
+    pub(super) fn forget_former_members(&mut self, configuration: &Configuration) {
+        if self.confirmations.len() > 2 * Configuration::MEMBERS_MAX {
+            self.confirmations.retain(|member, _| configuration.contains(*member));
+        }
+    }
+
+    /// Returns the confirmations of the voters and the joining members, with their ages at `now`.
+    pub(super) fn of_voters(
+        &self,
+        configuration: &Configuration,
+        now: Option<u64>,
+    ) -> Vec<AgedConfirmation> {
+        let voters = configuration.members().filter(|(_, role)| *role != MemberRole::Learner);
+        let confirmation = |id: MemberId| {
+            let Confirmation { capabilities, at_ms } = *self.confirmations.get(&id)?;
+            let age_ms =
+                now.zip(at_ms).and_then(|(now, at)| (i128::from(now) - at).try_into().ok());
+            Some(((id.node.0, id.incarnation.0), capabilities, age_ms))
+        };
+        voters.filter_map(|(member, _)| confirmation(member.id)).collect()
+    }
+
+    /// Describes the data members of `configuration`. If a voter is absent, also queries the other
+    /// voters again, because they may have seen it more recently.
+    pub(super) fn survey(
+        &mut self,
+        (me, configuration): (MemberId, &Configuration),
+        links: &[Neighbours],
+        in_use: Capabilities,
+    ) -> Survey {
+        let info = |node| MemberInfo::decode(&configuration.member(node)?.info).ok();
+        // A connection through relays takes time to start, so the links decide who is online.
+        let online = reachable(links, me.node, |node| info(node).is_some_and(|info| info.relay));
+        let support = |id: MemberId| {
+            let current = if id.node == me.node { Some(self.own) } else { self.of(id.node) };
+            let presence = match current {
+                Some(_) => Presence::Confirmed,
+                None if online.contains(&id.node) => Presence::Pending,
+                None if self.connections.contains_key(&id.node) => Presence::Pending,
+                None => Presence::Offline,
+            };
+            let remembered = self.confirmations.get(&id).map(|it| it.capabilities);
+            let capabilities = current.or(remembered).unwrap_or_default();
+            let is_learner = configuration.role(id) == Some(MemberRole::Learner);
+            MemberSupport { node: id.node.0, is_learner, presence, capabilities }
+        };
+        let ids = configuration.members().map(|(member, _)| member.id).filter(|id| *id != me);
+        let ids = [me].into_iter().chain(ids).filter(|id| !configuration.is_witness(*id));
+        let members: Vec<_> = ids.map(support).collect();
+        if members.iter().any(|it| !it.is_learner && it.presence != Presence::Confirmed) {
+            for voter in configuration.data_voters() {
+                self.connections.entry(voter).and_modify(|it| it.needs_refresh = true);
+            }
+        }
+        Survey { in_use, members, has_quorum: self.has_quorum(me, configuration) }
+    }
+
+    fn has_quorum(&self, me: MemberId, configuration: &Configuration) -> bool {
+        let peers = self.connections.values().filter_map(|it| Some(it.confirmed?.0));
+        let roles: Vec<_> = peers.chain([me]).filter_map(|id| configuration.role(id)).collect();
+        [MemberRole::is_old_voter, MemberRole::is_new_voter].into_iter().all(|votes| {
+            let voters = configuration.members().filter(|(_, role)| votes(*role)).count();
+            roles.iter().filter(|role| votes(**role)).count() > voters / 2
+        })
+    }
+}
+
+/// Returns the members to which the reported `links` lead, directly or through relays.
+fn reachable(
+    links: &[Neighbours],
+    from: NodeId,
+    is_relay: impl Fn(NodeId) -> bool,
+) -> BTreeSet<NodeId> {
+    let (mut reached, mut pending) = (BTreeSet::from([from]), vec![from]);
+    while let Some(node) = pending.pop() {
+        let neighbors = links.iter().filter(|row| row.node == node).flat_map(|row| &row.links);
+        pending.extend(neighbors.copied().filter(|next| reached.insert(*next) && is_relay(*next)));
+    }
+    reached
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_ignores_stale_rows_and_non_relays() {
+        // Members 5 and 6 went offline together, so their rows still list each other.
+        let rows = [(1, [2, 2]), (2, [1, 3]), (3, [2, 4]), (5, [2, 6]), (6, [5, 5])];
+        let links = rows.map(|(node, links)| Neighbours {
+            node: NodeId(node),
+            age: Default::default(),
+            links: links.map(NodeId).into(),
+        });
+        assert_eq!(reachable(&links, NodeId(1), |node| node.0 != 3), [1, 2, 3].map(NodeId).into());
+    }
+}

@@ -1,0 +1,157 @@
+//! Fills and saves the table of capabilities, and refuses outdated members.
+//!
+//! A member that was absent at the first use of a feature may return with an older build. Once the
+//! applied state uses a feature, a peer therefore gets no entries and no snapshot until it has
+//! confirmed the feature. An outdated peer gets no Raft messages at all, so it reports that it has
+//! no leader. If the feature's first entry reaches such a peer earlier, the peer stops there.
+
+use super::context::Context;
+use super::file_writer::FileWriter;
+use super::peer_access::PeerAccess;
+use super::rpc::CallId;
+use crate::cluster::capabilities::{Capabilities, Capability, Survey};
+use crate::cluster::control::{Call, CallNumber, ControlMessage};
+use crate::compat::capabilities::{AgedConfirmation, Outdated, decode_capabilities};
+use crate::config::stop::Stop;
+use crate::config::time::millis;
+use crate::storage::record_file;
+use holm_raft_core::{NodeId, Outbound};
+use holm_wal::Error;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The record file with the voters' confirmations: `FILE_VERSION`, and the list in postcard.
+const FILE: &str = "capabilities";
+const FILE_VERSION: u8 = 1;
+/// The bit in a call number that marks a query. The lower bits are the time at which it was sent,
+/// so a query needs no timeout, and a response counts however slow the link is.
+const QUERY: u64 = 1 << 62;
+
+/// Connects the table of capabilities to the network, the disk and the log output.
+#[derive(Default)]
+pub(super) struct Negotiation {
+    saved: Vec<AgedConfirmation>,
+    writer: FileWriter,
+    /// The members for which the log has a warning, and no all-clear since.
+    warned: BTreeSet<NodeId>,
+}
+
+impl Negotiation {
+    /// Loads the table. A file of an unknown version counts as empty.
+    pub(super) fn open(cx: &mut Context, own: Capabilities) -> Result<Self, Error> {
+        let failure = |source| Error::Io { doing: "reading", name: FILE.into(), source };
+        let body = record_file::load(&*cx.env.disk, FILE, cx.me).map_err(failure)?;
+        let saved = match postcard::from_bytes(&body.unwrap_or_default()) {
+            Ok((FILE_VERSION, saved)) => saved,
+            _ => Vec::new(),
+        };
+        cx.capabilities.own = own;
+        cx.capabilities.merge(&saved, 0);
+        // A repair of the log has consumed the events of its connections.
+        cx.connected_nodes().into_iter().for_each(|node| on_connect(cx, node));
+        Ok(Self { saved, ..Self::default() })
+    }
+
+    /// Repeats queries, ends refusals, and saves the table if it has changed. Called on each tick.
+    pub(super) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
+        send_queries(cx);
+        let is_upgraded =
+            |id: &NodeId| cx.capabilities.of(*id).is_some_and(|it| is_sufficient(cx, it));
+        for id in self.warned.extract_if(.., is_upgraded).collect::<Vec<_>>() {
+            cx.capabilities.outdated.remove(&id);
+            tracing::info!(node = cx.config.node, "member {id} was upgraded, and catches up");
+        }
+        cx.capabilities.forget_former_members(cx.raft.configuration());
+        let voters = cx.capabilities.of_voters(cx.raft.configuration(), None);
+        if voters != self.saved {
+            self.saved = voters;
+            self.writer.request();
+        }
+        self.writer.advance(cx, FILE, || {
+            let body = postcard::to_stdvec(&(FILE_VERSION, &self.saved));
+            let body = body.expect("integers are always serializable");
+            let (disk, me) = (Arc::clone(&cx.env.disk), cx.me);
+            Box::new(move || record_file::save(&*disk, FILE, me, &body))
+        })
+    }
+
+    /// Returns whether `outbound` may be sent. The core retransmits what is dropped.
+    pub(super) fn allows(&mut self, cx: &mut Context, outbound: &Outbound) -> bool {
+        let (to, is_data) = match outbound {
+            Outbound::Message(message) => (message.to.node, false),
+            Outbound::Entries { to, .. } | Outbound::Snapshot { to, .. } => (to.node, true),
+        };
+        // The witness receives no commands.
+        if cx.raft.configuration().witness().is_some_and(|witness| witness.node == to) {
+            return true;
+        }
+        let Some(peer) = cx.capabilities.of(to) else {
+            return !is_data || in_use(cx) == Capabilities::default();
+        };
+        if is_sufficient(cx, peer) {
+            return true;
+        }
+        // A peer that lacks the version is told so, and stops with its own message.
+        let has_version = peer.version >= cx.system.version();
+        if has_version && cx.capabilities.outdated.insert(to) && self.warned.insert(to) {
+            let (node, refusal) = (cx.config.node, Outdated::BY_THIS_BUILD);
+            tracing::warn!(node, "member {to} is refused: {refusal}");
+        }
+        false
+    }
+}
+
+/// Whether a peer can apply the log. The first condition is the common case, and takes no lock.
+fn is_sufficient(cx: &Context, peer: Capabilities) -> bool {
+    let peer = Capabilities { automatic_version: peer.version, ..peer };
+    peer.includes(cx.capabilities.own) || peer.includes(in_use(cx))
+}
+
+pub(super) fn on_connect(cx: &mut Context, node: NodeId) {
+    // A witness proposes nothing, and sends no entries.
+    if !cx.is_witness {
+        cx.capabilities.on_connect(node, cx.env.clock.now());
+        send_queries(cx);
+    }
+}
+
+/// Sends the queries that are due, and the state's version to each peer that lacks it.
+fn send_queries(cx: &mut Context) {
+    let (version, now) = (cx.system.version(), cx.env.clock.now());
+    let timeout_ms = millis(cx.config.tick) * u64::from(cx.raft.effective_election_ticks());
+    for node in cx.capabilities.take_due(version, now, timeout_ms) {
+        let number = CallNumber { boot: cx.boot_id, number: QUERY | now };
+        let message = match cx.capabilities.of(node) {
+            Some(peer) if peer.version < version => ControlMessage::Version(version),
+            _ => ControlMessage::Call(number, Call::Capabilities),
+        };
+        let _ = cx.transport.send_urgent_control(node, message.encode());
+    }
+}
+
+/// Whether `call` is a query of this process.
+pub(super) fn is_query(cx: &Context, call: CallNumber) -> bool {
+    (QUERY..2 * QUERY).contains(&call.number) && call.boot == cx.boot_id
+}
+
+pub(super) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, response: &[u8]) {
+    let ((mut peer, voters), sent_ms) = (decode_capabilities(response), id.number.number - QUERY);
+    if access.is_witness(cx, id.member.node) {
+        // A witness runs no state machine, and is not trusted to speak for other members.
+        peer = peer.union(Capability::AutomaticVersion(u32::MAX));
+    } else {
+        cx.capabilities.merge(&voters, sent_ms);
+    }
+    cx.capabilities.confirm(id.member, peer, sent_ms);
+}
+
+pub(super) fn survey(cx: &mut Context) -> Survey {
+    let (links, in_use) = (cx.transport.link_matrix(), in_use(cx));
+    cx.capabilities.survey((cx.me, cx.raft.configuration()), &links, in_use)
+}
+
+/// Returns the capabilities that the applied state and the configuration require.
+fn in_use(cx: &Context) -> Capabilities {
+    let witness = cx.raft.configuration().witness().map(|_| Capability::Witness);
+    witness.into_iter().fold(cx.system.in_use(), Capabilities::union)
+}

@@ -1,0 +1,110 @@
+//! `Node::require`, which precedes the use of any feature that a member may lack, and the task that
+//! upgrades the state once all members are ready.
+
+use crate::StateMachine;
+use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
+use crate::cluster::error::Error;
+use crate::driver::DriverRequest;
+use crate::handle::{Deadline, Node, WeakNode};
+use crate::state::envelope::{Body, Dedup};
+use holm_state::extension::Extension;
+use std::time::Duration;
+
+/// The time for which the first use of a feature waits for a member that may be connecting, unless
+/// the links are slower.
+const CONNECT_GRACE: Duration = Duration::from_secs(1);
+/// The pause between two attempts of a leader to upgrade the state.
+const UPGRADE_INTERVAL: Duration = Duration::from_secs(1);
+
+impl<S: StateMachine> Node<S> {
+    /// Checks that the cluster may use `needed`, and returns all capabilities that the request may
+    /// use. Returns at once if the applied state already uses `needed`.
+    ///
+    /// # Errors
+    /// [`Error::OldMember`], [`Error::NotUpgraded`] for a version, or as for [`read`](Self::read).
+    pub(crate) async fn require(
+        &self,
+        needed: Capability,
+        deadline: &Deadline,
+    ) -> Result<Capabilities, Error> {
+        let in_use = self.system.in_use();
+        if in_use.includes(needed) {
+            return Ok(in_use);
+        }
+        let first_use = Box::pin(async {
+            // The local state may lack an earlier use, or the current members.
+            self.read_within(deadline.remaining(), |_| ()).await?;
+            self.negotiate(needed, deadline).await
+        });
+        let result = first_use.await.map_err(|error| deadline.not_proposed(error))?;
+        result.map_err(|MemberSupport { node, .. }| match needed {
+            Capability::Version(needed) | Capability::AutomaticVersion(needed) => {
+                Error::NotUpgraded { needed, version: self.system.version(), node }
+            }
+            _ => Error::OldMember { node },
+        })
+    }
+
+    /// Returns [`Survey::permits`], after waiting for the responses that could change the result.
+    pub(super) async fn negotiate(
+        &self,
+        needed: Capability,
+        deadline: &Deadline,
+    ) -> Result<Result<Capabilities, MemberSupport>, Error> {
+        let grace = CONNECT_GRACE.max(self.attempt_within(deadline).remaining());
+        let grace = deadline.at_most(grace.min(deadline.remaining() / 2));
+        loop {
+            let survey = self.survey().await?;
+            let is_pending = survey.members.iter().any(|it| it.presence == Presence::Pending);
+            let result = survey.permits(needed);
+            let limit = match result.map_err(|member| member.presence) {
+                Ok(_) if is_pending && !survey.in_use.includes(needed) => &grace,
+                Ok(_) | Err(Presence::Confirmed) => return Ok(result),
+                Err(Presence::Offline) if survey.has_quorum => &grace,
+                Err(_) => deadline,
+            };
+            if !self.pause_before_retry(limit).await {
+                let is_final = survey.has_quorum || result.is_ok();
+                return if is_final { Ok(result) } else { Err(deadline.unavailable()) };
+            }
+        }
+    }
+
+    pub(crate) async fn survey(&self) -> Result<Survey, Error> {
+        self.ask_driver(DriverRequest::Survey).await
+    }
+
+    /// Raises the state's version and its extension as far as all members confirm. A state that
+    /// uses no extension is left readable by every build.
+    async fn upgrade_state(&self) -> Result<(), Error> {
+        let (version, extension) = (self.system.version(), self.system.extension());
+        let is_extension_due = (1..Extension::NEWEST as u8).contains(&extension);
+        if !is_extension_due && version >= self.settings.automatic_version {
+            return Ok(());
+        }
+        // A new leader may not have applied an earlier upgrade, but a repetition has no effect.
+        let supported = self.survey().await?.unanimous();
+        self.propose_version(supported.automatic_version).await?;
+        if is_extension_due && supported.includes(Capability::Extension(Extension::NEWEST)) {
+            let body = Body::Command((S::HOLM_HOOKS.upgrade_command)().into());
+            let deadline = Deadline::new(self.default_timeout());
+            self.propose_with_retries(body, Dedup::Idempotent, &deadline).await?;
+            tracing::info!(
+                "upgraded the store; older versions of holm can no longer read its data"
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Upgrades the state whenever this member leads, until the member stops.
+pub(super) async fn upgrade_in_background<S: StateMachine>(weak: WeakNode<S>) {
+    loop {
+        tokio::time::sleep(UPGRADE_INTERVAL).await;
+        let Some(node) = weak.upgrade().filter(|it| it.stopped.borrow().is_none()) else { return };
+        if node.status.borrow().leader == Some(node.id()) {
+            // The next iteration retries.
+            let _ = node.upgrade_state().await;
+        }
+    }
+}
