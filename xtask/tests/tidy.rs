@@ -33,6 +33,7 @@ const LAYERS: [(&str, &[&str]); 1] = [(
     &[
         "testing",
         "fuzzing",
+        "services",
         "rendezvous",
         "session",
         "handle",
@@ -224,6 +225,19 @@ fn modules_import_only_lower_layers() {
         .flat_map(|(directory, layers)| upward_imports(&files, directory, layers))
         .collect();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+fn generic_node_does_not_name_the_store() {
+    let exempt = ["services/store", "lib.rs", "compat.rs", "fuzzing", "testing"];
+    for (name, text) in sources().iter().filter(|(name, _)| !name.contains("/tests")) {
+        let Some(path) = name.strip_prefix("node/runtime/src/") else { continue };
+        let code = shipped(text).replace("crate::store", "holm_store");
+        let mut words = code.split(|char: char| !char.is_alphanumeric() && char != '_');
+        let names_store = words.any(|word| word == "Store" || word == "holm_store");
+        let is_exempt = exempt.iter().any(|prefix| path.starts_with(prefix));
+        assert!(!names_store || is_exempt, "{name} names the store: use a hook or services/store");
+    }
 }
 
 /// The imports of files in `directory` from a higher layer.

@@ -12,10 +12,8 @@ mod calls;
 mod capabilities;
 pub mod client;
 pub(crate) mod deadline;
-pub(crate) mod extension;
 mod internals;
 pub mod join;
-mod keys;
 mod leadership;
 mod maintenance;
 pub(crate) mod membership;
@@ -142,7 +140,7 @@ pub struct Node<S: StateMachine> {
     backups: Arc<BackupState>,
     /// Limits the number of open [`Watch`](crate::Watch) streams.
     watch_budget: Arc<MemoryBudget>,
-    settings: Settings,
+    pub(crate) settings: Settings,
     pub(crate) metrics: Arc<MetricsRecorder>,
     state_machine: PhantomData<fn() -> S>,
 }

@@ -17,6 +17,7 @@ pub mod fuzzing;
 pub mod handle;
 pub mod picture;
 pub mod rendezvous;
+mod services;
 pub mod session;
 pub mod state;
 pub mod storage;

@@ -15,8 +15,6 @@ use crate::handle::store_limits::Announcer;
 use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
 use crate::state::capacity::{Capacity, Charge};
 use crate::state::envelope::{Body, Dedup};
-use holm_state::usage::StoreUsage;
-use holm_store::store::Store;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -25,15 +23,6 @@ const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
 /// The percentage of the limit below which the warning ends. It lies below the 80% at which the
 /// warning begins, so that a store near that mark does not flood the log.
 const ALL_CLEAR_PERCENT: u64 = 75;
-
-impl Node<Store> {
-    /// Returns the size of the store as applied on this member, and the limit that this member
-    /// enforces. See [`NodeBuilder::store_bytes_max`](crate::NodeBuilder::store_bytes_max).
-    #[must_use]
-    pub fn store_usage(&self) -> StoreUsage {
-        self.system.capacity.usage()
-    }
-}
 
 impl<S: StateMachine> Node<S> {
     /// Admits a command without reading the store. Returns `None` if the command may not fit.

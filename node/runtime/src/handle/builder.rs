@@ -18,7 +18,6 @@ use crate::driver::open::{BootstrapPolicy, DriverHandle, start};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};
-use holm_store::store::Store;
 use holm_transport::Proxy;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -47,7 +46,7 @@ pub struct NodeBuilder<S: StateMachine> {
     env: Option<Environment>,
     proxy: Option<Proxy>,
     startup_status: watch::Sender<Status>,
-    store_bytes_max: Option<u64>,
+    pub(crate) store_bytes_max: Option<u64>,
     state_machine: PhantomData<fn() -> S>,
 }
 
@@ -92,19 +91,6 @@ impl<S: StateMachine> Node<S> {
     /// As for [`NodeBuilder::open`].
     pub async fn open_with(config: Config, env: Environment, state: S) -> Result<Self, OpenError> {
         Self::builder(config).environment(env).open(state).await
-    }
-}
-
-impl NodeBuilder<Store> {
-    /// Limits the size of the store, as counted by [`Store::bytes`]. The member rejects a command
-    /// with [`Error::StoreFull`](crate::Error::StoreFull) if the command would grow the store
-    /// beyond this limit, or beyond a lower limit of another member. Reads, and commands that do
-    /// not grow the store, always work. Default: no limit.
-    ///
-    /// Commands are checked before they are proposed, so set a limit on every member. Concurrent
-    /// writes through several members can exceed the limit by the size of the writes in flight.
-    pub fn store_bytes_max(self, bytes: u64) -> Self {
-        Self { store_bytes_max: Some(bytes), ..self }
     }
 }
 

@@ -1,13 +1,16 @@
-//! Extension commands of the built-in [`Store`]: `Node::change_keys` and `Node::courier`.
+//! The methods of `Node` and `NodeBuilder` for the built-in [`Store`]. No other module of the
+//! runtime names the store.
 //!
 //! An extension is a numbered group of store commands that not every build has. A member stops when
 //! it cannot decode a committed command, so each extension is a capability that the members must
 //! confirm before its first use.
 
+mod keys;
+
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::error::Error;
 use crate::handle::deadline::Deadline;
-use crate::handle::{Node, NodeInternals, ProposeOptions, check_size};
+use crate::handle::{Node, NodeBuilder, NodeInternals, ProposeOptions, check_size};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::Applied;
 use crate::state::system::claims::{Fence, is_valid_key};
@@ -16,12 +19,34 @@ use holm_raft_core::bug;
 use holm_state::codec;
 use holm_state::digest::digest;
 use holm_state::extension::Extension;
+use holm_state::usage::StoreUsage;
 use holm_store::couriers::error::CourierError;
 use holm_store::couriers::{Step, StepReply};
 use holm_store::store::{Change, Changed, Store, remote, upgrade};
 use serde::de::DeserializeOwned;
 
+impl NodeBuilder<Store> {
+    /// Limits the size of the store, as counted by [`Store::bytes`]. The member rejects a command
+    /// with [`Error::StoreFull`] if the command would grow the store
+    /// beyond this limit, or beyond a lower limit of another member. Reads, and commands that do
+    /// not grow the store, always work. Default: no limit.
+    ///
+    /// Commands are checked before they are proposed, so set a limit on every member. Concurrent
+    /// writes through several members can exceed the limit by the size of the writes in flight.
+    pub fn store_bytes_max(mut self, bytes: u64) -> Self {
+        self.store_bytes_max = Some(bytes);
+        self
+    }
+}
+
 impl Node<Store> {
+    /// Returns the size of the store as applied on this member, and the limit that this member
+    /// enforces. See [`NodeBuilder::store_bytes_max`].
+    #[must_use]
+    pub fn store_usage(&self) -> StoreUsage {
+        self.system.capacity.usage()
+    }
+
     /// Changes several keys atomically, and waits until this member has applied the change.
     ///
     /// The first multi-key change in a cluster requires that every member, except learners that are
@@ -147,11 +172,7 @@ impl Node<Store> {
 
     /// Returns the deduplication mode of a proposal: by the idempotency key `key`, bound to a
     /// fingerprint of `fingerprint_input`, or none if there is no key.
-    pub(super) fn dedup_for_key(
-        &self,
-        key: Option<Bytes>,
-        fingerprint_input: &[u8],
-    ) -> Result<Dedup, Error> {
+    fn dedup_for_key(&self, key: Option<Bytes>, fingerprint_input: &[u8]) -> Result<Dedup, Error> {
         key.map_or(Ok(Dedup::None), |key| {
             self.idempotency_key(key, fingerprint_input).map(Dedup::Keyed)
         })
@@ -159,7 +180,7 @@ impl Node<Store> {
 
     /// Proposes an encoded extension command, and decodes the reply. If `supported` includes the
     /// newest extension, the same log entry upgrades the store to it, if that is still to be done.
-    pub(super) async fn propose_extension<R: DeserializeOwned>(
+    async fn propose_extension<R: DeserializeOwned>(
         &self,
         supported: Capabilities,
         mut command: Vec<u8>,
