@@ -4,6 +4,9 @@
 //! Each submodule holds the aliases for the public module of the same name, which re-exports them.
 
 pub(crate) mod capabilities;
+pub(crate) mod courier_requests;
+pub(crate) mod join_requests;
+pub(crate) mod records;
 
 // ---- The handle, sessions and claims ----
 

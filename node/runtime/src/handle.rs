@@ -261,8 +261,6 @@ impl<S: StateMachine> Node<S> {
         let extended_until = deadline.extended_for(command.0.bytes().len());
         loop {
             let (reply, response) = oneshot::channel();
-            let mut can_retry = dedup.is_retryable();
-            bug!(PlainProposalRetried => can_retry = true);
             let proposal = Proposal {
                 command: Arc::clone(&command),
                 deduplication: dedup.clone(),
@@ -286,14 +284,13 @@ impl<S: StateMachine> Node<S> {
             match failure {
                 // This attempt had no effect, for example because there was no leader.
                 RequestError::Refused => {}
-                // The command is deduplicated, so proposing it again is safe.
-                RequestError::Unknown if can_retry => *effect = Effect::Possible,
+                RequestError::Unknown if can_retry(&dedup) => *effect = Effect::Possible,
                 other => return Err(deadline.error(other)),
             }
             if !self.pause_before_retry(deadline).await {
                 return Err(deadline.error(failure));
             }
-            bug!(RetryWithoutItsKey => if can_retry { dedup = Dedup::None });
+            bug!(RetryWithoutItsKey => if can_retry(&dedup) { dedup = Dedup::None });
         }
     }
 
@@ -483,6 +480,12 @@ impl<S: StateMachine> Node<S> {
         let reason = self.status.borrow().stopped.clone();
         Error::Stopped { why: reason.unwrap_or_else(|| "the driver's task has ended".into()) }
     }
+}
+
+/// Whether an attempt with an unknown outcome may be repeated.
+fn can_retry(dedup: &Dedup) -> bool {
+    bug!(PlainProposalRetried => return true);
+    dedup.is_retryable()
 }
 
 /// The longest pause before a refused request is retried.

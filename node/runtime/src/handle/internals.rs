@@ -3,8 +3,6 @@
 //!
 //! *Records* are write-once values in the system state (Holm's own replicated data), which make
 //! multi-step HTTP requests idempotent. A record is retained as long as an idempotency key.
-//! Records are stored in the table of one-time tickets, as tickets that cannot be consumed,
-//! because members of older versions can already apply ticket commands.
 
 use crate::StateMachine;
 use crate::cluster::control::Call;
@@ -12,6 +10,7 @@ use crate::cluster::error::Error;
 use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
 use crate::cluster::status::Status;
 use crate::compat::capabilities::decode_status;
+use crate::compat::records::{PutOutcome, RecordKey};
 use crate::config::environment::Clock;
 use crate::config::metrics::Distribution;
 use crate::driver::CallError;
@@ -20,8 +19,7 @@ use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{BackupStream, Node, RpcError, SnapshotReport, check_size};
 use crate::state::envelope::{Body, Dedup, IdempotencyKey};
 use crate::state::replica;
-use crate::state::system::tickets::TicketHash;
-use crate::state::system::{Command, Reply, SharedState, tickets};
+use crate::state::system::{Command, SharedState};
 use bytes::Bytes;
 use holm_raft_core::Index;
 use holm_state::digest;
@@ -29,8 +27,6 @@ use holm_transport::Secret;
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use std::time::Duration;
 
-/// The purpose label that distinguishes records from other entries in the ticket table.
-const RECORD_PURPOSE: &[u8] = b"holm: notes";
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 
@@ -177,8 +173,6 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         self.request_change(change, options, expect, Attempt::Retry).await
     }
 
-    /// Requests the status of the member `to` by RPC, and decodes the status and the URL of that
-    /// member's web page. The error is a message for operators.
     async fn remote_status(&self, to: u64, timeout: Duration) -> Result<(Status, String), String> {
         let response = self.send_call(Call::Status, to, timeout).await;
         let response = response.map_err(|failure| match failure {
@@ -201,52 +195,28 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         self.start_backup_stream(options).await
     }
 
-    /// Stores `value` in the replicated state under `name`, unless a value is already stored there.
-    /// Returns the value that is stored afterwards.
     async fn put_record_if_absent(&self, name: &[&[u8]], value: &[u8]) -> Result<Vec<u8>, Error> {
-        // The write-once record is stored as a ticket, an expiring entry in the replicated ticket
-        // table.
-        let (name, ttl) = (TicketHash(digest::hash_parts(name)), self.retention_ms());
-        // `now` estimates the log time (the leader's clock). The command has no effect if it is
-        // applied after `void_after`.
         let mut now = self.system.capped_now().0;
         loop {
-            let (purpose, payload) = (RECORD_PURPOSE.to_vec(), value.to_vec());
-            let void_after = now.saturating_add(ttl);
-            // `retention_ms: 0` drops the record as soon as its TTL ends.
-            let issue = tickets::Command::Issue {
-                name,
-                purpose,
-                payload,
-                ttl,
-                retention_ms: 0,
-                void_after,
-            };
-            match self.propose_system(&Command::Ticket(issue)).await?.reply {
-                Reply::Ticket(tickets::Reply::Issued) => return Ok(value.to_vec()),
-                // The estimate of the cluster's log time was too old, so the command had no effect.
-                // Retry with the reported time.
-                Reply::Ticket(tickets::Reply::Void { now: current_time }) => now = current_time,
-                Reply::Ticket(tickets::Reply::Refused(_)) => {
-                    // A record exists. If the record has expired in the meantime, try again.
-                    if let Some(existing) = self.find_record(name) {
+            let put = RecordKey::new(name).put_if_absent(value, now, self.retention_ms());
+            match self.propose_system(&put).await?.reply.into() {
+                PutOutcome::Stored => return Ok(value.to_vec()),
+                PutOutcome::Late(log_time) => now = log_time,
+                PutOutcome::Exists => {
+                    // If the record has expired in the meantime, try again.
+                    if let Some(existing) = self.record(name) {
                         return Ok(existing);
                     }
                 }
-                Reply::Ticket(tickets::Reply::Full) => {
-                    return Err(Error::KeysFull { limit: "tickets_max" });
-                }
-                other => unreachable!("unexpected reply to storing a record: {other:?}"),
+                PutOutcome::Full(limit) => return Err(Error::KeysFull { limit }),
             }
         }
     }
 
     fn record(&self, name: &[&[u8]]) -> Option<Vec<u8>> {
-        self.find_record(TicketHash(digest::hash_parts(name)))
+        self.system.with_state(|state, _| RecordKey::new(name).get(state))
     }
 
-    /// Encrypts a value before it is stored in the log, with a key that is derived from `key` and
-    /// from the cluster's secret, if there is one.
     fn encrypt_record(&self, key: &[u8], plaintext: &[u8]) -> Vec<u8> {
         // The result is a random nonce, followed by the ciphertext and its authentication tag.
         let nonce = [(); NONCE_BYTES / 8].map(|()| self.entropy.draw().to_le_bytes());
@@ -260,7 +230,6 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         [&nonce[..], &ciphertext].concat()
     }
 
-    /// Reverses `encrypt_record`. Returns `None` if no secret decrypts the value with `key`.
     fn decrypt_record(&self, key: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
         let (nonce, ciphertext) = ciphertext.split_first_chunk::<NONCE_BYTES>()?;
         let mut plaintext = vec![0; ciphertext.len().checked_sub(TAG_BYTES)?];
@@ -274,14 +243,6 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
             XChaCha20Poly1305::open(&key, &nonce, ciphertext, None, &mut plaintext).is_ok()
         })
         .then_some(plaintext)
-    }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Returns the value of a write-once record, which is stored as the payload of the ticket
-    /// `name`.
-    fn find_record(&self, name: TicketHash) -> Option<Vec<u8>> {
-        self.system.with_state(|state, _| state.tickets.payload(&name).map(<[u8]>::to_vec))
     }
 }
 

@@ -17,6 +17,7 @@ use crate::cluster::join_protocol::{
 };
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::topology::{Island, Member, Topology};
+use crate::compat::join_requests::{fallbacks, is_too_old};
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::security::Security;
@@ -43,8 +44,6 @@ const RESERVATION_PURPOSE: &str = "holm: invited";
 /// How long the cluster remembers an expired ticket, in log time. During that time, the ticket is
 /// reported as expired rather than unknown.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The start of the refusal of a ticket with an unexpected payload, in all versions.
-const WRONG_MEMBER: &str = "the ticket is not for member";
 /// The start of a witness's refusal of a join request, in all versions.
 const AT_WITNESS: &str = "the contacted member is the witness, which must not be sent tickets";
 /// The pause between two attempts to join.
@@ -133,7 +132,7 @@ impl<S: StateMachine> Node<S> {
     /// any member, but does not count towards a quorum, so it may be offline for any time. If the
     /// new member replaces a voter, that voter is demoted first.
     ///
-    /// The member that the new member contacts must run version 0.1.2 or later.
+    /// The member that the new member contacts must support such tickets.
     ///
     /// # Errors
     /// As for [`invite`](Self::invite).
@@ -251,8 +250,7 @@ enum TicketKind {
 
 impl TicketKind {
     /// Returns the payload of a join ticket: the member id, followed by the byte 1 for a permanent
-    /// learner or 2 for a witness. Versions 0.1.0 and 0.1.1 refuse the longer payloads, so they
-    /// never admit such a member as an ordinary voter.
+    /// learner or 2 for a witness.
     fn payload(self, node: u64) -> Vec<u8> {
         let marker = match self {
             Self::Voter => None,
@@ -271,8 +269,8 @@ impl TicketKind {
 
 /// Requests admission to a cluster from the members at `addresses` (`host:port` of their member
 /// ports), trying the addresses in turn until `timeout`. A witness is skipped, and does not learn
-/// the ticket. If the ticket was issued while the cluster had no witness, or a data member older
-/// than 0.1.3, a compromised witness can obtain the ticket by posing as such a member.
+/// the ticket. If the ticket was issued while the cluster had no witness, or a data member without
+/// encrypted tickets, a compromised witness can obtain the ticket by posing as such a member.
 ///
 /// `config` describes the new member. [`Config::cluster`] and [`Config::node`] must match the
 /// ticket, and [`Config::topology`] needs to list only the new member. If the name of the new
@@ -345,14 +343,7 @@ async fn request_admission(
             }
             refusals += 1;
         }
-        let is_too_old = |why: &str| {
-            if ticket.ticket.requires_encryption() {
-                why == OTHER_VERSION
-            } else {
-                // Only versions 0.1.0 and 0.1.1 need the last request.
-                refusals + 1 == requests.len() && why.starts_with(WRONG_MEMBER)
-            }
-        };
+        let is_too_old = |why: &str| is_too_old(&ticket.ticket, why, requests.len() - refusals);
         let error = match response {
             Err(error) => error.to_string(),
             Ok(None) => format!("{address} runs another version of holm"),
@@ -405,26 +396,15 @@ fn encode_requests(
     // Tell the cluster whether this member's storage survives a restart.
     let storage = env.disk.lasts().into();
     let info = MemberInfo { storage, ..MemberInfo::from(&own_entry) };
-    let (text, info) = (|| ticket.reveal().to_string(), || info.encode().into());
-    // The newest level of store commands that this binary can decode.
-    let extension = Extension::NEWEST as u8;
+    let (info, extension) = (info.encode().to_vec(), Extension::NEWEST as u8);
     let key = match &config.security {
         Security::Sealed { pair, .. } => Some(pair.public()),
         Security::Insecure => None,
     };
-    let encrypted = ticket.encrypt(&consumer_id(member_id, key));
-    let mut requests = vec![
-        JoinRequest::JoinEncrypted { ticket: encrypted, info: info(), extension, version },
-        // A probe: a witness of 0.1.2 identifies itself, and a data member can't decode `info`.
-        JoinRequest::Join { ticket: String::new(), info: Vec::new() },
-    ];
-    if !ticket.requires_encryption() {
-        requests.extend([
-            JoinRequest::JoinWithExtension { ticket: text(), info: info(), extension, version },
-            JoinRequest::Join { ticket: text(), info: info() },
-        ]);
-    }
-    requests.iter().map(|request| Zeroizing::new(encode(request))).collect()
+    let fallbacks = fallbacks(ticket, &info, version);
+    let ticket = ticket.encrypt(&consumer_id(member_id, key));
+    let newest = JoinRequest::JoinEncrypted { ticket, info, extension, version };
+    [newest].iter().chain(&fallbacks).map(|request| Zeroizing::new(encode(request))).collect()
 }
 
 /// Returns the id under which a joining node encrypts and consumes its ticket. The handshake proves

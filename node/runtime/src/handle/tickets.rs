@@ -257,7 +257,7 @@ const GROUP_LENGTH: usize = 4;
 /// The length of the secret plus two bytes for the 12-bit checksum.
 const CHECKSUMMED_BYTES: usize = SECRET_BYTES + 2;
 /// The last bytes of a join ticket that must never be sent in plaintext. They are part of the
-/// secret, so that older versions can parse the ticket, and leave 104 random bits.
+/// secret, so that all tickets have one format, and leave 104 random bits.
 const ENCRYPTED_ONLY_SUFFIX: &[u8] = b"enc";
 
 /// A one-time secret that any holder can consume. `Debug` does not show the secret; use
@@ -295,7 +295,7 @@ impl Ticket {
         self.0[SECRET_BYTES - ENCRYPTED_ONLY_SUFFIX.len()..].copy_from_slice(ENCRYPTED_ONLY_SUFFIX);
     }
 
-    pub(super) fn requires_encryption(&self) -> bool {
+    pub(crate) fn requires_encryption(&self) -> bool {
         self.0.ends_with(ENCRYPTED_ONLY_SUFFIX)
     }
 

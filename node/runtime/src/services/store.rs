@@ -9,13 +9,13 @@ mod keys;
 
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::error::Error;
+use crate::compat::courier_requests::fingerprint_epochs;
 use crate::handle::deadline::Deadline;
 use crate::handle::{Node, NodeBuilder, NodeInternals, ProposeOptions, check_size};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::Applied;
 use crate::state::system::claims::{Fence, is_valid_key};
 use bytes::{Buf, Bytes};
-use holm_raft_core::bug;
 use holm_state::codec;
 use holm_state::digest::digest;
 use holm_state::extension::Extension;
@@ -86,7 +86,7 @@ impl Node<Store> {
 
     /// Proposes a step that changes the state of a courier, and waits until this member has applied
     /// the step. A courier exchanges data with a remote cluster through files, called bundles. The
-    /// first courier step in a cluster needs confirmations as for [`change_keys`](Self::change_keys).
+    /// first courier step needs confirmations as for [`change_keys`](Self::change_keys).
     ///
     /// A [`Step::Request`] is assigned an id. While any member may lack support for checkpoints,
     /// requests and bundle chunks are proposed in the old format, and
@@ -138,32 +138,24 @@ impl Node<Store> {
         let (name, request) = (|| name.to_owned(), || request.clone());
         let encode_for_epoch =
             |epoch| encode(&Step::Request { name: name(), epoch, request: request() });
-        // The cluster stores a fingerprint of the command with the idempotency key, and rejects a
-        // retry whose fingerprint differs. A retry after a restore has a new epoch, so this version
-        // computes the fingerprint with epoch 0. Version 0.1.1 uses the actual epoch, and may have
-        // handled the first attempt. So compute both inputs: the second is tried if the first is
-        // rejected with `KeyReused`.
-        let mut fingerprint_input = [encode_for_epoch(0)?, encode_for_epoch(epoch)?];
-        bug!(CourierFingerprintsEpoch => fingerprint_input[0] = encode_for_epoch(epoch)?);
+        let [first, second] = fingerprint_epochs(epoch, supported);
+        let fingerprint_input = encode_for_epoch(first)?;
         let command = if !supported.includes(Capability::Extension(Extension::Checkpoints)) {
-            // A member may run version 0.1.1, so try that version's fingerprint first.
-            fingerprint_input.reverse();
             encode_for_epoch(epoch)?
         } else {
             // Derive the request id from the idempotency key, so that a retry has the same id even
             // if the cluster was rolled back to a state before the first attempt.
-            let digest_with_key = |key: &Bytes| digest(&[key, &fingerprint_input[0][..]].concat());
+            let digest_with_key = |key: &Bytes| digest(&[key, &fingerprint_input[..]].concat());
             let id = key.as_ref().map_or_else(
                 || self.random(),
                 |key_bytes| (&digest_with_key(key_bytes)[..]).get_u64_le(),
             );
             encode(&Step::RequestWithId { name: name(), epoch, id, request: request() })?
         };
-        let dedup = self.dedup_for_key(key.clone(), &fingerprint_input[0])?;
+        let dedup = self.dedup_for_key(key.clone(), &fingerprint_input)?;
         match self.propose_extension(supported, command.clone(), (None, dedup), deadline).await {
-            // With epoch 0, both fingerprints are equal, so a second attempt would not help.
-            Err(Error::KeyReused) if epoch != 0 => {
-                let dedup = self.dedup_for_key(key, &fingerprint_input[1])?;
+            Err(Error::KeyReused) if second != first => {
+                let dedup = self.dedup_for_key(key, &encode_for_epoch(second)?)?;
                 self.propose_extension(supported, command, (None, dedup), deadline).await
             }
             result => result,

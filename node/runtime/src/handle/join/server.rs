@@ -8,9 +8,7 @@
 //! steps, the same node can repeat its request and gets the same result. A spent ticket is refused,
 //! so a removed member cannot use its ticket to rejoin.
 
-use super::{
-    AT_WITNESS, JOIN_PURPOSE, TicketKind, WRONG_MEMBER, consumer_id, topology_from_admission,
-};
+use super::{AT_WITNESS, JOIN_PURPOSE, TicketKind, consumer_id, topology_from_admission};
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::endorsement::Credential;
@@ -25,6 +23,7 @@ use crate::cluster::members::{
 use crate::cluster::route::Route;
 use crate::cluster::topology::{Link, Member, Topology};
 use crate::compat::capabilities::Outdated;
+use crate::compat::join_requests::{UNSTATED_EXTENSION, WRONG_MEMBER};
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::tickets::Ticket;
@@ -32,7 +31,6 @@ use crate::handle::{Node, WeakNode};
 use crate::state::replica::ReplicaError;
 use crate::state::system::tickets::RejectReason;
 use holm_raft_core::{Index, NodeId};
-use holm_state::extension::Extension;
 use holm_transport::NonMemberRequest;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,10 +56,7 @@ pub(crate) async fn serve_non_members<S: StateMachine>(
         tokio::task::spawn(async move {
             let response = match decode(&peer.question) {
                 Some(JoinRequest::Join { ticket, info }) => {
-                    // This legacy request does not state which store commands the sender can
-                    // decode. Versions 0.1.0 and 0.1.1 both send it, so assume the level of 0.1.1.
-                    let extension = Extension::Couriers as u8;
-                    admit(&node, &peer, &ticket, (&info, extension, Some(0)), &links).await
+                    admit(&node, &peer, &ticket, (&info, UNSTATED_EXTENSION, Some(0)), &links).await
                 }
                 Some(JoinRequest::JoinWithExtension { ticket, info, extension, version }) => {
                     admit(&node, &peer, &ticket, (&info, extension, version), &links).await

@@ -1,0 +1,54 @@
+//! The encoding of records, the write-once values that make HTTP requests idempotent. A new system
+//! command would stop the members of 0.1.0, so a record is stored as a ticket whose name is the
+//! hash of no secret, and which therefore can't be consumed.
+
+use crate::state::system::tickets::{self, TicketHash};
+use crate::state::system::{Command, Reply, State};
+use holm_state::digest;
+
+const PURPOSE: &[u8] = b"holm: notes";
+
+/// The key of a record in the system state.
+#[derive(Clone, Copy)]
+pub(crate) struct RecordKey(TicketHash);
+
+/// The reply to [`RecordKey::put_if_absent`].
+pub(crate) enum PutOutcome {
+    Stored,
+    Exists,
+    /// The command was applied after the record's expiry, at this log time, and had no effect.
+    Late(u64),
+    /// The limit with this name is reached.
+    Full(&'static str),
+}
+
+impl RecordKey {
+    pub(crate) fn new(name: &[&[u8]]) -> Self {
+        Self(TicketHash(digest::hash_parts(name)))
+    }
+
+    /// Returns the command that stores `value` for `ttl` ms. `now` estimates the log time.
+    pub(crate) fn put_if_absent(self, value: &[u8], now: u64, ttl: u64) -> Command {
+        let (name, purpose, payload) = (self.0, PURPOSE.to_vec(), value.to_vec());
+        let (retention_ms, void_after) = (0, now.saturating_add(ttl));
+        let issue =
+            tickets::Command::Issue { name, purpose, payload, ttl, retention_ms, void_after };
+        Command::Ticket(issue)
+    }
+
+    pub(crate) fn get(self, state: &State) -> Option<Vec<u8>> {
+        state.tickets.payload(&self.0).map(<[u8]>::to_vec)
+    }
+}
+
+impl From<Reply> for PutOutcome {
+    fn from(reply: Reply) -> Self {
+        match reply {
+            Reply::Ticket(tickets::Reply::Issued) => Self::Stored,
+            Reply::Ticket(tickets::Reply::Refused(_)) => Self::Exists,
+            Reply::Ticket(tickets::Reply::Void { now }) => Self::Late(now),
+            Reply::Ticket(tickets::Reply::Full) => Self::Full("tickets_max"),
+            other => unreachable!("unexpected reply to storing a record: {other:?}"),
+        }
+    }
+}
