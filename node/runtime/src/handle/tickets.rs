@@ -19,6 +19,7 @@ use holm_state::digest;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
+use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 /// Issues and consumes one-time tickets for one purpose, such as login links. Created by
@@ -141,7 +142,7 @@ impl<S: StateMachine> Tickets<S> {
         if ttl < Duration::from_secs(1) || ttl > Duration::from_secs(400 * 24 * 3600) {
             return Err(TicketError::Lifetime { ttl });
         }
-        let ttl = millis(ttl);
+        let (ttl, started_at) = (millis(ttl), Instant::now());
         // An estimate of the log time (the leader's clock), in milliseconds.
         let mut now = self.node.system.capped_now().0;
         for _ in 0..ATTEMPTS_MAX {
@@ -163,7 +164,9 @@ impl<S: StateMachine> Tickets<S> {
                 other => unreachable!("unexpected reply to issuing a ticket: {other:?}"),
             }
         }
-        Err(TicketError::Node(Error::Unavailable { waited: self.node.default_timeout() }))
+        // Each attempt took longer than the TTL.
+        let waited = Duration::from_millis(millis(started_at.elapsed()));
+        Err(TicketError::Node(Error::Unavailable { waited }))
     }
 
     /// Consumes a ticket and returns its payload. `consumer` is an id of 1 to 64 bytes. For at
