@@ -576,12 +576,13 @@ impl<S: StateMachine> WeakNode<S> {
 #[cfg(test)]
 mod tests {
     use super::NodeInternals;
+    use crate::Node;
     use crate::cluster::error::Error;
     use crate::cluster::members::{Change, LeaderResponse, MembershipError, Refusal};
     use crate::cluster::status::Status;
     use crate::driver::DriverRequest;
     use crate::state::reply::RequestError;
-    use crate::{Config, Node};
+    use crate::testing::Cluster;
     use holm_raft_core::Index;
     use holm_store::store::Store;
     use std::time::Duration;
@@ -594,8 +595,7 @@ mod tests {
         mut respond: impl FnMut(DriverRequest),
         call: impl AsyncFnOnce(Node<Store>) -> T,
     ) -> T {
-        let config = Config::local_cluster(1).await.unwrap().remove(0);
-        let node = Node::open(config, Store::default()).await.unwrap();
+        let node = Cluster::<Store>::start(1).await.take(1);
         let (requests, mut received) = mpsc::channel(1);
         let handle = Node { requests: requests.clone(), ..node.clone() };
         let driver = async {
@@ -612,7 +612,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn full_inbox_after_unknown_outcome_is_not_busy() {
         for failure in [RequestError::Refused, RequestError::Unknown] {
             let respond = |request| {
@@ -628,7 +628,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn change_after_unknown_outcome_reports_no_false_failure() {
         use LeaderResponse::{Changed, OutcomeUnknown, Refused};
         for (retries, expected) in [
@@ -652,7 +652,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn transfer_in_progress_at_timeout_is_not_refused() {
         let result = with_mock_driver(2, std::mem::forget, async |node| {
             node.with_request_timeout(Duration::ZERO).transfer(Some(2)).await
@@ -660,10 +660,9 @@ mod tests {
         assert_eq!(result.await, Err(Error::Unknown { waited: Duration::ZERO }.into()));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn single_member_election_notifies_waiters() {
-        let config = Config::local_cluster(1).await.unwrap().remove(0);
-        let node = Node::open(config, Store::default()).await.unwrap();
+        let node = Cluster::<Store>::new(1).open(1).await;
         let mut status = node.status();
         while status.borrow_and_update().leader.is_none() {
             let leader_changed = std::pin::pin!(node.leader_changed.notified());
@@ -677,10 +676,9 @@ mod tests {
         node.shutdown().await;
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn transfer_with_lost_response_is_not_repeated() {
-        let config = Config::local_cluster(1).await.unwrap().remove(0);
-        let node = Node::open(config, Store::default()).await.unwrap();
+        let node = Cluster::<Store>::start(1).await.take(1);
         let timeout = node.transfer_timeout();
         let cases = [
             (None, 2, Ok(2)),

@@ -20,16 +20,10 @@ async fn batch_is_one_entry_with_ordered_replies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_first_batch_needs_all_members() {
-    for (is_first, expected) in [(true, Err(Error::OldMember { node: 3 })), (false, Ok(vec![7]))] {
-        let cluster = Cluster::<Counter>::start(3).await;
-        cluster[1].members().await.unwrap();
-        if !is_first {
-            cluster[3].client().propose_batch([0]).await.unwrap();
-        }
-        cluster[3].shutdown().await;
-        assert_eq!(cluster[1].client().propose_batch([7]).await.map(|it| it.reply), expected);
-    }
+async fn first_batch_works_while_voter_is_down() {
+    let cluster = Cluster::<Counter>::start(3).await;
+    cluster[3].shutdown().await;
+    assert_eq!(cluster[1].client().propose_batch([7]).await.unwrap().reply, [7]);
 }
 
 #[tokio::test(start_paused = true)]

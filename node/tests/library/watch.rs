@@ -93,13 +93,3 @@ async fn multi_key_change_is_atomic_and_idempotent() {
     assert_eq!(removed.reply, Changed::Applied { revision: 2 });
     assert_eq!(cluster[3].read(|store| store.key("a").cloned()).await.unwrap(), None);
 }
-
-#[tokio::test(start_paused = true)]
-async fn first_multi_key_change_needs_all_members() {
-    let cluster = Cluster::<Store>::start(3).await;
-    cluster[1].members().await.unwrap();
-    cluster[3].shutdown().await;
-    let change = Change { delete: ["a".into()].into(), ..Change::default() };
-    let refused = cluster[1].change_keys(&change, ProposeOptions::default()).await;
-    assert_eq!(refused, Err(Error::OldMember { node: 3 }));
-}

@@ -1,6 +1,9 @@
 //! `Node::require`, which precedes the use of any feature that a member may lack, and the task that
 //! upgrades the state once all members are ready.
 
+#[cfg(test)]
+mod tests;
+
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
 use crate::cluster::error::Error;

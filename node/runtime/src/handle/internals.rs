@@ -258,37 +258,28 @@ fn derive_record_key(secret: Option<&Secret>, key: &[u8]) -> SecretKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
     use crate::driver::OUTGOING_CALLS_MAX;
+    use crate::testing::Cluster;
     use holm_store::store::{Command, Store};
 
-    async fn two_members() -> Vec<Node<Store>> {
-        let mut nodes = Vec::new();
-        for config in Config::local_cluster(2).await.unwrap() {
-            nodes.push(Node::open(config, Store::default()).await.unwrap());
-        }
-        nodes[0].members().await.unwrap();
-        nodes
-    }
-
     /// A stale last index in the status would look like a reverted disk.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn remote_status_includes_acknowledged_entries() {
-        let nodes = two_members().await;
+        let cluster = Cluster::<Store>::start(2).await;
         for _ in 0..20 {
             let delete = Command::Delete { key: "key".into(), expect: None };
-            let index = nodes[0].propose(delete).await.unwrap().index.0;
-            let (status, _) = nodes[0].remote_status(2, Duration::from_secs(60)).await.unwrap();
+            let index = cluster[1].propose(delete).await.unwrap().index.0;
+            let (status, _) = cluster[1].remote_status(2, Duration::from_secs(60)).await.unwrap();
             assert!(status.last >= index, "the log ends at {}, before {index}", status.last);
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn abandoned_calls_free_their_slots() {
-        let nodes = two_members().await;
+        let cluster = Cluster::<Store>::start(2).await;
         let (call, long_timeout) =
-            (|timeout| nodes[0].call(2, Bytes::new(), timeout), Duration::from_secs(60));
-        let mut incoming = nodes[1].serve_calls().await;
+            (|timeout| cluster[1].call(2, Bytes::new(), timeout), Duration::from_secs(60));
+        let mut incoming = cluster[2].serve_calls().await;
         for _ in 0..OUTGOING_CALLS_MAX {
             assert!(tokio::time::timeout(Duration::ZERO, call(long_timeout)).await.is_err());
             // The call arrives and is never answered.
@@ -296,7 +287,7 @@ mod tests {
         }
         let responder = async {
             let request = incoming.recv().await.unwrap();
-            nodes[1].respond_to_call(request.id, Bytes::from_static(b"here")).await;
+            cluster[2].respond_to_call(request.id, Bytes::from_static(b"here")).await;
             std::future::pending().await
         };
         let response = tokio::select! {
@@ -306,12 +297,12 @@ mod tests {
         assert_eq!(response, Ok(Bytes::from_static(b"here")));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn callee_learns_of_abandoned_call() {
-        let nodes = two_members().await;
-        let mut incoming = nodes[1].serve_calls().await;
+        let cluster = Cluster::<Store>::start(2).await;
+        let mut incoming = cluster[2].serve_calls().await;
         let request = tokio::select! {
-            _ = nodes[0].call(2, Bytes::new(), Duration::from_secs(60)) => unreachable!("no answer"),
+            _ = cluster[1].call(2, Bytes::new(), Duration::from_secs(60)) => unreachable!("no answer"),
             request = incoming.recv() => request.unwrap(),
         };
         request.cancellation.wait().await;

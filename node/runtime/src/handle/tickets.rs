@@ -409,27 +409,35 @@ impl fmt::Debug for Ticket {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::testing::{Cluster, Shape, TIMEOUT};
     use holm_store::store::Store;
+    use proptest::prelude::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn idle_cluster_discards_expired_ticket() {
-        let mut nodes = Vec::new();
-        for config in Config::local_cluster(3).await.unwrap() {
-            nodes.push(Node::open(config, Store::default()).await.unwrap());
-        }
-        let ticket = nodes[0].tickets("login").issue(Duration::from_secs(1), b"").await.unwrap();
-        for node in &nodes {
+        let cluster = Cluster::<Store>::start(3).await;
+        let ticket = cluster[1].tickets("login").issue(Duration::from_secs(1), b"").await.unwrap();
+        for node in cluster.nodes() {
             let is_forgotten = |state: &system::State, position: system::LogPosition| {
                 (state.tickets.count() == 0 && position.index.0 > 2).then_some(())
             };
             node.system.wait_for(is_forgotten).await;
         }
-        let late = nodes[1].tickets("login").consume(&ticket.reveal(), b"x").await;
+        let late = cluster[2].tickets("login").consume(&ticket.reveal(), b"x").await;
         assert_eq!(late, Err(TicketError::Refused));
     }
 
-    use proptest::prelude::*;
+    #[tokio::test(start_paused = true)]
+    async fn ttl_below_round_trip_reports_real_wait() {
+        let cluster = Cluster::<Store>::new(2);
+        let shape = Shape { round_trip: Duration::from_secs(2), ..Shape::LAN };
+        (1..=2).for_each(|id| cluster.network.set_shape(id, shape));
+        let cluster = cluster.started().await;
+        let [_, follower] = cluster.leader_and_followers().await;
+        let (node, started_at) = (cluster[follower].with_request_timeout(TIMEOUT), Instant::now());
+        let result = node.tickets("login").issue(Duration::from_secs(1), b"").await;
+        assert_eq!(result, Err(Error::Unavailable { waited: started_at.elapsed() }.into()));
+    }
 
     fn ticket(bits: [u8; SECRET_BYTES]) -> Ticket {
         Ticket(Zeroizing::new(bits))

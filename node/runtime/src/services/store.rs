@@ -202,19 +202,13 @@ fn encode(step: &remote::Step) -> Result<Vec<u8>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::testing::Cluster;
     use std::time::Duration;
 
-    async fn single_member() -> Node<Store> {
-        let config = Config::local_cluster(1).await.unwrap().remove(0);
-        let node = Node::open(config, Store::default()).await.unwrap();
-        node.read(|_| ()).await.unwrap();
-        node
-    }
-
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn courier_request_retry_gets_first_reply() {
-        let (node, deadline) = (single_member().await, Deadline::new(Duration::from_secs(60)));
+        let node = Cluster::<Store>::start(1).await.take(1);
+        let deadline = Deadline::new(Duration::from_secs(60));
         let terms = holm_store::couriers::policy::Policy::new(holm_transport::PublicKey([1; 32]));
         let add = Step::Add { name: "other".into(), terms, drawn: 1, replace: false };
         node.courier(&add, ProposeOptions::default()).await.unwrap();

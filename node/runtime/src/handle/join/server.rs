@@ -388,7 +388,7 @@ async fn find_occupant<S: StateMachine>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::testing::Cluster;
     use holm_store::store::Store;
     use holm_transport::Epoch;
 
@@ -401,11 +401,10 @@ mod tests {
         assert!(matches!(response(Refusal::LastVoter { node: 1 }), JoinResponse::Refused(_)));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn ticket_alone_determines_member_kind() {
         use TicketKind::{Learner, Voter, Witness};
-        let config = Config::local_cluster(1).await.unwrap().remove(0);
-        let node = Node::open(config, Store::default()).await.unwrap();
+        let node = Cluster::<Store>::start(1).await.take(1);
         let mut members = node.members().await.unwrap();
         let mut witness = members.members[0].clone();
         (witness.node, witness.island, witness.reached) = (3, "cloud".into(), "direct".into());
@@ -426,24 +425,22 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn removal_check_requires_quorum() {
-        let mut nodes = Vec::new();
-        for config in Config::local_cluster(3).await.unwrap() {
-            nodes.push(Node::open(config, Store::default()).await.unwrap());
-        }
-        let members = nodes[0].members().await.unwrap();
+        let cluster = Cluster::<Store>::start(3).await;
+        let members = cluster[1].members().await.unwrap();
         let third = members.members[2].incarnation.0;
-        for node in &nodes {
+        for node in cluster.nodes() {
             let occupant = find_occupant(node, NodeId(3)).await.unwrap().expect("it is a member");
             assert_eq!((occupant.index, occupant.incarnation), (members.index, Some(third)));
             assert_eq!(Some(occupant.epoch()), node.system.history().map(Epoch));
         }
-        let index = nodes[0].change_members(Change::Remove { node: 3 }, None).await.unwrap();
-        let occupant = find_occupant(&nodes[1], NodeId(3)).await.unwrap().expect("it is a member");
+        let index = cluster[1].change_members(Change::Remove { node: 3 }, None).await.unwrap();
+        let occupant =
+            find_occupant(&cluster[2], NodeId(3)).await.unwrap().expect("it is a member");
         assert_eq!((occupant.index, occupant.incarnation), (index.0, None));
-        nodes[1].shutdown().await;
-        let without_quorum = find_occupant(&nodes[0], NodeId(3)).await;
+        cluster[2].shutdown().await;
+        let without_quorum = find_occupant(&cluster[1], NodeId(3)).await;
         assert!(matches!(without_quorum, Err(Error::Unavailable { .. })), "{without_quorum:?}");
     }
 }

@@ -1,0 +1,148 @@
+//! The first use of a feature while members are absent or outdated.
+
+use super::*;
+use crate::cluster::join_protocol::JoinResponse;
+use crate::cluster::members::{Change, Promotion};
+use crate::cluster::status::Outdated;
+use crate::handle::ProposeOptions;
+use crate::handle::join::server::check_build;
+use crate::testing::{Cluster, Medium, wait_for_status, wait_until};
+use holm_store::store::{Store, Transaction};
+use tokio::time::sleep;
+
+/// Restarts a member as a build whose newest extension is `extension`.
+async fn downgrade(cluster: &Cluster<Store>, id: u64, extension: Extension) -> Node<Store> {
+    cluster.stop([id]).await;
+    let mut builder = cluster.builder(id);
+    builder.link_options.capabilities = Capability::Extension(extension).into();
+    builder.open(Store::default()).await.unwrap()
+}
+
+/// Lets enough virtual time pass for all queries, saves and automatic upgrades.
+async fn settle() {
+    sleep(3 * UPGRADE_INTERVAL).await;
+}
+
+async fn start(cluster: Cluster<Store>) -> Cluster<Store> {
+    let cluster = cluster.started().await;
+    settle().await;
+    cluster
+}
+
+async fn change(node: &Node<Store>) -> Result<(), Error> {
+    node.change_keys(&<_>::default(), ProposeOptions::default()).await.map(drop)
+}
+
+async fn batch(node: &Node<Store>) -> Result<(), Error> {
+    node.propose_batch([]).await.map(drop)
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_use_works_while_leader_is_down() {
+    let mut deletion = Transaction::default();
+    deletion.delete_prefixes.insert("a".into());
+    for case in 0..6 {
+        let cluster = Cluster::new(3);
+        let cluster = start(if case < 3 { cluster } else { cluster.with_witness(3) }).await;
+        let [leader, follower, _] = cluster.leader_and_followers().await;
+        let node = &cluster[follower];
+        assert_eq!(node.system.in_use(), Capabilities::default());
+        cluster.kill(leader);
+        match case % 3 {
+            0 => change(node).await.unwrap(),
+            1 => batch(node).await.unwrap(),
+            _ => drop(node.transact(&deletion, None, ProposeOptions::default()).await.unwrap()),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn confirmation_survives_restarts_and_reaches_new_member() {
+    let mut cluster = start(Cluster::new(3)).await;
+    cluster.stop([3, 2, 1]).await;
+    cluster.open(1).await;
+    cluster.open(2).await;
+    let (new, votes) = (cluster.open_new(4, Medium::Simulated).await, Promotion::WhenPromoted);
+    cluster[1].change_members(Change::Add { new, votes }, None).await.unwrap();
+    assert_eq!(batch(&cluster[4]).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_incarnation_needs_its_own_confirmation() {
+    let mut cluster = start(Cluster::new(3)).await;
+    cluster.stop([3]).await;
+    let new = cluster.open_new(3, Medium::Simulated).await;
+    cluster.kill(3);
+    cluster[1].change_members(Change::Replace { new }, None).await.unwrap();
+    assert_eq!(batch(&cluster[1]).await, Err(Error::OldMember { node: 3 }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn latest_confirmation_wins() {
+    let mut cluster = start(Cluster::new(3)).await;
+    // Member 1 misses a downgrade of member 3, and then its upgrade.
+    for (extension, expected) in
+        [(Extension::Couriers, Err(Error::OldMember { node: 3 })), (Extension::NEWEST, Ok(()))]
+    {
+        cluster.stop([1]).await;
+        let third = downgrade(&cluster, 3, extension).await;
+        settle().await;
+        third.shutdown().await;
+        assert_eq!(batch(&cluster.open(1).await).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn downgraded_member_gets_no_data_until_upgraded() {
+    for (is_learner, is_compacted) in [(false, false), (false, true), (true, false)] {
+        let mut cluster = start(Cluster::new(3)).await;
+        if is_learner {
+            cluster[1].change_members(Change::Demote { node: 3 }, None).await.unwrap();
+        }
+        cluster.stop([3]).await;
+        change(&cluster[1]).await.unwrap();
+        let leader = cluster[cluster.leader().await].clone();
+        if is_compacted {
+            leader.snapshot().await.unwrap();
+        }
+        let old = downgrade(&cluster, 3, Extension::None).await;
+        let last = old.status_now().last;
+        wait_for_status(&leader, |it| Outdated::of(&it.members[2]).is_some()).await;
+        settle().await;
+        assert_eq!((old.status_now().last, old.status_now().leader), (last, None));
+        old.shutdown().await;
+        change(&cluster.open(3).await).await.unwrap();
+        wait_for_status(&leader, |it| Outdated::of(&it.members[2]).is_none()).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn automatic_upgrade_waits_for_all_members() {
+    let mut cluster = start(Cluster::new(3)).await;
+    let old = downgrade(&cluster, 3, Extension::Couriers).await;
+    settle().await;
+    change(&cluster[1]).await.unwrap();
+    cluster.stop([2]).await;
+    old.shutdown().await;
+    cluster.open(3).await;
+    settle().await;
+    assert_eq!(cluster[1].system.extension(), Extension::Changes as u8);
+    cluster.open(2).await;
+    wait_until(async || cluster[1].system.extension() == Extension::NEWEST as u8).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_use_blocks_old_binaries_from_joining() {
+    for is_batch in [false, true] {
+        let node = &Cluster::<Store>::start(1).await.take(1);
+        let check = |extension: Extension| check_build(node, extension as u8, None);
+        assert_eq!(check(Extension::Couriers).await, Ok(()));
+        if is_batch { batch(node).await } else { change(node).await }.unwrap();
+        let refusal = check(Extension::Couriers).await;
+        assert!(matches!(refusal, Err(JoinResponse::Refused(why)) if why.contains("too old")));
+        assert_eq!(check(Extension::Checkpoints).await, Ok(()));
+        let snapshot = postcard::to_stdvec(&node.system.freeze()).unwrap();
+        assert_eq!(snapshot == [1, 6, 0], is_batch);
+        assert_eq!(postcard::from_bytes(&snapshot), Ok(node.system.freeze()));
+    }
+}
