@@ -302,14 +302,12 @@ impl Restored {
         let mut total_bytes = 0;
         for entry in entries {
             let index = entry.id.index;
-            // `terms` lists the first entry of each term.
             if log.terms.last().is_none_or(|first| first.term < entry.id.term) {
                 log.terms.push(entry.id);
             }
             if entry.kind == EntryKind::Configuration {
                 log.configurations.push((index, Configuration::decode(entry.data.clone())?));
             }
-            // An entry's weight is its size in bytes. `weights` holds the running totals.
             total_bytes += entry.weight();
             log.weights.push((index, total_bytes));
             (log.last, log.last_time) = (index, entry.time);

@@ -44,7 +44,7 @@ enum Candidacy {
 impl Raft {
     /// Handles an election timeout: starts a pre-vote or an election if this member may campaign. A
     /// restarted member may not campaign while a leader's lease may still rely on its earlier
-    /// promise not to help elect another leader.
+    /// [promise](crate::promise).
     pub(crate) fn on_election_timeout(&mut self) {
         self.back_off_after_failed_election();
         match if self.keeps_earlier_promise() { Candidacy::None } else { self.core.candidacy() } {

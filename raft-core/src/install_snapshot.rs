@@ -321,7 +321,6 @@ impl Core {
     /// or starts a new transfer at offset 0.
     pub(crate) fn on_snapshot(&mut self, leader: MemberId, chunk: Chunk) {
         let (id, last) = (chunk.id(), chunk.meta.last);
-        // The leader's history differs from this member's committed log.
         if self.contradicts_commit(last) {
             self.record_divergence();
             return;
@@ -466,8 +465,6 @@ impl Raft {
     /// Handles the driver's report of how many bytes of a snapshot are stored. `None` means that
     /// the driver has discarded the snapshot, so the transfer must restart at offset 0.
     pub(crate) fn on_stored(&mut self, snapshot: SnapshotId, stored: Option<u64>) {
-        // `pending_chunk` holds the snapshot id and end offset of the last chunk passed to the
-        // driver. Clear the field once the driver has stored or discarded that chunk.
         let is_last_report =
             |(id, end)| id == snapshot && stored.is_none_or(|stored| stored == end);
         if self.core.pending_chunk.is_some_and(is_last_report) {

@@ -344,7 +344,6 @@ impl Dropped {
 
 impl fmt::Display for StatusSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `handed` is the highest index issued to the driver to apply.
         let Self { role, term, start, last, durable, committed, handed, .. } = self;
         write!(f, "{role} in term {term}, log ({start}, {last}], durable up to {durable}, ")?;
         write!(f, "committed up to {committed}, issued up to {handed}")
@@ -360,7 +359,6 @@ impl fmt::Display for Status {
         }
         write!(f, " log=({}, {}]", self.start, self.last)?;
         write!(f, " durable={} commit={}", self.durable, self.committed)?;
-        // `handed` is the highest index issued to the driver to apply.
         write!(f, " handed={}", self.handed)?;
         for (node, follower) in &self.followers {
             write!(f, " {node}:{}={}", follower.state, follower.matched)?;
@@ -384,7 +382,6 @@ impl Raft {
                 .collect(),
             _ => BTreeMap::new(),
         };
-        // `handed` is the highest index issued to the driver to apply.
         let StatusSummary { role, term, leader, start, last, durable, committed, handed } =
             self.status_summary();
         Status {
@@ -434,7 +431,6 @@ impl Raft {
             last: log.last(),
             durable: log.durable(),
             committed: log.committed(),
-            // The highest index issued to the driver to apply.
             handed: log.applying(),
         }
     }

@@ -79,8 +79,7 @@ impl Log {
     /// The slow path of [`Log::term`]: a binary search for an index before the last run.
     #[inline(never)]
     fn earlier_term(&self, index: Index) -> Option<Term> {
-        // `runs` holds the first entry of each run of equal terms. Before the first run, only the
-        // term of `start`, the last compacted entry, is known.
+        // Before the first run, only the term of `start`, the last compacted entry, is known.
         let run_count = self.runs.partition_point(|first| first.index <= index);
         let run = self.runs[..run_count].last();
         run.or((index == self.start.index).then_some(&self.start)).map(|id| id.term)
@@ -121,7 +120,6 @@ impl Log {
             "terms never decrease within a log: {previous} then {id}"
         );
         assert!(time >= self.last_time, "log time never decreases");
-        // `runs` holds the first entry of each run of equal terms.
         if id.term > previous.term || self.runs.is_empty() {
             self.runs.push(id);
         }
@@ -144,8 +142,7 @@ impl Log {
     pub(crate) fn compact(&mut self, to: EntryId) {
         assert!(to.index <= self.applying, "only applied entries are compacted: {to}");
         assert!(self.contains(to), "the log is compacted at an entry of its own: {to}");
-        // `runs` holds the first entry of each run of equal terms. The entry after `to`, if any,
-        // becomes the start of the first run.
+        // The entry after `to`, if any, becomes the start of the first run.
         if to.index == self.last {
             self.runs.clear();
         } else {

@@ -334,7 +334,6 @@ fn is_well_formed(message: &Message) -> bool {
     if is_invalid_term_zero || term.0 > NUMBER_MAX {
         return false;
     }
-    // `NUMBER_MAX` (2^62) exceeds every real value, and rules out arithmetic overflow.
     let is_valid_index = |index: Index| index.0 <= NUMBER_MAX;
     let is_of_earlier_term = |id: EntryId| is_valid_index(id.index) && id.term < term;
     let is_within_term = |id: EntryId| is_valid_index(id.index) && id.term <= term;

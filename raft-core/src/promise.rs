@@ -49,8 +49,6 @@ impl Config {
     /// Returns the minimum real time in milliseconds for which leader stickiness holds after a
     /// heartbeat, assuming a fast local clock. Without check-quorum, the result is 0.
     fn promise_millis(&self) -> u64 {
-        // Leader stickiness is the refusal to vote after contact with a leader. The cap is the
-        // largest value that fits into a heartbeat response.
         let local_millis = if self.check_quorum.is_on() { self.stickiness_millis() } else { 0 };
         let real_millis = local_millis.saturating_mul(1000) / (1000 + self.clock_drift_permille);
         real_millis.min(PROMISE_MILLIS_MAX)

@@ -358,11 +358,9 @@ impl Raft {
             }
             (_, Body::Heartbeat { round, commit }) => {
                 self.on_leader_contact(from);
-                // `on_committed` returns false for an invalid commit index.
                 if self.core.on_committed(commit) {
                     self.core.send_now(from, self.core.heartbeat_ack(round));
                 }
-                // Has an effect only while this member repairs a log that lost entries.
                 self.core.withdraw_acknowledgements(from);
             }
             (_, Body::Snapshot(chunk)) => {

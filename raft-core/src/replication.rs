@@ -363,7 +363,6 @@ impl Core {
         });
         self.append_new(entries);
         let matched = end.max(self.log.committed());
-        // Has an effect only while this member repairs a log that lost entries.
         self.record_verified(matched, commit);
         self.log.commit(commit.min(matched).min(self.log.last().index));
         bug!(AckBeforeDurable => return self.send_now(leader, Body::Appended { matched }));
@@ -428,8 +427,6 @@ impl Core {
     /// message if the index is beyond the log, because a correct leader caps the index at the
     /// follower's match index.
     pub(crate) fn on_committed(&mut self, commit: Index) -> bool {
-        // While a log that lost entries is being repaired, commit only entries known to match a
-        // leader's log. Otherwise `verified_index` imposes no limit.
         let commit = commit.min(self.verified_index());
         let is_valid = commit <= self.log.last().index;
         if is_valid {

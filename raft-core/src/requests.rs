@@ -41,8 +41,8 @@ impl Dedup {
 
     /// Records a forwarded proposal. Returns false if the proposal is a duplicate.
     fn insert(&mut self, boot: Boot, number: RequestNumber) -> bool {
-        // Each `boot` (one run of the sender's process) has its own window of seen request numbers.
-        // A new boot evicts the oldest one if the list is full.
+        // Each `boot` has its own window of seen request numbers. A new boot evicts the oldest one
+        // if the list is full.
         if !self.boots.iter().any(|(seen_boot, _)| *seen_boot == boot) {
             if self.boots.len() == Self::BOOTS_MAX {
                 self.boots.pop_front();

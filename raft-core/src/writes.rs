@@ -167,8 +167,6 @@ impl Writes {
                 core::mem::swap(recycled, next);
             }
         }
-        // Reuse the buffers of the slot's previous write: `entries`, and `then` (the messages to
-        // send once a write is durable).
         if let Some(recycled) = slot {
             recycle(&mut recycled.entries, &mut self.next.entries);
             recycle(&mut recycled.then, &mut self.next.then);
@@ -200,8 +198,8 @@ impl Writes {
     fn take_all_but_entries(&mut self) -> Option<Persist> {
         let next = &mut self.next;
         let written = next.entries.first().expect("checked by the caller").id.index.prev();
-        // `then` holds the messages to send once a write is durable. Vote responses and
-        // acknowledgements of already written entries need not wait for the held entries.
+        // Vote responses and acknowledgements of already written entries need not wait for the held
+        // entries.
         let (then, held_messages) =
             core::mem::take(&mut next.then).into_iter().partition(|message| match message.body {
                 Body::Voted(_) => true,

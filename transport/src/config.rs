@@ -36,9 +36,8 @@ pub struct Config {
     pub timing: Timing,
     /// Whether this member relays frames between other members.
     pub relaying: Relaying,
-    /// The seed for ephemeral keys, handshake challenges and the start id (the random number that
-    /// identifies this run of the transport). The seed must be unpredictable, and different at each
-    /// start.
+    /// The seed for ephemeral keys, handshake challenges and the start id. The seed must be
+    /// unpredictable, and different at each start.
     pub seed: [u8; 32],
     /// The authentication and encryption of links. Insecure links cause a warning in the log at
     /// start.
@@ -353,7 +352,6 @@ impl Limits {
         ];
         for (name, value, bounds, hint) in rows {
             if !bounds.contains(&value) {
-                // `mend` is the hint on how to fix the value.
                 return Err(Error::Bound { name, value: value.to_string(), mend: hint });
             }
         }
@@ -388,7 +386,6 @@ impl Timing {
                 } else {
                     "use more than keepalive_interval"
                 };
-                // `mend` is the hint on how to fix the value.
                 return Err(Error::Bound { name, value: format!("{value:?}"), mend: hint });
             }
         }

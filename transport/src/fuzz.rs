@@ -152,7 +152,6 @@ pub fn fuzz_records(data: &[u8]) {
 /// byte that selects the sender and the elapsed time. Returns the number of records that decoded.
 pub(crate) fn check_records(data: &[u8]) -> usize {
     let me = MemberId::new(NodeId(1), Incarnation(1));
-    // The second argument is the start id, which identifies one run of the member's process.
     let mut table = RoutingTable::new(me, 1, Relaying::On);
     table.set_peers((2..=MEMBERS).map(NodeId).collect());
     let mut now = Duration::ZERO;

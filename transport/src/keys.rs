@@ -142,7 +142,7 @@ impl PrivateKey {
     }
 
     /// Returns the raw key, for key exchanges outside this crate, such as the encryption of courier
-    /// bundles (the files that carry data between clusters).
+    /// bundles.
     #[doc(hidden)]
     #[must_use]
     pub const fn bytes(&self) -> &Zeroizing<[u8; KEY_BYTES]> {

@@ -226,8 +226,7 @@ impl Link {
 
     /// Returns whether `new` must be refused because it comes from a clone: a second process that
     /// runs concurrently as the same member, on a copy of its storage. Both processes could
-    /// otherwise vote, so all peers keep the one with the lower start id (a random number per
-    /// process).
+    /// otherwise vote, so all peers keep the one with the lower start id.
     fn should_refuse_clone(&mut self, new: &Connection) -> bool {
         self.start_history.observe((new.member, new.start_id), new.handshake_started_at);
         let Some(old) = &self.current else { return false };
@@ -247,8 +246,6 @@ impl Link {
             Dialler::Local => Reachability::Direct,
             Dialler::Peer => Reachability::Inbound,
         };
-        // A process is a member id with the start id of one run. `mark_down` does nothing if no
-        // process was up.
         if self.peer_process != Some(process) {
             self.mark_down("the peer has restarted").await;
         }
@@ -431,7 +428,7 @@ impl StartHistory {
     pub(crate) fn are_clones(&self, one: ProcessId, other: ProcessId) -> bool {
         let find = |process| self.0.iter().find(|start| start.process == process);
         let (Some(first), Some(second)) = (find(one), find(other)) else { return false };
-        // Each process is a pair of member id and start id (a random number per run).
+        // Each process is a pair of member id and start id.
         one.0 == other.0
             && one.1 != other.1
             && first.alive_after > second.started_by

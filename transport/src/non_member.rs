@@ -124,8 +124,7 @@ pub async fn request_as_non_member(
     }
 }
 
-/// Runs the handshake on `stream` as a non-member (a process outside the cluster, such as a node
-/// that wants to join), sends `request`, and receives the response.
+/// Runs the handshake on `stream` as a non-member, sends `request`, and receives the response.
 ///
 /// The caller may not know the id of the member that it has dialled, so its frames go to
 /// `ANY_MEMBER`. The start id and the recovery epoch matter only between members, so the caller

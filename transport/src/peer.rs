@@ -235,9 +235,9 @@ impl PeerHandle {
         })
     }
 
-    /// Records that a direct link to `process` (one run of the peer) is up, and opens the send
-    /// queue. Also discards the relay sessions from before the peer's latest restart, so that old
-    /// frames which a relay has delayed are no longer accepted.
+    /// Records that a direct link to `process` is up, and opens the send queue. Also discards the
+    /// relay sessions from before the peer's latest restart, so that old frames which a relay has
+    /// delayed are no longer accepted.
     pub(crate) fn set_link(&self, process: ProcessId, reached: Reachability) {
         self.relay_channel.with_sessions(|sessions| sessions.drop_stale(process));
         let mut routes = lock(&self.routes);

@@ -133,7 +133,6 @@ impl Shared {
             self.routing().admit(from.node, header, bytes, self.now())?;
         let lane =
             if header.flags.contains(Flags::URGENT) { Lane::UrgentRelayed } else { Lane::Relayed };
-        // `NoWay` means that there is no route to the destination.
         let next_hop = self.peer(next_hop).ok_or(DropReason::NoWay);
         let result =
             next_hop.and_then(|next_hop| next_hop.queue.forward(lane, onward_header, body));
@@ -258,8 +257,6 @@ fn poll_relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRou
     let is_silent =
         is_same_route && now >= peer.path(PathKind::Relayed).keepalive.deadline(&policy);
     let (has_session, due_at) = peer.relay_channel.with_sessions(|sessions| {
-        // Discard the sessions from before the peer's restart. `route.process` is the peer's
-        // current run.
         sessions.drop_stale(route.process);
         let mut has_session = sessions.process() == Some(route.process);
         bug!(SessionKeptOverARestart => has_session = sessions.process().is_some());

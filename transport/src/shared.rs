@@ -372,8 +372,7 @@ impl Shared {
             return Err(HandshakeError::new(RefusalReason::Destination, detail));
         }
         let local_epoch = self.epoch();
-        // The epoch is the id of the cluster's latest disaster recovery. A hello carries only a
-        // 16-bit hash of it.
+        // A hello carries only a 16-bit hash of the epoch.
         if !local_epoch.is_compatible_with_folded(hello.epoch) {
             return Err(epoch_mismatch(header.source, "another epoch", local_epoch));
         }
@@ -393,8 +392,8 @@ impl Shared {
     }
 
     /// Verifies that the peer of a completed handshake is member `node`: the peer must hold that
-    /// member's key, and its epoch (the id of the cluster's latest disaster recovery) must be
-    /// compatible with this member's. Returns the peer's member id and start id.
+    /// member's key, and its epoch must be compatible with this member's. Returns the peer's member
+    /// id and start id.
     pub(crate) fn verify_peer(
         &self,
         node: NodeId,

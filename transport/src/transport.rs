@@ -94,7 +94,6 @@ impl Transport {
                  secret and keys unless the network is trusted"
             );
         }
-        // The start id is a random number by which peers detect that this process has restarted.
         let mut start_id = [0; 8];
         random.fill(&mut start_id);
         let (inbound, receiver) = mpsc::channel(config.limits.inbound_frames_max);

@@ -212,8 +212,7 @@ impl Wal {
     }
 
     /// Builds a `Wal` from durable segments, and starts the background job that maintains spare
-    /// files (preallocated files for future segments). That job removes `leftover_names`, the spare
-    /// files of an earlier run.
+    /// files. That job removes `leftover_names`, the spare files of an earlier run.
     pub(crate) fn from_segments(
         disk: Arc<dyn Disk>,
         options: Options,
@@ -280,9 +279,9 @@ impl Wal {
         if self.health == Health::Poisoned { Err(Error::Poisoned) } else { Ok(()) }
     }
 
-    /// Returns an error if the log is poisoned (unusable after a disk error). Also poisons the log
-    /// if the background job that preallocates and recycles segment files has failed. After such a
-    /// failure it is unknown which file names are durable, so no sync may report success.
+    /// Returns an error if the log is poisoned. Also poisons the log if the background job that
+    /// preallocates and recycles segment files has failed. After such a failure it is unknown which
+    /// file names are durable, so no sync may report success.
     pub(crate) fn check_maintenance(&mut self) -> Result<(), Error> {
         self.check_health()?;
         let Some(source) = self.spares.take_error() else { return Ok(()) };

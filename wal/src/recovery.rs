@@ -132,8 +132,8 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// Runs recovery. If recovery fails because the disk is full, removes the spare files
-    /// (preallocated future segments) and retries once.
+    /// Runs recovery. If recovery fails because the disk is full, removes the spare files and
+    /// retries once.
     fn open_with_mode(
         disk: Arc<dyn Disk>,
         options: Options,
@@ -242,8 +242,7 @@ pub(crate) fn finish_recovery(
     names: &[String],
 ) -> Result<Option<TornTail>, Error> {
     if !replay.discard_markers.is_empty() {
-        // A discard marker is a file that declares corrupt segments obsolete. The marker must be
-        // durable before those segments are removed.
+        // A discard marker must be durable before its segments are removed.
         disk.sync_directory().map_err(Error::io("syncing", "the log's directory"))?;
     }
     let unfinished = Wal::TEMP_SEGMENT_NAME.to_owned();
@@ -278,8 +277,6 @@ pub(crate) fn finish_recovery(
         let mut is_torn = segment_index == last_index && replay.tail.has_data;
         let name = segment.name();
         if is_torn || segment.end() > replay.durable_end {
-            // `reclaim` lifts the write protection of bytes that were read earlier, once no reader
-            // holds them.
             segment.file.reclaim();
             rewrite_unsynced(segment, replay.durable_end).map_err(Error::io("rewriting", &name))?;
             bug!(TornTailNotWiped => is_torn = false);

@@ -348,14 +348,12 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         );
         let reply = self.dispatch(step, host)?;
         if is_checked {
-            // The presence of `details` turns on the tracking of request ids.
             self.served.details.get_or_insert_default();
         }
         Ok(reply)
     }
 
-    /// Executes `step` on the courier that the step addresses. A courier is this cluster's state
-    /// for exchanging bundles (data files) with one remote cluster.
+    /// Executes `step` on the courier that the step addresses.
     fn dispatch(
         &mut self,
         step: Step<V, Q, A>,
@@ -486,9 +484,8 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         if self.served.details.is_some() { Format::Extended } else { Format::Released }
     }
 
-    /// Adds a courier (the state for one remote cluster), or replaces the policy of an existing
-    /// courier and aborts its import in progress. `nonce` is the random number for a new
-    /// `Origin`.
+    /// Adds a courier, or replaces the policy of an existing courier and aborts its import in
+    /// progress. `nonce` is the random number for a new `Origin`.
     fn add(
         &mut self,
         name: String,
@@ -517,7 +514,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         }
         // If the exported prefixes (`gives`) or the direction change, a bundle with only the latest
         // changes cannot bring the remote cluster's copy up to date. A new nonce starts a new
-        // origin (history id), which makes the next bundle a full one.
+        // origin, which makes the next bundle a full one.
         let exports_same_keys = match format {
             Format::Released => policy.gives == courier.policy.gives,
             Format::Extended => policy.exported_prefixes() == courier.policy.exported_prefixes(),
@@ -590,7 +587,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         match self.replies.get(request) {
             Some(Some(reply)) => Outcome::Answered(reply.clone()),
             _ if request == 0 || request > self.open_requests.last() => Outcome::NotMade,
-            // `dropped` is the number of the last request that has received its reply.
             _ if request > self.open_requests.dropped() => Outcome::Open,
             // The reply was evicted here, or the remote cluster has lost it (a stored `None`).
             _ => Outcome::Forgotten,
@@ -647,13 +643,10 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// number.
     fn enqueue(&mut self, epoch: u64, request: Q) -> Result<u64, CourierError> {
         bug!(CourierQueuesOneWay => if self.policy.one_way { return Ok(1) });
-        // A one-way courier only sends keys, and cannot carry requests.
         if self.policy.one_way {
             return Err(CourierError::OneWay);
         }
-        // Store the request with this cluster's origin (history id), which depends on `epoch`, a
-        // number that changes with each restore. The remote cluster deduplicates requests per
-        // origin.
+        // The remote cluster deduplicates requests per origin.
         let request = (self.origin(epoch), request);
         let bytes = encoded_size(&request) as u64;
         Limit::ItemBytes.check(bytes)?;
@@ -673,15 +666,15 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         }
     }
 
-    /// Returns the id of this cluster's current history, as exported bundles state it.
+    /// Returns this cluster's current [`Origin`], as exported bundles state it.
     fn origin(&self, mut epoch: u64) -> Origin {
         bug!(CourierIgnoresEpoch => epoch = 0);
         Origin { nonce: self.nonce, epoch }
     }
 
     /// Returns the revision after which the next exported bundle starts, or 0 if the bundle must
-    /// contain all exported keys. The stored base revision is ignored if this cluster's origin (the
-    /// id of its history) has changed.
+    /// contain all exported keys. The stored base revision is ignored if this cluster's origin has
+    /// changed.
     fn base_revision(&self, epoch: u64) -> u64 {
         let base = self.base.filter(|(origin, _)| *origin == self.origin(epoch));
         // After a rollback, the remote cluster needs a full bundle for its reset.

@@ -56,7 +56,6 @@ impl Cluster {
         let configuration = Configuration::new(members);
         let nodes: Vec<Node> = (1..=count).map(|node| Node::seeded(id(node), seed)).collect();
         let mut cluster = Self {
-            // The `ledger` will hold every entry that any member applies.
             last_seen_terms: nodes.iter().map(|_| Term(0)).collect(),
             nodes,
             network: Vec::new(),
@@ -279,7 +278,6 @@ impl Cluster {
     /// Makes a member snapshot its applied state and compact its log. The snapshot's padding
     /// depends on the member, so that some members produce different bytes for the same state.
     pub(super) fn snapshot(&mut self, position: usize) {
-        // The `ledger` holds every applied entry by index.
         if let Some(entry) = self.ledger.get(&self.nodes[position].applied) {
             let event = self.nodes[position].save_padded_snapshot(entry, 1 + position % 2);
             self.handle(position, event);
@@ -308,8 +306,6 @@ impl Cluster {
             assert!(snapshot.data.ends_with(&index), "the data belongs to the snapshot");
         }
         let term = self.nodes[position].raft.status().term;
-        // The `ledger` holds the first entry that any member applied at each index, and
-        // `commit_terms` holds that member's term at the time.
         for entry in batch.applied {
             let index = entry.id.index;
             self.commit_terms.entry(index).or_insert(term);
@@ -323,8 +319,6 @@ impl Cluster {
                 self.ledger.insert(index, entry);
             }
         }
-        // `read_floors` holds the highest applied index at the start of each read. An `index` of
-        // `None` is a refused read.
         for (number, index) in batch.ready.reads {
             if let (Some(min_index), Some(index)) = (self.read_floors.remove(&number), index) {
                 self.outcome.reads += 1;

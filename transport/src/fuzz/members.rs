@@ -80,7 +80,6 @@ pub(super) fn target_member() -> (Arc<Shared>, mpsc::Receiver<Inbound>) {
         seed: [1; 32],
         security: Security::Sealed { pair, ring },
     };
-    // The second argument is the start id, which identifies one run of the member's process.
     let shared = Shared::new(config, 1, SecureRng::new(Zeroizing::new([1; 32])));
     let (sender, inbound) = mpsc::channel(limits().inbound_frames_max);
     let others = [HOSTILE, HONEST, REMOTE].map(|member| member.node);
@@ -160,7 +159,7 @@ pub(super) struct RemoteMember {
 
 impl RemoteMember {
     /// Creates one run of the remote member, the honest member that is reachable only through a
-    /// relay. Each `start_id` (the id of the run) gives a different random seed.
+    /// relay. Each `start_id` gives a different random seed.
     pub(super) fn new(start_id: u64) -> Self {
         // The offset of 2 avoids the seed 1, which the member under test uses.
         let seed = u8::try_from(start_id % 200).expect("below 200") + 2;

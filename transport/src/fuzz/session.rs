@@ -429,9 +429,9 @@ impl Harness<'_> {
         }
     }
 
-    /// Sends a link-state record (a member's list of its direct links) with arbitrary content from
-    /// the hostile neighbour. The values include boundary cases: sequence numbers near overflow,
-    /// and ages around the expiry at 5,000 ms.
+    /// Sends a link-state record with arbitrary content from the hostile neighbour. The values
+    /// include boundary cases: sequence numbers near overflow, and ages around the expiry at 5,000
+    /// ms.
     async fn send_any_record(&mut self, input: &mut Input<'_>) {
         let node = input.node();
         let incarnation = input.one_of(&[HOSTILE, HONEST, REMOTE, ME]).incarnation;

@@ -90,7 +90,6 @@ impl PendingHandshakes {
         let limits = &shared.limits;
         if !self.check_rate_limit(&remote, shared) {
             let detail = "the address exceeded its connection rate limit";
-            // `Crowded` is the refusal reason for all limits on connection attempts.
             return shared.record_refusal(&remote, RefusalReason::Crowded, detail);
         }
         let is_same_address = |address: &String| *address == remote;
@@ -154,7 +153,6 @@ async fn handshake_with_timeout(stream: Stream, shared: Arc<Shared>) -> Handshak
     let limit = shared.timeout_max(shared.timing.hello_timeout);
     let on_timeout = |_| {
         let detail = format!("the peer did not finish the handshake within {limit:?}");
-        // `Silent` is the refusal reason for an unfinished handshake.
         HandshakeError::new(RefusalReason::Silent, detail)
     };
     timeout(limit, accept_handshake(&shared, stream)).await.map_err(on_timeout)?

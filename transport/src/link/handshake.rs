@@ -75,7 +75,6 @@ pub(crate) async fn accept_handshake(
         None => {
             let hello = Hello::decode(&body)?;
             let member = MemberId::new(header.source, hello.incarnation);
-            // A process that is not a member addresses its hello to `ANY_MEMBER`.
             if header.destination == ANY_MEMBER {
                 shared.check_cluster(&hello)?;
                 return handshake.serve_non_member(member, None).await.map(|()| None);
@@ -147,7 +146,6 @@ impl<'a> Handshake<'a> {
         let Frame { body: third, .. } = self.frames.receive().await?;
         let destination = responder.destination();
         let established = responder.finish(&third)?;
-        // A process that is not a member addresses its handshake to `ANY_MEMBER`.
         if destination == ANY_MEMBER {
             let Introduction { node, incarnation, .. } = established.introduction;
             let (from, key) = (MemberId::new(node, incarnation), Some(established.key));

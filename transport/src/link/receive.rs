@@ -78,7 +78,6 @@ fn handle_relayed(shared: &Shared, link: &PeerHandle, header: Header, body: Byte
         RelayChannel::decode_insecure(body)
             .and_then(|inner| Ok((inner, shared.process_of(header.source)?)))
     };
-    // The sender's `ProcessId` is its member id and the id of its current run.
     let (InnerFrame { kind, flags, body }, (member, _)): (InnerFrame, ProcessId) = match decoded {
         Ok(decoded) => decoded,
         Err(reason) => return source.record_dropped(reason, 1),

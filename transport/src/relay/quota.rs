@@ -51,7 +51,6 @@ impl RelayQuotas {
         if !table.is_peer(source) || !table.is_peer(destination) {
             return Err(DropReason::Misaddressed);
         }
-        // `NoWay` means that there is no route to the destination.
         let next = next_hop(table, from, header).ok_or(DropReason::NoWay)?;
         let Limits {
             relay_bytes_per_second: rate, relay_queue_bytes_max: queued_bytes_max, ..

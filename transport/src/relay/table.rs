@@ -391,7 +391,7 @@ impl RoutingTable {
         Some((next_hop, self.process_of(node)))
     }
 
-    /// Returns the current process (member id and start id) of `node`, according to its record.
+    /// Returns the current process of `node`, according to its record.
     pub(crate) fn process_of(&self, node: NodeId) -> Option<(MemberId, u64)> {
         let stored = self.records.get(&node)?;
         Some((stored.record.member(), stored.record.start_id))

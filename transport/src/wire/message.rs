@@ -143,7 +143,6 @@ pub(crate) fn encode(message: &Message, sink: &mut dyn Sink) {
             encode_snapshot_id(*snapshot, out);
             out.put_u64_le(*stored);
         }
-        // `boot` (the id of the follower's current run) and `number` identify a forwarded request.
         Body::Propose { boot, number, data } => {
             encode_request_id(*boot, *number, out);
             encode_data(data, sink);
@@ -218,7 +217,6 @@ fn decode_body(tag: u8, bytes: &mut Bytes) -> Result<Body, Malformed> {
         },
         9 => Body::HeartbeatAck { round: bytes.try_get_u64_le()? },
         10 => Body::Snapshot(decode_chunk(bytes)?.into()),
-        // `boot` (the id of the follower's current run) and `number` identify a forwarded request.
         11 => {
             let (boot, number) = decode_request_id(bytes)?;
             Body::Propose { boot, number, data: decode_data(bytes)? }

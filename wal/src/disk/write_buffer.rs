@@ -58,8 +58,7 @@ impl WriteBuffer {
         after_write: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         let _flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
-        // An extent (a contiguous range of buffered bytes) that is still `in_flight` is from a
-        // failed flush.
+        // An extent that is still `in_flight` is from a failed flush.
         let retry_count = usize::from(self.lock().in_flight.is_some());
         for _ in 0..=retry_count {
             let extent = self.lock().next_to_flush();

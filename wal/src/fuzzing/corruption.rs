@@ -1,9 +1,9 @@
 //! Checks that corruption of durable data is reported and never truncated away. The exceptions are
 //! segments that a snapshot covers, which may be discarded, and corruption after the durable data.
 //!
-//! Also checks two properties: a log with a commit hint (the file that records how far the log was
-//! synced) reports every loss of synced records; and [`Salvage`] rebuilds the log without inventing
-//! entries or forgetting a vote, even if the power fails during the salvage.
+//! Also checks two properties: a log with a commit hint reports every loss of synced records; and
+//! [`Salvage`] rebuilds the log without inventing entries or forgetting a vote, even if the power
+//! fails during the salvage.
 
 use super::random_bytes;
 use crate::disk::sim::SimDisk;
@@ -223,10 +223,10 @@ impl History {
         Wal::open(disk, OPTIONS).map(|(wal, _)| wal)
     }
 
-    /// Checks a log after its salvage (a rebuild after corruption). The log must have the written
-    /// hard state, and a prefix of the entries that it held after some write. If it ends early, the
-    /// commit hint file must record the last written entry as lost. Corruption only in entries that
-    /// the snapshot covers (`is_covered`) must lose nothing.
+    /// Checks a log after its salvage. The log must have the written hard state, and a prefix of
+    /// the entries that it held after some write. If it ends early, the commit hint file must
+    /// record the last written entry as lost. Corruption only in entries that the snapshot covers
+    /// (`is_covered`) must lose nothing.
     fn check(&self, wal: &Wal) -> Result<(), String> {
         let to_message = |error: Error| error.to_string();
         let first = wal.start().id.index.0 + 1;

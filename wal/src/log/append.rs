@@ -151,9 +151,8 @@ impl Wal {
                     .map_err(|source| creation_error("a segment file", bytes, source))?;
             }
             let (ranges, free_bytes) = self.split_across_segments(&records);
-            // Each range after the first needs a spare (preallocated) segment file. One more is
-            // needed if the batch uses the bytes that are reserved for hard state records on a full
-            // disk.
+            // Each range after the first needs a spare segment file. One more is needed if the
+            // batch uses the bytes that are reserved for hard state records on a full disk.
             self.reserve_spares(ranges.len() - 1 + usize::from(free_bytes < reserved))?;
             self.write_across_segments(&records, ranges, batch)
         };
@@ -246,8 +245,8 @@ impl Wal {
         (ranges, free_bytes)
     }
 
-    /// Creates spare files (preallocated future segments) until at least `count` exist, so that a
-    /// full disk is detected before any part of a batch is written.
+    /// Creates spare files until at least `count` exist, so that a full disk is detected before any
+    /// part of a batch is written.
     fn reserve_spares(&mut self, count: usize) -> Result<(), Error> {
         if self.spares.count() < count {
             // Start the background job that creates spare files, with no leftover files to remove.
@@ -290,7 +289,7 @@ impl Wal {
     /// sync gives that file its segment name.
     fn roll_segment(&mut self) -> Result<(), Error> {
         let spare = self.spares.take().expect("a spare file was reserved");
-        // If enabled, queue the footer (an index file) of the segment that is being sealed.
+        // If enabled, queue the footer of the segment that is being sealed.
         self.footers.queue_for(self.segments.back().expect("never empty"), &self.table);
         let sequence = self.active().sequence.checked_add(1).expect("segments never run out");
         let header =
@@ -318,7 +317,6 @@ impl Wal {
         }
         assert_follows(entry.id, self.table.last());
         let (record, rest) = self.record_buffer.split_at_mut(size_bytes);
-        // Each record states how many bytes before it are not durable yet, for recovery.
         let unsynced_bytes = segment.end() - self.durable_end;
         encode_entry(entry, seed(segment.salt, offset), unsynced_bytes, record);
         // Zeroes after the last record mark the end of the log.
@@ -353,12 +351,10 @@ impl Wal {
         for entry in entries {
             assert_follows(entry.id, last);
             let (record, remainder) = rest.split_at_mut(entry_record_bytes(entry));
-            // Each record states how many bytes before it are not durable yet, for recovery.
             let unsynced_bytes = segment.base + offset as u64 - self.durable_end;
             encode_entry(entry, seed(segment.salt, offset), unsynced_bytes, record);
             (rest, offset, last) = (remainder, offset + record.len(), entry.id);
         }
-        // The end marker is a run of zeroes after the last record.
         let mut end_marker = if size_bytes == 0 { &[] } else { segment.end_marker(offset) };
         bug!(NoEndMark => end_marker = &[]);
         if let Err(source) =
@@ -388,7 +384,6 @@ impl Wal {
             return Ok(());
         }
         let segment = self.segments.back_mut().expect("never empty");
-        // The end marker is a run of zeroes after the last record.
         let mut end_marker = segment.end_marker(segment.used + size_bytes);
         bug!(NoEndMark => end_marker = &[]);
         self.scratch.clear();

@@ -113,7 +113,7 @@ impl CommitHint {
     }
 
     /// Tells a newly started Raft core which entries are known to be committed, and the last entry
-    /// that the log had before a salvage (a rebuild after corruption) dropped entries.
+    /// that the log had before a salvage dropped entries.
     pub fn recall(&self, raft: &mut Raft) {
         self.committed_entries.iter().for_each(|last| raft.recall_commit(*last));
         raft.recall_loss(self.lost);
@@ -135,9 +135,9 @@ impl CommitHint {
         }))
     }
 
-    /// Like [`Wal::begin_sync`], but after a successful sync the job also writes the sync point
-    /// (the position up to which the log is durable) to the hint file. The sync point is therefore
-    /// written before any of the synced entries is acknowledged.
+    /// Like [`Wal::begin_sync`], but after a successful sync the job also writes the sync point to
+    /// the hint file. The sync point is therefore written before any of the synced entries is
+    /// acknowledged.
     #[must_use = "nothing is durable until finish_sync receives the job's result"]
     pub fn begin_sync(&self, wal: &mut Wal) -> Option<Job> {
         let sync = wal.begin_sync()?.into_job();
@@ -269,7 +269,7 @@ impl Slots {
     }
 
     /// Merges the two slots of the hint file into the newest committed entry and the newest sync
-    /// point (the position up to which the log is durable).
+    /// point.
     pub(crate) fn newest(&self, identity: &Identity) -> Hint {
         let [first, second] = self.hints(identity);
         let newer = std::cmp::max_by_key(first, second, Hint::recency);
@@ -340,7 +340,7 @@ fn decode_commit(slot: &[u8], identity: &Identity) -> Option<EntryId> {
 
 /// Encodes the sync point record of the commit hint file: the log's identity, the position up to
 /// which the log is durable, and the log's state there. `lost` is the last entry before the log's
-/// latest salvage (a rebuild after corruption).
+/// latest salvage.
 fn encode_sync_point(point: &SyncPoint, identity: &Identity) -> Vec<u8> {
     let SyncPoint { position, hard_state: HardState { term, vote }, last, lost, configuration } =
         *point;

@@ -342,7 +342,6 @@ impl SparesInner {
             let pool = self.pool();
             pool.files.len() < spares_max && file.len() == pool.file_bytes
         };
-        // `reclaim` makes the file writable again, unless a reader references its mapped data.
         let mut is_unreferenced = file.reclaim();
         bug!(RecycledUnderAReader => is_unreferenced = true);
         if !is_needed || !is_unreferenced {
@@ -364,8 +363,7 @@ impl SparesInner {
         )
     }
 
-    /// Removes a spare file (a preallocated future segment) of an earlier run instead of reusing
-    /// it.
+    /// Removes a spare file of an earlier run instead of reusing it.
     ///
     /// The file may already have been used as a segment, if a crash undid its rename. The next
     /// segment may get the same number, and the old records would then pass its checksums. Zeroing

@@ -102,8 +102,7 @@ impl EntryTable {
                 usize::try_from(start.id.index.0 - self.base_index.0).expect("held in memory");
             let first = start.id.index.next();
             self.locations.drop_front(dropped_count);
-            // `terms` holds the first entry of each term. Keep the term that contains `first`, and
-            // move its start to `first`.
+            // Keep the term that contains `first`, and move its start to `first`.
             let term_index = self
                 .terms
                 .partition_point(|term_start| term_start.index <= first)
@@ -174,7 +173,7 @@ impl EntryTable {
     }
 
     /// Updates the table as if all records of a segment had been replayed, using only the segment's
-    /// footer (its index file).
+    /// footer.
     ///
     /// # Errors
     /// If the footer contradicts itself or the preceding log.
@@ -204,8 +203,8 @@ impl EntryTable {
         if self.state() == *state { Ok(()) } else { Err("a footer contradicts itself") }
     }
 
-    /// Appends the entries that a footer (the index file of a segment) lists, after checking that
-    /// its lists of locations, terms and configurations are consistent.
+    /// Appends the entries that a footer lists, after checking that its lists of locations, terms
+    /// and configurations are consistent.
     fn extend(&mut self, footer: &Footer) -> Result<(), &'static str> {
         let (first, count) = (footer.first.0, footer.locations.len() as u64);
         let end = first.checked_add(count).ok_or("log index overflow")?;

@@ -86,7 +86,6 @@ impl Replay {
         // meanwhile.
         let slots = Slots::read(disk)?;
         let last_sequence = names.iter().rev().find_map(|name| segment_sequence(name));
-        // A discard marker is a file whose name declares all segments up to a number obsolete.
         let markers = names.iter().filter(|name| parse_discard_marker(name).is_some());
         replay.discard_markers = markers.cloned().collect();
         let last_discarded = names.iter().filter_map(|name| parse_discard_marker(name)).max();
@@ -99,7 +98,7 @@ impl Replay {
                 replay.discarded_segments.push(name.clone());
                 continue;
             }
-            // The last segment is always read in full, never through its footer (index file).
+            // The last segment is always read in full, never through its footer.
             if last_sequence == Some(sequence) {
                 replay.mode = ReplayMode::All;
             }
@@ -167,7 +166,6 @@ impl Replay {
             }
         }
         if self.stop.is_none() {
-            // The preamble is the segment header and the first record, a copy of the log's state.
             let first =
                 header.as_ref().map(|header| scanner.record_at(HEADER_BYTES, header.salt()));
             let first = first.transpose().map_err(Error::io("reading", &name))?.flatten();
@@ -176,7 +174,6 @@ impl Replay {
             if let Some(header) =
                 self.check_continuity(header.as_ref().filter(|_| has_preamble), sequence)?
             {
-                // A footer is an index file that replaces reading the segment's records.
                 let footer = match self.mode {
                     ReplayMode::Footers => Footer::read(disk, &header, &mut self.footer_buffer),
                     ReplayMode::All => None,
@@ -224,8 +221,8 @@ impl Replay {
         Ok(None)
     }
 
-    /// Applies the intact records of a segment to the entry table. If `footer` (the segment's index
-    /// file) is given, only the segment's first record is read, and the footer replaces the rest.
+    /// Applies the intact records of a segment to the entry table. If `footer` is given, only the
+    /// segment's first record is read, and the footer replaces the rest.
     fn replay_segment(
         &mut self,
         file: Arc<dyn File>,

@@ -67,7 +67,6 @@ impl Salvage {
         snapshot: Option<LogStart>,
     ) -> Result<Self, Error> {
         options.check()?;
-        // The commit hint file records the committed entry and the log's state at its last sync.
         let slots = Slots::read(&**disk)?;
         let (survey, records) = Survey::read(&**disk, slots.identity())?;
         let hint = slots.newest(&survey.identity);
@@ -515,9 +514,8 @@ impl<'a> SalvageAnalysis<'a> {
                 let hinted_last = self.hint.sync_point.unwrap_or_default().last;
                 self.merge_hard_state(state.hard_state);
                 self.hard_state_gap = None;
-                // A state record is the copy of the log's state at the start of a segment. Either
-                // the log was empty there, or its last index may show that the gap hid no unknown
-                // entry.
+                // Either the log was empty there, or its last index may show that the gap hid no
+                // unknown entry.
                 if state.last == state.start.id.index {
                     self.reset_to(state.start.id);
                 } else if state.last

@@ -57,7 +57,7 @@ impl<'a> Scanner<'a> {
             }
             self.filled = 0;
             // The first read fetches only the segment's header. Do not read ahead yet, because the
-            // segment's footer (its index file) may make further reads unnecessary.
+            // segment's footer may make further reads unnecessary.
             if offset > 0 {
                 self.request_read_ahead(offset + read_len);
             }

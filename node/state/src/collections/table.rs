@@ -190,7 +190,6 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     pub fn expire(&mut self, now: Duration) {
         while self.due().is_some_and(|due| due <= now) {
             let (_, key) = self.expiry.pop_first().expect("a key has expired");
-            // A value of `None` removes the key.
             self.change([(key, None)]);
         }
     }
@@ -551,9 +550,7 @@ impl<K: Ord + Clone, V> Table<K, V> {
 }
 
 impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
-    /// Rebuilds a table, including its revision index, from the parts of a snapshot. In
-    /// `lifetimes`, `removed` holds the tombstones, `forgotten` is the revision of the latest
-    /// evicted tombstone, and `due` holds the expiry times.
+    /// Rebuilds a table, including its revision index, from the parts of a snapshot.
     fn from_snapshot(revision: u64, rows: Tree<K, Row<V>>, lifetimes: Lifetimes<K>) -> Self {
         let written = rows.iter().map(|(key, row)| (row.revision, Some(key.clone())));
         let removed =

@@ -55,9 +55,8 @@ fn fuzz_chunks(mut input: &[u8]) -> bool {
     // The remote cluster may write only local keys that start with `in/`.
     let policy = Policy { accepts: vec!["in/".into()], ..Policy::new(from) };
     let request = Request::Write(Write::default());
-    // Add a courier (the state for one remote cluster), and queue a request that a bundle can
-    // answer. `terms` is the policy, and `drawn` stands in for a random nonce. Epoch 0 denotes a
-    // cluster that was never restored.
+    // Add a courier, and queue a request that a bundle can answer. `terms` is the policy, and
+    // `drawn` stands in for a random nonce. Epoch 0 denotes a cluster that was never restored.
     for step in [
         Step::Add { name: name(), terms: policy, drawn: 2, replace: false },
         Step::Request { name: name(), epoch: 0, request },

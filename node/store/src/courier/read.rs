@@ -237,8 +237,8 @@ impl<'a> Bundle<'a> {
     where
         F: Future<Output = Result<ImportStatus, E>>,
     {
-        // The history (the sender's checkpoints and request ids) is encoded as fake replies in the
-        // `Answers` chunks. Collect the history while verifying the whole bundle.
+        // The history is encoded as fake replies in the `Answers` chunks. Collect the history while
+        // verifying the whole bundle.
         let mut history_bytes = Vec::new();
         self.check::<V, Q, A>(key_pair, |chunk| {
             if let Chunk::Answers(replies) = chunk {
@@ -253,8 +253,6 @@ impl<'a> Bundle<'a> {
         loop {
             let delivery = Delivery { from, bundle, number, new_origin, piece: chunk };
             let status = propose(delivery, history.take()).await?;
-            // `status.next` is the number of the chunk that the cluster needs, or `None` once the
-            // import is complete.
             let Some(next) = status.next else { return Ok(status) };
             // Skip the chunks that an earlier attempt has already imported.
             (number, chunk) = (number + 1, chunks.next()?);

@@ -40,9 +40,9 @@ pub(crate) enum Source<K, V> {
 }
 
 impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
-    /// Freezes the data for the next bundle (export file) of courier `name`, in constant time. Call
-    /// this method inside a read of the state machine. `table` holds the keys to export, and must
-    /// be the same table in every call. `epoch` comes from `Node::epoch`.
+    /// Freezes the data for the next bundle of courier `name`, in constant time. Call this method
+    /// inside a read of the state machine. `table` holds the keys to export, and must be the same
+    /// table in every call. `epoch` comes from `Node::epoch`.
     ///
     /// # Errors
     /// [`CourierError::NoSuchCourier`].
@@ -135,8 +135,6 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
             .chain(batches(keys, self.chunk_bytes).map(Chunk::Keys))
             // `Switch` ends the keys, and makes the recipient publish them atomically.
             .chain([Chunk::Switch])
-            // Then come the replies to the remote cluster's requests, and this cluster's own
-            // requests.
             .chain(
                 batches(self.courier.unconfirmed_replies.iter(), self.chunk_bytes)
                     .map(Chunk::Answers),
@@ -144,8 +142,7 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
             .chain(
                 batches(self.courier.open_requests.iter(), self.chunk_bytes).map(Chunk::Requests),
             )
-            // The history (data for detecting rollbacks) travels as fake replies, which Holm 0.1.1
-            // ignores.
+            // The history travels as fake replies, which Holm 0.1.1 ignores.
             .chain(history.map(Chunk::Answers))
             .chain([Chunk::End]))
     }
@@ -207,7 +204,6 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
         let changes = table.changes_after(self.since() + 1, None);
         let with_value = |(revision, key)| (key, revision, table.value(key));
         bug!(CourierGivesEverything => return Box::new(changes.map(with_value)));
-        // `gives` tests whether the key is under an exported prefix.
         let exported = changes.filter(|(_, key)| self.courier.policy.gives(key)).map(with_value);
         bug!(CourierGivesExpiring => return Box::new(exported));
         // Keys with a TTL are never exported. An earlier value without a TTL may have been

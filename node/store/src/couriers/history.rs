@@ -24,8 +24,8 @@ const VERSION: u8 = 1;
 /// such a number.
 const MARKER: u8 = 0x80;
 
-/// The data in a bundle that reveals a rollback: the sender's latest checkpoints (one random id per
-/// export) and the ids of its unanswered requests. Bundles from Holm 0.1.1 have no history.
+/// The data in a bundle that reveals a rollback: the sender's latest checkpoints and the ids of its
+/// unanswered requests. Bundles from Holm 0.1.1 have no history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     /// The ids of the sender's checkpoints. The last id belongs to this bundle.
@@ -142,9 +142,8 @@ impl History {
     }
 }
 
-/// The checkpoints (one random id per exported bundle) of the local cluster and its remote cluster,
-/// which reveal a rollback of either cluster. Empty as long as the courier has applied only steps
-/// that exist in Holm 0.1.1.
+/// The checkpoints of the local cluster and its remote cluster, which reveal a rollback of either
+/// cluster. Empty as long as the courier has applied only steps that exist in Holm 0.1.1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lineage {
     /// The ids of the local cluster's checkpoints.
@@ -197,8 +196,8 @@ impl Lineage {
     }
 
     /// Builds the `History` to send with the bundle being exported. The history lists this
-    /// cluster's most recent checkpoints (one id per export) and, for a two-way courier, all
-    /// checkpoints that the remote cluster has not confirmed.
+    /// cluster's most recent checkpoints and, for a two-way courier, all checkpoints that the
+    /// remote cluster has not confirmed.
     pub(super) fn history(&self, policy: &Policy) -> History {
         let recent = self.local.last().saturating_sub(CHECKPOINTS_SENT_MIN);
         // Start just before the last confirmed checkpoint, so that the recipient finds that
@@ -219,26 +218,20 @@ impl Lineage {
         self.imported.last_checkpoint()
     }
 
-    /// Determines how an incoming bundle relates to the last imported bundle. Each export has a
-    /// checkpoint, a sequence number with a random id. This method compares the chain of
-    /// checkpoints in the bundle's `history` with the checkpoints imported so far.
+    /// Determines how an incoming bundle relates to the last imported bundle. This method compares
+    /// the chain of checkpoints in the bundle's `history` with the checkpoints imported so far.
     pub(super) fn ancestry(&self, history: Option<&History>, policy: &Policy) -> Ancestry {
         let Some(chain) = history.map(|history| &history.checkpoints) else {
             return Ancestry::Unknown;
         };
-        // `last` is the incoming bundle's own checkpoint.
         let (Some(last), Some(last_imported)) = (chain.last(), self.imported.last_checkpoint())
         else {
             return Ancestry::Unknown;
         };
-        // `replaced` holds the checkpoints that were imported once, but discarded when the import
-        // switched to another history of the sender.
         let is_replaced = |id: u64| self.replaced.iter().any(|(_, replaced)| replaced == id);
         if self.imported.contains(last) {
-            // The bundle's checkpoint was imported already, so the bundle is not newer.
             Ancestry::Ancestor
         } else if chain.get(last_imported.number) == Some(last_imported.id) {
-            // The bundle's chain passes through the last imported checkpoint.
             Ancestry::Descendant
         } else if is_replaced(last.id) {
             Ancestry::Replaced
@@ -247,7 +240,6 @@ impl Lineage {
             .last_checkpoint()
             .is_some_and(|checkpoint| chain.ids.contains(&checkpoint.id))
         {
-            // The bundle continues the discarded history.
             Ancestry::DescendantOfReplaced
         } else if policy.one_way && chain.after >= last_imported.number {
             // A one-way sender gets no confirmations, so its chain may not reach back far enough.
@@ -258,12 +250,11 @@ impl Lineage {
         }
     }
 
-    /// Records `chain`, the sender's checkpoints (one id per export) in a bundle whose keys were
-    /// just imported. If `chain` does not continue the checkpoints imported earlier, the earlier
-    /// ones that it lacks move to `replaced`. The caller passes an empty `chain` if a bundle
-    /// without checkpoints has replaced the imported keys.
+    /// Records `chain`, the sender's checkpoints in a bundle whose keys were just imported. If
+    /// `chain` does not continue the checkpoints imported earlier, the earlier ones that it lacks
+    /// move to `replaced`. The caller passes an empty `chain` if a bundle without checkpoints has
+    /// replaced the imported keys.
     pub(super) fn record_import(&mut self, chain: &Chain) {
-        // Nothing is to be done if the last checkpoint of `chain` is recorded already.
         if chain.last().is_some_and(|last| self.imported.contains(last)) {
             return;
         }
@@ -307,8 +298,6 @@ impl Lineage {
         let is_local = match remote_view {
             // The requester had imported nothing, so it cannot have seen a lost state.
             RemoteVersion::Nothing => true,
-            // Without a checkpoint, compare the origin (history id) and the revision. `abandoned`
-            // is an origin that this cluster gave up when it detected a rollback.
             RemoteVersion::Revision(origin, seen_revision) => {
                 origin.epoch == epoch && seen_revision <= revision && self.abandoned != Some(origin)
             }

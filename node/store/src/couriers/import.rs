@@ -96,9 +96,8 @@ impl Verification {
 }
 
 impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
-    /// Imports one chunk of a bundle (a remote cluster's export file), and returns the progress of
-    /// the import. A chunk that was already imported changes nothing, and a chunk that arrives too
-    /// early is rejected.
+    /// Imports one chunk of a bundle, and returns the progress of the import. A chunk that was
+    /// already imported changes nothing, and a chunk that arrives too early is rejected.
     ///
     /// The chunks arrive in this order: the manifest; keys, which are staged in a copy; `Switch`,
     /// which makes the copy visible; replies; requests; `End`.
@@ -194,8 +193,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         let (name, mut manifest) = (incoming.name.to_owned(), incoming.manifest.clone());
         let verification = self.verification(incoming, admission);
         if let Some(verification) = &verification {
-            // This call removes the manifest's receipt (its acknowledgement of this cluster's data)
-            // if this cluster has lost that data in a rollback.
+            // This call removes the manifest's receipt if this cluster has lost that data in a
+            // rollback.
             self.verify_receipt(&mut manifest, verification, bundle, (epoch, revision));
         }
         let staged = if admission == Admission::Continues {
@@ -262,21 +261,19 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         (epoch, revision): (u64, u64),
     ) {
         let is_lost = match (self.receipt(epoch, manifest), verification.remote_version) {
-            // There is no receipt for the current origin (history id). A receipt may still name the
-            // origin that this cluster abandoned after an earlier rollback.
+            // There is no receipt for the current origin. A receipt may still name the origin that
+            // this cluster abandoned after an earlier rollback.
             (None, _) => manifest
                 .receipt
                 .is_some_and(|receipt| Some(receipt.origin) == self.lineage.abandoned),
-            // `confirm` records the acknowledged checkpoint, and returns `false` if this cluster no
-            // longer has it.
             (_, RemoteVersion::Checkpoint(checkpoint)) if !self.lineage.confirm(checkpoint) => true,
             (Some(receipt), _) => {
                 let is_ahead =
                     receipt.revision > revision || receipt.served > self.open_requests.last();
                 if is_ahead {
                     // The remote cluster has seen more than this cluster has, but has no checkpoint
-                    // by which to notice the rollback. Make it notice by starting a new origin
-                    // (history id), with the bundle's random id as the nonce.
+                    // by which to notice the rollback. Make it notice by starting a new origin,
+                    // with the bundle's random id as the nonce.
                     (self.lineage.abandoned, self.nonce) = (Some(receipt.origin), bundle);
                 }
                 is_ahead
@@ -307,8 +304,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
                 && verification.on_difference.is_some()
                 && staged.repair(&key, is_equal)
             {
-                // `repair` found that the key differed, and has overwritten it. Mark the import as
-                // a fork, or fail if a reset is not allowed.
                 verification.handle_difference()?;
             }
             staged.add(&import.manifest, key)?;
@@ -319,8 +314,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 
     /// Atomically replaces the keys imported from the remote cluster with the copy in which the
     /// bundle's changes were staged, and records the bundle's checkpoints. If the bundle comes from
-    /// another origin (history of the sender) or from a fork, the keys get the new `generation`. If
-    /// such keys replace earlier ones, the import counts as a reset.
+    /// another origin or from a fork, the keys get the new `generation`. If such keys replace
+    /// earlier ones, the import counts as a reset.
     fn switch(&mut self, import: &mut Import<V>, generation: u64) -> Result<(), CourierError> {
         import.is_switched = true;
         if let Some(mut staged) = import.staged.take() {
@@ -329,8 +324,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
                 && staged.changed > 0
                 && import.manifest.revision == self.imported.keys.revision()
             {
-                // Keys changed although the revision did not. If keys are being compared, this
-                // marks the import as a fork, or fails if a reset is not allowed.
                 verification.handle_difference()?;
             }
             import.status.keys = staged.changed;
@@ -385,8 +378,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// old bundle never lowers an acknowledgement.
     fn confirm(&mut self, epoch: u64, manifest: &Manifest) {
         if let Some(receipt) = self.receipt(epoch, manifest) {
-            // `base` is the revision after which the next export starts, with its origin (history
-            // id).
             self.base = Some((receipt.origin, receipt.revision.max(self.base_revision(epoch))));
         }
         // `answered` is the last request number for which the remote cluster has a reply.
@@ -448,7 +439,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             let remote_version = info
                 .map(|info| info.remote_version)
                 .or(verification.map(|checks| checks.remote_version));
-            // Determine whether the requester saw a state that this cluster has since lost.
             let basis = self.lineage.basis(
                 remote_version.unwrap_or(RemoteVersion::Nothing),
                 epoch,
@@ -531,9 +521,9 @@ impl IncomingBundle<'_> {
 
 impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// Decides whether an incoming bundle continues the keys imported so far, or replaces them.
-    /// Replacing is necessary if the sender has a new origin (history id, as after a restore) or
-    /// its history has forked, and is rejected unless the operator allowed a reset. A bundle that
-    /// would leave a gap in the revisions is rejected too.
+    /// Replacing is necessary if the sender has a new [`Origin`] or its history has forked, and is
+    /// rejected unless the operator allowed a reset. A bundle that would leave a gap in the
+    /// revisions is rejected too.
     pub(super) fn admit(&self, bundle: &IncomingBundle) -> Result<Admission, CourierError> {
         let (name, manifest) = (bundle.name.to_owned(), bundle.manifest);
         if bundle.is_malformed() {
@@ -570,9 +560,9 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     }
 
     /// Returns whether the sender's history has diverged from the imported keys although its origin
-    /// (history id) is unchanged, as after a rollback to an older copy of its data. `ancestry` is
-    /// the result of comparing checkpoints. If that result is unknown, a fork shows as a later
-    /// export time combined with a lower revision or request number.
+    /// is unchanged, as after a rollback to an older copy of its data. If the [`Ancestry`] is
+    /// unknown, a fork shows as a later export time combined with a lower revision or request
+    /// number.
     fn is_fork(&self, manifest: &Manifest, ancestry: Ancestry) -> bool {
         match ancestry {
             Ancestry::Ancestor | Ancestry::Descendant => false,
@@ -588,9 +578,9 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     }
 
     /// Rejects a bundle that would replace the imported keys with a history of the sender that is,
-    /// or may be, older. `ancestry`, the result of comparing checkpoints, decides the order where
-    /// possible. Otherwise the bundle is suspect if an earlier reset replaced its origin (history
-    /// id), or if its export time is earlier; `force` overrides that suspicion.
+    /// or may be, older. The [`Ancestry`] decides the order where possible. Otherwise the bundle is
+    /// suspect if an earlier reset replaced its origin, or if its export time is earlier; `force`
+    /// overrides that suspicion.
     fn check_order(&self, bundle: &IncomingBundle, ancestry: Ancestry) -> Result<(), CourierError> {
         let (name, manifest) = (bundle.name.to_owned(), bundle.manifest);
         let is_retired = self.retired_origins.contains_key(&manifest.origin);
@@ -600,8 +590,6 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         };
         let is_earlier = manifest.packed_at_ms < self.imported.packed_at_ms;
         bug!(CourierResetsToOlder => if !is_retired { return Ok(()) });
-        // `OldOrigin` means that the bundle is known to be outdated, and `MaybeOlder` that the
-        // order is uncertain. `Replaced` refers to a history that an earlier reset discarded.
         match ancestry {
             Ancestry::Ancestor | Ancestry::Replaced => Err(CourierError::OldOrigin { name }),
             Ancestry::Descendant => Ok(()),
@@ -649,8 +637,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
                 (None, Some(receipt)) => RemoteVersion::Revision(receipt.origin, receipt.revision),
                 (None, None) => RemoteVersion::Nothing,
             };
-        // A bundle that replaces the keys although the sender's origin (history id) is unchanged
-        // comes from a fork, caused by a rollback.
+        // A bundle that replaces the keys although the sender's origin is unchanged comes from a
+        // fork, caused by a rollback.
         let is_fork =
             admission == Admission::Replaces && self.imported.origin == Some(manifest.origin);
         let mut record = ImportRecord::new(manifest, bundle.checks?.now_ms);
@@ -774,7 +762,6 @@ impl<V: Payload> Staged<V> {
         self.imported.keys.set_revision(manifest.revision);
         (self.imported.origin, self.imported.packed_at_ms) =
             (Some(manifest.origin), manifest.packed_at_ms);
-        // Check the size of the imported keys, in MiB.
         Limit::GivenMebibytes.check(self.imported.bytes >> 20)
     }
 

@@ -39,10 +39,9 @@ impl Served {
     /// Records a remote cluster's request as served, unless the request may have been served
     /// before. Returns whether the caller should serve the request.
     ///
-    /// Requests are numbered consecutively within an `origin` (one history of the sender), so a
-    /// number up to the highest served one normally marks a duplicate. But a sender that was rolled
-    /// back reuses numbers, so such a request is still served if its random `id` is known to be
-    /// new.
+    /// Requests are numbered consecutively within an `origin`, so a number up to the highest served
+    /// one normally marks a duplicate. But a sender that was rolled back reuses numbers, so such a
+    /// request is still served if its random `id` is known to be new.
     pub(super) fn insert(
         &mut self,
         sender: PublicKey,
@@ -66,7 +65,6 @@ impl Served {
         }
         let highest = highest.unwrap_or(0);
         self.highest.insert(origin, highest.max(number));
-        // `details` holds the record of request ids, and is `None` until ids are tracked.
         match (&mut self.details, id) {
             (Some(details), Some(id)) => details.insert((origin, number, id), highest),
             // A request without an id leaves a gap in the record of ids, so the record is no longer
@@ -77,8 +75,8 @@ impl Served {
         Ok(true)
     }
 
-    /// Counts a new origin (history id) of the remote cluster `sender` against [`Limit::Origins`].
-    /// Without `details`, the limit applies to all senders together, as in Holm 0.1.1.
+    /// Counts a new origin of the remote cluster `sender` against [`Limit::Origins`]. Without
+    /// `details`, the limit applies to all senders together, as in Holm 0.1.1.
     fn count_origin(&mut self, sender: PublicKey) -> Result<(), CourierError> {
         let Some(Details { origins, .. }) = &mut self.details else {
             return Limit::Origins.check(self.highest.len() as u64 + 1);

@@ -25,9 +25,9 @@ pub(super) const CACHED_KEYS_MAX: usize = 100_000;
 
 /// The store's keys with their values, revisions and expiry times.
 ///
-/// Invariants: every key of `rows` has an entry in `journal` (the keys in write order), at the slot
-/// that is stored in the row's `Stamp`. No key is in both `rows` and `tombstones`. `unpacked`
-/// holds no stale values. `bytes` equals [`count_bytes`](Self::count_bytes).
+/// Invariants: every key of `rows` has an entry in `journal`, at the slot that is stored in the
+/// row's `Stamp`. No key is in both `rows` and `tombstones`. `unpacked` holds no stale values.
+/// `bytes` equals [`count_bytes`](Self::count_bytes).
 #[derive(Clone)]
 pub(super) struct Keyspace {
     /// The keys and values. Each value is prefixed with its [`Stamp`].
@@ -424,12 +424,9 @@ impl Keyspace {
         Lifetimes { forgotten, removed, due: ExpiryTimesRef(self) }
     }
 
-    /// Rebuilds a keyspace from the parts of a snapshot. Builds the journal (the keys in write
-    /// order), and writes each key's journal slot and expiry time into the `Stamp` that prefixes
-    /// its value.
+    /// Rebuilds a keyspace from the parts of a snapshot. Builds the journal, and writes each key's
+    /// journal slot and expiry time into the `Stamp` that prefixes its value.
     pub(crate) fn from_snapshot(revision: u64, Values(rows): Values, lifetimes: Lifetimes) -> Self {
-        // `removed` holds the tombstones, `forgotten` is the revision of the latest evicted
-        // tombstone, and `due` holds the expiry times in key order.
         let Lifetimes { forgotten, removed, due: ExpiryTimes(times) } = lifetimes;
         let (journal, slots_and_keys) = build_journal(&rows);
         let (mut offset, mut times, mut expiring) = (0, times.iter().peekable(), 0);

@@ -175,9 +175,9 @@ impl dyn KeyView {
         let (revision, evicted_up_to) = (self.revision(), self.evicted_up_to());
         let cursor = match cursor {
             Some(cursor) if cursor.revision().max(min_revision) > revision => return None,
-            // Tombstones (records of removed keys) up to `evicted_up_to` may be gone, including
-            // some of that revision itself. A cursor that is partway through such a revision could
-            // miss removals, so the listing starts over.
+            // Tombstones up to `evicted_up_to` may be gone, including some of that revision itself.
+            // A cursor that is partway through such a revision could miss removals, so the listing
+            // starts over.
             Some(Cursor::Seen { revision, key: Some(_) }) if *revision <= evicted_up_to => None,
             cursor => cursor.filter(|cursor| cursor.revision() >= evicted_up_to),
         };

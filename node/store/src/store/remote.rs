@@ -162,9 +162,8 @@ impl Store {
         self.couriers.contents_from(name, Source::Store(Box::new(self.keys.clone())), epoch)
     }
 
-    /// Applies a courier step (a command for exchanging data with a remote cluster) at log index
-    /// `index`. If the step imports requests from the remote cluster, they are applied to this
-    /// store.
+    /// Applies a courier step at log index `index`. If the step imports requests from the remote
+    /// cluster, they are applied to this store.
     pub(crate) fn apply_courier_step(
         &mut self,
         step: Step,

@@ -61,11 +61,9 @@ impl Serialize for Store {
         store.serialize_field("keys", &self.keys)?;
         store.serialize_field("revision", &self.keys.revision())?;
         // The field `more` holds the format version and the trailer. The trailer's own
-        // serialization skips the couriers and the extension (the level of store features), so
-        // newer versions append them.
+        // serialization skips the couriers and the extension, so newer versions append them.
         if upgraded_to == Extension::None && self.extension() < Extension::Couriers {
-            // No courier (state for a remote cluster) was ever added, and the store was not
-            // upgraded.
+            // No courier was ever added, and the store was not upgraded.
             store.serialize_field("more", &(VERSION_WITHOUT_COURIERS, trailer))?;
         } else if upgraded_to == Extension::None {
             // The store has had couriers, but was not upgraded.

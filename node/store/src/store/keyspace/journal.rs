@@ -84,9 +84,8 @@ impl Journal {
         slot
     }
 
-    /// Marks the entry at `slot` as dead in its run (a block of consecutive entries). A closed run
-    /// is dropped when all its entries are dead, and compacted when over a third of its bytes are
-    /// dead.
+    /// Marks the entry at `slot` as dead in its run. A closed run is dropped when all its entries
+    /// are dead, and compacted when over a third of its bytes are dead.
     pub(super) fn remove(&mut self, slot: Slot, name: &[u8]) {
         // The open run, which is still being filled, holds all slots from its `start` on.
         if let Some((start, run)) = self.open.as_mut().filter(|(start, _)| *start <= slot) {
@@ -154,8 +153,7 @@ impl<B: AsRef<[u8]>> Run<B> {
         self.dead_bytes += header.into_iter().map(varint::len).sum::<usize>() + name.len();
     }
 
-    /// Returns a copy of the run (a block of consecutive journal entries) without its removed
-    /// entries.
+    /// Returns a copy of the run without its removed entries.
     fn compacted(&self) -> Run<Arc<[u8]>> {
         let (bytes, mut offset) = (self.bytes.as_ref(), 0);
         let (mut live_bytes, mut copied_to) =
