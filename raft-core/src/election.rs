@@ -114,17 +114,7 @@ impl Raft {
     /// Handles a pre-vote request for `term` from a member whose log ends with `last`. Changes no
     /// local state.
     pub(crate) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: EntryId) {
-        let own_last = self.core.last_required();
-        let mut is_log_current = is_up_to_date(last, own_last);
-        bug!(PreVoteByLength => is_log_current = last.index >= own_last.index);
-        // Refuse while leader stickiness applies (`is_bound_to_leader`), or if an empty disk may
-        // have lost an earlier vote (`has_vote_record`).
-        let mut granted = term > self.core.term
-            && !self.is_bound_to_leader()
-            && !self.expects_leader()
-            && self.core.has_vote_record()
-            && is_log_current;
-        bug!(PriorityAffectsVote => granted &= !self.core.outranks(from));
+        let granted = term > self.core.term && self.grants_pre_vote(from, last);
         // A grant echoes the proposed term, and a refusal carries this member's own term.
         let (term, ballot) =
             if granted { (term, Ballot::Granted) } else { (self.core.term, Ballot::Refused) };
@@ -136,40 +126,36 @@ impl Raft {
         }
     }
 
-    /// Handles `RequestVote` in the current term (§5.2). A granted vote is sent only after the vote
-    /// is durable.
+    /// Whether this member would vote for `candidate`, whose log ends with `last`, in a later term.
+    fn grants_pre_vote(&self, candidate: MemberId, last: EntryId) -> bool {
+        bug!(PriorityAffectsVote => if self.core.outranks(candidate) { return false });
+        let is_free =
+            !self.is_bound_to_leader() && !self.expects_leader() && self.core.has_vote_record();
+        bug!(PreVoteByLength => return is_free && last.index >= self.core.last_required().index);
+        is_free && is_up_to_date(last, self.core.last_required())
+    }
+
+    /// Handles `RequestVote` in the current term (§5.2).
     pub(crate) fn on_vote(&mut self, from: MemberId, last: EntryId, cause: Cause) {
-        // Leader stickiness applies even in a new term. Another message may have advanced the term
-        // just after the previous leader's last heartbeat, and that leader's lease still relies on
-        // this member not voting.
-        let is_promised = self.has_promised(cause);
-        let mut can_vote = match self.core.vote {
-            None => self.leader().is_none() && !is_promised,
-            Some(vote) => vote == from,
-        };
-        bug!(DoubleVote => can_vote |= self.core.vote.is_some());
-        bug!(PriorityAffectsVote => can_vote &= !self.core.outranks(from));
-        let core = &mut self.core;
-        // A member with an empty disk may have lost an earlier vote, and so must refuse.
-        let mut has_vote_record = core.has_vote_record();
-        bug!(WipedDiskVotesAgain => has_vote_record = true);
-        if !(can_vote && has_vote_record && is_up_to_date(last, core.last_required())) {
-            core.send_now(from, Body::Voted(Ballot::Refused));
-            return;
+        if !(self.can_vote_for(from, cause) && self.core.accepts_candidate_log(last)) {
+            return self.core.send_now(from, Body::Voted(Ballot::Refused));
         }
-        if core.vote.is_none() {
-            core.vote = Some(from);
-            let mut hard_state = core.hard_state();
-            bug!(VoteNotWritten => hard_state.vote = None);
-            core.writes.set_hard_state(hard_state);
-        }
-        // Granting a vote resets the election timer.
-        core.elapsed_ticks = 0;
-        bug!(VoteSentBeforeItIsDurable => core.send_now(from, Body::Voted(Ballot::Granted)));
-        core.send_after_write(from, Body::Voted(Ballot::Granted));
+        self.core.grant_vote(from);
         // A pre-candidate that has granted its vote lets the other candidate try first.
         if matches!(self.role, Role::PreCandidate(_)) {
             self.become_follower(self.core.term, None);
+        }
+    }
+
+    /// Whether this term's vote is still available to `candidate`. Leader stickiness applies even
+    /// in a new term: another message may have advanced the term just after the previous leader's
+    /// last heartbeat, and that leader's lease still relies on this member not voting.
+    fn can_vote_for(&self, candidate: MemberId, cause: Cause) -> bool {
+        bug!(DoubleVote => if self.core.vote.is_some() { return true });
+        bug!(PriorityAffectsVote => if self.core.outranks(candidate) { return false });
+        match self.core.vote {
+            None => self.leader().is_none() && !self.has_promised(cause),
+            Some(vote) => vote == candidate,
         }
     }
 
@@ -282,9 +268,8 @@ impl Core {
     /// Removed members receive no entries, so their logs never cause this deadlock.
     fn candidacy(&self) -> Candidacy {
         let (me, current) = (self.config.me, self.configuration());
-        let mut is_witness = self.is_witness();
-        bug!(WitnessMayCampaign => is_witness = false);
-        if is_witness || self.writes.is_full() || self.is_withdrawn() || self.lacks_entries() {
+        if !self.may_lead() || self.writes.is_full() || self.is_withdrawn() || self.lacks_entries()
+        {
             return Candidacy::None;
         }
         let mut configurations = self.membership.possibly_committed(self.log.committed());
@@ -299,6 +284,11 @@ impl Core {
         if current.contains(me) && has_timed_out { Candidacy::Learner } else { Candidacy::None }
     }
 
+    fn may_lead(&self) -> bool {
+        bug!(WitnessMayCampaign => return true);
+        !self.is_witness()
+    }
+
     fn lacks_entries(&self) -> bool {
         self.log.last() < self.last_required()
     }
@@ -311,9 +301,23 @@ impl Core {
         !self.configuration().is_empty() || self.repair.is_some()
     }
 
-    /// Mutation testing only: whether this member has a higher priority than `candidate`.
-    fn outranks(&self, candidate: MemberId) -> bool {
-        self.priority_of(candidate.node).is_some_and(|other| other < self.preference.priority)
+    /// Whether this member's stored state permits a vote for a log that ends with `last`.
+    fn accepts_candidate_log(&self, last: EntryId) -> bool {
+        bug!(WipedDiskVotesAgain => return is_up_to_date(last, self.last_required()));
+        self.has_vote_record() && is_up_to_date(last, self.last_required())
+    }
+
+    /// Votes for `candidate`, resets the election timer, and responds once the vote is durable.
+    fn grant_vote(&mut self, candidate: MemberId) {
+        if self.vote.is_none() {
+            self.vote = Some(candidate);
+            let mut hard_state = self.hard_state();
+            bug!(VoteNotWritten => hard_state.vote = None);
+            self.writes.set_hard_state(hard_state);
+        }
+        self.elapsed_ticks = 0;
+        bug!(VoteSentBeforeItIsDurable => self.send_now(candidate, Body::Voted(Ballot::Granted)));
+        self.send_after_write(candidate, Body::Voted(Ballot::Granted));
     }
 
     fn other_voters(&self) -> Vec<MemberId> {

@@ -15,7 +15,7 @@ use crate::message::Body;
 use crate::mutation::bug;
 use crate::raft::{Core, Raft, Role};
 use crate::snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};
-use crate::types::{Index, MemberId, Term};
+use crate::types::{EntryId, Index, MemberId, Term};
 use alloc::boxed::Box;
 
 /// The maximum retransmission backoff, as a multiple of the election timeout.
@@ -292,9 +292,7 @@ impl SnapshotReceiver {
     fn accept(&mut self, mut chunk: Chunk, inflight_max: u64) -> Option<Chunk> {
         let buffered_bytes = self.accepted - self.stored_bytes();
         let end = chunk.end();
-        let mut is_contiguous = chunk.offset <= self.accepted;
-        bug!(ChunkAcceptedAfterGap => is_contiguous = true);
-        let is_new = is_contiguous && end > self.accepted;
+        let is_new = self.is_contiguous(&chunk) && end > self.accepted;
         // An empty buffer accepts a chunk of any size, so that the transfer always advances.
         if !is_new
             || (buffered_bytes > 0
@@ -307,6 +305,26 @@ impl SnapshotReceiver {
         chunk.offset += overlap;
         self.accepted = end;
         Some(chunk)
+    }
+
+    fn is_contiguous(&self, chunk: &Chunk) -> bool {
+        bug!(ChunkAcceptedAfterGap => return true);
+        chunk.offset <= self.accepted
+    }
+
+    /// Whether this is the transfer of snapshot `id`. Snapshots of one entry may differ in bytes.
+    fn is_receiving(&self, id: SnapshotId) -> bool {
+        bug!(TransferResumedByEntryAlone => return self.id.last == id.last);
+        self.id == id
+    }
+
+    /// Records the arrival of a chunk in `term`, and returns the chunk's accepted part.
+    fn on_chunk(&mut self, term: Term, chunk: Chunk, inflight_max: u64) -> Option<Chunk> {
+        bug!(TransferResumedByEntryAlone => self.id = chunk.id());
+        self.term = term;
+        let accepted = self.accept(chunk, inflight_max);
+        bug!(StoredBeforeDurable => self.stored = Some(self.accepted));
+        accepted
     }
 
     pub(crate) fn check(&self) {
@@ -330,19 +348,13 @@ impl Core {
         if last.index > self.log.committed() && self.log.contains(last) {
             self.log.commit(last.index);
         }
-        let mut is_covered = last.index <= self.log.committed();
-        bug!(InstallBehindCommit => is_covered = false);
-        if is_covered {
+        if !self.needs_snapshot(last) {
             self.discard_obsolete_snapshot();
             let matched = self.log.committed();
             self.send_after_write(leader, Body::Appended { matched });
             return;
         }
-        let is_same_transfer = |receiver: &SnapshotReceiver| {
-            bug!(TransferResumedByEntryAlone => return receiver.id.last == last);
-            receiver.id == id
-        };
-        if !self.snapshot_receiver.as_deref().is_some_and(is_same_transfer) {
+        if !self.snapshot_receiver.as_ref().is_some_and(|receiver| receiver.is_receiving(id)) {
             if self.has_received_snapshot() {
                 return self.install_received(leader);
             }
@@ -375,6 +387,12 @@ impl Core {
         self.accept_chunk(leader, chunk);
     }
 
+    /// Whether the log lacks entries of the snapshot that ends with `last`.
+    fn needs_snapshot(&self, last: EntryId) -> bool {
+        bug!(InstallBehindCommit => if last.index <= self.log.committed() { return true });
+        last.index > self.log.committed() && !self.log.contains(last)
+    }
+
     /// Passes the new part of a chunk to the driver. The response is sent once the driver has
     /// stored the chunk. A chunk without new bytes gets an immediate response.
     fn accept_chunk(&mut self, leader: MemberId, chunk: Chunk) {
@@ -385,11 +403,8 @@ impl Core {
         let inflight_max = self.config.snapshot_inflight_bytes_max.saturating_mul(scale);
         let inflight_max = self.snapshot_buffer_bytes(leader.node, inflight_max);
         let Some(receiver) = &mut self.snapshot_receiver else { return };
-        bug!(TransferResumedByEntryAlone => receiver.id = chunk.id());
-        receiver.term = self.term;
-        let (snapshot, stored) = (receiver.id, receiver.stored_bytes());
-        let accepted = receiver.accept(chunk, inflight_max);
-        bug!(StoredBeforeDurable => receiver.stored = Some(receiver.accepted));
+        let (snapshot, stored) = (chunk.id(), receiver.stored_bytes());
+        let accepted = receiver.on_chunk(self.term, chunk, inflight_max);
         if receiver.is_complete() {
             self.install_received(leader);
         } else if accepted.is_none() {
@@ -442,9 +457,7 @@ impl Core {
     fn install_received(&mut self, leader: MemberId) {
         if let Some(receiver) = self.snapshot_receiver.take() {
             let last = receiver.id.last;
-            let mut is_log_behind = last.index > self.log.committed() && !self.log.contains(last);
-            bug!(InstallBehindCommit => is_log_behind |= last.index <= self.log.committed());
-            if is_log_behind {
+            if self.needs_snapshot(last) {
                 self.install(receiver.meta);
             } else {
                 self.log.commit(last.index);

@@ -143,9 +143,7 @@ impl Raft {
         if core.writes.is_full() {
             return Err(ChangeError::DiskFull);
         }
-        let mut has_committed_in_term = core.has_committed_in_term();
-        bug!(ChangeBeforeOwnTermCommit => has_committed_in_term = true);
-        if !has_committed_in_term {
+        if !core.is_established_leader() {
             return Err(ChangeError::TooEarly);
         }
         if core.membership.latest().0 > core.log.committed() {
@@ -181,9 +179,7 @@ impl Raft {
     pub(crate) fn after_commit(&mut self) {
         let core = &self.core;
         let is_leader = matches!(self.role, Role::Leader(_));
-        let mut is_uncommitted = core.membership.latest().0 > core.log.committed();
-        bug!(JointLeftBeforeItIsCommitted => is_uncommitted &= !core.configuration().is_joint());
-        if !is_leader || is_uncommitted {
+        if !is_leader || !core.is_change_committed() {
             return;
         }
         let current = core.configuration();
@@ -231,6 +227,17 @@ impl Core {
     pub(crate) fn has_caught_up(&self, progress: &Progress) -> bool {
         let min_index = self.log.last().index.0.saturating_sub(self.config.caught_up_entries);
         progress.matched.0 >= min_index.max(1) || progress.pacing.keeps_up
+    }
+
+    /// Whether this leader has superseded the uncommitted changes of earlier leaders.
+    fn is_established_leader(&self) -> bool {
+        bug!(ChangeBeforeOwnTermCommit => return true);
+        self.has_committed_in_term()
+    }
+
+    fn is_change_committed(&self) -> bool {
+        bug!(JointLeftBeforeItIsCommitted => if self.configuration().is_joint() { return true });
+        self.membership.latest().0 <= self.log.committed()
     }
 
     /// Returns the effective configuration: the latest one in the log, whether committed or not

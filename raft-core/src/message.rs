@@ -245,39 +245,48 @@ impl Core {
         {
             return Err(DropReason::Impossible);
         }
-        if !message.body.requires_membership() {
-            return Ok(());
+        if message.body.requires_membership() && !self.is_member(from) {
+            return Err(DropReason::NonMember);
         }
-        let mut is_member = configuration.contains(from);
-        bug!(ResponsesFromAnyIncarnation => is_member |= configuration.member(from.node).is_some());
-        if is_member { Ok(()) } else { Err(DropReason::NonMember) }
+        Ok(())
+    }
+
+    fn is_member(&self, id: MemberId) -> bool {
+        bug!(ResponsesFromAnyIncarnation => return self.configuration().member(id.node).is_some());
+        self.configuration().contains(id)
     }
 
     /// Responds to a message from an earlier term, so that the stale leader or candidate learns the
     /// current term.
     pub(crate) fn respond_to_stale(&mut self, message: &Message) {
-        let body = match message.body {
-            Body::PreVote { .. } => Body::PreVoted(Ballot::Refused),
-            Body::Vote { .. } => Body::Voted(Ballot::Refused),
-            // Respond with round 0, which confirms no heartbeat. The sender may since have become
-            // the leader of the current term, where the stale round number would confirm a
-            // different heartbeat.
-            Body::Heartbeat { .. }
-            | Body::Append { .. }
-            | Body::Committed { .. }
-            | Body::Snapshot(_) => Body::HeartbeatAck { round: 0 },
-            Body::Propose { boot, number, .. } => Body::Proposed { boot, number, appended: None },
-            Body::Read { boot, number } => Body::ReadAt { boot, number, index: None },
-            _ => {
-                self.dropped.outdated += 1;
-                return;
-            }
-        };
-        self.send_now(message.from, body);
+        bug!(StaleAppendResetsTheTimer =>
+            if let Body::Append { .. } = message.body { self.elapsed_ticks = 0 });
+        match message.body.stale_response() {
+            Some(body) => self.send_now(message.from, body),
+            None => self.dropped.outdated += 1,
+        }
     }
 }
 
 impl Body {
+    /// Returns the refusal of this message, if it is a request.
+    const fn stale_response(&self) -> Option<Self> {
+        Some(match *self {
+            Self::PreVote { .. } => Self::PreVoted(Ballot::Refused),
+            Self::Vote { .. } => Self::Voted(Ballot::Refused),
+            // Respond with round 0, which confirms no heartbeat. The sender may since have become
+            // the leader of the current term, where the stale round number would confirm a
+            // different heartbeat.
+            Self::Heartbeat { .. }
+            | Self::Append { .. }
+            | Self::Committed { .. }
+            | Self::Snapshot(_) => Self::HeartbeatAck { round: 0 },
+            Self::Propose { boot, number, .. } => Self::Proposed { boot, number, appended: None },
+            Self::Read { boot, number } => Self::ReadAt { boot, number, index: None },
+            _ => return None,
+        })
+    }
+
     /// Whether this is a refused pre-vote, which counts regardless of its term.
     pub(crate) const fn is_refused_pre_vote(&self) -> bool {
         matches!(self, Self::PreVoted(Ballot::Refused))

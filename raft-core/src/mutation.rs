@@ -5,8 +5,12 @@
 //! builds with the `mutations` feature, can enable one mutation at a time. In other builds `on` is
 //! always false, and the compiler removes the injected code.
 //!
-//! Each injection site is one statement, which a reader of the protocol can skip:
-//! `bug!(Name => faulty behaviour);`. This file also lists the mutations of the core.
+//! Each injection site is one statement, `bug!(Name => faulty behaviour);`, in a small function
+//! that names the rule being broken. A function has at most two sites. This file also lists the
+//! mutations of the core, and holds the code that only they call.
+
+use crate::raft::Core;
+use crate::{Config, HardState, MemberId, Persist};
 
 /// Runs the faulty statements if the named mutation is enabled.
 #[doc(hidden)]
@@ -225,4 +229,26 @@ mutations! {
     WitnessAheadOfDataVoters,
     /// The cluster counts as redundant whenever the witness is on standby.
     RedundantTooEarly,
+}
+
+impl Core {
+    /// Whether this member has a higher priority than `candidate`.
+    pub(crate) fn outranks(&self, candidate: MemberId) -> bool {
+        self.priority_of(candidate.node).is_some_and(|other| other < self.preference.priority)
+    }
+
+    /// Whether a lease that lasted for a raised election timeout would be valid at `now`.
+    pub(crate) fn has_measured_lease(&self, now: u64) -> bool {
+        let election_ticks = self.timeouts.effective_ticks;
+        let millis = Config { election_ticks, ..self.config.clone() }.lease_millis();
+        election_ticks > self.config.election_ticks && self.lease.is_valid_at(now, millis)
+    }
+}
+
+impl Persist {
+    /// Removes the vote if messages wait for this write. Returns the next write's hard state.
+    pub(crate) fn split_off_vote(&mut self) -> Option<HardState> {
+        let state = self.hard_state.as_mut().filter(|_| !self.then.is_empty())?;
+        Some(HardState { term: state.term, vote: state.vote.take() })
+    }
 }

@@ -2,7 +2,7 @@
 //! A joint configuration needs a majority of the old voters and a majority of the new voters (paper
 //! §6).
 
-use crate::configuration::Configuration;
+use crate::configuration::{Configuration, MemberRole};
 use crate::mutation::bug;
 use crate::types::{Index, NodeId};
 use alloc::collections::BTreeMap;
@@ -86,8 +86,7 @@ pub fn majority_value(
     });
     let (mut new_count, mut old_count) = (0, 0);
     for (voter, (node, (_, role))) in voters.iter_mut().zip(&configuration.members) {
-        let (mut in_new, mut in_old) = (role.is_new_voter(), role.is_old_voter());
-        bug!(JointQuorumOverTheUnion => (in_new, in_old) = (in_new || in_old, in_new || in_old));
+        let (in_new, in_old) = halves(*role);
         if in_new || in_old {
             *voter = (value_of(*node), in_new, in_old);
             (new_count, old_count) =
@@ -107,6 +106,13 @@ pub fn majority_value(
         }
     }
     0
+}
+
+/// Returns whether a member counts among the new voters, and whether among the old voters.
+fn halves(role: MemberRole) -> (bool, bool) {
+    let (in_new, in_old) = (role.is_new_voter(), role.is_old_voter());
+    bug!(JointQuorumOverTheUnion => return (in_new || in_old, in_new || in_old));
+    (in_new, in_old)
 }
 
 /// Returns the highest index that a quorum holds durably.

@@ -113,14 +113,11 @@ impl Raft {
     /// Panics if `restored` is inconsistent, which means that the stored log is corrupt.
     pub fn new(config: Config, restored: Restored) -> Result<Self, ConfigError> {
         config.check()?;
+        let start = log_start(&restored);
         let snapshot = restored.snapshot.unwrap_or_default();
         // The entries that the snapshot or a compaction covers count as applied. A snapshot may end
         // beyond the log, hence the cap. `restore_snapshot` below then replaces the log.
         let applied = snapshot.last.index.max(restored.start.index).min(restored.last);
-        let mut start = restored.start;
-        bug!(StartOfTheNextTerm => {
-            start.term = restored.terms.first().map_or(start, |id| *id).term;
-        });
         let log = Log::restore(start, restored.terms, restored.last, restored.last_time, applied);
         let mut core = Core {
             term: restored.hard_state.term,
@@ -150,7 +147,7 @@ impl Raft {
             now: 0,
             elapsed_ticks: 0,
             timeout_ticks: 0,
-            ticks_since_leader: 0,
+            ticks_since_leader: initial_ticks_since_leader(&config),
             elections: 0,
             dropped: Dropped::default(),
             config,
@@ -158,7 +155,6 @@ impl Raft {
         core.restore_snapshot(&snapshot);
         core.discard_obsolete_snapshot();
         core.reset_timer();
-        bug!(PromiseForgottenOnRestart => core.ticks_since_leader = core.config.election_ticks);
         let raft = Self { core, role: Role::Follower(Follower::default()) };
         raft.check();
         Ok(raft)
@@ -303,9 +299,6 @@ impl Raft {
         } else if message.term < self.core.term && !message.body.is_refused_pre_vote() {
             // The message is stale. A refused pre-vote is exempt: it carries the voter's own term,
             // which may be lower, and must still count against the pre-candidate.
-            //
-            bug!(StaleAppendResetsTheTimer =>
-                if let Body::Append { .. } = message.body { self.core.elapsed_ticks = 0 });
             self.core.respond_to_stale(&message);
             return;
         }
@@ -467,6 +460,19 @@ impl Raft {
             }
         }
     }
+}
+
+fn log_start(restored: &Restored) -> EntryId {
+    let Restored { start, terms, .. } = restored;
+    bug!(StartOfTheNextTerm =>
+        return EntryId::new(terms.first().unwrap_or(start).term, start.index));
+    *start
+}
+
+/// A restart counts as contact with a leader, because a lease may still rely on this member.
+fn initial_ticks_since_leader(config: &Config) -> u32 {
+    bug!(PromiseForgottenOnRestart => return config.election_ticks);
+    0
 }
 
 impl Core {

@@ -8,6 +8,7 @@ use crate::raft::{Raft, Role};
 use crate::snapshot::Chunk;
 use crate::types::{EntryId, Index, RequestNumber};
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 /// The contents of the next [`Ready`], except for the write and the committed entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -54,9 +55,7 @@ impl Raft {
         }
         // A leader generates its appends only now, so that a batch of proposals shares messages.
         self.send_appends();
-        ready.committed = self.core.log.next_to_apply();
-        bug!(ConfigurationAtApply => self.sync_followers());
-        bug!(ConfigurationAtApply => self.after_commit());
+        ready.committed = self.take_committed();
         let out = &mut self.core.out;
         self.core.writes.take_next(self.core.log.last().index, &mut ready.persist);
         refill(&mut ready.send, &mut out.send);
@@ -64,5 +63,11 @@ impl Raft {
         refill(&mut ready.proposals, &mut out.proposals);
         refill(&mut ready.reads, &mut out.reads);
         refill(&mut ready.changes, &mut out.changes);
+    }
+
+    fn take_committed(&mut self) -> Option<RangeInclusive<Index>> {
+        let committed = self.core.log.next_to_apply();
+        bug!(ConfigurationAtApply => self.sync_followers(); self.after_commit());
+        committed
     }
 }

@@ -37,19 +37,25 @@ pub(crate) struct Leader {
     pub(crate) dirty: bool,
 }
 
+impl Leader {
+    /// Gives the waiting reads their index. A quorum must acknowledge the round that starts now.
+    fn begin_reads(&mut self, committed: Index) {
+        bug!(ReadRoundReused => return self.reads.begin(self.round - 1, committed));
+        self.reads.begin(self.round, committed);
+    }
+}
+
 impl Raft {
     /// Becomes the leader of the current term and appends a no-op entry. Committing the no-op also
     /// commits all earlier entries in the log (§8). `votes` holds the responses in the election.
     pub(crate) fn become_leader(&mut self, votes: &BTreeMap<NodeId, bool>) {
         let next = self.core.log.last().index.next();
         let follower = |id: MemberId| (id.node, Progress::new(id, next));
-        let mut time_base = self.core.log.last_time();
-        bug!(LogTimeOfTheLeadersClock => time_base = LogTime(self.core.now));
         let leader = Leader {
             followers: self.core.other_members().into_iter().map(follower).collect(),
             reads: ReadQueue::default(),
             round: 0,
-            time_base,
+            time_base: self.core.initial_log_time(),
             elected_at: self.core.now,
             transfer: None,
             witness: None,
@@ -122,21 +128,14 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
-        // 1 means active. The leader is not among the followers, and always counts as active.
-        let quorum_active = quorum::majority_value(self.core.configuration(), |node| {
-            let has_responded = leader.followers.get(&node).is_none_or(|progress| progress.active);
-            u64::from(has_responded || self.core.is_transmitting_with(node))
-        });
-        let active_count = leader.followers.values().filter(|progress| progress.active).count();
-        let member_count = leader.followers.len() + 1;
+        let is_active = self.core.is_quorum_active(leader);
         for progress in leader.followers.values_mut() {
             // A follower that has not responded starts its hold time as the preferred leader again.
             if !core::mem::replace(&mut progress.active, false) {
                 progress.eligible_ticks = 0;
             }
         }
-        bug!(LearnersInCheckQuorum => return active_count + 1 >= quorum::majority(member_count));
-        quorum_active == 1
+        is_active
     }
 
     /// Starts a heartbeat round, with the followers whose heartbeat is due. While reads are
@@ -147,11 +146,7 @@ impl Raft {
         self.core.lease.round_sent(leader.round, self.core.now);
         let committed = self.core.log.committed();
         if self.core.can_serve_reads() {
-            // Waiting reads use the current commit index, and are served once a quorum has
-            // acknowledged this round.
-            let mut round = leader.round;
-            bug!(ReadRoundReused => round -= 1);
-            leader.reads.begin(round, committed);
+            leader.begin_reads(committed);
         }
         // The upper bits of the round number may ask each follower for how long it will reject
         // other candidates, which bounds the leader lease.
@@ -164,8 +159,7 @@ impl Raft {
                 continue;
             }
             self.core.record_heartbeat(progress);
-            let mut commit = committed.min(progress.matched);
-            bug!(HeartbeatCommitNotClipped => commit = committed);
+            let commit = self.core.heartbeat_commit(progress);
             self.core.send_now(progress.member, Body::Heartbeat { round, commit });
         }
         // A leader that is the only voter needs no response.
@@ -182,9 +176,7 @@ impl Raft {
         let quorum_index = quorum::committed(core.configuration(), |node| {
             leader.followers.get(&node).map_or(durable, |progress| progress.matched)
         });
-        let mut is_current_term = core.log.term(quorum_index) == Some(core.term);
-        bug!(OlderTermCommit => is_current_term = true);
-        if quorum_index > core.log.committed() && is_current_term {
+        if quorum_index > core.log.committed() && core.is_of_current_term(quorum_index) {
             core.log.commit(quorum_index);
             self.after_commit();
         }
@@ -299,10 +291,7 @@ impl Core {
             self.send_commit(progress);
             return false;
         }
-        // `prev` may be the last compacted entry, whose id the log still knows.
-        let mut prev = self.log.id(progress.next.prev());
-        bug!(SnapshotOffByOne => prev = prev.filter(|prev| prev.index > self.log.start().index));
-        let Some(prev) = prev else {
+        let Some(prev) = self.entry_before(progress.next) else {
             // The entries that the follower needs are compacted. The next call sends a chunk.
             progress.start_snapshot(self.log_position());
             return true;
@@ -328,12 +317,43 @@ impl Core {
             self.send_now(progress.member, Body::Committed { commit });
         }
     }
+
+    /// Returns the entry before `next`. The log still knows the id of the last compacted entry.
+    fn entry_before(&self, next: Index) -> Option<EntryId> {
+        bug!(SnapshotOffByOne => if next.prev() <= self.log.start().index { return None });
+        self.log.id(next.prev())
+    }
+
+    /// A heartbeat has no consistency check, so it commits only entries that are known to match.
+    fn heartbeat_commit(&self, progress: &Progress) -> Index {
+        bug!(HeartbeatCommitNotClipped => return self.log.committed());
+        self.log.committed().min(progress.matched)
+    }
+
+    fn is_of_current_term(&self, index: Index) -> bool {
+        bug!(OlderTermCommit => return true);
+        self.log.term(index) == Some(self.term)
+    }
+
+    fn initial_log_time(&self) -> LogTime {
+        bug!(LogTimeOfTheLeadersClock => return LogTime(self.now));
+        self.log.last_time()
+    }
+
+    /// The leader is not among the followers, and always counts as active.
+    fn is_quorum_active(&self, Leader { followers, .. }: &Leader) -> bool {
+        bug!(LearnersInCheckQuorum =>
+            let active = followers.values().filter(|progress| progress.active).count();
+            return active + 1 >= quorum::majority(followers.len() + 1));
+        let has_responded = |node| followers.get(&node).is_none_or(|progress| progress.active);
+        let is_active = |node| u64::from(has_responded(node) || self.is_transmitting_with(node));
+        quorum::majority_value(self.configuration(), is_active) == 1
+    }
 }
 
 /// The follower's side of replication.
 impl Core {
-    /// Handles `AppendEntries` according to the receiver rules of figure 2. The acknowledgement is
-    /// sent once the entries are durable.
+    /// Handles `AppendEntries` according to the receiver rules of figure 2.
     pub(crate) fn on_append(
         &mut self,
         leader: MemberId,
@@ -341,7 +361,6 @@ impl Core {
         entries: Vec<Entry>,
         commit: Index,
     ) {
-        let end = entries.last().map_or(prev, |entry| entry.id).index;
         // Up to the commit index the logs always match (Leader Completeness, §5.4.3), so the
         // consistency check applies only beyond that index.
         if prev.index > self.log.committed() && !self.log.contains(prev) {
@@ -358,6 +377,12 @@ impl Core {
             self.dropped.full += 1;
             return;
         }
+        let end = entries.last().map_or(prev, |entry| entry.id).index;
+        self.accept_append(leader, entries, end, commit);
+    }
+
+    /// Stores a consistent append that ends at `end`, and acknowledges it once it is durable.
+    fn accept_append(&mut self, leader: MemberId, entries: Vec<Entry>, end: Index, commit: Index) {
         bug!(CommitAcknowledgedBeforeDurable => if end <= self.log.committed() {
             return self.send_now(leader, Body::Appended { matched: end });
         });
@@ -384,12 +409,7 @@ impl Core {
     /// Appends the entries that the log lacks. Only a conflict truncates the log, so that a delayed
     /// append cannot remove entries that a newer append delivered (figure 2, receiver rule 3).
     fn append_new(&mut self, mut entries: Vec<Entry>) {
-        let committed = self.log.committed();
-        let is_new = |entry: &Entry| {
-            bug!(TruncateWithoutConflict => return entry.id.index > committed);
-            entry.id.index > committed && !self.log.contains(entry.id)
-        };
-        let Some(first_new) = entries.iter().position(is_new) else { return };
+        let Some(first_new) = entries.iter().position(|entry| self.lacks(entry.id)) else { return };
         let index = entries[first_new].id.index;
         if index <= self.log.last().index {
             self.log.truncate(index);
@@ -403,6 +423,11 @@ impl Core {
             self.record_entry(entry);
         }
         self.writes.push_entries(entries);
+    }
+
+    fn lacks(&self, id: EntryId) -> bool {
+        bug!(TruncateWithoutConflict => return id.index > self.log.committed());
+        id.index > self.log.committed() && !self.log.contains(id)
     }
 
     /// Appends one entry to the log and to the next write. A configuration entry takes effect

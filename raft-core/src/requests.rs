@@ -174,15 +174,17 @@ impl Core {
     /// message. Unless the member can rule that out, it sends no response, and the sender reports
     /// an unknown outcome once the leader changes.
     pub(crate) fn refuse_proposal(&mut self, from: MemberId, boot: Boot, number: RequestNumber) {
-        // A leader has voted for itself, and the vote survives a restart. Without that vote, this
-        // member cannot have led the current term.
-        let mut never_led = self.vote != Some(self.config.me);
-        bug!(AppendedProposalRefused => never_led = true);
-        if never_led || self.is_new_proposal(from, boot, number) {
+        if !self.may_have_led_term() || self.is_new_proposal(from, boot, number) {
             self.send_now(from, Body::Proposed { boot, number, appended: None });
         } else {
             self.dropped.outdated += 1;
         }
+    }
+
+    /// A leader has voted for itself, and the vote survives a restart.
+    fn may_have_led_term(&self) -> bool {
+        bug!(AppendedProposalRefused => return false);
+        self.vote == Some(self.config.me)
     }
 
     /// Reports the leader's response to a forwarded proposal, unless the request belongs to an
@@ -193,14 +195,17 @@ impl Core {
         number: RequestNumber,
         appended: Option<EntryId>,
     ) {
-        let mut is_current_boot = boot == self.config.boot;
-        bug!(ResponseToEarlierBoot => is_current_boot = true);
-        if is_current_boot && self.forwarded.proposals.remove(&number) {
+        if self.is_current_boot(boot) && self.forwarded.proposals.remove(&number) {
             let outcome = appended.map_or(ProposalOutcome::Refused, ProposalOutcome::Appended);
             self.out.proposals.push((number, outcome));
         } else {
             self.dropped.outdated += 1;
         }
+    }
+
+    fn is_current_boot(&self, boot: Boot) -> bool {
+        bug!(ResponseToEarlierBoot => return true);
+        boot == self.config.boot
     }
 
     /// Refuses a forwarded request that was never sent, and therefore cannot have taken effect.
@@ -348,7 +353,7 @@ impl Lease {
     }
 
     /// Whether a lease of `duration_millis` is valid at the clock reading `now`.
-    fn is_valid_at(&self, now: u64, duration_millis: u64) -> bool {
+    pub(crate) fn is_valid_at(&self, now: u64, duration_millis: u64) -> bool {
         !self.is_revoked
             && self
                 .confirmed_round_sent_at
@@ -411,22 +416,9 @@ impl Raft {
 
     /// Returns the commit index as a read index if this member holds a valid leader lease at `now`.
     fn leased_index(&self, now: u64) -> Option<Index> {
-        let core = &self.core;
-        let mut has_committed_in_term = core.has_committed_in_term();
-        bug!(LeaseKeptOnStepDown => has_committed_in_term |= self.leader() != Some(core.config.me));
-        let is_unexpired = core.lease.is_valid_at(now, core.config.lease_millis());
-        bug!(LeaseFromMeasuredTimeout => {
-            let election_ticks = core.timeouts.effective_ticks;
-            let millis = crate::Config { election_ticks, ..core.config.clone() }.lease_millis();
-            if election_ticks > core.config.election_ticks && core.lease.is_valid_at(now, millis) {
-                return has_committed_in_term.then_some(core.log.committed());
-            }
-        });
-        // The lease relies on leader stickiness, which check-quorum enables. If the voters state
-        // for how long they will reject other candidates, a quorum of those promises must also be
-        // valid.
-        let is_valid = has_committed_in_term && is_unexpired && core.config.check_quorum.is_on();
-        (is_valid && core.quorum_has_promised(now)).then_some(core.log.committed())
+        let index = self.core.has_lease(now).then_some(self.core.log.committed());
+        bug!(LeaseKeptOnStepDown => if self.leader() != Some(self.core.config.me) { return index });
+        index.filter(|_| self.core.has_committed_in_term())
     }
 }
 
@@ -438,12 +430,19 @@ impl Core {
         self.has_committed_in_term()
     }
 
+    /// Whether the lease is valid at `now`. It relies on leader stickiness, which check-quorum
+    /// enables, and on the [promises](crate::promise) of a quorum.
+    fn has_lease(&self, now: u64) -> bool {
+        bug!(LeaseFromMeasuredTimeout => if self.has_measured_lease(now) { return true });
+        self.lease.is_valid_at(now, self.config.lease_millis())
+            && self.config.check_quorum.is_on()
+            && self.quorum_has_promised(now)
+    }
+
     /// Reports the leader's response to a forwarded read, unless the request belongs to an earlier
     /// boot or is no longer pending.
     pub(crate) fn on_read_at(&mut self, boot: Boot, number: RequestNumber, index: Option<Index>) {
-        let mut is_current_boot = boot == self.config.boot;
-        bug!(ResponseToEarlierBoot => is_current_boot = true);
-        if is_current_boot && self.forwarded.reads.remove(&number) {
+        if self.is_current_boot(boot) && self.forwarded.reads.remove(&number) {
             // Refuse the read (`None`) if this member's log has diverged from the leader's.
             let index = index.and_then(|index| self.checked_read_index(index));
             self.out.reads.push((number, index));

@@ -130,10 +130,13 @@ impl Raft {
 
     /// Updates the effective timeout from the latest measurements. Called on each tick.
     pub(crate) fn tick_timeouts(&mut self) {
-        if !self.core.timeouts.is_adaptive() {
-            return;
-        }
         bug!(TimeoutIgnoresRoundTrips => return);
+        if self.core.timeouts.is_adaptive() {
+            self.adapt_timeout();
+        }
+    }
+
+    fn adapt_timeout(&mut self) {
         let required_ticks = self.core.config.timeout_for(self.quorum_round_trip_millis());
         let (has_leader, is_quiet_learner) = (self.leader().is_some(), self.is_quiet_learner());
         let Core { config, timeouts, .. } = &mut self.core;

@@ -62,6 +62,15 @@ pub(crate) struct Witness {
     silent_ticks: u32,
 }
 
+impl Witness {
+    /// Switches to `mode`, and returns the previous mode.
+    fn set_mode(&mut self, mut mode: Mode) -> Mode {
+        bug!(WitnessAlwaysActive => mode = Mode::active(Index(0)));
+        bug!(WitnessNeverActive => mode = Mode::STANDBY);
+        core::mem::replace(&mut self.mode, mode)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Mode {
     /// Both counters measure the time for which entries have waited without any commit.
@@ -154,20 +163,21 @@ impl Core {
     pub(crate) fn witness_limit(&self, leader: &Leader) -> Option<(NodeId, Index)> {
         let witness = leader.witness.as_ref()?;
         let node = witness.member.node;
-        let mut is_active = witness.mode.is_active();
-        bug!(StandbyWitnessGetsUncommitted => is_active = true);
-        if !is_active {
-            return Some((node, witness.released));
-        }
-        bug!(WitnessAheadOfDataVoters => return Some((node, self.log.last().index)));
+        bug!(StandbyWitnessGetsUncommitted => return Some((node, self.active_limit(leader, node))));
+        let is_active = witness.mode.is_active();
+        Some((node, if is_active { self.active_limit(leader, node) } else { witness.released }))
+    }
+
+    /// Returns the highest index for which the active witness `node` would complete a quorum.
+    fn active_limit(&self, leader: &Leader, node: NodeId) -> Index {
+        bug!(WitnessAheadOfDataVoters => return self.log.last().index);
         // A voter that is being removed does not count, because it will not campaign afterwards.
         let durable =
             self.configuration().data_voters().map(|voter| self.match_index(leader, voter));
         let quorum_index = quorum::committed(self.configuration(), |voter| {
             if voter == node { self.log.last().index } else { self.match_index(leader, voter) }
         });
-        let limit = durable.fold(Index(0), Index::max).min(quorum_index);
-        Some((node, limit.max(self.log.committed())))
+        durable.fold(Index(0), Index::max).min(quorum_index).max(self.log.committed())
     }
 
     /// Whether `progress` belongs to the witness, and has caught up with the entries released to
@@ -189,15 +199,12 @@ impl Core {
         let has_responded = data_round > core::mem::replace(&mut witness.data_round, data_round);
         witness.silent_ticks =
             if has_responded { 0 } else { witness.silent_ticks.saturating_add(1) };
-        let mut mode = self.next_mode(leader, &witness);
-        bug!(WitnessAlwaysActive => mode = Mode::active(Index(0)));
-        bug!(WitnessNeverActive => mode = Mode::STANDBY);
-        let was_active = core::mem::replace(&mut witness.mode, mode).is_active();
+        let was_active = witness.set_mode(self.next_mode(leader, &witness)).is_active();
         if was_active {
             witness.uncommitted_end = self.log.last().index;
         }
         let committed = self.log.committed();
-        leader.dirty |= witness.released < committed || (mode.is_active() && !was_active);
+        leader.dirty |= witness.released < committed || (witness.mode.is_active() && !was_active);
         witness.released = committed;
         leader.witness = Some(witness);
     }

@@ -180,15 +180,18 @@ impl Writes {
             Writable::AllButEntries if !self.next.entries.is_empty() => {
                 *slot = self.take_all_but_entries();
             }
-            Writable::AllButEntries | Writable::All => {
-                // Issue the write in full. After a refusal by a full disk, this is a retry.
-                self.space.on_whole_write_issued();
-                self.dirty = false;
-                let persist = slot.insert(core::mem::take(&mut self.next));
-                bug!(TermAndVoteApart => self.next.hard_state = split_off_vote(persist));
-                persist.number = self.issue(log_end);
-            }
+            Writable::AllButEntries | Writable::All => self.issue_whole(log_end, slot),
         }
+    }
+
+    /// Issues the next write in full. After a refusal by a full disk, this is a retry.
+    #[inline]
+    fn issue_whole(&mut self, log_end: Index, slot: &mut Option<Persist>) {
+        self.space.on_whole_write_issued();
+        self.dirty = false;
+        let persist = slot.insert(core::mem::take(&mut self.next));
+        bug!(TermAndVoteApart => self.next.hard_state = persist.split_off_vote());
+        persist.number = self.issue(log_end);
     }
 
     /// Issues the part of the next write that a full disk can still store: everything except the
@@ -255,7 +258,7 @@ impl Writes {
             write.number == persist.number && persist.number == self.last_number,
             "only the last write can be refused"
         );
-        let next = &mut self.next;
+        let next = &self.next;
         let is_next_untouched = next.hard_state.is_none()
             && next.compact.is_none()
             && next.truncate.is_none()
@@ -270,13 +273,15 @@ impl Writes {
         // number at the latest.
         self.pending_ack_write = self.pending_ack_write.min(persist.number);
         self.written = write.previous_end;
-        let mut persist = persist;
-        bug!(RefusedWriteLosesItsVote => persist.hard_state = None);
-        // Merge the entries and the waiting messages (`then`), with the refused ones first.
-        persist.entries.append(&mut next.entries);
-        persist.then.append(&mut next.then);
-        *next = persist;
-        self.dirty = true;
+        self.requeue(persist);
+    }
+
+    /// Puts a refused write in front of the next write's entries and messages.
+    fn requeue(&mut self, mut refused: Persist) {
+        bug!(RefusedWriteLosesItsVote => refused.hard_state = None);
+        refused.entries.append(&mut self.next.entries);
+        refused.then.append(&mut self.next.then);
+        (self.next, self.dirty) = (refused, true);
     }
 
     /// Whether any data or messages are waiting for the next write.
@@ -342,13 +347,6 @@ impl Writes {
         }
         end
     }
-}
-
-/// Mutation testing only (`TermAndVoteApart`): removes the vote from a write that has messages
-/// waiting for it in `then`. Returns the term and vote, for the following write.
-fn split_off_vote(persist: &mut Persist) -> Option<HardState> {
-    let state = persist.hard_state.as_mut().filter(|_| !persist.then.is_empty())?;
-    Some(HardState { term: state.term, vote: state.vote.take() })
 }
 
 /// The core's knowledge of whether the disk is full.

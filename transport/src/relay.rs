@@ -258,8 +258,7 @@ fn poll_relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRou
         is_same_route && now >= peer.path(PathKind::Relayed).keepalive.deadline(&policy);
     let (has_session, due_at) = peer.relay_channel.with_sessions(|sessions| {
         sessions.drop_stale(route.process);
-        let mut has_session = sessions.process() == Some(route.process);
-        bug!(SessionKeptOverARestart => has_session = sessions.process().is_some());
+        let has_session = sessions.is_established_with(route.process);
         let needs_handshake = if has_session {
             sessions.needs_new_key() || is_silent
         } else {

@@ -30,6 +30,8 @@ use holm_raft_core::{
     Configuration, Entry, EntryId, HardState, Index, LogStart, LogTime, Restored, SnapshotMeta,
     Term, bug,
 };
+use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A summary of a log's contents, returned by [`Wal::open`].
@@ -258,37 +260,46 @@ pub(crate) fn finish_recovery(
             footer::remove(disk, sequence).map_err(Error::io("removing", "a footer"))?;
         }
     }
-    // The removals must be durable before the tail is zeroed. Otherwise a crash could bring back a
-    // later segment, which would no longer continue the shortened one.
-    let mut result = Ok(());
-    bug!(RemovedSegmentsReappear => result = Err(()));
-    if result.is_ok() {
-        disk.sync_directory().map_err(Error::io("syncing", "the log's directory"))?;
-    }
+    sync_removals(disk)?;
     for name in &replay.discard_markers {
         // The discarded segments are durably removed, so a marker that reappears after a crash is
         // harmless.
         disk.remove(name).map_err(Error::io("removing", name))?;
     }
-    let last_index = replay.segments.len().saturating_sub(1);
     let torn = replay.stop.take().filter(|stop| stop.is_torn);
-    for (segment_index, segment) in replay.segments.iter().enumerate() {
-        bug!(OnlyTheLastSegmentRewritten => if segment_index != last_index { continue });
-        let mut is_torn = segment_index == last_index && replay.tail.has_data;
+    for position in segments_to_sync(replay) {
+        let segment = &replay.segments[position];
+        let is_torn = position + 1 == replay.segments.len() && replay.tail.has_data;
         let name = segment.name();
         if is_torn || segment.end() > replay.durable_end {
             segment.file.reclaim();
             rewrite_unsynced(segment, replay.durable_end).map_err(Error::io("rewriting", &name))?;
-            bug!(TornTailNotWiped => is_torn = false);
             if is_torn {
-                zero_tail(&*segment.file, segment.used)
-                    .map_err(Error::io("zeroing the tail of", &name))?;
+                zero_torn_tail(segment).map_err(Error::io("zeroing the tail of", &name))?;
             }
         }
-        // Sync every segment, because the sync of an earlier repair may have failed on a full disk.
         segment.file.sync().map_err(Error::io("syncing", &name))?;
     }
     Ok(torn.map(|stop| TornTail { segment: stop.segment, offset: stop.offset as u64 }))
+}
+
+/// Removals must be durable before the tail is zeroed. Otherwise a crash could bring back a later
+/// segment, which would no longer continue the shortened one.
+fn sync_removals(disk: &dyn Disk) -> Result<(), Error> {
+    bug!(RemovedSegmentsReappear => return Ok(()));
+    disk.sync_directory().map_err(Error::io("syncing", "the log's directory"))
+}
+
+/// Every segment is synced, because the sync of an earlier repair may have failed on a full disk.
+fn segments_to_sync(replay: &Replay) -> Range<usize> {
+    let count = replay.segments.len();
+    bug!(OnlyTheLastSegmentRewritten => return count.saturating_sub(1)..count);
+    0..count
+}
+
+fn zero_torn_tail(segment: &Segment) -> io::Result<()> {
+    bug!(TornTailNotWiped => return Ok(()));
+    zero_tail(&*segment.file, segment.used)
 }
 
 /// Rewrites the segment's records after position `durable_end`, and the end marker.

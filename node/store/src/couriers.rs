@@ -381,11 +381,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             }
             Step::Packed(manifest) => {
                 let courier = self.get_mut(&self.name_for_key(manifest.to)?)?;
-                // A one-way courier gets no acknowledgements, so assume that a full bundle arrives,
-                // and start later bundles at its revision.
-                let mut sets_base = courier.policy.one_way && manifest.since == 0;
-                bug!(CourierAssumesArrival => sets_base = true);
-                if sets_base {
+                if courier.assumes_arrival(&manifest) {
                     courier.base = Some((manifest.origin, manifest.revision));
                 }
             }
@@ -642,8 +638,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// Queues a request for the remote cluster, subject to the size limits. Returns the request's
     /// number.
     fn enqueue(&mut self, epoch: u64, request: Q) -> Result<u64, CourierError> {
-        bug!(CourierQueuesOneWay => if self.policy.one_way { return Ok(1) });
         if self.policy.one_way {
+            bug!(CourierQueuesOneWay => return Ok(1));
             return Err(CourierError::OneWay);
         }
         // The remote cluster deduplicates requests per origin.
@@ -654,6 +650,12 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         Limit::RequestBytes.check(self.open_requests.bytes() + bytes)?;
         self.open_requests.push(request);
         Ok(self.open_requests.last())
+    }
+
+    /// A one-way courier gets no acknowledgements, so it assumes that a full bundle arrives.
+    fn assumes_arrival(&self, manifest: &Manifest) -> bool {
+        bug!(CourierAssumesArrival => return true);
+        self.policy.one_way && manifest.is_full()
     }
 
     /// Identifies the version of the remote cluster's state that this cluster has imported: by the

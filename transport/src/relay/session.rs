@@ -203,18 +203,20 @@ impl PeerSessions {
         self.previous = previous;
     }
 
-    /// Drops all sessions from before the peer's latest restart. `process` identifies the peer's
-    /// current run.
+    /// Drops all sessions from before the peer's latest restart.
     pub(crate) fn drop_stale(&mut self, process: ProcessId) {
-        let is_stale = |session: &mut Session| session.process != process;
-        if self.current.as_mut().is_some_and(is_stale) {
+        if self.process().is_some_and(|current| current != process) {
             bug!(SessionKeptOverARestart => return);
             bug!(OldSessionAccepted => self.previous = self.current.take(); return);
             self.current = None;
         }
-        bug!(OldSessionAccepted => return self.handshakes.drop_stale(process));
-        self.previous.take_if(is_stale);
+        self.previous.take_if(|session| session.is_stale(process));
         self.handshakes.drop_stale(process);
+    }
+
+    pub(crate) fn is_established_with(&self, process: ProcessId) -> bool {
+        bug!(SessionKeptOverARestart => return self.process().is_some());
+        self.process() == Some(process)
     }
 
     /// Decrypts a relayed frame. The body starts with the id of the handshake (`exchange`) that
@@ -258,6 +260,16 @@ impl Session {
         }
     }
 
+    fn is_stale(&self, current: ProcessId) -> bool {
+        bug!(OldSessionAccepted => return false);
+        self.process != current
+    }
+
+    fn check_replay(&mut self, number: u64) -> Result<(), DropReason> {
+        bug!(WindowIgnored => self.window = ReplayWindow::default());
+        self.window.check(number).map_err(|_| DropReason::Repeated)
+    }
+
     /// Decrypts the frame with sequence number `number`, and rejects replays. The replay window
     /// advances only after the frame is authenticated.
     fn decrypt(
@@ -266,8 +278,7 @@ impl Session {
         number: u64,
         mut body: BytesMut,
     ) -> Result<BytesMut, DropReason> {
-        bug!(WindowIgnored => self.window = ReplayWindow::default());
-        self.window.check(number).map_err(|_| DropReason::Repeated)?;
+        self.check_replay(number)?;
         let tag = body.split_off(body.len() - TAG_BYTES);
         let tag = tag[..].try_into().map_err(|_| DropReason::Malformed)?;
         let result =

@@ -319,9 +319,7 @@ impl Wal {
         let (record, rest) = self.record_buffer.split_at_mut(size_bytes);
         let unsynced_bytes = segment.end() - self.durable_end;
         encode_entry(entry, seed(segment.salt, offset), unsynced_bytes, record);
-        // Zeroes after the last record mark the end of the log.
-        let mut marker_bytes = RECORD_HEADER_BYTES.min(free_bytes - size_bytes);
-        bug!(NoEndMark => marker_bytes = 0);
+        let marker_bytes = end_marker(segment, offset + size_bytes).len();
         *rest.first_chunk_mut().expect("space for an end marker") = [0_u8; RECORD_HEADER_BYTES];
         if let Err(source) =
             segment.file.write(offset as u64, &[&self.record_buffer[..size_bytes + marker_bytes]])
@@ -355,8 +353,7 @@ impl Wal {
             encode_entry(entry, seed(segment.salt, offset), unsynced_bytes, record);
             (rest, offset, last) = (remainder, offset + record.len(), entry.id);
         }
-        let mut end_marker = if size_bytes == 0 { &[] } else { segment.end_marker(offset) };
-        bug!(NoEndMark => end_marker = &[]);
+        let end_marker = if size_bytes == 0 { &[] } else { end_marker(segment, offset) };
         if let Err(source) =
             segment.file.write(start_offset as u64, &[&self.scratch[..size_bytes], end_marker])
         {
@@ -384,20 +381,12 @@ impl Wal {
             return Ok(());
         }
         let segment = self.segments.back_mut().expect("never empty");
-        let mut end_marker = segment.end_marker(segment.used + size_bytes);
-        bug!(NoEndMark => end_marker = &[]);
+        let end_marker = end_marker(segment, segment.used + size_bytes);
         self.scratch.clear();
         let (salt, base, offset) = (segment.salt, segment.base, segment.used);
         let mut cursor = RecordCursor { salt, base, offset, durable_end: self.durable_end };
         let result = if should_coalesce(size_bytes, records.clone().count()) {
-            for mut record in records.clone() {
-                let (seed, unsynced_bytes) = cursor.next(&record);
-                bug!(TruncateInMemoryOnly =>
-                    if let Record::Truncate(_) = record { record = Record::Filler(8) });
-                bug!(CompactInMemoryOnly =>
-                    if let Record::Compact { .. } = record { record = Record::Filler(24) });
-                record.encode_whole(seed, unsynced_bytes, &mut self.scratch);
-            }
+            records.clone().for_each(|record| cursor.encode_whole(record, &mut self.scratch));
             self.scratch.extend_from_slice(end_marker);
             segment.file.write(segment.used as u64, &[&self.scratch])
         } else {
@@ -450,6 +439,13 @@ fn should_coalesce(size_bytes: usize, record_count: usize) -> bool {
         && size_bytes <= record_count.saturating_mul(COALESCED_RECORD_BYTES_MAX)
 }
 
+/// Returns the [end marker](Segment::end_marker) of an append that ends at `offset`.
+#[inline]
+fn end_marker(segment: &Segment, offset: usize) -> &'static [u8] {
+    bug!(NoEndMark => return &[]);
+    segment.end_marker(offset)
+}
+
 /// The maximum capacity of the scratch buffer that is retained for the next batch, in bytes.
 const SCRATCH_BYTES_MAX: usize = 256 << 10;
 
@@ -462,6 +458,16 @@ struct RecordCursor {
 }
 
 impl RecordCursor {
+    /// Appends `record` with its payload to `out`, and advances past the record.
+    fn encode_whole(&mut self, mut record: Record<'_>, out: &mut Vec<u8>) {
+        let (seed, unsynced_bytes) = self.next(&record);
+        bug!(TruncateInMemoryOnly =>
+            if let Record::Truncate(_) = record { record = Record::Filler(8) });
+        bug!(CompactInMemoryOnly =>
+            if let Record::Compact { .. } = record { record = Record::Filler(24) });
+        record.encode_whole(seed, unsynced_bytes, out);
+    }
+
     /// Advances past `record`. Returns the record's checksum seed, and the number of unsynced bytes
     /// that precede the record.
     fn next(&mut self, record: &Record<'_>) -> (u32, u64) {

@@ -342,9 +342,7 @@ impl SparesInner {
             let pool = self.pool();
             pool.files.len() < spares_max && file.len() == pool.file_bytes
         };
-        let mut is_unreferenced = file.reclaim();
-        bug!(RecycledUnderAReader => is_unreferenced = true);
-        if !is_needed || !is_unreferenced {
+        if !reclaim(&*file) || !is_needed {
             // Close the file first, so that `remove` can free a large file gradually.
             drop(file);
             disk.remove(name)?;
@@ -403,6 +401,11 @@ fn zero_prefix(file: &dyn File) -> io::Result<()> {
     let len = usize::try_from(file.len()).unwrap_or(usize::MAX).min(ZEROED_PREFIX_BYTES);
     file.write(0, &[&[0; ZEROED_PREFIX_BYTES][..len]])?;
     file.sync()
+}
+
+fn reclaim(file: &dyn File) -> bool {
+    bug!(RecycledUnderAReader => file.reclaim(); return true);
+    file.reclaim()
 }
 
 fn spare_name(number: u32) -> String {

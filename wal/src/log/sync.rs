@@ -55,18 +55,23 @@ impl SyncJob {
     pub fn into_job(self) -> Job {
         Box::new(move || {
             self.renames.run(&*self.disk)?;
-            let (mut files, mut directory) = (&self.files[..], self.directory);
-            bug!(NoFileSync => files = &[]);
-            bug!(OnlyTheActiveSegmentSynced => files = &files[files.len().saturating_sub(1)..]);
-            bug!(NoDirectorySync => directory = DirectoryState::Durable);
-            for file in files {
-                file.sync()?;
-            }
-            if directory == DirectoryState::Unsynced {
-                self.disk.sync_directory()?;
-            }
-            Ok(())
+            self.sync_files()?;
+            self.sync_directory()
         })
+    }
+
+    fn sync_files(&self) -> io::Result<()> {
+        bug!(NoFileSync => return Ok(()));
+        bug!(OnlyTheActiveSegmentSynced => return self.files.last().map_or(Ok(()), |it| it.sync()));
+        self.files.iter().try_for_each(|file| file.sync())
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        bug!(NoDirectorySync => return Ok(()));
+        match self.directory {
+            DirectoryState::Unsynced => self.disk.sync_directory(),
+            DirectoryState::Durable => Ok(()),
+        }
     }
 }
 
@@ -99,9 +104,7 @@ impl Wal {
         if self.in_flight_sync.is_some() || self.check_maintenance().is_err() || is_clean {
             return None;
         }
-        let mut synced_end = self.durable_end;
-        bug!(SyncForgetsTheSealed => synced_end = self.active().base);
-        let unsynced_segments = self.segments.iter().filter(|segment| segment.end() > synced_end);
+        let unsynced_segments = self.segments.iter().filter(|segment| self.is_unsynced(segment));
         let files = unsynced_segments.map(|segment| Arc::clone(&segment.file)).collect();
         self.in_flight_sync = Some(self.sync_target());
         // The job takes over any pending directory sync. `finish_sync` restores the flag if the
@@ -109,6 +112,11 @@ impl Wal {
         let directory = std::mem::replace(&mut self.directory, DirectoryState::Durable);
         let (disk, renames) = (Arc::clone(&self.disk), self.spares.pending_renames());
         Some(SyncJob { disk, files, renames, directory })
+    }
+
+    fn is_unsynced(&self, segment: &Segment) -> bool {
+        bug!(SyncForgetsTheSealed => return segment.end() > self.active().base);
+        segment.end() > self.durable_end
     }
 
     fn sync_target(&self) -> SyncTarget {
@@ -140,22 +148,16 @@ impl Wal {
     /// # Panics
     /// If no sync is in flight.
     pub fn finish_sync(&mut self, result: io::Result<()>) -> Result<WriteNumber, Error> {
-        let mut target = self.in_flight_sync.take().expect("finish_sync follows begin_sync");
-        // Fail if the background job that manages segment files has hit a disk error.
+        let target = self.in_flight_sync.take().expect("finish_sync follows begin_sync");
         self.check_maintenance()?;
-        if let Err(source) = result {
-            bug!(RetryAfterAFailedSync => self.directory = DirectoryState::Unsynced);
-            bug!(RetryAfterAFailedSync => return Ok(self.durable));
-            if is_disk_full(&source) {
-                self.space = DiskSpace::Exhausted;
-                if target.directory == DirectoryState::Unsynced {
-                    self.directory = DirectoryState::Unsynced;
-                }
-                return Err(self.disk_full_error(source));
-            }
-            self.health = Health::Poisoned;
-            return Err(Error::Sync { source });
+        match result {
+            Ok(()) => self.mark_durable(target),
+            Err(source) => self.fail_sync(target, source)?,
         }
+        Ok(self.durable)
+    }
+
+    fn mark_durable(&mut self, mut target: SyncTarget) {
         bug!(AckWhatCameDuringASync => target = self.sync_target());
         self.space = DiskSpace::Available;
         self.durable = target.number;
@@ -163,7 +165,20 @@ impl Wal {
         self.durable_start = target.start;
         // The argument lists leftover files to remove, which exist only after recovery.
         self.start_maintenance(Vec::new());
-        Ok(self.durable)
+    }
+
+    /// Poisons the log, unless the sync failed on a full disk and can therefore be retried.
+    fn fail_sync(&mut self, target: SyncTarget, source: io::Error) -> Result<(), Error> {
+        bug!(RetryAfterAFailedSync => self.directory = DirectoryState::Unsynced; return Ok(()));
+        if !is_disk_full(&source) {
+            self.health = Health::Poisoned;
+            return Err(Error::Sync { source });
+        }
+        self.space = DiskSpace::Exhausted;
+        if target.directory == DirectoryState::Unsynced {
+            self.directory = DirectoryState::Unsynced;
+        }
+        Err(self.disk_full_error(source))
     }
 
     /// Starts a background job that preallocates spare files for future segments, recycles obsolete

@@ -14,7 +14,7 @@ use crate::log::{Options, Wal};
 use crate::recovery::finish_recovery;
 use crate::recovery::repair::read_preamble;
 use crate::recovery::replay::{Replay, ReplayMode};
-use holm_raft_core::{LogStart, bug};
+use holm_raft_core::{Index, LogStart, bug};
 use std::io;
 use std::sync::Arc;
 
@@ -72,13 +72,8 @@ impl Wal {
             return Ok(false);
         }
         let has_gap = table.has_gap();
-        // A gap means that the corrupt segments held entries that were not compacted. The snapshot
-        // must then end strictly after `state.last`, the last index in those segments, because the
-        // log's entry at the snapshot's last index, if any, must be intact for its term to be
-        // compared.
-        let mut are_segments_needed = has_gap && snapshot.id.index <= state.last;
-        bug!(NeededSegmentsDiscarded => are_segments_needed = false);
-        if are_segments_needed {
+        // A gap means that the corrupt segments held entries that were not compacted.
+        if has_gap && !covers(snapshot, state.last) {
             return Ok(false);
         }
         // Sync the intact segments, which may exist only in the page cache so far.
@@ -113,6 +108,13 @@ fn compact_to_snapshot(
         Some(job) => job.into_job()().map_err(|source| Error::Sync { source }),
         None => wal.check_maintenance(),
     }
+}
+
+/// Whether `snapshot` can replace the corrupt entries up to `last`. It must end strictly later,
+/// because the log's entry at its last index, if any, must be intact for the terms to be compared.
+fn covers(snapshot: LogStart, last: Index) -> bool {
+    bug!(NeededSegmentsDiscarded => return true);
+    snapshot.id.index > last
 }
 
 /// Durably creates the marker file that discards all segments up to number `sequence`.

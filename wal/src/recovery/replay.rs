@@ -4,7 +4,7 @@
 use crate::disk::{Disk, File};
 use crate::error::Error;
 use crate::log::Options;
-use crate::log::commit_hint::Slots;
+use crate::log::commit_hint::{Hint, Slots};
 use crate::log::footer::Footer;
 use crate::log::format::{
     HEADER_BYTES, Header, HeaderError, Identity, PREAMBLE_BYTES, RECORD_HEADER_BYTES, Record,
@@ -16,7 +16,7 @@ use crate::recovery::UNKNOWN_ENTRY;
 use crate::recovery::discard::parse_discard_marker;
 use crate::recovery::scan::Scanner;
 use crate::snapshot::snapshot_index;
-use holm_raft_core::bug;
+use holm_raft_core::{EntryId, bug};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -109,26 +109,17 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Detects that the end of the log was lost. The commit hint file (`slots`) records how far the
-    /// log was synced and committed. If that lies beyond the replayed records, this method records
-    /// a stop point within durable data, which recovery reports as corruption.
+    /// Detects that the end of the log was lost. If the commit hint points beyond the replayed
+    /// records, this method records a stop point within durable data, which recovery reports as
+    /// corruption.
     fn check_commit_hint(&mut self, slots: &Slots, names: &[String]) {
-        bug!(CommitHintIgnored => return);
         let (Some(identity), Some(table), Some(segment)) =
             (&self.identity, &self.table, self.segments.back())
         else {
             return;
         };
-        let (hint, last, end) = (slots.newest(identity), table.last(), segment.end());
-        // Holm 0.1.1 did not record the synced position, so also check that the log contains the
-        // committed entry. That entry may be absent in two cases: a snapshot that has not replaced
-        // the log yet covers it, or an earlier salvage is known to have lost it.
-        let snapshot = names.iter().filter_map(|name| snapshot_index(name)).max();
-        let lacks_committed = hint.committed.index > last.index.max(snapshot.unwrap_or_default())
-            && hint.committed > last.max(hint.lost());
-        let sync_position = hint.sync_point.unwrap_or_default().position;
-        // The committed entry's position is unknown, but lies beyond `end`.
-        let durable_end = if lacks_committed { sync_position.max(end + 1) } else { sync_position };
+        let end = segment.end();
+        let durable_end = hinted_end(&slots.newest(identity), table.last(), end, names);
         if durable_end > end {
             self.durable_end = self.durable_end.max(durable_end);
             self.stop.get_or_insert_with(|| StopPoint {
@@ -366,4 +357,18 @@ fn scan_durable_end(
         offset = next + parsed.size_bytes;
     }
     Ok(durable_end)
+}
+
+/// Returns the position up to which `hint` proves a log durable. The replayed records end at
+/// position `end` with the entry `last`, and `names` lists the directory.
+fn hinted_end(hint: &Hint, last: EntryId, end: u64, names: &[String]) -> u64 {
+    bug!(CommitHintIgnored => return 0);
+    // A hint may have no sync point, so the log must also contain the committed entry, unless a
+    // snapshot covers that entry or a salvage is known to have lost it.
+    let snapshot = names.iter().filter_map(|name| snapshot_index(name)).max();
+    let lacks_committed = hint.committed.index > last.index.max(snapshot.unwrap_or_default())
+        && hint.committed > last.max(hint.lost());
+    let sync_position = hint.sync_point.unwrap_or_default().position;
+    // The committed entry's position is unknown, but lies beyond `end`.
+    if lacks_committed { sync_position.max(end + 1) } else { sync_position }
 }

@@ -552,19 +552,16 @@ impl<K: Ord + Clone, V> Table<K, V> {
 impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     /// Rebuilds a table, including its revision index, from the parts of a snapshot.
     fn from_snapshot(revision: u64, rows: Tree<K, Row<V>>, lifetimes: Lifetimes<K>) -> Self {
+        let changes = Self::index_changes(&rows, &lifetimes.removed);
+        let tombstones = Tombstones::from_snapshot(lifetimes.removed, lifetimes.forgotten);
+        Self { rows, changes, tombstones, expiry: NumberIndex::from(lifetimes.due), revision }
+    }
+
+    fn index_changes(rows: &Tree<K, Row<V>>, removed: &Tree<K, u64>) -> Tree<(u64, Option<K>), ()> {
+        bug!(IndexNotRebuilt => return Tree::default());
         let written = rows.iter().map(|(key, row)| (row.revision, Some(key.clone())));
-        let removed =
-            lifetimes.removed.iter().map(|(key, revision)| (*revision, Some(key.clone())));
-        let mut changes = Tree::from_keys(written.chain(removed));
-        bug!(IndexNotRebuilt => changes = Tree::default());
-        let removed = Tombstones::from_snapshot(lifetimes.removed, lifetimes.forgotten);
-        Self {
-            rows,
-            changes,
-            tombstones: removed,
-            expiry: NumberIndex::from(lifetimes.due),
-            revision,
-        }
+        let removed = removed.iter().map(|(key, revision)| (*revision, Some(key.clone())));
+        Tree::from_keys(written.chain(removed))
     }
 }
 

@@ -31,6 +31,7 @@ pub struct Owner {
 }
 
 impl Owner {
+    /// Identifies a member of the named cluster.
     pub fn new(cluster: &str, member: MemberId) -> Self {
         Self { cluster: cluster.to_owned(), node: member.node.0, incarnation: member.incarnation.0 }
     }
@@ -146,8 +147,7 @@ impl Ledger {
 
     /// Ends the transaction at the entry `last`, and returns its receipt with the receipt's key.
     pub fn next_receipt(&mut self, last: EntryId, version: u32) -> (u32, Vec<u8>) {
-        bug!(ReceiptsReleasedEarly => self.release_through(self.stored.index));
-        let key = self.free.first().copied().unwrap_or(self.key_count);
+        let key = self.free_key();
         self.key_count = self.key_count.max(key + 1);
         let replies = std::mem::take(&mut self.new_replies);
         // A receipt without replies is needed only until the next one is committed.
@@ -162,6 +162,11 @@ impl Ledger {
         let (owner, last) = (self.owner.clone(), (last.term.0, last.index.0));
         let receipt = Receipt { key, serial: self.serial, owner, last, version, replies };
         (key, codec::encode(&receipt, vec![VERSION]).expect("a receipt is always serializable"))
+    }
+
+    fn free_key(&mut self) -> u32 {
+        bug!(ReceiptsReleasedEarly => self.release_through(self.stored.index));
+        self.free.first().copied().unwrap_or(self.key_count)
     }
 
     /// Frees the keys of the receipts up to `index`, after which every restart begins.

@@ -55,6 +55,13 @@ pub struct Manifest {
     pub receipt: Option<Receipt>,
 }
 
+impl Manifest {
+    /// Whether the bundle has all exported keys, not only the changes after a revision.
+    pub(super) const fn is_full(&self) -> bool {
+        self.since == 0
+    }
+}
+
 /// Acknowledges the keys and requests that a cluster has imported from its remote cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {

@@ -200,17 +200,23 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
                 self.all_keys().map(|(key, revision, value)| (key, revision, Some(value))),
             );
         }
-        let table = self.table();
-        let changes = table.changes_after(self.since() + 1, None);
-        let with_value = |(revision, key)| (key, revision, table.value(key));
-        bug!(CourierGivesEverything => return Box::new(changes.map(with_value)));
-        let exported = changes.filter(|(_, key)| self.courier.policy.gives(key)).map(with_value);
-        bug!(CourierGivesExpiring => return Box::new(exported));
-        // Keys with a TTL are never exported. An earlier value without a TTL may have been
-        // exported, so send such a key as a removal.
-        Box::new(exported.map(|(key, revision, value)| {
-            (key, revision, value.filter(|_| !table.has_expiry(key)))
-        }))
+        let changes = self.table().changes_after(self.since() + 1, None);
+        let exported = changes.filter(|(_, key)| self.exports_change(key));
+        Box::new(exported.map(|(revision, key)| (key, revision, self.changed_value(key))))
+    }
+
+    fn exports_change(&self, key: &str) -> bool {
+        bug!(CourierGivesEverything => return true);
+        self.courier.policy.gives(key)
+    }
+
+    /// Keys with a TTL are never exported. An earlier value without a TTL may have been exported,
+    /// so such a key is sent as a removal.
+    fn changed_value(&self, key: &str) -> Option<Cow<'_, V>> {
+        let value = self.table().value(key);
+        bug!(CourierGivesEverything => return value);
+        bug!(CourierGivesExpiring => return value);
+        value.filter(|_| !self.table().has_expiry(key))
     }
 
     /// Returns all keys under the exported prefixes in key order, except keys with a TTL.

@@ -179,6 +179,13 @@ pub(super) enum Ancestry {
     Unknown,
 }
 
+impl Ancestry {
+    fn of_fork() -> Self {
+        bug!(CourierIgnoresFork => return Self::Descendant);
+        Self::Diverged
+    }
+}
+
 impl Lineage {
     /// Returns the checkpoint that would follow the latest local checkpoint.
     pub(super) const fn next(&self, id: u64) -> Checkpoint {
@@ -245,8 +252,7 @@ impl Lineage {
             // A one-way sender gets no confirmations, so its chain may not reach back far enough.
             Ancestry::Unknown
         } else {
-            bug!(CourierIgnoresFork => return Ancestry::Descendant);
-            Ancestry::Diverged
+            Ancestry::of_fork()
         }
     }
 

@@ -198,13 +198,12 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             self.verify_receipt(&mut manifest, verification, bundle, (epoch, revision));
         }
         let staged = if admission == Admission::Continues {
-            let mut is_newer = manifest.revision > self.imported.keys.revision();
-            bug!(CourierGoesBack => is_newer = true);
             // `on_difference` is set if the bundle's keys must be compared with the imported keys
             // to detect a fork. That needs a staged copy even if the bundle is not newer.
             let compares_keys =
                 verification.as_ref().is_some_and(|checks| checks.on_difference.is_some());
-            (is_newer || compares_keys).then(|| Staged::new(self.imported.clone()))
+            (self.has_newer_keys(&manifest) || compares_keys)
+                .then(|| Staged::new(self.imported.clone()))
         } else {
             // The generation 0 is a placeholder, which `switch` replaces.
             Some(Staged::new(Imported::new(0)))
@@ -212,13 +211,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         // The bundle's requests are numbered from `answered + 1`. They are new if they go beyond
         // the last request that this cluster has replied to.
         let has_requests = manifest.answered + manifest.requests > self.unconfirmed_replies.last();
-        let receipt = self.receipt(epoch, &manifest);
-        // Replies are new if the remote cluster has served requests beyond the last one that has a
-        // reply here (`dropped`).
-        let mut has_replies =
-            receipt.is_some_and(|receipt| receipt.served > self.open_requests.dropped());
-        bug!(CourierSkipsAnswers => has_replies = false);
-        if staged.is_none() && !has_requests && !has_replies {
+        if staged.is_none() && !has_requests && !self.has_new_replies(epoch, &manifest) {
             // Record the bundle's checkpoints, unless they were imported already (`Ancestor`).
             let verification = verification.filter(|checks| checks.ancestry != Ancestry::Ancestor);
             if let Some(checks) = verification.as_ref().filter(|checks| checks.is_new) {
@@ -239,6 +232,18 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         let status = ImportStatus { name, next: Some(1), ..ImportStatus::default() };
         let import = Import { bundle, manifest, staged, is_switched: false, status };
         self.import.insert(import).status.clone()
+    }
+
+    fn has_newer_keys(&self, manifest: &Manifest) -> bool {
+        bug!(CourierGoesBack => return true);
+        manifest.revision > self.imported.keys.revision()
+    }
+
+    /// Whether the remote cluster has served requests that have no reply here yet.
+    fn has_new_replies(&self, epoch: u64, manifest: &Manifest) -> bool {
+        bug!(CourierSkipsAnswers => return false);
+        let receipt = self.receipt(epoch, manifest);
+        receipt.is_some_and(|receipt| receipt.served > self.open_requests.dropped())
     }
 
     /// Returns whether a completed import was more than a repetition.
@@ -430,20 +435,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         status: &mut ImportStatus,
     ) -> Result<(), CourierError> {
         for (number, (origin, request)) in requests {
-            let verification = self.verification.as_ref();
-            // The bundle's history, if any, holds each request's random id and the version of this
-            // cluster's state that the requester had seen. The version for the whole bundle is the
-            // fallback.
-            let info =
-                verification.and_then(|checks| checks.history.as_ref()?.requests.get(&number));
-            let remote_version = info
-                .map(|info| info.remote_version)
-                .or(verification.map(|checks| checks.remote_version));
-            let basis = self.lineage.basis(
-                remote_version.unwrap_or(RemoteVersion::Nothing),
-                epoch,
-                host.revision,
-            );
+            let (id, remote_version) = self.request_info(number);
+            let basis = self.lineage.basis(remote_version, epoch, host.revision);
             // Replies have the numbers of their requests, so this request already has a reply.
             if number <= self.unconfirmed_replies.last() {
                 bug!(CourierServesTwice => _ = (host.serve)(&self.policy, request, basis));
@@ -457,8 +450,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             Limit::AnswerBytes.check(self.unconfirmed_replies.bytes() + Limit::ItemBytes.max())?;
             // `served` remembers requests even after a reset has cleared the replies. A request
             // that may have been executed before is not executed again.
-            let is_new =
-                served.insert(self.policy.key, (origin, number, info.map(|info| info.id)))?;
+            let is_new = served.insert(self.policy.key, (origin, number, id))?;
             let reply = is_new.then(|| {
                 let result = (host.serve)(&self.policy, request, basis);
                 status.requests += u64::from(result.is_ok());
@@ -471,6 +463,14 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             self.unconfirmed_replies.push(reply.filter(fits));
         }
         Ok(())
+    }
+
+    /// Returns the id of an incoming request, and the version of this cluster's state that the
+    /// requester had seen. Without a history, the version of the whole bundle applies.
+    fn request_info(&self, number: u64) -> (Option<u64>, RemoteVersion) {
+        let Some(checks) = &self.verification else { return (None, RemoteVersion::Nothing) };
+        let info = checks.history.as_ref().and_then(|history| history.requests.get(&number));
+        info.map_or((None, checks.remote_version), |info| (Some(info.id), info.remote_version))
     }
 }
 
@@ -533,28 +533,25 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         let is_same_origin = self.imported.origin == Some(manifest.origin);
         let is_fork = is_same_origin && bundle.checks.is_some() && self.is_fork(manifest, ancestry);
         let continues = is_same_origin && !is_fork;
-        // A bundle that replaces the keys is applied to an empty table, at revision 0.
-        let mut imported_revision = if continues { self.imported.keys.revision() } else { 0 };
-        bug!(CourierIgnoresGap => imported_revision = manifest.since);
         if !continues {
-            // Reject a replacement that may be older than the imported keys.
             self.check_order(bundle, ancestry)?;
         }
         if manifest.one_way != self.policy.one_way {
             // Only one of the two clusters has configured the courier as one-way.
             return Err(CourierError::OtherWay { name });
         }
-        // `since` is the revision after which the bundle's changes start. Only a full bundle
-        // (`since == 0`) can replace the keys.
-        if is_fork && (manifest.since > 0 || !allows_reset(bundle)) {
+        // Only a full bundle can replace the keys.
+        if is_fork && !(manifest.is_full() && allows_reset(bundle)) {
             return Err(CourierError::Forked { name });
         }
         // The sender has a new origin. Only the very first import needs no reset for that.
         if !is_same_origin && self.imported.origin.is_some() && !allows_reset(bundle) {
             return Err(CourierError::OtherOrigin { name });
         }
-        if manifest.since > imported_revision {
-            return Err(CourierError::Gap { name, since: manifest.since, held: imported_revision });
+        // A bundle that replaces the keys is applied to an empty table, at revision 0.
+        let held = if continues { self.imported.keys.revision() } else { 0 };
+        if leaves_gap(manifest, held) {
+            return Err(CourierError::Gap { name, since: manifest.since, held });
         }
         Ok(if continues { Admission::Continues } else { Admission::Replaces })
     }
@@ -585,11 +582,10 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         let (name, manifest) = (bundle.name.to_owned(), bundle.manifest);
         let is_retired = self.retired_origins.contains_key(&manifest.origin);
         // Without rollback checks, reject only an origin that a reset has replaced (retired).
-        let Some(checks) = bundle.checks else {
+        let Some(checks) = self.order_checks(bundle) else {
             return if is_retired { Err(CourierError::OldOrigin { name }) } else { Ok(()) };
         };
         let is_earlier = manifest.packed_at_ms < self.imported.packed_at_ms;
-        bug!(CourierResetsToOlder => if !is_retired { return Ok(()) });
         match ancestry {
             Ancestry::Ancestor | Ancestry::Replaced => Err(CourierError::OldOrigin { name }),
             Ancestry::Descendant => Ok(()),
@@ -605,6 +601,12 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         }
     }
 
+    fn order_checks<'a>(&self, bundle: &IncomingBundle<'a>) -> Option<&'a ImportChecks> {
+        bug!(CourierResetsToOlder =>
+            if !self.retired_origins.contains_key(&bundle.manifest.origin) { return None });
+        bundle.checks
+    }
+
     /// Builds the state for checking, chunk by chunk, whether the sender of an accepted bundle was
     /// rolled back. If checkpoints cannot tell and the bundle has all keys, the keys themselves
     /// will be compared with the imported copy. Returns `None` for an import without rollback
@@ -616,11 +618,11 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     ) -> Option<Verification> {
         let (manifest, history) = (bundle.manifest, bundle.checks?.history.clone());
         let ancestry = self.lineage.ancestry(history.as_ref(), &self.policy);
-        // `since == 0` marks a bundle with all keys. A bundle with a lower revision than the
-        // imported keys may legitimately differ from them, so it is not compared.
+        // A bundle with a lower revision than the imported keys may legitimately differ from them,
+        // so it is not compared.
         let compares_keys = admission == Admission::Continues
             && ancestry == Ancestry::Unknown
-            && manifest.since == 0
+            && manifest.is_full()
             && manifest.revision >= self.imported.keys.revision();
         // Decide now what a differing key will mean: `Ok` allows a reset of the imported keys, and
         // `Err` rejects the bundle.
@@ -670,6 +672,11 @@ fn allows_reset(bundle: &IncomingBundle) -> bool {
     bundle.new_origin == NewOrigin::Reset
 }
 
+fn leaves_gap(manifest: &Manifest, imported_revision: u64) -> bool {
+    bug!(CourierIgnoresGap => return false);
+    manifest.since > imported_revision
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "V: Payload")]
 pub(super) struct Imported<V> {
@@ -711,9 +718,8 @@ impl<V: Payload> Staged<V> {
     }
 
     /// Applies one key change from the bundle to the staged copy, unless the copy already includes
-    /// that revision. A full bundle (`since == 0`) lists all keys in order, so the keys that it
-    /// skips are removed. Rejects a change outside the bundle's revision range, and unsorted keys
-    /// in a full bundle.
+    /// that revision. A full bundle lists all keys in order, so the keys that it skips are removed.
+    /// Rejects a change outside the bundle's revision range, and unsorted keys in a full bundle.
     pub(super) fn add(
         &mut self,
         manifest: &Manifest,
@@ -723,7 +729,7 @@ impl<V: Payload> Staged<V> {
         if revision <= manifest.since || revision > manifest.revision {
             return Err(CourierError::malformed("a key outside its revisions"));
         }
-        if manifest.since == 0 {
+        if manifest.is_full() {
             if self.last.as_ref().is_some_and(|last| *last >= key) {
                 return Err(CourierError::malformed("keys out of order"));
             }
@@ -755,7 +761,7 @@ impl<V: Payload> Staged<V> {
     /// Completes the staged copy, which then equals the sender's exported keys at the bundle's
     /// revision.
     pub(super) fn finish(&mut self, manifest: &Manifest) -> Result<(), CourierError> {
-        if manifest.since == 0 {
+        if manifest.is_full() {
             // A full bundle lists every key, so remove the keys after the last one received.
             self.remove_skipped(Unbounded, manifest.revision);
         }

@@ -47,20 +47,11 @@ impl Served {
         sender: PublicKey,
         (origin, number, id): (Origin, u64, Option<u64>),
     ) -> Result<bool, CourierError> {
-        let mut highest = self.highest.get(&origin).copied();
-        bug!(CourierForgetsServed => highest = None);
+        let highest = self.highest_of(origin);
         if highest.is_none() {
-            // This is the origin's first request, so check the limit on the number of origins.
             self.count_origin(sender)?;
         }
-        // Above the number in `complete_after`, the ids of all served requests are on record, so an
-        // id that is not on record is new.
-        let is_after_rollback = self.details.as_ref().zip(id).is_some_and(|(details, id)| {
-            bug!(CourierIgnoresRequestIds => return false);
-            details.complete_after.get(&origin).is_some_and(|after| number > *after)
-                && !details.requests.contains_key(&(origin, number, id))
-        });
-        if highest >= Some(number) && !is_after_rollback {
+        if highest >= Some(number) && !id.is_some_and(|id| self.is_new_id((origin, number, id))) {
             return Ok(false);
         }
         let highest = highest.unwrap_or(0);
@@ -73,6 +64,19 @@ impl Served {
             (None, _) => {}
         }
         Ok(true)
+    }
+
+    fn highest_of(&self, origin: Origin) -> Option<u64> {
+        bug!(CourierForgetsServed => return None);
+        self.highest.get(&origin).copied()
+    }
+
+    /// Whether a request is missing from the range in which all served requests are on record.
+    fn is_new_id(&self, request @ (origin, number, _): RequestIdentity) -> bool {
+        bug!(CourierIgnoresRequestIds => return false);
+        let Some(details) = &self.details else { return false };
+        details.complete_after.get(&origin).is_some_and(|after| number > *after)
+            && !details.requests.contains_key(&request)
     }
 
     /// Counts a new origin of the remote cluster `sender` against [`Limit::Origins`]. Without

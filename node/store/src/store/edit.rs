@@ -154,23 +154,27 @@ impl Store {
     fn transact(&mut self, transaction: Transaction) -> TransactionReply {
         let Transaction { mut change, delete_prefixes, keep_ttl } = transaction;
         for (key, put) in change.put.iter_mut().filter(|(key, _)| keep_ttl.contains(*key)) {
-            bug!(StoreIgnoresKeepTtl => continue);
-            // Log time has whole milliseconds, so the remaining TTL yields the same expiry time.
-            if let Some(expiry) = self.keys.expiry(key) {
-                put.ttl_ms = Some(holm_state::time::millis(expiry.saturating_sub(self.now)));
-            }
+            put.ttl_ms = self.ttl_to_keep(key).or(put.ttl_ms);
         }
         let revision = self.next_revision();
         let changed = self.change(change);
+        let prefixes = delete_prefixes.iter().filter(|_| Self::deletes_prefixes(&changed));
+        let deleted = prefixes.map(|prefix| self.keys.remove_prefix(prefix, revision)).sum();
         if !matches!(changed, Changed::Applied { .. }) {
-            bug!(StoreDeletesDespiteConflict => for prefix in &delete_prefixes {
-                self.keys.remove_prefix(prefix, revision);
-            });
             return changed.into();
         }
-        let deleted =
-            delete_prefixes.iter().map(|prefix| self.keys.remove_prefix(prefix, revision)).sum();
         TransactionReply { changed: Changed::Applied { revision: self.revision() }, deleted }
+    }
+
+    /// Log time has whole milliseconds, so the remaining TTL yields the same expiry time.
+    fn ttl_to_keep(&self, key: &str) -> Option<u64> {
+        bug!(StoreIgnoresKeepTtl => return None);
+        Some(holm_state::time::millis(self.keys.expiry(key)?.saturating_sub(self.now)))
+    }
+
+    fn deletes_prefixes(changed: &Changed) -> bool {
+        bug!(StoreDeletesDespiteConflict => return true);
+        matches!(changed, Changed::Applied { .. })
     }
 
     fn renew(&mut self, Renewal { key, ttl_ms, expect }: &Renewal) -> RenewalReply {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use holm_raft_core::{bug, limit};
 use holm_state::collections::table::TableView;
 use std::borrow::Cow;
-use std::ops::Bound::{Excluded, Included};
+use std::ops::Bound::{self, Excluded, Included};
 
 /// The maximum number of keys in one page.
 pub const PAGE_KEYS_MAX: usize = 1_000;
@@ -185,26 +185,24 @@ impl dyn KeyView {
             None => Page { reset: true, ..self.list(filters, revision, None) },
             Some(Cursor::Listed { revision, key }) => self.list(filters, *revision, Some(key)),
             Some(start_cursor @ Cursor::Seen { revision, key }) => {
-                // Resume after `key` within the cursor's revision, or else at the first change of
-                // the next revision.
-                let mut after = key
-                    .as_deref()
-                    .map_or((revision.saturating_add(1), None), |key| (*revision, Some(key)));
-                bug!(StoreCursorSkipsRevision => after = (revision + 1, None));
-                bug!(StoreWatcherMissesChange => after.0 += u64::from(key.is_none()));
+                let after = Self::resume_point(*revision, key.as_deref());
                 self.list_changes(filters, after, PageBuilder::default(), start_cursor.clone())
             }
         })
     }
 
+    /// Changes resume after `key` within `revision`, or else at the start of the next revision.
+    fn resume_point(revision: u64, key: Option<&str>) -> (u64, Option<&str>) {
+        bug!(StoreCursorSkipsRevision => return (revision + 1, None));
+        bug!(StoreWatcherMissesChange => if key.is_none() { return (revision + 2, None) });
+        (if key.is_some() { revision } else { revision.saturating_add(1) }, key)
+    }
+
     /// Lists the selected keys after the key `after`, in key order. If the page has space left,
     /// continues with the changes after `since`, the revision at which the listing began.
-    fn list(&self, filters: &[KeyFilter], mut since: u64, mut after: Option<&str>) -> Page {
-        bug!(StoreListingMissesChanges => since = self.revision());
-        bug!(StoreSkipsLowestKey => after = after.or(Some("")));
+    fn list(&self, filters: &[KeyFilter], since: u64, after: Option<&str>) -> Page {
         let mut rows = filters.iter().flat_map(|filter| {
-            let lowest = filter.lowest_key();
-            let first = after.filter(|after| *after >= lowest).map_or(Included(lowest), Excluded);
+            let first = Self::listing_start(filter.lowest_key(), after);
             self.rows(first).take_while(move |(key, ..)| filter.matches(key))
         });
         let mut page = PageBuilder::default();
@@ -215,18 +213,23 @@ impl dyn KeyView {
         // default is not used.
         let last = page.entries.last().map(|entry| entry.key.as_str());
         let key = last.unwrap_or_default().to_owned();
-        let listed_cursor = Cursor::Listed { revision: since, key };
+        let next = self.listing_cursor(since, key);
         if is_full {
             let revision = self.revision();
-            return Page {
-                reset: false,
-                keys: page.entries,
-                more: true,
-                next: listed_cursor,
-                revision,
-            };
+            return Page { reset: false, keys: page.entries, more: true, next, revision };
         }
-        self.list_changes(filters, (since.saturating_add(1), None), page, listed_cursor)
+        self.list_changes(filters, (next.revision().saturating_add(1), None), page, next)
+    }
+
+    fn listing_start<'k>(lowest: &'k str, mut after: Option<&'k str>) -> Bound<&'k str> {
+        bug!(StoreSkipsLowestKey => after = after.or(Some("")));
+        after.filter(|after| *after >= lowest).map_or(Included(lowest), Excluded)
+    }
+
+    /// The cursor keeps the revision at which the listing began, so that no later change is missed.
+    fn listing_cursor(&self, since: u64, key: String) -> Cursor {
+        bug!(StoreListingMissesChanges => return Cursor::Listed { revision: self.revision(), key });
+        Cursor::Listed { revision: since, key }
     }
 
     /// Adds the selected changes after the position `after` (a revision and a key) to `page`, until

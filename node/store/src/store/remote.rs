@@ -218,17 +218,19 @@ impl Store {
                 RemoteReply::Written { key, reply, index }
             }
             Request::Change(change) => RemoteReply::Changed { changed: self.change(change), index },
-            Request::Write(mut write) => {
-                bug!(CourierIgnoresExpect => write.expect = None);
-                // A write with a TTL must be applied as a multi-key `Change`. A write without a
-                // value is a removal.
-                let reply = match (write.to_ttl_change(), write.value) {
-                    (Some(change), _) => self.change(change).into_put_reply(),
-                    (None, Some(value)) => self.put(&write.key, &value, write.expect),
-                    (None, None) => self.delete(&write.key, write.expect),
-                };
-                RemoteReply::Written { key: write.key, reply, index }
-            }
+            Request::Write(write) => self.serve_write(write, index),
         }
+    }
+
+    fn serve_write(&mut self, mut write: Write, index: u64) -> RemoteReply {
+        bug!(CourierIgnoresExpect => write.expect = None);
+        // A write with a TTL must be applied as a multi-key `Change`. A write without a
+        // value is a removal.
+        let reply = match (write.to_ttl_change(), write.value) {
+            (Some(change), _) => self.change(change).into_put_reply(),
+            (None, Some(value)) => self.put(&write.key, &value, write.expect),
+            (None, None) => self.delete(&write.key, write.expect),
+        };
+        RemoteReply::Written { key: write.key, reply, index }
     }
 }
