@@ -142,7 +142,7 @@ impl SnapshotSender {
             }
             // A report on an older snapshot is normally a delayed message. After a retransmission,
             // the next arm accepts the report, because `current` may be a previous leader's
-            // snapshot: followers up to version 0.1.2 report such a snapshot to the new leader.
+            // snapshot (see `compat`).
             Phase::Transfer { snapshot: current, .. }
                 if snapshot.last < current.last && self.window == ChunkWindow::Open =>
             {

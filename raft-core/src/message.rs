@@ -5,7 +5,7 @@
 use crate::configuration::Configuration;
 use crate::interface::DropReason;
 use crate::mutation::bug;
-use crate::promise;
+use crate::promise::Round;
 use crate::raft::Core;
 use crate::snapshot::{Chunk, SnapshotId};
 use crate::types::{Boot, Entry, EntryId, EntryKind, Index, MemberId, RequestNumber, Term};
@@ -183,9 +183,9 @@ impl fmt::Display for Body {
             Self::Rejected { prev, hint } => write!(f, "prev={prev} hint={hint}"),
             Self::Committed { commit } => write!(f, "commit={commit}"),
             Self::Heartbeat { round, commit } => {
-                write!(f, "round={} commit={commit}", promise::round_number(*round))
+                write!(f, "round={} commit={commit}", Round::decode(*round).number)
             }
-            Self::HeartbeatAck { round } => write!(f, "round={}", promise::round_number(*round)),
+            Self::HeartbeatAck { round } => write!(f, "round={}", Round::decode(*round).number),
             Self::TimeoutNow => Ok(()),
             Self::Snapshot(chunk) => {
                 let (last, offset, end) = (chunk.meta.last, chunk.offset, chunk.end());

@@ -1,17 +1,8 @@
 //! Leader leases among members with different settings (thesis §6.4.1). A voter that acknowledges a
 //! heartbeat *promises* not to help elect another leader for a stated time. The leader's lease is
 //! valid only while the promises of a quorum are valid.
-//!
-//! A promise and the request for one are encoded in the upper bits of the round number. A follower
-//! with promises disabled echoes the request bits unchanged, which the leader reads as no promise.
-//! A leader that does not request promises never receives one.
-//!
-//! ```text
-//! bits       63..62 │ 61..48                                        │ 47..0
-//! heartbeat  0      │ 1: a promise is requested                     │ round
-//! response   0      │ the promise in milliseconds; 0 or 1: none     │ round
-//! ```
 
+use crate::compat::PROMISE_MILLIS_MAX;
 use crate::config::Config;
 use crate::message::Body;
 use crate::mutation::bug;
@@ -21,10 +12,24 @@ use crate::requests::ROUNDS_MAX;
 use crate::types::MemberId;
 use alloc::collections::{BTreeMap, VecDeque};
 
-const ROUND_BITS: u32 = 48;
-const REQUESTED: u64 = 1;
-/// The longest promise that fits into a response, in milliseconds.
-const PROMISE_MILLIS_MAX: u64 = (1 << 14) - 1;
+/// A heartbeat round, in a heartbeat or in its response.
+#[derive(Clone, Copy)]
+pub(crate) struct Round {
+    /// The number of the round within the leader's term.
+    pub(crate) number: u64,
+    pub(crate) promise: PromiseStatus,
+}
+
+/// What a heartbeat or its response says about the follower's promise.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PromiseStatus {
+    NotRequested,
+    /// The leader requests a promise. A follower that makes no promises echoes the request.
+    Requested,
+    Given {
+        millis: u64,
+    },
+}
 
 /// The promise that this member makes to leaders in its heartbeat responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -105,54 +110,43 @@ impl Core {
         }
     }
 
-    /// Records when the leader starts a heartbeat round, and returns the `round` field for the
-    /// heartbeats. If promises are enabled, the field's upper bits ask each follower for its
-    /// promise: the time for which the follower will reject other candidates.
-    pub(crate) fn request_promises(&mut self, round: u64) -> u64 {
+    /// Records the start of a heartbeat round, which requests promises if they are enabled.
+    pub(crate) fn request_promises(&mut self, number: u64) -> Round {
         if self.promise.is_none() {
-            return round;
+            return Round { number, promise: PromiseStatus::NotRequested };
         }
         let sent_rounds = &mut self.lease.promises.sent_rounds;
         if sent_rounds.len() == ROUNDS_MAX {
             sent_rounds.pop_front();
         }
-        sent_rounds.push_back((round, self.now));
-        REQUESTED << ROUND_BITS | round
+        sent_rounds.push_back((number, self.now));
+        Round { number, promise: PromiseStatus::Requested }
     }
 
-    /// Builds the response to a heartbeat. If the leader requested a promise, the upper bits of the
-    /// response's `round` field state for how many milliseconds this member will reject other
-    /// candidates.
-    pub(crate) const fn heartbeat_ack(&self, round_field: u64) -> Body {
-        let round = match self.promise {
-            Some(promise) if round_field >> ROUND_BITS == REQUESTED => {
-                promise.millis << ROUND_BITS | round_number(round_field)
-            }
-            _ => round_field,
-        };
-        Body::HeartbeatAck { round }
-    }
-
-    /// Records, on the leader, the promise in a heartbeat response: the time for which the follower
-    /// will reject other candidates. The upper bits of `round_field` hold that time in
-    /// milliseconds. Returns the round number without those bits.
-    pub(crate) fn record_promise(&mut self, from: MemberId, round_field: u64) -> u64 {
-        if self.promise.is_none() {
-            return round_field;
+    /// Builds the response to a heartbeat, with a promise if the leader has requested one.
+    pub(crate) const fn heartbeat_ack(&self, mut round: Round) -> Body {
+        if let (PromiseStatus::Requested, Some(promise)) = (round.promise, self.promise) {
+            round.promise = PromiseStatus::Given { millis: promise.millis };
         }
-        let (round, millis) = (round_number(round_field), round_field >> ROUND_BITS);
+        Body::HeartbeatAck { round: round.encode() }
+    }
+
+    /// Whether a response refers to a request for promises that this leader never makes.
+    pub(crate) fn is_unsolicited(&self, round: Round) -> bool {
+        self.promise.is_none() && round.promise != PromiseStatus::NotRequested
+    }
+
+    /// Records, on the leader, the promise in a heartbeat response.
+    pub(crate) fn record_promise(&mut self, from: MemberId, round: Round) {
         let Promises { sent_rounds, expiry } = &mut self.lease.promises;
-        // The value `REQUESTED` is only the echoed request, not a promise.
-        if millis > REQUESTED
-            && let Some((_, sent_at)) =
-                sent_rounds.iter().rfind(|(sent_round, _)| *sent_round == round)
+        if let PromiseStatus::Given { millis } = round.promise
+            && let Some((_, sent_at)) = sent_rounds.iter().rfind(|(sent, _)| *sent == round.number)
         {
             // Shorten the promise by the maximum drift, because the leader's clock may be slow.
             let duration_millis = millis * (1000 - self.config.clock_drift_permille) / 1000;
             let expiry = expiry.entry(from).or_default();
             *expiry = sent_at.saturating_add(duration_millis).max(*expiry);
         }
-        round
     }
 
     /// Whether a quorum's promises to reject other candidates are still valid at `now`. Always true
@@ -168,25 +162,6 @@ impl Core {
         };
         self.promise.is_none() || now < quorum::majority_value(configuration, expiry_of)
     }
-}
-
-impl Body {
-    /// The round number of a heartbeat or its response, without the bits of the
-    /// [promise](Raft::exchange_promises).
-    #[must_use]
-    pub const fn round(&self) -> Option<u64> {
-        match self {
-            Self::Heartbeat { round, .. } | Self::HeartbeatAck { round } => {
-                Some(round_number(*round))
-            }
-            _ => None,
-        }
-    }
-}
-
-/// Extracts the round number from a round field, dropping the promise bits.
-pub(crate) const fn round_number(round_field: u64) -> u64 {
-    round_field & ((1 << ROUND_BITS) - 1)
 }
 
 #[cfg(test)]

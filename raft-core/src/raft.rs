@@ -12,8 +12,9 @@ use crate::message::{Ballot, Body, Message};
 use crate::mutation::bug;
 use crate::peers::Peers;
 use crate::priority::Preference;
+use crate::promise::Round;
 use crate::ready::Outbox;
-use crate::repair::{Repair, WITHDRAWN};
+use crate::repair::{Repair, Withdrawal};
 use crate::replication::Leader;
 use crate::requests::{Dedup, Forwarded, Lease};
 use crate::snapshot::SnapshotId;
@@ -351,10 +352,7 @@ impl Raft {
             }
             (_, Body::Heartbeat { round, commit }) => {
                 self.on_leader_contact(from);
-                if self.core.on_committed(commit) {
-                    self.core.send_now(from, self.core.heartbeat_ack(round));
-                }
-                self.core.withdraw_acknowledgements(from);
+                self.core.on_heartbeat(from, Round::decode(round), commit);
             }
             (_, Body::Snapshot(chunk)) => {
                 self.on_leader_contact(from);
@@ -362,12 +360,15 @@ impl Raft {
             }
 
             (Role::Leader(_), Body::Appended { matched }) => self.on_appended(from, matched),
-            // The sentinel `WITHDRAWN` reports that the follower has lost entries.
-            (Role::Leader(_), Body::Rejected { prev: WITHDRAWN, hint }) => {
-                self.on_withdrawal(from, hint.index);
+            (Role::Leader(_), Body::Rejected { prev, hint }) => {
+                match Withdrawal::decode(prev, hint) {
+                    Some(withdrawal) => self.on_withdrawal(from, withdrawal),
+                    None => self.on_rejected(from, prev, hint),
+                }
             }
-            (Role::Leader(_), Body::Rejected { prev, hint }) => self.on_rejected(from, prev, hint),
-            (Role::Leader(_), Body::HeartbeatAck { round }) => self.on_heartbeat_ack(from, round),
+            (Role::Leader(_), Body::HeartbeatAck { round }) => {
+                self.on_heartbeat_ack(from, Round::decode(round))
+            }
             (Role::Leader(_), Body::Received { snapshot, stored }) => {
                 self.on_received(from, snapshot, stored);
             }

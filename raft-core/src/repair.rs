@@ -12,16 +12,16 @@
 //! 3. The member withdraws its earlier acknowledgements from the leader, so that ordinary
 //!    replication sends the lost entries again.
 
-use crate::message::{Body, NUMBER_MAX};
 use crate::mutation::bug;
 use crate::raft::{Core, Raft, Role};
-use crate::types::{EntryId, Index, MemberId, Term};
+use crate::types::{EntryId, Index, MemberId};
 
-/// A sentinel for `prev` in a `Rejected` message; no log has this index. A follower that has lost
-/// entries sends the sentinel to withdraw its acknowledgements of all entries after the message's
-/// `hint`. A leader that runs Holm 0.1.1 or older does not know the sentinel, and only repeats its
-/// last append.
-pub(crate) const WITHDRAWN: Index = Index(NUMBER_MAX);
+/// A follower's report that it has lost entries, and that its acknowledgements beyond `verified`
+/// no longer hold.
+#[derive(Clone, Copy)]
+pub(crate) struct Withdrawal {
+    pub(crate) verified: Index,
+}
 
 /// A repair in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -70,9 +70,8 @@ impl Raft {
         }
     }
 
-    /// Handles a follower's report that it has lost entries, and that its acknowledgements beyond
-    /// index `verified` no longer hold. The leader resets the follower's progress and probes again.
-    pub(crate) fn on_withdrawal(&mut self, from: MemberId, verified: Index) {
+    /// Resets the follower's progress, so that the leader probes the follower again.
+    pub(crate) fn on_withdrawal(&mut self, from: MemberId, Withdrawal { verified }: Withdrawal) {
         let next = self.core.log.last().index.next();
         bug!(WithdrawalIgnored => return);
         if let Some(progress) =
@@ -116,28 +115,23 @@ impl Core {
         }
     }
 
-    /// During the repair of a corrupt log, tells the leader up to which index the log is verified.
-    /// The leader must disregard this member's acknowledgements of higher indexes. The report is
-    /// repeated for every heartbeat, because a report may be lost, or a delayed acknowledgement may
-    /// arrive after it.
+    /// During a repair, sends the leader a [`Withdrawal`]. The report is repeated for every
+    /// heartbeat, because a report may be lost, or a delayed acknowledgement may arrive after it.
     pub(crate) fn withdraw_acknowledgements(&mut self, leader: MemberId) {
         if self.repair.is_some() {
-            // A `Rejected` message with the sentinel `WITHDRAWN` carries the report. The leader
-            // reads only the hint's index, so the term is a placeholder.
-            let hint = EntryId::new(Term(0), self.verified_index());
-            self.send_now(leader, Body::Rejected { prev: WITHDRAWN, hint });
+            self.send_now(leader, Withdrawal { verified: self.verified_index() }.encode());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::WITHDRAWN;
     use crate::*;
     use alloc::vec;
     use alloc::vec::Vec;
     use bytes::Bytes;
 
+    const WITHDRAWN: Index = Index(1 << 62);
     const ME: MemberId = MemberId { node: NodeId(1), incarnation: Incarnation(1) };
     const PEER: MemberId = MemberId { node: NodeId(2), incarnation: Incarnation(2) };
 

@@ -8,6 +8,7 @@ use crate::interface::Outbound;
 use crate::message::Body;
 use crate::mutation::bug;
 use crate::progress::Progress;
+use crate::promise::Round;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
 use crate::requests::ReadQueue;
@@ -148,9 +149,7 @@ impl Raft {
         if self.core.can_serve_reads() {
             leader.begin_reads(committed);
         }
-        // The upper bits of the round number may ask each follower for how long it will reject
-        // other candidates, which bounds the leader lease.
-        let round = self.core.request_promises(leader.round);
+        let round = self.core.request_promises(leader.round).encode();
         let round_interval = self.core.round_interval(leader);
         for progress in leader.followers.values_mut() {
             let confirms_reads =
@@ -214,19 +213,17 @@ impl Raft {
 
     /// Handles a heartbeat response: marks the follower as active, schedules a probe if an append
     /// may be lost, and confirms pending reads.
-    pub(crate) fn on_heartbeat_ack(&mut self, from: MemberId, round: u64) {
+    pub(crate) fn on_heartbeat_ack(&mut self, from: MemberId, round: Round) {
         let Role::Leader(leader) = &self.role else { return };
-        // The upper bits of `round` may hold a promise: the time for which the follower will reject
-        // other candidates. `record_promise` stores the promise and returns the plain round number.
-        let round = self.core.record_promise(from, round);
-        if round > leader.round {
+        self.core.record_promise(from, round);
+        if round.number > leader.round || self.core.is_unsolicited(round) {
             self.core.dropped.impossible += 1;
             return;
         }
         let overtaking_rounds = self.core.overtaking_rounds(from.node);
         let Some(progress) = self.progress_mut(from) else { return };
         progress.active = true;
-        let needs_probe = progress.on_heartbeat_ack(round, overtaking_rounds);
+        let needs_probe = progress.on_heartbeat_ack(round.number, overtaking_rounds);
         if let Role::Leader(leader) = &mut self.role {
             leader.dirty |= needs_probe;
             // Without pending reads, the lease is extended lazily by the next lease read.
@@ -446,6 +443,14 @@ impl Core {
         }
         self.log.append(entry.id, entry.time);
         self.weights.append(entry.id.index, entry.weight());
+    }
+
+    /// Responds to a heartbeat, unless its commit index is invalid.
+    pub(crate) fn on_heartbeat(&mut self, leader: MemberId, round: Round, commit: Index) {
+        if self.on_committed(commit) {
+            self.send_now(leader, self.heartbeat_ack(round));
+        }
+        self.withdraw_acknowledgements(leader);
     }
 
     /// Advances a follower's commit index to the value from the leader. Returns false and drops the

@@ -1,6 +1,7 @@
-//! The names of releases 0.1.0 and 0.1.1 for items that have since been renamed. They keep existing
-//! programs compiling, and are hidden from the documentation.
+//! Compatibility with releases 0.1.0 and 0.1.1: the encoding of a record's [`Lifetime`], which is
+//! always short in those releases, and hidden aliases for items that have since been renamed.
 
+use crate::relay::record::Lifetime;
 use crate::{
     DropReason, Epoch, Error, KeyPair, KeyRing, Neighbours, NonMemberRequest, Peer, PrivateKey,
     RefusalReason, RelayedFrame, Secret, Transport,
@@ -18,6 +19,24 @@ pub use crate::{
     NonMemberRequest as Stranger, NonMemberResponse as Answered, Reachability as Reached,
     RefusalReason as Refusal, RelayedFrame as Transit, request_as_non_member as ask,
 };
+
+/// The upper 24 bits of the start id of a member that supports long-lived records. The start id is
+/// the only field that the releases forward without interpreting it.
+const LONG_LIVED_TAG: u64 = 0x68_6f_6c;
+const TAG_SHIFT: u32 = 40;
+
+/// Returns a start id that has the lower bits of `random`, and announces long-lived records.
+pub(crate) const fn long_lived_start_id(random: u64) -> u64 {
+    (LONG_LIVED_TAG << TAG_SHIFT) | (random & ((1 << TAG_SHIFT) - 1))
+}
+
+impl Lifetime {
+    /// Returns the longest lifetime that all processes with these start ids support.
+    pub(crate) fn supported_by(start_ids: impl IntoIterator<Item = u64>) -> Self {
+        let is_tagged = |start_id| start_id >> TAG_SHIFT == LONG_LIVED_TAG;
+        if start_ids.into_iter().all(is_tagged) { Self::Long } else { Self::Short }
+    }
+}
 
 impl Epoch {
     #[doc(hidden)]

@@ -101,7 +101,7 @@ impl Transport {
         // both.
         let (listener, peers) = (config.listener, config.peers);
         let config = Config { listener: None, peers: Vec::new(), ..config };
-        let start_id = relay::record::long_lived_start_id(u64::from_le_bytes(start_id));
+        let start_id = crate::compat::long_lived_start_id(u64::from_le_bytes(start_id));
         let shared = Arc::new(Shared::new(config, start_id, random));
         let routes = tokio::task::spawn(relay::maintain_routes(Arc::clone(&shared)));
         let mut transport = Self {

@@ -1,5 +1,7 @@
 //! Hidden aliases for released items that have been renamed. Programs written against earlier
 //! releases keep compiling; Holm itself uses only the new names.
+//!
+//! Holm 0.1.1 reads and writes only the committed entry of a commit hint, not its sync point.
 
 use crate::{
     Batch, CommitHint, Disk, Error, Identity, Job, LogStart, Options, Repair, Snapshot, Snapshots,

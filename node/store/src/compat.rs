@@ -1,4 +1,11 @@
-//! The former names of released items, as hidden aliases.
+//! Compatibility with earlier releases: their encodings, and the former names of released items as
+//! hidden aliases.
+//!
+//! Holm 0.1.0 has only `Command`s. Its snapshots have no trailer and no tombstones, and it ignores
+//! the trailer of a newer snapshot. Holm 0.1.1 adds `Change` and couriers, but cannot decode a
+//! `Transaction` or a `Renewal`.
+
+pub(crate) mod couriers;
 
 pub(crate) mod courier {
     #[doc(hidden)]

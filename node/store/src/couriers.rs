@@ -17,6 +17,7 @@ mod queue;
 mod served;
 mod size;
 
+use crate::compat::couriers::Format;
 use activity::{Activity, Event};
 use chunk::{Delivery, Manifest, Origin};
 use error::CourierError;
@@ -105,8 +106,8 @@ pub struct Courier<V, Q, A> {
 /// except requests and `Remove`, which need an idempotency key to be retried safely.
 ///
 /// `RequestWithId`, `Checkpoint` and `TakeChecked` protect a courier against a rollback of either
-/// cluster to an older copy of its data. Holm 0.1.1 cannot decode these steps or `ReplaceKey`, so
-/// propose them only once no member runs that release.
+/// cluster to an older copy of its data. These steps and `ReplaceKey` were added later than the
+/// others (see the changelog), so propose them only once every member can decode them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Step<V, Q, A> {
@@ -195,21 +196,6 @@ pub enum Step<V, Q, A> {
         /// The new key.
         key: PublicKey,
     },
-}
-
-impl<V, Q, A> Step<V, Q, A> {
-    /// Converts the step to its equivalent in version 0.1.1. Steps without such an equivalent are
-    /// returned unchanged.
-    #[doc(hidden)]
-    pub fn downgraded(self) -> Self {
-        match self {
-            Self::RequestWithId { name, epoch, request, .. } => {
-                Self::Request { name, epoch, request }
-            }
-            Self::TakeChecked { epoch, delivery, .. } => Self::Take { epoch, delivery },
-            other => other,
-        }
-    }
 }
 
 /// The result of a successful [`Step`].
@@ -331,23 +317,16 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         self.event.0.take()
     }
 
-    /// Applies a step; `host` gives access to the state machine that owns the couriers. Once a step
-    /// that Holm 0.1.1 cannot decode has succeeded, no member runs that release. From then on the
-    /// ids of served requests are tracked, which needs the newer snapshot format.
+    /// Applies a step; `host` gives access to the state machine that owns the couriers. The first
+    /// successful step of the extended [`Format`] starts the tracking of request ids.
     pub(crate) fn apply_with_host(
         &mut self,
         step: Step<V, Q, A>,
         host: Host<V, Q, A>,
     ) -> Result<StepReply, CourierError> {
-        let is_checked = matches!(
-            step,
-            Step::RequestWithId { .. }
-                | Step::Checkpoint { .. }
-                | Step::TakeChecked { .. }
-                | Step::ReplaceKey { .. }
-        );
+        let format = step.format();
         let reply = self.dispatch(step, host)?;
-        if is_checked {
+        if format == Format::Extended {
             self.served.details.get_or_insert_default();
         }
         Ok(reply)
@@ -532,15 +511,6 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
     }
 }
 
-/// Whether a member that runs Holm 0.1.1 may be applying the same steps.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Format {
-    /// Such a member may exist, so each step must have the same effect as in that release.
-    Released,
-    /// A step that the release cannot decode has been committed.
-    Extended,
-}
-
 impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// Creates a courier that has not exchanged any bundle yet.
     fn new(policy: Policy, nonce: u64, generation: u64) -> Self {
@@ -691,8 +661,7 @@ impl<V, Q, A> Default for Couriers<V, Q, A> {
     }
 }
 
-/// The snapshot format of [`Couriers`]. `Second` is written only after a step that Holm 0.1.1
-/// cannot decode has been applied, so that members of that release can read all earlier snapshots.
+/// The snapshot format of [`Couriers`]. `Second` is written only in the extended [`Format`].
 /// Decoding fails for any variant that a later build has added.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "V: Payload, Q: Payload, A: Payload")]
@@ -711,9 +680,6 @@ struct Common<V, Q, A> {
 }
 
 impl<V: Payload, Q: Payload, A: Payload> From<Couriers<V, Q, A>> for StoredCouriers<V, Q, A> {
-    /// Selects the oldest snapshot format that can represent the couriers. `Second` is needed once
-    /// `served.details` exists, and adds the rollback detection fields that a `Courier` does not
-    /// serialize itself.
     fn from(Couriers { by_name, served, changes, .. }: Couriers<V, Q, A>) -> Self {
         let common = Common { by_name, served: served.highest, changes };
         let Some(details) = served.details else { return Self::First(common) };
@@ -726,8 +692,6 @@ impl<V: Payload, Q: Payload, A: Payload> From<Couriers<V, Q, A>> for StoredCouri
 }
 
 impl<V: Payload, Q: Payload, A: Payload> From<StoredCouriers<V, Q, A>> for Couriers<V, Q, A> {
-    /// Rebuilds the couriers from either snapshot format. Fields that the first format lacks get
-    /// their defaults.
     fn from(stored: StoredCouriers<V, Q, A>) -> Self {
         let (Common { mut by_name, served, changes }, details, skipped_fields) = match stored {
             StoredCouriers::First(common) => (common, None, Vec::new()),

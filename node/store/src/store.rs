@@ -179,8 +179,8 @@ impl Store {
         courier.map_or(Ok(&self.keys), |name| Ok(self.couriers.get(name)?.imported_keys()))
     }
 
-    /// Returns the newest extension (a group of commands added after Holm 0.1.0) that this store
-    /// has used. Every member must support that extension.
+    /// Returns the newest [`Extension`] that this store has used. Every member must support that
+    /// extension.
     #[doc(hidden)]
     pub fn extension(&self) -> Extension {
         // The couriers' change counter is 0 until the first courier is added. `has_changes` is set
@@ -356,8 +356,8 @@ impl Store {
 
 /// The first byte of an encoded [`Change`]. The values 0 to 2 are the variant numbers of
 /// [`Command`]. A change is not a variant of that enum, because a new variant would break programs
-/// that match exhaustively on [`Command`] and [`Reply`]. Holm 0.1.0 cannot decode a change, so a
-/// node proposes one only once all members support it.
+/// that match exhaustively on [`Command`] and [`Reply`]. A node proposes a change only once all
+/// members support it.
 const CHANGE_TAG: u8 = 3;
 
 /// A transaction that writes and removes several keys atomically. If any expected revision does not
@@ -425,7 +425,7 @@ impl Store {
     /// Applies `change` atomically under one new revision. If any expected revision does not match,
     /// changes nothing and returns the actual revisions of the mismatched keys.
     fn change(&mut self, change: Change) -> Changed {
-        // Record that the store now depends on this command type, which Holm 0.1.0 lacks.
+        // Record that the store now depends on this command type.
         self.has_changes = true;
         let Change { expect, put, delete } = change;
         let mut revisions = expect;

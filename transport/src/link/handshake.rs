@@ -61,8 +61,8 @@ pub(crate) async fn accept_handshake(
     let security =
         if shared.is_encrypted() { LinkSecurity::Encrypted } else { LinkSecurity::Insecure };
     let opening = Opening { security, challenge: shared.with_random(Challenge::generate) };
-    // The dialler's id is not known yet, so the first frame has the placeholder destination 0.
-    handshake.frames.send(NodeId(0), FrameKind::Hello, |out| opening.encode(out)).await?;
+    // The dialler's id is not known yet.
+    handshake.frames.send(ANY_MEMBER, FrameKind::Hello, |out| opening.encode(out)).await?;
     let Frame { header, body } = handshake.frames.receive().await?;
     if header.kind != FrameKind::Hello {
         return Err(HandshakeError::new(

@@ -27,19 +27,13 @@ const HEADER_BYTES: usize = 40;
 /// The encoded size of one neighbour.
 const NODE_BYTES: usize = size_of::<u64>();
 
-/// The upper 24 bits of the start id of a member that supports long-lived records. The start id is
-/// the only field that older members forward without interpreting it.
-const LONG_LIVED_TAG: u64 = 0x68_6f_6c;
-const TAG_SHIFT: u32 = 40;
-
-/// Returns a start id that has the lower bits of `random`, and announces long-lived records.
-pub(crate) const fn long_lived_start_id(random: u64) -> u64 {
-    (LONG_LIVED_TAG << TAG_SHIFT) | (random & ((1 << TAG_SHIFT) - 1))
-}
-
-/// Returns whether the process with this start id supports long-lived records.
-pub(crate) const fn is_long_lived(start_id: u64) -> bool {
-    start_id >> TAG_SHIFT == LONG_LIVED_TAG
+/// The kind of records that a process supports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lifetime {
+    /// Every record expires after 5 s.
+    Short,
+    /// A record expires early only if its publisher is disconnected.
+    Long,
 }
 
 /// A link-state advertisement: one member's list of its live direct links.

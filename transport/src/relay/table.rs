@@ -5,10 +5,9 @@
 //! then tie-breakers), so the tables converge regardless of the order of arrival. The next periodic
 //! refresh replaces a lost record.
 //!
-//! Versions 0.1.0 and 0.1.1 expire every record after 5 s, so all members refresh their records
-//! every second while such a member is present. Otherwise records are *long-lived*: after each
-//! change, the refreshes become less frequent, and a record expires early only if its publisher is
-//! disconnected.
+//! While a member supports only the short [`Lifetime`], all members refresh their records every
+//! second. Otherwise records are *long-lived*: after each change, the refreshes become less
+//! frequent, and a record expires early only if its publisher is disconnected.
 //!
 //! The caller passes in the time, and calls `link_up` and `link_down` when a direct link changes,
 //! `receive` for each received record, and `tick` at the table's `deadline`. After each call, the
@@ -21,7 +20,7 @@
 //! member are forwarded at most every 20 ms.
 
 use crate::config::Relaying;
-use crate::relay::record::{Age, LinkStateRecord, NEIGHBOURS_MAX, RecordError, is_long_lived};
+use crate::relay::record::{Age, Lifetime, LinkStateRecord, NEIGHBOURS_MAX, RecordError};
 use crate::status::Neighbours;
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::{MemberId, NodeId};
@@ -154,15 +153,15 @@ impl RoutingTable {
             Some(other) => other.record.rank() < stored.record.rank(),
             None => self.non_members.len() < NEIGHBOURS_MAX,
         };
-        if is_wanted && is_long_lived(stored.record.start_id) {
+        if is_wanted && Lifetime::supported_by([stored.record.start_id]) == Lifetime::Long {
             self.non_members.insert(stored.record.node, stored);
         }
     }
 
     /// Prepares a record that arrives at `now` for storage.
     fn to_stored(&self, record: LinkStateRecord, now: Duration) -> StoredRecord {
-        let is_long_lived = is_long_lived(self.start_id) && is_long_lived(record.start_id);
-        let age_max = if is_long_lived { LONG_LIVED_AGE_MAX } else { AGE_MAX };
+        let lifetime = Lifetime::supported_by([self.start_id, record.start_id]);
+        let age_max = if lifetime == Lifetime::Long { LONG_LIVED_AGE_MAX } else { AGE_MAX };
         let expires_at = now + age_max.saturating_sub(record.age.duration());
         let (disconnected_at, has_replaced_process) = (None, false);
         StoredRecord { record, received_at: now, expires_at, disconnected_at, has_replaced_process }
@@ -331,7 +330,8 @@ impl RoutingTable {
     /// Returns the time from this member's latest record to its refresh.
     fn refresh_interval(&self) -> Duration {
         let start_ids = self.records.values().map(|stored| stored.record.start_id);
-        let are_long_lived = start_ids.chain([self.start_id]).all(is_long_lived)
+        let are_long_lived = Lifetime::supported_by(start_ids.chain([self.start_id]))
+            == Lifetime::Long
             && self.links.iter().all(|node| self.records.contains_key(node));
         if are_long_lived { self.refresh_interval } else { REFRESH_INTERVAL }
     }

@@ -11,8 +11,8 @@
 //! file may hold older values, which are still true.
 //!
 //! The hint file is named `committed`. It has two slots that are written alternately, each with the
-//! committed entry and the sync point; see `docs/internals/wal-format.md`. Holm 0.1.1 reads and
-//! writes only the committed entry.
+//! committed entry and the sync point; see `docs/internals/wal-format.md`. The sync point is
+//! optional for [compatibility](crate::compat).
 
 use crate::disk::{Disk, File, Job};
 use crate::error::Error;

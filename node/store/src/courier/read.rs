@@ -237,8 +237,7 @@ impl<'a> Bundle<'a> {
     where
         F: Future<Output = Result<ImportStatus, E>>,
     {
-        // The history is encoded as fake replies in the `Answers` chunks. Collect the history while
-        // verifying the whole bundle.
+        // Collect the history while verifying the whole bundle.
         let mut history_bytes = Vec::new();
         self.check::<V, Q, A>(key_pair, |chunk| {
             if let Chunk::Answers(replies) = chunk {

@@ -10,7 +10,7 @@ use holm_transport::PublicKey;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Empty as long as the cluster has applied only steps that exist in Holm 0.1.1.
+/// Empty in the released [`Format`](crate::compat::couriers::Format).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "Q: Payload")]
 pub(super) struct Activity<Q> {

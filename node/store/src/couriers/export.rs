@@ -142,7 +142,6 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
             .chain(
                 batches(self.courier.open_requests.iter(), self.chunk_bytes).map(Chunk::Requests),
             )
-            // The history travels as fake replies, which Holm 0.1.1 ignores.
             .chain(history.map(Chunk::Answers))
             .chain([Chunk::End]))
     }

@@ -3,15 +3,10 @@
 //! Before each export, the sender commits a *checkpoint*: a sequence number with a random id. A
 //! rollback loses the latest checkpoints, and later checkpoints reuse those numbers with different
 //! ids. Therefore one equal checkpoint proves that two histories are identical up to that point.
-//!
-//! Holm 0.1.1 has no chunk type for a history, and rejects unknown chunk types. But that release
-//! ignores replies to requests that it never made, so a history travels as fake replies. The
-//! history is encoded as a version byte followed by postcard, and each fake reply carries 7 of
-//! those bytes in its request number.
 
 use super::chunk::Origin;
 use super::error::CourierError;
-use super::limits::{CHECKPOINTS_KEPT, CHECKPOINTS_SENT_MIN, CHUNK_BYTES_MAX};
+use super::limits::{CHECKPOINTS_KEPT, CHECKPOINTS_SENT_MIN};
 use super::policy::Policy;
 use super::queue::Queue;
 use holm_raft_core::bug;
@@ -19,13 +14,8 @@ use holm_state::collections::tree::Tree;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-const VERSION: u8 = 1;
-/// The most significant byte of a request number that carries history data. No real request has
-/// such a number.
-const MARKER: u8 = 0x80;
-
 /// The data in a bundle that reveals a rollback: the sender's latest checkpoints and the ids of its
-/// unanswered requests. Bundles from Holm 0.1.1 have no history.
+/// unanswered requests. A bundle that was exported without a checkpoint has no history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     /// The ids of the sender's checkpoints. The last id belongs to this bundle.
@@ -101,49 +91,8 @@ impl Queue<u64> {
     }
 }
 
-impl History {
-    /// Encodes the history as fake replies to requests that were never made, which Holm 0.1.1
-    /// ignores. Each 8-byte request number carries 7 bytes of data and the `MARKER` byte.
-    pub(super) fn encode<A>(&self) -> Vec<(u64, Option<A>)> {
-        let bytes = postcard::to_extend(self, vec![VERSION]).expect("integers are serializable");
-        let fake_reply = |chunk: &[u8]| {
-            let mut number = [0, 0, 0, 0, 0, 0, 0, MARKER];
-            number[..chunk.len()].copy_from_slice(chunk);
-            (u64::from_le_bytes(number), None)
-        };
-        bytes.chunks(7).map(fake_reply).collect()
-    }
-
-    /// Extracts the encoded history from a bundle's `replies`, and appends it to `bytes`. The
-    /// history travels as fake replies, whose 8-byte request numbers hold 7 bytes of data and the
-    /// `MARKER` byte.
-    pub(crate) fn collect<A>(replies: &[(u64, Option<A>)], bytes: &mut Vec<u8>) {
-        for (number, _) in replies {
-            // The size limit bounds the memory that a malformed bundle can take.
-            if let [chunk @ .., MARKER] = number.to_le_bytes()
-                && bytes.len() < CHUNK_BYTES_MAX
-            {
-                bytes.extend(chunk);
-            }
-        }
-    }
-
-    /// Decodes the bytes gathered by [`collect`](Self::collect). Returns `None` if there are no
-    /// bytes. Trailing bytes are ignored, so that a later version can append fields.
-    #[doc(hidden)]
-    pub fn decode(bytes: &[u8]) -> Result<Option<Self>, String> {
-        match bytes.split_first() {
-            None => Ok(None),
-            Some((&VERSION, rest)) => {
-                postcard::from_bytes(rest).map(Some).map_err(|error| format!("history: {error}"))
-            }
-            Some((version, _)) => Err(format!("a history of version {version}")),
-        }
-    }
-}
-
 /// The checkpoints of the local cluster and its remote cluster, which reveal a rollback of either
-/// cluster. Empty as long as the courier has applied only steps that exist in Holm 0.1.1.
+/// cluster. Empty in the released [`Format`](crate::compat::couriers::Format).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lineage {
     /// The ids of the local cluster's checkpoints.

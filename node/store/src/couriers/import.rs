@@ -402,7 +402,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         outline: Option<fn(&Q) -> Q>,
     ) -> u64 {
         let completed_before = self.open_requests.dropped();
-        // An import without verification must have the same effect as in Holm 0.1.1.
+        // An import without verification may be in the released `Format`, which has no outlines.
         let outline = outline.filter(|_| self.verification.is_some());
         for (number, reply) in replies {
             // Accept only the reply to the oldest open request, whose number follows `dropped`.
@@ -499,7 +499,7 @@ pub(super) struct IncomingBundle<'a> {
     pub(super) name: &'a str,
     pub(super) manifest: &'a Manifest,
     pub(super) new_origin: NewOrigin,
-    /// `None` for [`Step::Take`](super::Step::Take), which behaves as in version 0.1.1.
+    /// `None` for [`Step::Take`](super::Step::Take), which detects no rollbacks.
     pub(super) checks: Option<&'a ImportChecks>,
 }
 

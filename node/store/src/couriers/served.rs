@@ -14,9 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Served {
     /// For each origin, the highest number among its served requests.
     pub(super) highest: Tree<Origin, u64>,
-    /// `None` until a step that Holm 0.1.1 cannot decode has been applied. Until then, a member of
-    /// that release may apply the same log, so this member must behave identically: the limit on
-    /// origins then counts all senders together rather than each sender.
+    /// `None` in the released [`Format`](crate::compat::couriers::Format).
     pub(super) details: Option<Details>,
 }
 
@@ -80,7 +78,7 @@ impl Served {
     }
 
     /// Counts a new origin of the remote cluster `sender` against [`Limit::Origins`]. Without
-    /// `details`, the limit applies to all senders together, as in Holm 0.1.1.
+    /// `details`, the limit applies to all senders together.
     fn count_origin(&mut self, sender: PublicKey) -> Result<(), CourierError> {
         let Some(Details { origins, .. }) = &mut self.details else {
             return Limit::Origins.check(self.highest.len() as u64 + 1);

@@ -1,5 +1,5 @@
-//! The store commands that version 0.1.1 lacks: [`Transaction`] and [`Renewal`]. They belong to the
-//! newest extension, so a node proposes one only once all members support that extension.
+//! The store commands [`Transaction`] and [`Renewal`]. They belong to the newest extension, so a
+//! node proposes one only once all members support that extension.
 //!
 //! ```text
 //! │ TAG u8 │ 0: transaction, 1: renewal │ the command's fields │

@@ -1,6 +1,5 @@
-//! The snapshot format of a [`Store`]. The format of version 0.1.0 comes first, and all newer
-//! fields follow it. Version 0.1.0 ignores trailing bytes, so its members can install snapshots
-//! from newer members.
+//! The snapshot format of a [`Store`]. Three base fields are followed by a versioned trailer, which
+//! is optional for [compatibility](crate::compat).
 //!
 //! ```text
 //! │ counters │ keys │ revision │ version u8 │ Trailer │ couriers (v2+) │ extension u8 (v3+) │
@@ -26,7 +25,7 @@ const VERSION: u8 = 3;
 const VERSION_WITHOUT_EXTENSION: u8 = 2;
 const VERSION_WITHOUT_COURIERS: u8 = 1;
 
-/// The snapshot fields that were added after version 0.1.0.
+/// The snapshot fields after the base fields.
 #[derive(Default, Serialize, Deserialize)]
 struct Trailer<L = Lifetimes> {
     now_ms: u64,
@@ -38,7 +37,7 @@ struct Trailer<L = Lifetimes> {
     upgraded_to: Extension,
 }
 
-/// A [`Store`] in a snapshot: the fields of version 0.1.0, and an optional trailer.
+/// A [`Store`] in a snapshot: the base fields, and an optional trailer.
 #[derive(Deserialize)]
 struct StoredStore {
     counters: Tree<Key, i64>,
@@ -49,7 +48,7 @@ struct StoredStore {
 }
 
 impl Serialize for Store {
-    /// Writes the fields of Holm 0.1.0, followed by a trailer in the oldest format version that can
+    /// Writes the base fields, followed by a trailer in the oldest format version that can
     /// represent the store.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let now_ms = u64::try_from(self.now.as_millis()).unwrap_or(u64::MAX);
@@ -86,8 +85,7 @@ impl<'de> Deserialize<'de> for Store {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let StoredStore { counters, keys, revision, more: trailer } =
             StoredStore::deserialize(deserializer)?;
-        // Version 0.1.0 wrote no trailer and stored no tombstones. Setting `forgotten`, the
-        // revision of the latest evicted tombstone, marks all removals up to `revision` as unknown.
+        // Without a trailer there are no tombstones, so all removals up to `revision` are unknown.
         let Trailer { now_ms, has_changes, keys: lifetimes, couriers, upgraded_to } = trailer
             .unwrap_or_else(|| Trailer {
                 keys: Lifetimes { forgotten: revision, ..Lifetimes::default() },
@@ -113,8 +111,8 @@ impl<'de> Deserialize<'de> for Store {
     }
 }
 
-/// Reads the format version and the [`Trailer`]. Returns `None` if the snapshot ends after the
-/// fields of version 0.1.0.
+/// Reads the format version and the [`Trailer`]. Returns `None` if the snapshot ends after the base
+/// fields.
 fn deserialize_trailer<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Trailer>, D::Error> {
