@@ -113,16 +113,19 @@ impl StateHasher {
 
 impl Digest {
     /// Adds a field. Both digests depend on the order of fields.
+    #[inline]
     const fn then(self, next: Self) -> Self {
         Self { exact: mix(self.exact, next.exact), unordered: mix(self.unordered, next.unordered) }
     }
 
     /// Adds an element of a sequence.
+    #[inline]
     const fn append(self, next: Self) -> Self {
         Self { exact: mix(self.exact, next.exact), unordered: self.insert(next).unordered }
     }
 
     /// Adds an element of a map or a set. A sum does not depend on the order of its terms.
+    #[inline]
     const fn insert(self, next: Self) -> Self {
         Self {
             exact: self.exact.wrapping_add(mix(1, next.exact)),
@@ -132,6 +135,7 @@ impl Digest {
 }
 
 /// Mixes a word into a hash, with the finalizer of SplitMix64.
+#[inline]
 const fn mix(hash: u64, word: u64) -> u64 {
     let value = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(0x632b_e59b_d9b4_e019) ^ word;
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

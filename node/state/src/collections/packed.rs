@@ -54,11 +54,13 @@ pub struct PackedValue<'a> {
 
 impl PackedMap {
     /// The number of keys.
+    #[inline]
     pub const fn len(&self) -> usize {
         self.len
     }
 
     /// Returns the value of `key`.
+    #[inline]
     pub fn get(&self, key: &[u8]) -> Option<PackedValue<'_>> {
         let (_, block) = self.blocks.floor(&Boundary::from_key(key))?;
         Some(PackedValue { bytes: block.value(&block.find(key))?, block })
@@ -79,16 +81,19 @@ impl PackedMap {
     }
 
     /// Iterates in key order.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Pair<'_>> {
         self.blocks.values().flat_map(|block| block.prefetch().iter())
     }
 
     /// Returns the earliest expiry time of any row.
+    #[inline]
     pub fn next_expiry(&self) -> Option<u64> {
         self.deadlines.first().map(|(due, _)| *due)
     }
 
     /// Returns the lowest key among the rows with the earliest expiry time.
+    #[inline]
     pub fn next_expiring_key(&self) -> Option<&[u8]> {
         let (due, boundary) = self.deadlines.first()?;
         let mut rows = self.blocks.get(boundary)?.iter();
@@ -228,12 +233,14 @@ impl PackedMap {
 
 impl PackedValue<'_> {
     /// Returns `part`, a subslice of `self.bytes`, as owned `Bytes` that may outlive the map.
+    #[inline]
     pub fn share(&self, part: &[u8]) -> Bytes {
         self.block.share(part)
     }
 }
 
 impl BlockSize {
+    #[inline]
     fn fits(self, block: &Block) -> bool {
         block.rows() <= self.rows && block.used() <= self.bytes
     }
@@ -242,6 +249,7 @@ impl BlockSize {
 impl Boundary {
     /// Packs the first 23 bytes of `key` and their count into three big-endian words, which compare
     /// like the bytes. The remaining bytes go into `tail`.
+    #[inline]
     fn from_key(key: &[u8]) -> Self {
         let (head, tail) = key.split_at(key.len().min(23));
         let mut words = [[0; 8]; 3];
@@ -302,6 +310,7 @@ impl Deadlines {
         }
     }
 
+    #[inline]
     fn first(&self) -> Option<&(u64, Boundary)> {
         self.order.first().map(|(first, ())| first)
     }
@@ -309,6 +318,7 @@ impl Deadlines {
     /// Updates the block's earliest expiry time, and its index entry, after the expiry time of one
     /// row changed from `old_expiry` to `new_expiry`. The block is scanned only if that row was the
     /// earliest and now expires later.
+    #[inline]
     fn update(&mut self, boundary: &Boundary, block: &mut Block, old_expiry: u64, new_expiry: u64) {
         if new_expiry <= block.expiry {
             self.set(boundary, block, new_expiry);

@@ -263,6 +263,7 @@ fn to_entry<'a, K, V>((key, row): (&'a K, &'a Row<V>)) -> TableEntry<'a, K, V> {
 /// Converts an expiry time to whole milliseconds of log time. Rounds up, so that no key expires
 /// early.
 #[doc(hidden)]
+#[inline]
 pub fn expiry_ms(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

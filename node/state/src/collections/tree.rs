@@ -20,10 +20,12 @@ const BRANCH_CHILDREN_MAX: usize = 64;
 /// A search within a node first skips this many items at a time.
 const STRIDE: usize = 8;
 
+#[inline]
 fn leaf_rows_max() -> usize {
     limit::value("leaf_rows_max", LEAF_ROWS_MAX)
 }
 
+#[inline]
 fn branch_children_max() -> usize {
     limit::value("branch_children_max", BRANCH_CHILDREN_MAX)
 }

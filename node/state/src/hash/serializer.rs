@@ -21,12 +21,14 @@ type Done = Result<(), Error>;
 
 impl StateHasher {
     /// Mixes in a value that counts `complexity`.
+    #[inline]
     const fn word(&mut self, word: u64, complexity: u64) -> Done {
         self.current = self.current.then(Digest { exact: word, unordered: word });
         self.complexity += complexity;
         Ok(())
     }
 
+    #[inline]
     fn bytes(&mut self, bytes: &[u8], complexity: u64) -> Done {
         let add = |sum: u64, byte: &u8| sum.wrapping_add(mix(1, u64::from(*byte)));
         let digest = Digest { exact: xxh64(bytes, 0), unordered: bytes.iter().fold(0, add) };
@@ -35,6 +37,7 @@ impl StateHasher {
         Ok(())
     }
 
+    #[inline]
     fn collection(&mut self, add: fn(Digest, Digest) -> Digest) -> Collection<'_> {
         self.complexity += 1;
         Collection { hasher: self, add, key: Digest::default(), elements: Digest::default() }
@@ -44,6 +47,7 @@ impl StateHasher {
 /// Implements the methods for scalars, each from a conversion to 64 bits.
 macro_rules! scalars {
     ($($method:ident($type:ty) => $convert:expr;)*) => {$(
+        #[inline]
         fn $method(self, value: $type) -> Done {
             self.word($convert(value), 2)
         }
@@ -81,26 +85,32 @@ impl<'a> Serializer for &'a mut StateHasher {
         serialize_f64(f64) => |value: f64| if value.is_nan() { u64::MAX } else { value.to_bits() };
     }
 
+    #[inline]
     fn is_human_readable(&self) -> bool {
         false
     }
 
+    #[inline]
     fn serialize_f32(self, value: f32) -> Done {
         self.serialize_f64(value.into())
     }
 
+    #[inline]
     fn serialize_u8(self, value: u8) -> Done {
         self.word(value.into(), 0)
     }
 
+    #[inline]
     fn serialize_str(self, value: &str) -> Done {
         self.bytes(value.as_bytes(), 2)
     }
 
+    #[inline]
     fn serialize_bytes(self, value: &[u8]) -> Done {
         self.bytes(value, 1)
     }
 
+    #[inline]
     fn serialize_none(self) -> Done {
         self.word(0, 2)
     }
@@ -109,14 +119,17 @@ impl<'a> Serializer for &'a mut StateHasher {
         self.serialize_newtype_variant("", 1, "", value)
     }
 
+    #[inline]
     fn serialize_unit(self) -> Done {
         Ok(())
     }
 
+    #[inline]
     fn serialize_unit_struct(self, _: &str) -> Done {
         Ok(())
     }
 
+    #[inline]
     fn serialize_unit_variant(self, _: &str, variant: u32, _: &str) -> Done {
         self.word(variant.into(), 2)
     }
@@ -136,6 +149,7 @@ impl<'a> Serializer for &'a mut StateHasher {
         value.serialize(self)
     }
 
+    #[inline]
     fn serialize_seq(self, _: Option<usize>) -> Result<Collection<'a>, Error> {
         Ok(self.collection(Digest::append))
     }
@@ -148,29 +162,35 @@ impl<'a> Serializer for &'a mut StateHasher {
         collection.finish()
     }
 
+    #[inline]
     fn serialize_map(self, _: Option<usize>) -> Result<Collection<'a>, Error> {
         // A map is never a mere run of bytes.
         self.complexity += 1;
         Ok(self.collection(Digest::insert))
     }
 
+    #[inline]
     fn serialize_tuple(self, _: usize) -> Result<Self, Error> {
         Ok(self)
     }
 
+    #[inline]
     fn serialize_tuple_struct(self, name: &'static str, fields: usize) -> Result<Self, Error> {
         self.serialize_struct(name, fields)
     }
 
+    #[inline]
     fn serialize_struct(self, name: &'static str, fields: usize) -> Result<Self, Error> {
         self.structs.insert((name, fields));
         Ok(self)
     }
 
+    #[inline]
     fn serialize_tuple_variant(self, _: &str, at: u32, _: &str, _: usize) -> Result<Self, Error> {
         self.word(at.into(), 2).map(|()| self)
     }
 
+    #[inline]
     fn serialize_struct_variant(self, _: &str, at: u32, _: &str, _: usize) -> Result<Self, Error> {
         self.word(at.into(), 2).map(|()| self)
     }
@@ -187,6 +207,7 @@ macro_rules! fields {
                 value.serialize(&mut **self)
             }
 
+            #[inline]
             fn end(self) -> Done {
                 Ok(())
             }
@@ -217,6 +238,7 @@ impl Collection<'_> {
         Ok(())
     }
 
+    #[inline]
     const fn finish(self) -> Done {
         self.hasher.current = self.hasher.current.then(self.elements);
         Ok(())
@@ -231,6 +253,7 @@ impl ser::SerializeSeq for Collection<'_> {
         self.add(element)
     }
 
+    #[inline]
     fn end(self) -> Done {
         self.finish()
     }
@@ -248,6 +271,7 @@ impl ser::SerializeMap for Collection<'_> {
         self.add(value)
     }
 
+    #[inline]
     fn end(self) -> Done {
         self.finish()
     }

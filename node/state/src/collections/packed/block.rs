@@ -59,11 +59,13 @@ impl Block {
         }
     }
 
+    #[inline]
     pub(super) const fn rows(&self) -> u16 {
         self.rows
     }
 
     /// Returns the number of bytes that the rows occupy.
+    #[inline]
     pub(super) fn used(&self) -> usize {
         self.bytes.len() - self.gap as usize
     }
@@ -131,12 +133,14 @@ impl Block {
         Span { header: offset..offset, value: values_start..values_start }
     }
 
+    #[inline]
     pub(super) fn value(&self, span: &Span) -> Option<&[u8]> {
         (!span.header.is_empty()).then(|| &self.bytes[span.value.clone()])
     }
 
     /// Converts `part`, a subslice of this block, into a buffer that a reader can keep. A small
     /// slice is copied, so that it does not keep the whole block alive.
+    #[inline]
     pub(super) fn share(&self, part: &[u8]) -> Bytes {
         if part.len() > self.bytes.len() / 2 {
             Bytes::from_owner(Arc::clone(&self.bytes)).slice_ref(part)

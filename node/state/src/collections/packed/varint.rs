@@ -29,8 +29,8 @@ pub const fn read(bytes: &[u8], offset: &mut usize) -> u64 {
     number
 }
 
-#[inline(always)]
 /// Reads a length, and advances `offset` past it.
+#[inline(always)]
 pub fn read_len(bytes: &[u8], offset: &mut usize) -> usize {
     usize::try_from(read(bytes, offset)).expect("the value was written as a length")
 }
