@@ -1,9 +1,7 @@
 //! [`DurableStateMachine`], the trait for a state that lives in the application's own database,
 //! and [`Durable`], which lets a `Node` run such a state machine.
 
-#[doc(hidden)]
 pub mod receipts;
-#[doc(hidden)]
 pub mod spool;
 
 use crate::hash::StateHasher;
@@ -219,7 +217,7 @@ impl<'a, S: StateMachine> Database<'a, S> {
 }
 
 /// The methods of a [`DurableStateMachine`] with the commands `C` and the replies `R`.
-#[doc(hidden)]
+#[allow(missing_docs, reason = "`DurableStateMachine` documents the methods")]
 pub trait AnyDatabase<C, R> {
     fn receipts(&mut self) -> StateResult<Vec<Vec<u8>>>;
     fn begin(&mut self) -> StateResult<()>;
@@ -236,12 +234,13 @@ pub trait AnyDatabase<C, R> {
 }
 
 /// A view of a database, which can be saved or hashed once.
-#[doc(hidden)]
 pub type AnyView = Box<dyn FnOnce(ViewUse<'_>) -> StateResult<()> + Send>;
 
-#[doc(hidden)]
+/// The purpose for which a view is consumed.
 pub enum ViewUse<'a> {
+    /// Writes the database.
     Save(&'a mut dyn Write),
+    /// Hashes the database.
     Hash(&'a mut StateHasher),
 }
 

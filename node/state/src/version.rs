@@ -63,7 +63,6 @@ impl<const VERSION: u32> Since<VERSION> {
 }
 
 /// Runs `work`, which encodes, decodes or hashes a snapshot of the cluster's version `version`.
-#[doc(hidden)]
 pub fn with_version<T>(version: u32, work: impl FnOnce() -> T) -> T {
     struct Restore(u32);
 

@@ -8,8 +8,8 @@
 //!
 //! To use couriers with your own state machine:
 //!
-//! 1. Add a [`Table`](holm_state::Table) with the keys to export, a [`Couriers`] field, and a command
-//!    that passes a [`Step`] to [`Couriers::apply_checked`].
+//! 1. Add a [`Table`](holm_state::Table) with the keys to export, a [`Couriers`] field, and a
+//!    command that passes a [`Step`] to [`Couriers::apply_checked`].
 //! 2. To export, call [`Couriers::contents`] in a read, propose the step from
 //!    [`Contents::checkpoint`], and pass [`Contents::chunks`] to a [`Writer`].
 //! 3. To import, [`find`] the bundles in a [`Directory`], and call [`Bundle::import_checked`] on

@@ -4,14 +4,11 @@
 
 mod activity;
 pub(crate) mod chunk;
-#[doc(hidden)]
 pub mod error;
 pub(crate) mod export;
-#[doc(hidden)]
 pub mod history;
 pub(crate) mod import;
 pub(crate) mod limits;
-#[doc(hidden)]
 pub mod policy;
 mod queue;
 mod served;

@@ -262,14 +262,12 @@ fn to_entry<'a, K, V>((key, row): (&'a K, &'a Row<V>)) -> TableEntry<'a, K, V> {
 
 /// Converts an expiry time to whole milliseconds of log time. Rounds up, so that no key expires
 /// early.
-#[doc(hidden)]
 #[inline]
 pub fn expiry_ms(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 /// Returns the size of `value` when encoded with postcard.
-#[doc(hidden)]
 pub fn encoded_size(value: &impl Serialize) -> usize {
     let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
     size.expect("replicated state is serializable")
@@ -361,7 +359,6 @@ impl<K: Ord + Borrow<str>, V: Clone> TableView<V> for Table<K, V> {
 }
 
 /// The maximum number of tombstones that a table keeps.
-#[doc(hidden)]
 pub const TOMBSTONES_MAX: usize = 100_000;
 /// The maximum total size of the tombstones' keys, encoded with postcard.
 const TOMBSTONE_BYTES_MAX: usize = 16 << 20;
@@ -369,7 +366,6 @@ const TOMBSTONE_BYTES_MAX: usize = 16 << 20;
 /// The most recently removed keys. Invariant: every removal after the revision `evicted_up_to` is
 /// in `keys`, unless the key was written again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Tombstones<K> {
     keys: NumberIndex<K>,
     /// The total encoded size of the keys, in bytes.
@@ -379,33 +375,29 @@ pub struct Tombstones<K> {
 
 impl<K: Ord> Tombstones<K> {
     /// Returns the revision of the latest tombstone that was evicted.
-    #[doc(hidden)]
     pub const fn evicted_up_to(&self) -> u64 {
         self.evicted_up_to
     }
 
     /// Returns the removed keys, each with the revision of its removal.
-    #[doc(hidden)]
     pub const fn keys(&self) -> &Tree<K, u64> {
         self.keys.numbers()
     }
 
     /// Returns the removed keys, ordered by revision.
-    #[doc(hidden)]
     pub const fn order(&self) -> &Tree<(u64, K), ()> {
         self.keys.order()
     }
 }
 
 impl<K: Ord + Clone + Serialize> Tombstones<K> {
-    #[doc(hidden)]
+    /// Rebuilds the tombstones from their stored parts.
     pub fn from_snapshot(keys: Tree<K, u64>, evicted_up_to: u64) -> Self {
         Self { bytes: keys.keys().map(encoded_size).sum(), keys: keys.into(), evicted_up_to }
     }
 
     /// Adds a tombstone, and evicts the oldest tombstones beyond the limits. Calls `on_evict` for
     /// each evicted tombstone.
-    #[doc(hidden)]
     pub fn add(&mut self, key: K, revision: u64, mut on_evict: impl FnMut(u64, K)) {
         self.bytes += encoded_size(&key);
         self.keys.insert(key, revision);
@@ -422,7 +414,6 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
 
     /// Removes the tombstone of a key that is written again. Returns the revision of the key's
     /// removal.
-    #[doc(hidden)]
     pub fn remove(&mut self, key: &K) -> Option<u64> {
         self.keys.remove(key).inspect(|_| self.bytes -= encoded_size(key))
     }
@@ -430,7 +421,6 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
 
 impl<K> Tombstones<K> {
     /// Creates an empty set in which all removals up to `revision` count as evicted.
-    #[doc(hidden)]
     pub fn empty_at(revision: u64) -> Self {
         Self { keys: NumberIndex::default(), bytes: 0, evicted_up_to: revision }
     }
@@ -511,16 +501,12 @@ const VERSION: u8 = 1;
 /// The tombstones and expiry times of a table's keys.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(bound(deserialize = "K: Ord + Clone + Deserialize<'de>, D: Deserialize<'de>"))]
-#[doc(hidden)]
 pub struct Lifetimes<K, D = Tree<K, u64>> {
     /// The revision of the latest tombstone that was evicted.
-    #[doc(hidden)]
     pub forgotten: u64,
     /// The remaining tombstones, each with the revision of its removal.
-    #[doc(hidden)]
     pub removed: Tree<K, u64>,
     /// A map from keys to expiry times, in milliseconds of log time.
-    #[doc(hidden)]
     pub due: D,
 }
 

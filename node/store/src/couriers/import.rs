@@ -480,10 +480,8 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 /// The fields that [`Step::TakeChecked`](super::Step::TakeChecked) adds to a delivery.
 pub(super) struct ImportChecks {
-    #[doc(hidden)]
-    pub history: Option<History>,
-    #[doc(hidden)]
-    pub force: bool,
+    pub(super) history: Option<History>,
+    pub(super) force: bool,
     pub(super) now_ms: u64,
 }
 

@@ -87,7 +87,6 @@ pub enum RenewalReply {
 
 /// A command of this module, as stored in the log.
 #[derive(Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum Edit<'a> {
     Transaction(Cow<'a, Transaction>),
     Renewal(Cow<'a, Renewal>),
@@ -122,7 +121,6 @@ impl Renewal {
 }
 
 impl Edit<'_> {
-    #[doc(hidden)]
     pub fn encode(&self) -> Vec<u8> {
         encode(self, vec![TAG]).expect("strings and integers are serializable")
     }
