@@ -33,12 +33,19 @@ pub fn data_directory() -> Result<PathBuf> {
     std::env::var_os("BENCH_DIR").map_or_else(output_directory, |path| Ok(path.into()))
 }
 
-/// Sorts the values and returns their median.
+/// Sorts the values and returns their upper median, or 0 if there are none.
 #[must_use]
 pub fn median(mut values: impl AsMut<[f64]>) -> f64 {
     let values = values.as_mut();
     values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+    values.get(values.len() / 2).copied().unwrap_or(0.0)
+}
+
+/// Returns a nearest-rank percentile, such as p99 for 990 `permille`, or 0 if there are no values.
+#[must_use]
+pub fn percentile<T: Copy + Default>(sorted: &[T], permille: usize) -> T {
+    let rank = (sorted.len() * permille).div_ceil(1000).max(1);
+    sorted.get(rank - 1).copied().unwrap_or_default()
 }
 
 /// The median and spread of several rounds of one measurement.

@@ -3,7 +3,7 @@
 use crate::members::{self, Endpoint, Links};
 use bytes::Bytes;
 use holm_benches::harness::{Harness, Subject};
-use holm_benches::{Result, csv, median};
+use holm_benches::{Result, csv, median, percentile};
 use holm_raft_core::NodeId;
 use holm_transport::Relaying;
 use std::cell::RefCell;
@@ -63,7 +63,7 @@ pub(crate) fn measure(harness: &mut Harness, runtime: &Runtime, links: Links) ->
     if harness.compare(&case, "round trips per second", subjects)?.is_some() {
         for (route, _, times) in &routes {
             let mut times = times.take();
-            let (p50, p99) = (median(&mut times), times[times.len() / 100 * 99]);
+            let (p50, p99) = (median(&mut times), percentile(&times, 990));
             println!("  {:<32}p50 {p50:.1} us, p99 {p99:.1} us", route.name());
             csv::record(&case, route.name(), "p50, us", &[p50]);
             csv::record(&case, route.name(), "p99, us", &[p99]);

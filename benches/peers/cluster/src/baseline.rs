@@ -4,6 +4,7 @@
 
 use crate::load::{Load, LoadResult, VALUE_BYTES, nanos};
 use crate::member::{MemberArgs, input_lines};
+use holm_benches::percentile;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fdatasync};
 use rustix::io::pwritev;
@@ -125,11 +126,7 @@ fn run_load(
         }
     }
     latencies.sort_unstable();
-    // Returns a latency percentile, such as p99 for 990 thousandths.
-    let quantile = |thousandths: usize| {
-        let rank = (latencies.len() * thousandths).div_ceil(1000).max(1);
-        latencies.get(rank - 1).copied().unwrap_or(0)
-    };
+    let quantile = |permille| percentile(&latencies, permille);
     let requests_in = |batches: usize| u64::try_from(batches * load.clients).unwrap_or(0);
     Ok(LoadResult {
         done: requests_in(latencies.len()),

@@ -3,11 +3,10 @@
 //! the cost of idle watchers are also measured for etcd, with its ranges, watches and transactions.
 
 use crate::cluster::Cluster;
-use crate::load::median;
 use crate::load::{Load, Workload, count, nanos};
 use crate::outside::{EtcdConnection, HttpConnection};
 use crate::subject::{Executables, Subject};
-use holm_benches::csv;
+use holm_benches::{csv, median, percentile};
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;
@@ -71,15 +70,12 @@ pub(crate) fn run(
         let mut latencies =
             runtime.block_on(watch_latencies(&ports, is_etcd, sizes.waiting)).map_err(describe)?;
         latencies.sort_unstable();
-        let quantile = |percent: usize| {
-            let position = (latencies.len() * percent / 100).min(latencies.len().saturating_sub(1));
-            latencies.get(position).map_or(0.0, |nanos| count(*nanos) / 1e6)
-        };
+        let quantile = |permille| count(percentile(&latencies, permille)) / 1e6;
         println!(
             "{name:<26} {:>9.2} ms p50 notification latency with {} watchers, {:.2} ms p99",
-            quantile(50),
+            quantile(500),
             sizes.waiting,
-            quantile(99)
+            quantile(990)
         );
         if !is_etcd {
             idle(&mut cluster, &runtime, &ports, sizes.idle)?;
@@ -87,8 +83,8 @@ pub(crate) fn run(
         let listed = runtime.block_on(list(port, is_etcd, sizes.keys)).map_err(describe)?;
         println!("{name:<26} {:>9.2} s to list {} keys", listed.as_secs_f64(), sizes.keys);
         csv::record("two-key transactions", name, "per second", &[changes]);
-        csv::record("notification", name, "p50, ms", &[quantile(50)]);
-        csv::record("notification", name, "p99, ms", &[quantile(99)]);
+        csv::record("notification", name, "p50, ms", &[quantile(500)]);
+        csv::record("notification", name, "p99, ms", &[quantile(990)]);
         csv::record("listing", name, "seconds", &[listed.as_secs_f64()]);
     }
     Ok(())

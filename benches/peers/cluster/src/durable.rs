@@ -4,9 +4,9 @@
 mod cluster;
 pub(crate) mod member;
 
-use crate::load::{KEYS, Load, VALUE_BYTES, Workload, count, median};
+use crate::load::{KEYS, Load, VALUE_BYTES, Workload, count};
 use cluster::{STEP_TIMEOUT, SqliteCluster};
-use holm_benches::csv;
+use holm_benches::{csv, median};
 use rusqlite::types::Value;
 use rusqlite::{Connection, params_from_iter};
 use std::io::Read;

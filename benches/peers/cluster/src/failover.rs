@@ -3,10 +3,9 @@
 
 use crate::cluster::Cluster;
 use crate::load::count;
-use crate::load::median;
 use crate::member::clock;
 use crate::subject::{Executables, Subject};
-use holm_benches::csv;
+use holm_benches::{csv, median};
 use std::path::Path;
 use std::time::{Duration, Instant};
 

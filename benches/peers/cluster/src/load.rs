@@ -2,6 +2,7 @@
 //! the result of one load.
 
 use clap::ValueEnum;
+use holm_benches::percentile;
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -112,11 +113,7 @@ pub(crate) async fn drive<C: Client>(clients: Vec<C>, load: Load) -> LoadResult 
     }
     result.nanos = nanos(load.measured);
     latencies.sort_unstable();
-    // Returns a latency percentile, such as p99 for 990 thousandths.
-    let quantile = |thousandths: usize| {
-        let rank = (latencies.len() * thousandths).div_ceil(1000).max(1);
-        latencies.get(rank - 1).map_or(0, |latency| u64::from(*latency))
-    };
+    let quantile = |permille| u64::from(percentile(&latencies, permille));
     (result.p50, result.p99, result.p999) = (quantile(500), quantile(990), quantile(999));
     result
 }
@@ -216,13 +213,6 @@ impl FromStr for LoadResult {
             _ => Err(format!("`{line}` is not the result of a load")),
         }
     }
-}
-
-/// Returns the median, or 0 for no values. For an even number of values, returns the higher middle
-/// one.
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(0.0)
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Benchmarks throughput and latency, and reports them as tables, CSV and a chart.
 
 use crate::cluster::{Cluster, Measurement};
-use crate::load::{Load, Workload, count, median};
+use crate::load::{Load, Workload, count};
 use crate::subject::Subject;
 use holm_benches::plot::{self, Axis};
-use holm_benches::{Summary, csv};
+use holm_benches::{Summary, csv, median};
 
 /// The measurements of all rounds.
 struct Results(Vec<(Subject, Load, Measurement)>);

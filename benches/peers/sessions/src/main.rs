@@ -13,7 +13,7 @@ use cookie::{Cookie, CookieJar, Key};
 use holm::Node;
 use holm::session::SessionOptions;
 use holm::store::Store;
-use holm_benches::{csv, to_f64};
+use holm_benches::{csv, percentile, to_f64};
 use pasetors::Local;
 use pasetors::keys::{Generate, SymmetricKey};
 use pasetors::token::UntrustedToken;
@@ -105,7 +105,7 @@ fn measure(subjects: &[Subject], size: usize) -> Vec<Measurement> {
     }
     let median = |mut all: Vec<u64>| {
         all.sort_unstable();
-        all[ROUNDS / 2]
+        percentile(&all, 500)
     };
     let measured = |((seals, opens), token): ((Vec<u64>, Vec<u64>), &String)| Measurement {
         seal: median(seals),
