@@ -79,7 +79,7 @@ fn kill(mut child: Child) {
 
 #[test]
 fn acknowledged_entries_survive_kills() {
-    const NAME: &str = "acknowledged_entries_survive_kills";
+    const NAME: &str = "processes::acknowledged_entries_survive_kills";
     if let Some(path) = std::env::var_os(CHILD) {
         append_forever(Path::new(&path));
     }
@@ -162,7 +162,7 @@ fn fill(path: &Path) {
 #[test]
 #[ignore = "needs user namespaces; run `cargo xtask ignored`"]
 fn full_disk_still_accepts_hard_states() {
-    const NAME: &str = "full_disk_still_accepts_hard_states";
+    const NAME: &str = "processes::full_disk_still_accepts_hard_states";
     if let Some(path) = std::env::var_os(CHILD) {
         return fill(Path::new(&path));
     }
@@ -197,7 +197,7 @@ fn full_disk_still_accepts_hard_states() {
 #[cfg(target_os = "linux")]
 #[test]
 fn unreadable_page_exits_with_code() {
-    const NAME: &str = "unreadable_page_exits_with_code";
+    const NAME: &str = "processes::unreadable_page_exits_with_code";
     if let Some(path) = std::env::var_os(CHILD) {
         let path = Path::new(&path);
         holm_wal::exit_on_unreadable_page(3).expect("set up");
@@ -328,7 +328,7 @@ fn run_on(kind: &str) {
     let possible = unshare(&format!("mkfs.{kind} -q \"$1\" && {mount}")).output();
     let is_possible = possible.as_ref().is_ok_and(|output| output.status.success());
     assert!(is_possible, "NOT RUN: {kind} can't be mounted: {possible:?}");
-    let test = child(&format!("full_disk_on_{kind}_is_a_recoverable_error"), &path);
+    let test = child(&format!("processes::full_disk_on_{kind}_is_a_recoverable_error"), &path);
     let output = unshare(&format!("{mount} && shift 2 && exec \"$@\""))
         .arg(test.get_program())
         .args(test.get_args())

@@ -1,13 +1,10 @@
 //! The log on real files: locking, mapping, allocation and recovery.
 
-#[path = "disks/inline_jobs.rs"]
-mod inline_jobs;
-
+use crate::inline_jobs::InlineJobDisk;
 use holm_raft_core::{Configuration, Entry, EntryId, EntryKind, Index, LogTime, Term};
 use holm_raft_core::{Member, MemberId};
 use holm_wal::random_bytes;
 use holm_wal::{Batch, Disk, Error, Identity, Job, LogStart, Options, RealDisk, Wal};
-use inline_jobs::InlineJobDisk;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
 #[cfg(unix)]
@@ -147,7 +144,7 @@ fn read_bytes_are_write_protected() {
 
 #[test]
 fn second_open_fails_with_locked() {
-    const NAME: &str = "second_open_fails_with_locked";
+    const NAME: &str = "real::second_open_fails_with_locked";
     const CHILD: &str = "HOLM_WAL_TEST_LOCKED";
     if let Some(path) = std::env::var_os(CHILD) {
         let error = RealDisk::open(PathBuf::from(path)).map(drop).expect_err("it is in use");
@@ -313,7 +310,7 @@ fn buffered_writes_are_readable() {
 #[cfg(unix)]
 #[test]
 fn log_survives_descriptor_exhaustion() {
-    const NAME: &str = "log_survives_descriptor_exhaustion";
+    const NAME: &str = "real::log_survives_descriptor_exhaustion";
     const CHILD: &str = "HOLM_WAL_TEST_DESCRIPTORS";
     if std::env::var_os(CHILD).is_none() {
         let test = std::env::current_exe().expect("this test");

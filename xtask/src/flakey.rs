@@ -14,7 +14,7 @@ const BATCHES: usize = 40;
 /// The device's size, in sectors of 512 bytes: 64 MiB.
 const SECTORS: u64 = 128 << 10;
 const DEVICE: &str = "holm-flakey";
-const TEST: &str = "acknowledged_entries_survive_kills";
+const TEST: &str = "processes::acknowledged_entries_survive_kills";
 
 /// Runs the test if this is root and the kernel has dm-flakey.
 pub(crate) fn flakey() -> Result<ExitCode, String> {
@@ -106,12 +106,12 @@ fn next_number(lines: &mut Lines<BufReader<ChildStdout>>, prefix: &str) -> Resul
 
 /// Builds the log's test, and returns its path.
 fn test_binary() -> Result<PathBuf, String> {
-    let mut command = cargo(&["test", "-p", "holm-wal", "--test", "processes", "--no-run"]);
+    let mut command = cargo(&["test", "-p", "holm-wal", "--test", "wal", "--no-run"]);
     let build_output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
     let stderr = String::from_utf8_lossy(&build_output.stderr);
-    let path = stderr.lines().find_map(|line| {
-        line.trim().strip_prefix("Executable tests/processes.rs (")?.strip_suffix(')')
-    });
+    let path = stderr
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("Executable tests/main.rs (")?.strip_suffix(')'));
     let path = path.ok_or_else(|| format!("{command:?} built nothing:\n{stderr}"))?;
     Ok(root().join(path))
 }

@@ -179,7 +179,7 @@ fn exit_code(result: Result<ExitCode, String>) -> ExitCode {
 }
 
 fn exhaustive() -> Result<(), String> {
-    let tests = ["test", "--release", "-p", "holm-raft-core", "--test", "exhaustive"];
+    let tests = ["test", "--release", "-p", "holm-raft-core", "--test", "raft", "exhaustive::"];
     let mut command = cargo(&[&tests[..], &["--", "--nocapture", "--test-threads", "1"]].concat());
     command.env("HOLM_EXHAUSTIVE", "large");
     run(command)
@@ -198,7 +198,7 @@ fn mutants() -> Result<(), String> {
     let shared_arguments =
         ["mutants", "-p", "holm-raft-core", "-o", "target/mutants", "--timeout", "120"];
     // The list ends with `--skip`: each of the two runs appends the name of the tests to skip.
-    let tests = ["--", "--lib", "--test", "scripts", "--test", "paper", "--", "--skip"];
+    let tests = ["--", "--lib", "--test", "raft", "--", "--skip", "exhaustive::", "--skip"];
     let mut quick = cargo(&[&shared_arguments[..], &tests, &["fuzzing"]].concat());
     quick.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
     // Exit code 2 means that some mutants survived, 3 that some timed out; everything else is a

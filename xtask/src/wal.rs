@@ -29,9 +29,10 @@ pub(crate) fn miri() -> Result<ExitCode, String> {
             "the nightly toolchain lacks it; `rustup component add --toolchain nightly miri`",
         ));
     }
-    for tests in
-        [&["--lib", "--", "format::", "table::"][..], &["--test", "golden", "--test", "faults"]]
-    {
+    for tests in [
+        &["--lib", "--", "format::", "table::"][..],
+        &["--test", "wal", "--", "golden::", "faults::"],
+    ] {
         let mut command = cargo(&["+nightly", "miri", "test", "-p", "holm-wal"]);
         // Few cases: Miri is about a thousand times slower.
         command.args(tests).env("PROPTEST_CASES", "8").env("MIRIFLAGS", "-Zmiri-disable-isolation");

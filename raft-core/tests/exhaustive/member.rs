@@ -6,7 +6,7 @@
 
 use super::cluster::{Action, position_of};
 use super::fingerprint;
-use super::node::{Disk, Node};
+use crate::testing::node::{Disk, Node};
 use bytes::Bytes;
 use holm_raft_core::{
     Ballot, Body, Boot, Config, Configuration, Entry, EntryId, EntryKind, Event, HardState,

@@ -4,7 +4,7 @@
 
 use super::cluster::{Bounds, Cluster, Exploration};
 use super::member::{Member, id_at};
-use super::node::Disk;
+use crate::testing::node::Disk;
 use holm_raft_core::{Entry, EntryId, Index, NodeId, Term, WitnessStatus};
 use stateright::Property;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! A transfer that cannot succeed is aborted with a reason, and the disk stays usable. A transfer
 //! that is restarted or replaced leaves no files behind.
 
-use crate::{PROGRESS, chunks, file_name, snapshot};
+use super::{PROGRESS, chunks, file_name, snapshot};
 use holm_raft_core::{Chunk, Index};
 use holm_wal::{Disk, MemoryDisk, RealDisk, SimDisk, Snapshot, Snapshots};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Tests a snapshot save that runs concurrently with a transfer: interleaved at each disk
 //! operation, and on another thread.
 
-use crate::{Operation, chunks, file_name, snapshot, with_hook};
+use super::{Operation, chunks, file_name, snapshot, with_hook};
 use holm_wal::{Disk, Job, MemoryDisk, Snapshots};
 use std::sync::{Arc, Barrier, Mutex, OnceLock, Weak, mpsc};
 use std::thread;

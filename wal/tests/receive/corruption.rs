@@ -1,7 +1,7 @@
 //! Whichever byte of a transfer's files is corrupt, a restart resumes correctly: from the newest
 //! progress slot, from the older slot, or from the beginning.
 
-use crate::{PROGRESS, chunks, contents, file_name, partial, snapshot};
+use super::{PROGRESS, chunks, contents, file_name, partial, snapshot};
 use holm_raft_core::{Chunk, Partial, Term};
 use holm_wal::{Faults, SimDisk, Snapshot, Snapshots};
 

@@ -5,7 +5,7 @@
 //! durable, and the final file must equal a locally saved snapshot. The same checks must fail if
 //! any kind of sync is a no-op.
 
-use crate::{
+use super::{
     Operation, Random, chunks, contents, file_name, partial, saved_file, snapshot, with_hook,
 };
 use holm_raft_core::Partial;

@@ -1,17 +1,11 @@
-//! Runs the golden scripts in this directory, and the crate's example.
+//! Runs the golden scripts in `scripts/`, and the crate's example.
 //!
 //! A script is named `area_situation_outcome.txt`. Each command starts with `> `, and is followed
 //! by its expected output. `src/testing/commands.rs` lists the commands. A difference in the output
 //! fails the test; `UPDATE=1` rewrites the expected output instead.
 
-#[allow(dead_code, reason = "the tests of the paper use the rest")]
-#[path = "../../src/testing/mod.rs"]
-mod testing;
-#[path = "../../examples/three_members.rs"]
-mod three_members;
-
+use crate::testing::cluster::{run_script, script_paths};
 use std::fs;
-use testing::cluster::{run_script, script_paths};
 
 /// A lower count means that scripts were lost.
 const SCRIPTS_MIN: usize = 299;
@@ -71,7 +65,7 @@ fn invalid_settings_are_rejected() {
 
 #[test]
 fn example_survives_leader_crash() {
-    three_members::main();
+    crate::three_members::main();
 }
 
 /// Formats the first difference between the expected and the actual output, with context lines.

@@ -4,15 +4,12 @@
 //! liveness, in each state.
 //!
 //! The bounds here fit an ordinary `cargo test`. Larger ones take minutes, and gigabytes:
-//! `HOLM_EXHAUSTIVE=large cargo test --release -p holm-raft-core --test exhaustive -- --nocapture`.
+//! `cargo xtask exhaustive`.
 
 mod cluster;
 mod fingerprint;
 mod liveness;
 mod member;
-#[allow(dead_code, reason = "the scripted cluster uses the rest")]
-#[path = "../../src/testing/node.rs"]
-mod node;
 mod safety;
 
 use cluster::{Bounds, Exploration, Stale, Start};

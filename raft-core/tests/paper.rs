@@ -2,10 +2,6 @@
 //! understandable consensus algorithm", extended version). Each test quotes its statement. The
 //! harness also asserts the properties of figure 3 after every step.
 
-#[allow(dead_code, reason = "the golden scripts use the rest")]
-#[path = "../../src/testing/mod.rs"]
-mod testing;
-
 mod figure_2;
 mod figure_3;
 mod section_5;
