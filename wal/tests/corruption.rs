@@ -1,28 +1,22 @@
 //! Corruption of durable data is always reported and never truncated. A torn tail is truncated and
 //! reported.
 
-use holm_raft_core::{
-    Entry, EntryId, EntryKind, Incarnation, Index, LogTime, MemberId, NodeId, Term,
-};
-use holm_wal::{Batch, Disk, Error, Identity, MemoryDisk, Options, SimDisk, Wal};
+use crate::{OPTIONS, append_durably, command};
+use holm_raft_core::{Entry, Incarnation, Index, MemberId, NodeId};
+use holm_wal::{Batch, Disk, Error, Identity, MemoryDisk, SimDisk, Wal};
 use std::sync::Arc;
 
-const OPTIONS: Options = Options { segment_bytes: 1024 };
 const ENTRIES: u64 = 12;
 
 fn entry(index: u64) -> Entry {
-    let id = EntryId::new(Term(1), Index(index));
-    let data = vec![u8::try_from(index).expect("small"); 200].into();
-    Entry { id, time: LogTime(index), kind: EntryKind::Command, data }
+    command(index, 200)
 }
 
 /// Writes a log with twelve entries in four segments, and syncs after each entry.
 fn write_log(disk: Arc<dyn Disk>) {
     let mut wal = Wal::create(disk, OPTIONS, Identity::default()).expect("created");
     for index in 1..=ENTRIES {
-        wal.append(&Batch { entries: &[entry(index)], ..Batch::default() }).expect("written");
-        let job = wal.begin_sync().expect("a write is unsynced").into_job();
-        wal.finish_sync(job()).expect("synced");
+        append_durably(&mut wal, &[entry(index)]);
     }
 }
 
@@ -69,9 +63,7 @@ fn corrupt_last_record_is_torn_tail() {
         };
         assert_eq!((torn.segment.as_str(), torn.offset), ("segment-00000004.wal", torn_offset));
         assert_eq!(recovered.last, entry(last).id);
-        wal.append(&Batch { entries: &[entry(last + 1)], ..Batch::default() }).expect("written");
-        let job = wal.begin_sync().expect("a write is unsynced").into_job();
-        wal.finish_sync(job()).expect("synced");
+        append_durably(&mut wal, &[entry(last + 1)]);
         drop(wal);
         let (_, recovered) = Wal::open(disk.attach(), OPTIONS).expect("recovered");
         assert_eq!((recovered.last, recovered.torn), (entry(last + 1).id, None));
@@ -156,9 +148,7 @@ fn open_fast_detects_corruption_on_read() {
     let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default()).expect("created");
     wal.keep_footers();
     for index in 1..=ENTRIES {
-        wal.append(&Batch { entries: &[entry(index)], ..Batch::default() }).expect("written");
-        let job = wal.begin_sync().expect("a write is unsynced").into_job();
-        wal.finish_sync(job()).expect("synced");
+        append_durably(&mut wal, &[entry(index)]);
     }
     drop(wal);
     disk.flip("segment-00000002.wal", 136 + 240 + 60, 1);

@@ -2,14 +2,12 @@
 //! model (see `fuzzing::crash`). The comparison must fail if any kind of sync is a no-op. Also
 //! covers individual cases, such as a failed sync and a full disk.
 
-use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime, Term};
+use crate::{OPTIONS, append_durably, command};
+use holm_raft_core::{Entry, EntryId, HardState, LogStart, Term};
 use holm_wal::{
-    Batch, Disk, Error, Identity, Lie, Options, RunEnd, SimDisk, Wal, random_bytes,
-    run_crash_history,
+    Batch, Disk, Error, Identity, Lie, RunEnd, SimDisk, Wal, random_bytes, run_crash_history,
 };
 use std::sync::Arc;
-
-const OPTIONS: Options = Options { segment_bytes: 1024 };
 
 /// Runs one history with a crash at every possible point. Returns the numbers of crash points,
 /// recoveries and acknowledged entries.
@@ -62,17 +60,11 @@ fn open(disk: &SimDisk) -> Result<Contents, Error> {
     Ok((wal.hard_state(), start, entries))
 }
 
-fn entry(index: u64, length: usize) -> Entry {
-    let id = EntryId::new(Term(1), Index(index));
-    let data = vec![7; length].into();
-    Entry { id, time: LogTime(0), kind: EntryKind::Command, data }
-}
-
 #[test]
 fn failed_sync_poisons_and_recovery_rewrites() {
     let disk = SimDisk::new(1, SimDisk::inline_runner());
     let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default()).expect("created");
-    let entries: Vec<Entry> = (1..=5).map(|index| entry(index, 300)).collect();
+    let entries: Vec<Entry> = (1..=5).map(|index| command(index, 300)).collect();
     let hard_state = Some(HardState { term: Term(1), vote: None });
     wal.append(&Batch { hard_state, entries: &entries, ..Batch::default() }).expect("written");
     disk.fail_syncs(1);
@@ -94,16 +86,13 @@ fn full_disk_rejects_whole_batch() {
     let disk = SimDisk::new(1, SimDisk::inline_runner());
     let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default()).expect("created");
     disk.set_capacity(3 * OPTIONS.segment_bytes);
-    let entries: Vec<Entry> = (1..=4).map(|index| entry(index, 600)).collect();
+    let entries: Vec<Entry> = (1..=4).map(|index| command(index, 600)).collect();
     let all = Batch { entries: &entries, ..Batch::default() };
     assert!(matches!(wal.append(&all), Err(Error::Full { bytes: 1024, .. })));
     assert_eq!(wal.last(), EntryId::ZERO);
     wal.append(&Batch { entries: &entries[..3], ..Batch::default() }).expect("these fit");
     disk.set_capacity(u64::MAX);
-    wal.append(&Batch { entries: &entries[3..], ..Batch::default() })
-        .expect("the disk has free space");
-    let job = wal.begin_sync().expect("something is unsynced").into_job();
-    wal.finish_sync(job()).expect("synced");
+    append_durably(&mut wal, &entries[3..]);
     drop(wal);
     assert_eq!(open(&disk).expect("recovered").2, entries);
 }

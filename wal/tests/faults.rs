@@ -1,15 +1,14 @@
 //! The log's behaviour for each fault of the simulated disk.
 
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
+use crate::command;
+use holm_raft_core::{Entry, Index, LogTime};
 use holm_wal::{Batch, Error, Faults, Identity, LogStart, Options, SimDisk, Wal};
 use std::sync::{Arc, Mutex};
 
 const OPTIONS: Options = Options { segment_bytes: 4096 };
 
 fn entry(index: u64) -> Entry {
-    let id = EntryId::new(Term(1), Index(index));
-    let data = vec![u8::try_from(index % 251).expect("small"); 300].into();
-    Entry { id, time: LogTime(index), kind: EntryKind::Command, data }
+    command(index, 300)
 }
 
 fn append(wal: &mut Wal, index: u64) {

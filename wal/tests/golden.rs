@@ -1,13 +1,12 @@
 //! Golden files: stored files of each format version remain readable, and the same operations still
 //! write the same bytes.
 
+use crate::{OPTIONS, contents, write_durably};
 use holm_raft_core::{
     Configuration, Entry, EntryId, EntryKind, HardState, Incarnation, Index, LogTime, Member,
     MemberId, NodeId, SnapshotMeta, Term,
 };
-use holm_wal::{
-    Batch, Disk, Error, Identity, LogStart, MemoryDisk, Options, Snapshot, Snapshots, Wal,
-};
+use holm_wal::{Batch, Disk, Error, Identity, LogStart, MemoryDisk, Snapshot, Snapshots, Wal};
 use std::sync::Arc;
 
 const SEGMENT: &[u8] = include_bytes!("golden/segment-v2.bin");
@@ -19,7 +18,6 @@ const RECEIVING: &[u8] = include_bytes!("golden/receiving-v1.bin");
 const RECEIVING_NAME: &str = "receiving-0000000000000002-0000000000000001.holm";
 const PROGRESS: &[u8] = include_bytes!("golden/progress-v1.bin");
 const PROGRESS_NAME: &str = "receiving.progress";
-const OPTIONS: Options = Options { segment_bytes: 1024 };
 
 fn identity() -> Identity {
     Identity { cluster: *b"a golden cluster", member: member() }
@@ -59,9 +57,7 @@ fn write(disk: Arc<dyn Disk>) {
         entry(3, 1, EntryKind::Command, b"lost"),
     ];
     let hard_state = Some(HardState { term: Term(1), vote: Some(member()) });
-    wal.append(&Batch { hard_state, entries: &entries, ..Batch::default() }).expect("written");
-    let job = wal.begin_sync().expect("a write is unsynced").into_job();
-    wal.finish_sync(job()).expect("synced");
+    write_durably(&mut wal, &Batch { hard_state, entries: &entries, ..Batch::default() });
     let entries = [entry(3, 2, EntryKind::Noop, b""), entry(4, 2, EntryKind::Command, b"won")];
     wal.append(&Batch {
         hard_state: Some(HardState { term: Term(2), vote: None }),
@@ -70,11 +66,6 @@ fn write(disk: Arc<dyn Disk>) {
         entries: &entries,
     })
     .expect("written");
-}
-
-fn read(disk: &dyn Disk, name: &str) -> Vec<u8> {
-    let file = disk.open(name).expect("exists");
-    file.copy(0, usize::try_from(file.len()).expect("small")).expect("read").to_vec()
 }
 
 fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) {
@@ -101,7 +92,7 @@ fn segment_v2_bytes_are_stable() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     write(disk.clone());
     assert!(
-        read(&*disk, SEGMENT_NAME) == SEGMENT,
+        contents(&*disk, SEGMENT_NAME) == SEGMENT,
         "the bytes changed, which needs a new format version"
     );
 }
@@ -114,7 +105,7 @@ fn snapshot_v1_bytes_are_stable() {
     assert_eq!(found, Some(snapshot()));
     snapshots.save_job(&snapshot())().expect("saved");
     assert!(
-        read(&*disk, SNAPSHOT_NAME) == SNAPSHOT,
+        contents(&*disk, SNAPSHOT_NAME) == SNAPSHOT,
         "the bytes changed, which needs a new format version"
     );
 }
@@ -129,7 +120,7 @@ fn transfer_v1_resumes_and_is_stable() {
     snapshots.store_job(vec![snapshot().chunk(8, u64::MAX)])().expect("stored");
     snapshots.finish_job(snapshot().meta.last)().expect("finished");
     assert!(
-        read(&*disk, SNAPSHOT_NAME) == SNAPSHOT,
+        contents(&*disk, SNAPSHOT_NAME) == SNAPSHOT,
         "the bytes changed, which needs a new format version"
     );
 
@@ -139,11 +130,11 @@ fn transfer_v1_resumes_and_is_stable() {
         snapshots.store_job(vec![snapshot().chunk(offset, 4)])().expect("stored");
     }
     assert!(
-        read(&*disk, RECEIVING_NAME) == RECEIVING,
+        contents(&*disk, RECEIVING_NAME) == RECEIVING,
         "the bytes changed, which needs a new format version"
     );
     assert!(
-        read(&*disk, PROGRESS_NAME) == PROGRESS,
+        contents(&*disk, PROGRESS_NAME) == PROGRESS,
         "the bytes changed, which needs a new format version"
     );
 }

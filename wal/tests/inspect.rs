@@ -1,18 +1,14 @@
 //! Tests of `inspect` on intact, torn and corrupt logs. Inspection must not modify the log.
 
+use crate::{OPTIONS, directory, write_durably};
 use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogTime, Term};
-use holm_wal::{Batch, Depth, Disk, Identity, Options, RealDisk, Verdict, Wal, inspect};
+use holm_wal::{Batch, Depth, Disk, Identity, RealDisk, Verdict, Wal, inspect};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const OPTIONS: Options = Options { segment_bytes: 1024 };
-
 fn write_log(name: &str) -> PathBuf {
-    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-    if path.exists() {
-        fs::remove_dir_all(&path).expect("removed");
-    }
+    let path = directory(name);
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&path).expect("opened"));
     let mut wal = Wal::create(disk, OPTIONS, Identity::default()).expect("created");
     for index in 1..=8 {
@@ -20,9 +16,7 @@ fn write_log(name: &str) -> PathBuf {
         let data = format!("command {index} {:>190}", "").into();
         let entry = Entry { id, time: LogTime(index), kind: EntryKind::Command, data };
         let hard_state = (index == 1).then_some(HardState { term: Term(2), vote: None });
-        wal.append(&Batch { hard_state, entries: &[entry], ..Batch::default() }).expect("written");
-        let job = wal.begin_sync().expect("a write is unsynced").into_job();
-        wal.finish_sync(job()).expect("synced");
+        write_durably(&mut wal, &Batch { hard_state, entries: &[entry], ..Batch::default() });
     }
     path
 }

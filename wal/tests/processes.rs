@@ -2,38 +2,25 @@
 //! on a full file system, and a process that reads an unreadable page. The page cache survives a
 //! killed process, so power cuts are tested on the simulated disk, in `crash.rs`.
 
+use crate::{CHILD, assert_passes, child, directory, sync};
 use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime, Term};
 use holm_wal::{Batch, Disk, Error, Identity, Options, RealDisk, Wal, random_bytes};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 const OPTIONS: Options = Options { segment_bytes: 16 << 10 };
-/// The environment variable that passes the log's directory to a test's child process.
-const CHILD: &str = "HOLM_WAL_TEST_CHILD";
 const KILLS: u64 = 300;
 /// A child compacts its log when it has more entries than this.
 const ENTRIES_MAX: u64 = 400;
-
-fn directory(name: &str) -> PathBuf {
-    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-    if path.exists() {
-        fs::remove_dir_all(&path).expect("removed");
-    }
-    path
-}
 
 fn entry(index: u64) -> Entry {
     let id = EntryId::new(Term(1), Index(index));
     let length = usize::try_from(index * 7919 % 1500).expect("small");
     let data = random_bytes(index, length).into();
     Entry { id, time: LogTime(index), kind: EntryKind::Command, data }
-}
-
-fn sync(disk: &dyn Disk, wal: &mut Wal) {
-    try_sync(disk, wal).expect("synced");
 }
 
 fn open_or_create(disk: &Arc<dyn Disk>) -> Wal {
@@ -59,17 +46,10 @@ fn append_forever(path: &Path) -> ! {
             LogStart { id: kept.id, time: kept.time }
         });
         wal.append(&Batch { compact, entries: &entries, ..Batch::default() }).expect("written");
-        sync(&*disk, &mut wal);
+        sync(&*disk, &mut wal).expect("synced");
         writeln!(out, "acknowledged {}", last + count).expect("stdout is open");
         out.flush().expect("stdout is open");
     }
-}
-
-/// Returns a command that runs the named test in a child process.
-fn child(test: &str, path: &Path) -> Command {
-    let mut command = Command::new(std::env::current_exe().expect("this test"));
-    command.args(["--exact", test, "--nocapture", "--include-ignored"]).env(CHILD, path);
-    command
 }
 
 fn kill(mut child: Child) {
@@ -79,14 +59,13 @@ fn kill(mut child: Child) {
 
 #[test]
 fn acknowledged_entries_survive_kills() {
-    const NAME: &str = "processes::acknowledged_entries_survive_kills";
     if let Some(path) = std::env::var_os(CHILD) {
         append_forever(Path::new(&path));
     }
     let path = directory("kills");
     let mut acknowledged = 0;
     for round in 0..KILLS {
-        let mut process = child(NAME, &path).stdout(Stdio::piped()).spawn().expect("started");
+        let mut process = child(&[], &path).stdout(Stdio::piped()).spawn().expect("started");
         let lines = BufReader::new(process.stdout.take().expect("piped")).lines();
         let number = |line: String| -> Option<u64> {
             line.strip_prefix("acknowledged ").and_then(|number| number.parse().ok())
@@ -132,7 +111,7 @@ fn fill(path: &Path) {
         }
         assert!(index < 5_000, "it never fills up");
     }
-    sync(&*disk, &mut wal);
+    sync(&*disk, &mut wal).expect("synced");
     // No further file fits, but these records use the segment's reserve.
     for term in 1..=20 {
         let hard_state = Some(HardState { term: Term(term), vote: None });
@@ -143,53 +122,43 @@ fn fill(path: &Path) {
     let kept = entry(index - 20);
     let compact = Some(LogStart { id: kept.id, time: kept.time });
     wal.append(&Batch { compact, ..Batch::default() }).expect("a compaction is accepted");
-    sync(&*disk, &mut wal);
+    sync(&*disk, &mut wal).expect("synced");
     // The compaction frees space as soon as the background job has run.
     let entries: Vec<Entry> = (index - 5..index + 50).map(entry).collect();
     while let Err(error) = wal.append(&Batch { entries: &entries, ..Batch::default() }) {
         assert!(matches!(error, Error::Full { .. }), "{error}");
         std::thread::yield_now();
     }
-    sync(&*disk, &mut wal);
+    sync(&*disk, &mut wal).expect("synced");
     drop(wal);
     let (wal, recovered) = Wal::open(disk, OPTIONS).expect("recovered");
     assert_eq!((recovered.last, recovered.hard_state.term), (entry(index + 49).id, Term(20)));
     assert_eq!(wal.entry(Index(index + 49)).expect("held"), entry(index + 49));
-    println!("filled, and resumed");
 }
 
 /// Mounts a tmpfs in a new user namespace, which most kernels allow without privileges.
 #[test]
 #[ignore = "needs user namespaces; run `cargo xtask ignored`"]
 fn full_disk_still_accepts_hard_states() {
-    const NAME: &str = "processes::full_disk_still_accepts_hard_states";
     if let Some(path) = std::env::var_os(CHILD) {
         return fill(Path::new(&path));
     }
     let path = directory("full");
-    fs::create_dir_all(&path).expect("created");
-    let unshare = |script: &str| {
-        let mut command = Command::new("unshare");
-        command.args(["--user", "--map-root-user", "--mount", "sh", "-c", script, "sh"]);
-        command
-    };
-    let mount = "mount -t tmpfs -o size=256k holm \"$1\"";
-    let possible = unshare(mount).arg(&path).output();
-    let is_possible = possible.as_ref().is_ok_and(|output| output.status.success());
-    assert!(is_possible, "NOT RUN: a tmpfs can't be mounted: {possible:?}");
-    let script = format!("{mount} && shift && exec \"$@\"");
-    let test = std::env::current_exe().expect("this test");
-    let output = unshare(&script)
-        .arg(&path)
-        .arg(test)
-        .args(["--exact", NAME, "--nocapture", "--include-ignored"])
-        .env(CHILD, &path)
-        .output()
-        .expect("it ran before");
-    let text = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{}: {text}{errors}", output.status);
-    assert!(text.contains("filled, and resumed"), "{text}{errors}");
+    let unshare = ["unshare", "--user", "--map-root-user", "--mount"];
+    run_mounted(&unshare, "true", "mount -t tmpfs -o size=256k holm", &path);
+}
+
+/// Runs the current test in a child process, in a namespace in which the shell command `mount` has
+/// mounted a file system at `path`. The command `prepare` runs first. Both see `path` as `$0`.
+fn run_mounted(unshare: &[&str], prepare: &str, mount: &str, path: &Path) {
+    fs::create_dir_all(path).expect("created");
+    let script = format!("{prepare} && {mount} \"$0\"");
+    let probe =
+        Command::new(unshare[0]).args(&unshare[1..]).args(["sh", "-c", &script]).arg(path).output();
+    assert!(probe.as_ref().is_ok_and(|it| it.status.success()), "NOT RUN: {script}: {probe:?}");
+    let script = format!("{mount} \"$0\" && exec \"$@\"");
+    let shell = ["sh", "-c", &script, path.to_str().expect("UTF-8")];
+    assert_passes(child(&[unshare, &shell].concat(), path));
 }
 
 /// Reading a mapped page after the end of its file has the same effect as a bad sector. Only Linux
@@ -197,7 +166,6 @@ fn full_disk_still_accepts_hard_states() {
 #[cfg(target_os = "linux")]
 #[test]
 fn unreadable_page_exits_with_code() {
-    const NAME: &str = "processes::unreadable_page_exits_with_code";
     if let Some(path) = std::env::var_os(CHILD) {
         let path = Path::new(&path);
         holm_wal::exit_on_unreadable_page(3).expect("set up");
@@ -208,7 +176,7 @@ fn unreadable_page_exits_with_code() {
         println!("survived and read {}", bytes[5000]);
         return;
     }
-    let mut child = child(NAME, &directory("unreadable"));
+    let mut child = child(&[], &directory("unreadable"));
     let output = child.env_remove("TEST_PORTABLE_DISK").output().expect("it runs");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(3), "{errors}");
@@ -219,21 +187,11 @@ fn unreadable_page_exits_with_code() {
 /// The size of a file system image: the minimum for XFS.
 const IMAGE_BYTES: u64 = 300 << 20;
 
-/// Syncs the log on the disk's threads until all writes are durable.
-fn try_sync(disk: &dyn Disk, wal: &mut Wal) -> Result<(), Error> {
-    while let Some(job) = wal.begin_sync() {
-        let (done, finished) = mpsc::channel();
-        disk.run(job.into_job(), Box::new(move |result| done.send(result).expect("awaited")));
-        wal.finish_sync(finished.recv().expect("the job completes"))?;
-    }
-    Ok(())
-}
-
 /// Appends an entry durably.
 fn append_durably(disk: &dyn Disk, wal: &mut Wal) -> Result<(), Error> {
     let entries = [entry(wal.last().index.0 + 1)];
     wal.append(&Batch { entries: &entries, ..Batch::default() })?;
-    try_sync(disk, wal)
+    sync(disk, wal)
 }
 
 /// Fills the file system by writing to `path`. A sync may release reserved space, so writing is
@@ -290,9 +248,7 @@ fn fill_and_resume(mounted: &Path) {
     fs::remove_file(ballast).expect("removed");
     // Some file systems free the space with a delay. The writes whose sync failed are retried
     // first.
-    while let Err(error) =
-        try_sync(&*disk, &mut wal).and_then(|()| append_durably(&*disk, &mut wal))
-    {
+    while let Err(error) = sync(&*disk, &mut wal).and_then(|()| append_durably(&*disk, &mut wal)) {
         assert!(matches!(error, Error::Full { .. }), "{error}");
         std::thread::yield_now();
     }
@@ -304,7 +260,6 @@ fn fill_and_resume(mounted: &Path) {
     for index in 1..=last {
         assert_eq!(wal.entry(Index(index)).expect("held"), entry(index));
     }
-    println!("filled, and resumed");
 }
 
 /// Runs the calling test again in a child process, on a file system of this kind that cannot
@@ -315,31 +270,11 @@ fn run_on(kind: &str) {
         return fill_and_resume(Path::new(&path));
     }
     let path = directory(&format!("full-{kind}"));
-    fs::create_dir_all(&path).expect("created");
     let image = path.with_extension("image");
     File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).expect("created");
-    // The mount disappears with its namespace.
-    let unshare = |script: &str| {
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", script, "sh"]).args([&image, &path]);
-        command
-    };
-    let mount = "mount -o loop \"$1\" \"$2\"";
-    let possible = unshare(&format!("mkfs.{kind} -q \"$1\" && {mount}")).output();
-    let is_possible = possible.as_ref().is_ok_and(|output| output.status.success());
-    assert!(is_possible, "NOT RUN: {kind} can't be mounted: {possible:?}");
-    let test = child(&format!("processes::full_disk_on_{kind}_is_a_recoverable_error"), &path);
-    let output = unshare(&format!("{mount} && shift 2 && exec \"$@\""))
-        .arg(test.get_program())
-        .args(test.get_args())
-        .env(CHILD, &path)
-        .output()
-        .expect("it ran before");
+    let mkfs = format!("mkfs.{kind} -q \"$0.image\"");
+    run_mounted(&["unshare", "--mount"], &mkfs, "mount -o loop \"$0.image\"", &path);
     fs::remove_file(&image).expect("removed");
-    let text = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{kind}: {}: {text}{errors}", output.status);
-    assert!(text.contains("filled, and resumed"), "{kind}: {text}{errors}");
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! The log on real files: locking, mapping, allocation and recovery.
 
 use crate::inline_jobs::InlineJobDisk;
-use holm_raft_core::{Configuration, Entry, EntryId, EntryKind, Index, LogTime, Term};
+use crate::{CHILD, assert_passes, child, command, directory, sync};
+use holm_raft_core::{Configuration, Entry, EntryKind, Index};
 use holm_raft_core::{Member, MemberId};
 use holm_wal::random_bytes;
 use holm_wal::{Batch, Disk, Error, Identity, Job, LogStart, Options, RealDisk, Wal};
@@ -14,15 +15,6 @@ use std::process::Command;
 use std::sync::{Arc, mpsc};
 
 const OPTIONS: Options = Options { segment_bytes: 64 << 10 };
-
-/// An empty directory for this test.
-fn directory(name: &str) -> PathBuf {
-    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-    match fs::remove_dir_all(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => panic!("{error}"),
-        _ => path,
-    }
-}
 
 fn disk(path: &PathBuf) -> Arc<dyn Disk> {
     Arc::new(RealDisk::open(path).expect("opened"))
@@ -42,35 +34,21 @@ fn segments(disk: &dyn Disk) -> Vec<String> {
     names
 }
 
-fn entry(index: u64, length: usize) -> Entry {
-    let id = EntryId::new(Term(1), Index(index));
-    let data = vec![u8::try_from(index % 251).expect("small"); length].into();
-    Entry { id, time: LogTime(index), kind: EntryKind::Command, data }
-}
-
-fn sync(disk: &dyn Disk, wal: &mut Wal) {
-    while let Some(job) = wal.begin_sync() {
-        let (done, finished) = mpsc::channel();
-        disk.run(job.into_job(), Box::new(move |result| done.send(result).expect("awaited")));
-        wal.finish_sync(finished.recv().expect("the job completes")).expect("synced");
-    }
-}
-
 #[test]
 fn reopen_finds_entries_across_segments() {
     let path = directory("roll");
-    let entries: Vec<Entry> = (1..=300).map(|index| entry(index, 1000)).collect();
+    let entries: Vec<Entry> = (1..=300).map(|index| command(index, 1000)).collect();
     {
         let disk = disk(&path);
         let mut wal = Wal::create(disk.clone(), OPTIONS, Identity::default()).expect("created");
         for entries in entries.chunks(7) {
             wal.append(&Batch { entries, ..Batch::default() }).expect("written");
-            sync(&*disk, &mut wal);
+            sync(&*disk, &mut wal).expect("synced");
         }
     }
     let disk = disk(&path);
     let (wal, recovered) = Wal::open(disk.clone(), OPTIONS).expect("recovered");
-    assert_eq!((recovered.last, recovered.torn), (entry(300, 0).id, None));
+    assert_eq!((recovered.last, recovered.torn), (command(300, 0).id, None));
     assert_eq!(wal.entries(Index(1)..=Index(300), u64::MAX).expect("held"), entries);
     assert_eq!(segments(&*disk).len(), 5);
     #[cfg(unix)]
@@ -85,12 +63,12 @@ fn read_entry_outlives_segment_and_log() {
     let path = directory("lent");
     let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(&path).expect("opened")));
     let mut wal = Wal::create(disk.clone(), OPTIONS, Identity::default()).expect("created");
-    let entries: Vec<Entry> = (1..=200).map(|index| entry(index, 1000)).collect();
+    let entries: Vec<Entry> = (1..=200).map(|index| command(index, 1000)).collect();
     wal.append(&Batch { entries: &entries, ..Batch::default() }).expect("written");
     let held = wal.entry(Index(1)).expect("held");
     let start = LogStart { id: entries[199].id, time: entries[199].time };
     wal.append(&Batch { compact: Some(start), ..Batch::default() }).expect("written");
-    sync(&*disk, &mut wal);
+    sync(&*disk, &mut wal).expect("synced");
     assert_eq!(segments(&*disk).len(), 1);
     drop(wal);
     drop(disk);
@@ -113,9 +91,9 @@ fn restored_configuration_pins_no_segment() {
     let disk = disk(&directory("configuration"));
     let mut wal = Wal::create(disk.clone(), OPTIONS, Identity::default()).expect("created");
     let members = Configuration::new([Member { id: MemberId::default(), info: "info".into() }]);
-    let entry = Entry { kind: EntryKind::Configuration, data: members.encode(), ..entry(1, 0) };
+    let entry = Entry { kind: EntryKind::Configuration, data: members.encode(), ..command(1, 0) };
     wal.append(&Batch { entries: &[entry], ..Batch::default() }).expect("written");
-    sync(&*disk, &mut wal);
+    sync(&*disk, &mut wal).expect("synced");
     drop(wal);
     let (wal, recovered) = Wal::open(disk.clone(), OPTIONS).expect("recovered");
     let restored = recovered.restored(&wal).expect("decoded");
@@ -144,8 +122,6 @@ fn read_bytes_are_write_protected() {
 
 #[test]
 fn second_open_fails_with_locked() {
-    const NAME: &str = "real::second_open_fails_with_locked";
-    const CHILD: &str = "HOLM_WAL_TEST_LOCKED";
     if let Some(path) = std::env::var_os(CHILD) {
         let error = RealDisk::open(PathBuf::from(path)).map(drop).expect_err("it is in use");
         assert!(matches!(error, Error::Locked { .. }), "{error}");
@@ -155,10 +131,7 @@ fn second_open_fails_with_locked() {
     let first = RealDisk::open(&path).expect("opened");
     let error = RealDisk::open(&path).map(drop).expect_err("it is in use");
     assert!(error.to_string().contains(&path.display().to_string()), "{error}");
-    let mut child = Command::new(std::env::current_exe().expect("this test"));
-    let output = child.args(["--exact", NAME]).env(CHILD, &path).output().expect("it runs");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains("1 passed"), "{text}");
+    assert_passes(child(&[], &path));
     drop(first);
     RealDisk::open(&path).expect("it is free again");
 }
@@ -169,9 +142,9 @@ fn torn_tail_is_zeroed_before_append() {
     {
         let disk = disk(&path);
         let mut wal = Wal::create(disk.clone(), OPTIONS, Identity::default()).expect("created");
-        let entries = [entry(1, 100), entry(2, 100)];
+        let entries = [command(1, 100), command(2, 100)];
         wal.append(&Batch { entries: &entries, ..Batch::default() }).expect("written");
-        sync(&*disk, &mut wal);
+        sync(&*disk, &mut wal).expect("synced");
     }
     let name = path.join("segment-00000001.wal");
     let mut file = OpenOptions::new().write(true).open(&name).expect("exists");
@@ -187,10 +160,10 @@ fn torn_tail_is_zeroed_before_append() {
     let image = fs::read(&name).expect("exists");
     assert!(image[136 + 2 * 144..].iter().all(|byte| *byte == 0), "wiped");
     assert_eq!(segments(&*disk), ["segment-00000001.wal"]);
-    wal.append(&Batch { entries: &[entry(3, 100)], ..Batch::default() }).expect("written");
+    wal.append(&Batch { entries: &[command(3, 100)], ..Batch::default() }).expect("written");
     drop(wal);
     let (_, recovered) = Wal::open(disk, OPTIONS).expect("recovered");
-    assert_eq!((recovered.last, recovered.torn), (entry(3, 0).id, None));
+    assert_eq!((recovered.last, recovered.torn), (command(3, 0).id, None));
 }
 
 /// Between `fork` and `exec`, a child has all descriptors of its parent.
@@ -230,31 +203,31 @@ fn segment_is_recycled_unless_held() {
             let inode = |name: &String| fs::metadata(path.join(name)).expect("exists").ino();
             names.iter().map(inode).collect()
         };
-        let entries: Vec<Entry> = (1..=100).map(|index| entry(index, 1000)).collect();
+        let entries: Vec<Entry> = (1..=100).map(|index| command(index, 1000)).collect();
         wal.append(&Batch { entries: &entries, ..Batch::default() }).expect("written");
-        sync(&*disk, &mut wal);
+        sync(&*disk, &mut wal).expect("synced");
         let first = fs::metadata(path.join("segment-00000001.wal")).expect("exists").ino();
         let borrowed: Vec<Entry> = (0..held).map(|_| wal.entry(Index(1)).expect("held")).collect();
         let start = LogStart { id: entries[69].id, time: entries[69].time };
         wal.append(&Batch { compact: Some(start), ..Batch::default() }).expect("written");
-        sync(&*disk, &mut wal);
+        sync(&*disk, &mut wal).expect("synced");
         assert_eq!(segments(&*disk), ["segment-00000002.wal"]);
         assert_eq!(inodes().contains(&first), held == 0 || !is_mapped());
         for name in disk.list().expect("listed").iter().filter(|name| name.starts_with("spare-")) {
             let block = &fs::read(path.join(name)).expect("exists")[..4096];
             assert!(!is_mapped() || block == [0; 4096], "its first block is written whole");
         }
-        let entries: Vec<Entry> = (101..=250).map(|index| entry(index, 1000)).collect();
+        let entries: Vec<Entry> = (101..=250).map(|index| command(index, 1000)).collect();
         wal.append(&Batch { entries: &entries, ..Batch::default() }).expect("written");
         assert!(
-            borrowed.iter().all(|borrowed| *borrowed == entry(1, 1000)),
+            borrowed.iter().all(|borrowed| *borrowed == command(1, 1000)),
             "what was read never changes"
         );
-        sync(&*disk, &mut wal);
+        sync(&*disk, &mut wal).expect("synced");
         drop(wal);
         let (wal, recovered) = Wal::open(disk, OPTIONS).expect("recovered");
-        assert_eq!((recovered.last, recovered.torn), (entry(250, 0).id, None));
-        assert_eq!(wal.entry(Index(71)).expect("held"), entry(71, 1000));
+        assert_eq!((recovered.last, recovered.torn), (command(250, 0).id, None));
+        assert_eq!(wal.entry(Index(71)).expect("held"), command(71, 1000));
     }
 }
 
@@ -310,18 +283,10 @@ fn buffered_writes_are_readable() {
 #[cfg(unix)]
 #[test]
 fn log_survives_descriptor_exhaustion() {
-    const NAME: &str = "real::log_survives_descriptor_exhaustion";
-    const CHILD: &str = "HOLM_WAL_TEST_DESCRIPTORS";
-    if std::env::var_os(CHILD).is_none() {
-        let test = std::env::current_exe().expect("this test");
-        let mut child = Command::new("sh");
-        child.args(["-c", "ulimit -n 100 && exec \"$@\"", "sh"]).arg(test);
-        let output = child.args(["--exact", NAME]).env(CHILD, "").output().expect("it runs");
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && text.contains("1 passed"), "{text}");
-        return;
-    }
-    let path = directory("descriptors");
+    let Some(path) = std::env::var_os(CHILD).map(PathBuf::from) else {
+        let wrapper = ["sh", "-c", "ulimit -n 100 && exec \"$@\"", "sh"];
+        return assert_passes(child(&wrapper, &directory("descriptors")));
+    };
     let disk = disk(&path);
     let mut wal = Wal::create(disk.clone(), OPTIONS, Identity::default()).expect("created");
     let mut hoarded_files = Vec::new();
@@ -330,17 +295,18 @@ fn log_survives_descriptor_exhaustion() {
     }
     let mut index = 0;
     let full = loop {
-        match wal.append(&Batch { entries: &[entry(index + 1, 1000)], ..Batch::default() }) {
+        match wal.append(&Batch { entries: &[command(index + 1, 1000)], ..Batch::default() }) {
             Ok(_) => index += 1,
             Err(error) => break error,
         }
-        sync(&*disk, &mut wal);
+        sync(&*disk, &mut wal).expect("synced");
     };
     assert!(matches!(full, Error::Full { .. }), "{full}");
     assert!(index > 600, "the reserve covers at least ten segments: {index}");
     drop(hoarded_files);
-    wal.append(&Batch { entries: &[entry(index + 1, 1000)], ..Batch::default() }).expect("written");
-    sync(&*disk, &mut wal);
+    wal.append(&Batch { entries: &[command(index + 1, 1000)], ..Batch::default() })
+        .expect("written");
+    sync(&*disk, &mut wal).expect("synced");
 }
 
 #[cfg(unix)]

@@ -7,41 +7,22 @@ mod concurrent;
 mod corruption;
 mod crash;
 
+use crate::{contents, directory, snapshot};
 use bytes::Bytes;
-use holm_raft_core::{
-    Chunk, Configuration, EntryId, Incarnation, Index, LogTime, Member, MemberId, NodeId, Partial,
-    SnapshotMeta, Term,
-};
+use holm_raft_core::{Chunk, Partial};
 use holm_wal::{Disk, File, Job, JobCallback, MemoryDisk, RealDisk, Snapshot, Snapshots};
 use proptest::prelude::*;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 const PROGRESS: &str = "receiving.progress";
 
-/// SplitMix64.
 struct Random(u64);
 
 impl Random {
     fn below(&mut self, below: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % below
+        holm_raft_core::split_mix(&mut self.0) % below
     }
-}
-
-fn snapshot(index: u64, length: usize) -> Snapshot {
-    let id = MemberId::new(NodeId(1), Incarnation(9));
-    let configuration = Configuration::new([Member { id, info: "here".into() }]);
-    let last = EntryId::new(Term(2), Index(index));
-    let (time, configuration_index) = (LogTime(5), Index(1));
-    let mut random = Random(index);
-    let byte = |_| u8::try_from(random.below(256)).expect("a byte");
-    let data: Vec<u8> = (0..length).map(byte).collect();
-    Snapshot::new(SnapshotMeta { last, time, configuration, configuration_index }, data.into())
 }
 
 /// Splits the snapshot from `offset` on into chunks of at most `bytes_max` bytes.
@@ -63,11 +44,6 @@ fn partial(snapshot: &Snapshot, stored: u64) -> Partial {
 fn file_name(kind: &str, snapshot: &Snapshot) -> String {
     let last = snapshot.meta.last;
     format!("{kind}-{:016x}-{:016x}.holm", last.index.0, last.term.0)
-}
-
-fn contents(disk: &dyn Disk, name: &str) -> Vec<u8> {
-    let file = disk.open(name).expect("there is such a file");
-    file.copy(0, usize::try_from(file.len()).expect("small")).expect("readable").to_vec()
 }
 
 /// Returns the file contents that a local save of the snapshot produces.
@@ -144,8 +120,7 @@ fn last_two_saved_or_received_are_kept() {
 
 #[test]
 fn transfer_resumes_on_real_disk() {
-    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("receive");
-    let _ = std::fs::remove_dir_all(&path);
+    let path = directory("receive");
     let snapshot = snapshot(7, 3 << 20);
     let first = chunks(&snapshot, 0, 1 << 20).swap_remove(0);
     {

@@ -4,18 +4,16 @@
 //! Corrupt segments are discarded if a snapshot covers them. No other entry is lost, even if the
 //! power fails at any point.
 
-use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime, Term};
-use holm_wal::{Batch, Disk, Error, Identity, Options, Proof, SimDisk, Wal};
+use crate::{OPTIONS, append_durably, command, write_durably};
+use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart, LogTime, Term};
+use holm_wal::{Batch, Disk, Error, Identity, Proof, SimDisk, Wal};
 use std::sync::Arc;
 
-const OPTIONS: Options = Options { segment_bytes: 1024 };
 const ENTRIES: u64 = 12;
 
 fn entry(index: u64) -> Entry {
     // Terms begin at entries 4 and 8.
-    let id = EntryId::new(Term(1 + index / 4), Index(index));
-    let data = vec![u8::try_from(index).expect("small"); 200].into();
-    Entry { id, time: LogTime(index), kind: EntryKind::Command, data }
+    Entry { id: EntryId::new(Term(1 + index / 4), Index(index)), ..command(index, 200) }
 }
 
 fn disk_with_log() -> SimDisk {
@@ -119,12 +117,6 @@ fn snapshot(index: u64) -> LogStart {
     LogStart { id: entry(index).id, time: LogTime(index) }
 }
 
-fn append_durably(wal: &mut Wal, batch: &Batch<'_>) {
-    wal.append(batch).expect("written");
-    let job = wal.begin_sync().expect("a write is unsynced").into_job();
-    wal.finish_sync(job()).expect("synced");
-}
-
 /// Writes a log with three entries per segment, syncing each entry. A hard state lies between
 /// entries 4 and 5.
 fn write_log(seed: u64, term: Term) -> SimDisk {
@@ -132,7 +124,7 @@ fn write_log(seed: u64, term: Term) -> SimDisk {
     let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default()).expect("created");
     for index in 1..=ENTRIES {
         let hard_state = (index == 5).then_some(HardState { term, vote: None });
-        append_durably(
+        write_durably(
             &mut wal,
             &Batch { hard_state, entries: &[entry(index)], ..Batch::default() },
         );
@@ -169,10 +161,7 @@ fn check(disk: &SimDisk, start: LogStart, case: &str) {
     assert_eq!(wal.entries(kept, u64::MAX).expect(case), expected, "{case}");
     let more: Vec<Entry> = (ENTRIES + 1..=ENTRIES + 7).map(entry).collect();
     for entry in &more {
-        append_durably(
-            &mut wal,
-            &Batch { entries: std::slice::from_ref(entry), ..Batch::default() },
-        );
+        append_durably(&mut wal, std::slice::from_ref(entry));
     }
     drop(wal);
     disk.power_cut();
@@ -225,12 +214,7 @@ fn discard_is_atomic_under_power_cuts() {
     for sequence in 1..SEGMENTS {
         for seed in 0..24 {
             let start = snapshot(last_index_in(sequence) + 1 + seed % 3);
-            let crash_points = (0..).map(|crash_point| (crash_point, 0..16)).flat_map(
-                |(crash_point, second_crash_point)| {
-                    second_crash_point
-                        .map(move |second_crash_point| (crash_point, second_crash_point))
-                },
-            );
+            let crash_points = (0..).flat_map(|first| (0..16).map(move |second| (first, second)));
             for (crash_point, second_crash_point) in crash_points {
                 let case = format!(
                     "segment {sequence}, seed {seed}, cuts {crash_point} and {second_crash_point}"
@@ -297,7 +281,7 @@ fn discard_does_not_recycle_later_segments() {
     let votes = |wal: &mut Wal, count: u64| {
         for _ in 0..count {
             let hard_state = Some(HardState { term: Term(9), vote: None });
-            append_durably(wal, &Batch { hard_state, ..Batch::default() });
+            write_durably(wal, &Batch { hard_state, ..Batch::default() });
         }
     };
     for crash_point in 0.. {
@@ -305,7 +289,7 @@ fn discard_does_not_recycle_later_segments() {
         let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default()).expect("created");
         let write = |wal: &mut Wal, indexes: std::ops::RangeInclusive<u64>| {
             for index in indexes {
-                append_durably(wal, &Batch { entries: &[entry(index)], ..Batch::default() });
+                append_durably(wal, &[entry(index)]);
             }
         };
         write(&mut wal, 1..=3);

@@ -2,20 +2,12 @@
 //! and a corrupt snapshot is skipped and reported.
 
 use bytes::Bytes;
-use holm_raft_core::{
-    Configuration, EntryId, Incarnation, Index, LogTime, Member, MemberId, NodeId, SnapshotMeta,
-    Term,
-};
+use holm_raft_core::{EntryId, Index, LogTime, Term};
 use holm_wal::{Disk, Error, LogStart, MemoryDisk, Options, SimDisk, Snapshot, Snapshots, Wal};
 use std::sync::Arc;
 
 fn snapshot(index: u64) -> Snapshot {
-    let id = MemberId::new(NodeId(1), Incarnation(9));
-    let configuration = Configuration::new([Member { id, info: "here".into() }]);
-    let last = EntryId::new(Term(2), Index(index));
-    let (time, configuration_index) = (LogTime(5), Index(1));
-    let data = vec![u8::try_from(index).expect("small"); 3000].into();
-    Snapshot::new(SnapshotMeta { last, time, configuration, configuration_index }, data)
+    crate::snapshot(index, 3000)
 }
 
 fn open_newest(disk: Arc<dyn Disk>) -> Result<Option<Snapshot>, Error> {

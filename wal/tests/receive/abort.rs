@@ -2,9 +2,9 @@
 //! that is restarted or replaced leaves no files behind.
 
 use super::{PROGRESS, chunks, file_name, snapshot};
+use crate::directory;
 use holm_raft_core::{Chunk, Index};
 use holm_wal::{Disk, MemoryDisk, RealDisk, SimDisk, Snapshot, Snapshots};
-use std::path::PathBuf;
 use std::sync::Arc;
 
 fn open_in_memory() -> (Arc<dyn Disk>, Snapshots) {
@@ -75,8 +75,7 @@ fn full_disk_aborts_transfer() {
 
 #[test]
 fn huge_length_aborts_on_every_disk() {
-    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("beyond");
-    let _ = std::fs::remove_dir_all(&path);
+    let path = directory("beyond");
     let small = SimDisk::new(1, SimDisk::inline_runner());
     small.set_capacity(1 << 20);
     let disks: [Arc<dyn Disk>; 3] = [
@@ -165,7 +164,7 @@ fn first_chunk_restarts_same_transfer() {
     assert_eq!(store(&snapshots, snapshot.chunk(0, 2000)), 2000);
     assert_eq!(store(&snapshots, snapshot.chunk(0, 1000)), 1000);
     let (snapshots, _, found) = Snapshots::open(disk).expect("opened again");
-    assert_eq!(found, Some(crate::partial(&snapshot, 1000)));
+    assert_eq!(found, Some(super::partial(&snapshot, 1000)));
     assert_eq!(store(&snapshots, snapshot.chunk(1000, 2000)), 3000);
 }
 
