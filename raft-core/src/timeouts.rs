@@ -6,7 +6,7 @@
 //! transfers and retransmissions, so a wrong measurement costs time but never safety.
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 use crate::config::{Config, Switch};
 use crate::configuration::MemberRole;

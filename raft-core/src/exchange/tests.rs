@@ -1,7 +1,7 @@
 //! Tests of rollbacks and divergences, on members whose disks can be copied and reverted.
 
 use crate::testing::node::{Disk, Node};
-use crate::timeouts::tests::id;
+use crate::testing::timed::id;
 use crate::*;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -53,14 +53,7 @@ impl Cluster {
         let mut busy = VecDeque::from([1, 2, 3]);
         while let Some(node) = busy.pop_front() {
             let (member, history) = self.members.get_mut(&node).unwrap();
-            let mut messages = Vec::new();
-            while member.raft.has_ready() {
-                messages.extend(member.process_ready().sent);
-                let (released, persisted) = member.complete_writes(usize::MAX);
-                messages.extend(released);
-                let events = [persisted, member.store_chunks(usize::MAX)];
-                events.into_iter().flatten().for_each(|event| member.raft.handle(event));
-            }
+            let mut messages = member.settle();
             *history = member.raft.take_history().unwrap_or(history.clone());
             for (to, report) in member.raft.take_reports() {
                 if node != self.muted {

@@ -1,6 +1,6 @@
 //! Tests of the preferred leader.
 
-use crate::timeouts::tests::{Cluster, id};
+use crate::testing::timed::{Cluster, id};
 use crate::{Body, Event, MemberRole, NodeId};
 
 /// Returns three voters and a learner with these priorities. Member 1 leads.

@@ -106,6 +106,19 @@ impl Node {
         Batch { refused, installed, sent, applied, ready }
     }
 
+    /// Executes the core's work on an immediate disk until none remains. Returns the sent messages.
+    pub(crate) fn settle(&mut self) -> Vec<Message> {
+        let mut messages = Vec::new();
+        while self.raft.has_ready() {
+            messages.extend(self.process_ready().sent);
+            let (released, persisted) = self.complete_writes(usize::MAX);
+            messages.extend(released);
+            let events = [persisted, self.store_chunks(usize::MAX)];
+            events.into_iter().flatten().for_each(|event| self.raft.handle(event));
+        }
+        messages
+    }
+
     /// Returns the core's next `Ready` whose write the disk accepts, and the numbers of the writes
     /// that the disk refused first.
     fn next_ready(&mut self) -> (Ready, Vec<WriteNumber>) {

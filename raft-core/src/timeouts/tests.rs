@@ -1,209 +1,9 @@
 //! Tests of the adaptation to links, on a cluster whose messages take time to arrive.
 
+use crate::testing::timed::{Cluster, data_bytes, id};
 use crate::*;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
 use std::prelude::v1::*;
-
-pub(crate) const fn id(node: u64) -> MemberId {
-    MemberId::new(NodeId(node), Incarnation(node))
-}
-
-/// Members with default settings and immediate disks. Times are in milliseconds.
-pub(crate) struct Cluster {
-    pub(crate) members: BTreeMap<u64, (Raft, Vec<Entry>)>,
-    /// The round-trip time between two members is the larger of their values.
-    pub(crate) round_trips: BTreeMap<u64, u64>,
-    pub(crate) stopped: BTreeSet<u64>,
-    /// The members that announce nothing, like older versions.
-    unannounced: BTreeSet<u64>,
-    /// The rate at which the entries of an append are transmitted. Other messages overtake them.
-    pub(crate) bytes_per_second: u64,
-    busy_until: BTreeMap<(u64, u64), u64>,
-    /// Messages for which this function returns true are lost.
-    pub(crate) is_lost: fn(&Message) -> bool,
-    in_transit: BTreeMap<u64, Vec<Message>>,
-    pub(crate) sent: Vec<Message>,
-    pub(crate) now: u64,
-    requests: u64,
-}
-
-impl Cluster {
-    /// Creates `voters` voters, followed by one member for each of the `other_roles`.
-    fn new(voters: usize, other_roles: &[MemberRole], round_trip: u64, seed: u64) -> Self {
-        let roles = std::iter::repeat_n(&MemberRole::Voter, voters).chain(other_roles);
-        let member = |(node, role): (u64, &_)| (Member { id: id(node), info: Bytes::new() }, *role);
-        Self::formed(&Configuration::with_roles((1..).zip(roles).map(member)), round_trip, seed)
-    }
-
-    pub(crate) fn formed(configuration: &Configuration, round_trip: u64, seed: u64) -> Self {
-        let start = |node| {
-            let config = Config::new(id(node), Boot(1), seed * 100 + node);
-            let mut raft = Raft::new(config, Restored::default()).unwrap();
-            raft.adapt_to_links(Switch::On);
-            raft.handle(Event::Form(configuration.clone()));
-            (node, (raft, Vec::new()))
-        };
-        let nodes = 1..=configuration.members().len() as u64;
-        Self {
-            members: nodes.clone().map(start).collect(),
-            round_trips: nodes.map(|node| (node, round_trip)).collect(),
-            stopped: BTreeSet::new(),
-            unannounced: BTreeSet::new(),
-            bytes_per_second: u64::MAX,
-            busy_until: BTreeMap::new(),
-            is_lost: |_| false,
-            in_transit: BTreeMap::new(),
-            sent: Vec::new(),
-            now: 0,
-            requests: 0,
-        }
-    }
-
-    /// Returns a cluster whose leader is member 1.
-    pub(crate) fn led(voters: usize, other_roles: &[MemberRole], round_trip: u64) -> Self {
-        Self::new(voters, other_roles, round_trip, 0).led_by_first()
-    }
-
-    /// Elects a leader, and transfers leadership to member 1.
-    pub(crate) fn led_by_first(self) -> Self {
-        let mut cluster = self;
-        cluster.run_until(|cluster| cluster.leader().is_some());
-        cluster.run(3_000);
-        let leader = cluster.leader().unwrap();
-        cluster.raft(leader).handle(Event::Transfer { to: NodeId(1) });
-        cluster.run(5_000);
-        assert_eq!(cluster.leader(), Some(1));
-        cluster.sent.clear();
-        cluster
-    }
-
-    pub(crate) fn raft(&mut self, node: u64) -> &mut Raft {
-        &mut self.members.get_mut(&node).unwrap().0
-    }
-
-    fn running(&self) -> Vec<u64> {
-        self.members.keys().copied().filter(|node| !self.stopped.contains(node)).collect()
-    }
-
-    /// Returns the running leader that has committed an entry of its term.
-    pub(crate) fn leader(&self) -> Option<u64> {
-        self.running().into_iter().find(|node| {
-            let raft = &self.members[node].0;
-            raft.leader() == Some(id(*node)) && raft.core.has_committed_in_term()
-        })
-    }
-
-    pub(crate) fn term(&self) -> Term {
-        self.members.values().map(|(raft, _)| raft.core.term).max().unwrap()
-    }
-
-    pub(crate) fn run(&mut self, millis: u64) {
-        (0..millis / 10).for_each(|_| self.tick());
-    }
-
-    /// Runs until `is_done` holds, and returns the time taken.
-    pub(crate) fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) -> u64 {
-        let start = self.now;
-        while !is_done(self) {
-            assert!(self.now < start + 1_000_000, "the condition never holds");
-            self.tick();
-        }
-        self.now - start
-    }
-
-    pub(crate) fn propose(&mut self, bytes: usize) {
-        self.requests += 1;
-        let (number, data) = (RequestNumber(self.requests), vec![0; bytes].into());
-        self.raft(1).handle(Event::Propose { number, data });
-        self.process_ready(1);
-    }
-
-    fn heartbeats_to(&self, node: u64) -> usize {
-        let is_heartbeat = |message: &&Message| matches!(message.body, Body::Heartbeat { .. });
-        self.sent.iter().filter(is_heartbeat).filter(|message| message.to == id(node)).count()
-    }
-
-    fn round_trip(&self, a: u64, b: u64) -> u64 {
-        self.round_trips[&a].max(self.round_trips[&b])
-    }
-
-    fn tick(&mut self) {
-        self.now += 10;
-        let (now, running) = (self.now, self.running());
-        for &node in &running {
-            let link = |peer: &u64| {
-                let round_trip_millis = self.round_trip(node, *peer);
-                let is_sending = self.busy_until.get(&(node, *peer)).is_some_and(|end| *end > now);
-                (NodeId(*peer), PeerLink { round_trip_millis, is_sending, ..PeerLink::default() })
-            };
-            let links: Vec<_> = running.iter().filter(|peer| **peer != node).map(link).collect();
-            self.raft(node).set_links(links);
-            self.raft(node).handle(Event::Tick { now });
-            let announcement = self.raft(node).announcement();
-            let announcement = Some(announcement).filter(|_| !self.unannounced.contains(&node));
-            for (raft, _) in self.members.values_mut() {
-                raft.set_announcement(NodeId(node), announcement);
-            }
-            self.process_ready(node);
-        }
-        while let Some(due) = self.in_transit.first_entry().filter(|due| *due.key() <= now) {
-            for message in due.remove() {
-                let to = message.to.node.0;
-                if running.contains(&to) {
-                    self.raft(to).handle(Event::Message(message));
-                    self.process_ready(to);
-                }
-            }
-        }
-    }
-
-    fn process_ready(&mut self, node: u64) {
-        let (raft, log) = self.members.get_mut(&node).unwrap();
-        let position = |index: Index| usize::try_from(index.0).unwrap();
-        let mut messages = Vec::new();
-        while raft.has_ready() {
-            let ready = raft.ready();
-            if let Some(persist) = ready.persist {
-                log.truncate(persist.truncate.map_or(usize::MAX, |from| position(from.prev())));
-                log.extend(persist.entries);
-                messages.extend(persist.then);
-                raft.handle(Event::Persisted(persist.number));
-            }
-            messages.extend(ready.send.into_iter().map(|outbound| match outbound {
-                Outbound::Message(message) => message,
-                Outbound::Entries { to, term, prev, last, commit } => {
-                    let entries = log[position(prev.index)..position(last.index)].to_vec();
-                    let body = Body::Append { prev, entries, commit };
-                    Message { from: id(node), to, term, body }
-                }
-                Outbound::Snapshot { .. } => unreachable!("nothing is compacted"),
-            }));
-        }
-        messages.into_iter().for_each(|message| self.send(message));
-    }
-
-    fn send(&mut self, message: Message) {
-        let (from, to) = (message.from.node.0, message.to.node.0);
-        let mut sent_at = self.now;
-        if let Body::Append { .. } = message.body {
-            let busy_until = self.busy_until.entry((from, to)).or_default();
-            sent_at =
-                sent_at.max(*busy_until) + data_bytes(&message) * 1_000 / self.bytes_per_second;
-            *busy_until = sent_at;
-        }
-        if !(self.is_lost)(&message) {
-            let arrives_at = sent_at + self.round_trip(from, to) / 2;
-            self.in_transit.entry(arrives_at).or_default().push(message.clone());
-        }
-        self.sent.push(message);
-    }
-}
-
-fn data_bytes(message: &Message) -> u64 {
-    let Body::Append { entries, .. } = &message.body else { return 0 };
-    entries.iter().map(|entry| entry.data.len() as u64).sum()
-}
 
 #[test]
 fn timeout_covers_quorum_after_one_failure() {
@@ -271,7 +71,7 @@ fn unanswered_election_doubles_timeout() {
     let mut cluster = Cluster::new(3, &[], 0, 0);
     cluster.is_lost = |message| matches!(message.body, Body::Voted(_));
     let longest = |cluster: &Cluster| {
-        cluster.members.values().map(|(raft, _)| raft.effective_election_ticks()).max().unwrap()
+        cluster.members.values().map(|it| it.raft.effective_election_ticks()).max().unwrap()
     };
     cluster.run_until(|cluster| longest(cluster) > 15);
     assert_eq!(longest(&cluster), 30);
@@ -334,7 +134,7 @@ fn large_entry_crosses_thin_link_once() {
     let next = cluster.raft(1).core.log.last().index.next();
     cluster.raft(1).progress_mut(id(3)).unwrap().restart(next);
     cluster.propose(320_000);
-    let millis = cluster.run_until(|cluster| cluster.members[&3].0.core.log.committed() == next);
+    let millis = cluster.run_until(|cluster| cluster.members[&3].raft.core.log.committed() == next);
     assert!(millis <= 10_500, "{millis}");
     assert_eq!(cluster.sent.iter().map(data_bytes).sum::<u64>(), 2 * 320_000);
     let appends = cluster.sent.iter().filter(|message| message.body.name() == "append").count();

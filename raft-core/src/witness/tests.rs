@@ -1,7 +1,7 @@
 //! Tests of the witness's configuration rules and timing. The scripts `witness_*.txt` cover the
 //! protocol.
 
-use crate::timeouts::tests::{Cluster, id};
+use crate::testing::timed::{Cluster, id};
 use crate::*;
 use bytes::Bytes;
 use std::prelude::v1::*;
@@ -25,7 +25,7 @@ fn cluster(count: u64, round_trip: u64) -> Cluster {
 }
 
 fn status(cluster: &Cluster) -> WitnessStatus {
-    cluster.members[&1].0.witness_status().unwrap()
+    cluster.members[&1].raft.witness_status().unwrap()
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn writes_resume_within_six_timeouts() {
             cluster.stopped.extend(lost_site);
             cluster.propose(1);
             let millis = cluster.run_until(|cluster| {
-                let leader = cluster.leader().map(|leader| &cluster.members[&leader].0);
+                let leader = cluster.leader().map(|leader| &cluster.members[&leader].raft);
                 leader.is_some_and(|raft| {
                     let status = raft.status();
                     status.committed > committed && status.committed == status.last.index
@@ -135,7 +135,7 @@ fn entry_in_transit_postpones_activation() {
         cluster.propose(bytes);
         let last = cluster.raft(1).status().last.index;
         let millis = cluster.run_until(|cluster| {
-            status(cluster).is_active || cluster.members[&1].0.status().committed == last
+            status(cluster).is_active || cluster.members[&1].raft.status().committed == last
         });
         assert_eq!((status(&cluster).is_active, millis >= 5_000), (activates, true));
     }
@@ -147,7 +147,7 @@ fn transfer_to_far_voter_keeps_standby() {
     cluster.round_trips.extend([(3, 100), (4, 100)]);
     cluster.run(2_000);
     cluster.raft(1).handle(Event::Transfer { to: NodeId(2) });
-    cluster.run_until(|cluster| cluster.members[&2].0.witness_status().is_some());
+    cluster.run_until(|cluster| cluster.members[&2].raft.witness_status().is_some());
     assert!(!cluster.raft(2).witness_status().unwrap().is_active);
 }
 
