@@ -17,9 +17,6 @@ use holm_raft_core::{HardState, Switch, Term};
 use member::PreVotes;
 use stateright::{Checker, DiscoveryClassification, HasDiscoveries, Model};
 
-/// The number of exploration threads, chosen for small CI machines.
-const THREADS: usize = 2;
-
 /// More steps than this suggest that equivalent states get different fingerprints.
 const STEPS_MAX: usize = 200_000_000;
 
@@ -34,9 +31,11 @@ fn bounds(ordinary: Bounds, large: Bounds) -> Bounds {
 
 fn explore(name: &str, start: Start, bounds: Bounds) {
     let (steps, continuations) = Default::default();
+    // Threads contend for the caches. They help only with the large bounds, whose tests run alone.
+    let threads = if std::env::var_os("HOLM_EXHAUSTIVE").is_some() { 2 } else { 1 };
     let checker = Exploration { start, bounds: bounds.clone(), steps, continuations }
         .checker()
-        .threads(THREADS)
+        .threads(threads)
         .target_state_count(STEPS_MAX)
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()

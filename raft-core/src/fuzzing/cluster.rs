@@ -121,7 +121,7 @@ impl Cluster {
 
     /// Ticks a member until its term increases, for at most 40 ticks.
     pub(super) fn tick_until_next_term(&mut self, position: usize) {
-        let term = |cluster: &Self| cluster.nodes[position].raft.status().term;
+        let term = |cluster: &Self| cluster.nodes[position].raft.status_summary().term;
         let before = term(self);
         for _ in 0..40 {
             self.tick(position);
@@ -142,8 +142,9 @@ impl Cluster {
 
     /// Returns the position of the leader with the highest term.
     pub(super) fn leader(&self) -> Option<usize> {
-        let is_leader = |position: &usize| self.nodes[*position].raft.status().role == "leader";
-        let term = |position: &usize| self.nodes[*position].raft.status().term;
+        let is_leader =
+            |position: &usize| self.nodes[*position].raft.status_summary().role == "leader";
+        let term = |position: &usize| self.nodes[*position].raft.status_summary().term;
         (0..self.nodes.len()).filter(is_leader).max_by_key(term)
     }
 
@@ -254,7 +255,11 @@ impl Cluster {
     /// Makes a member's oldest `count` writes and snapshot chunks durable, and reports the
     /// completions to the core.
     fn acknowledge_some(&mut self, position: usize, count: usize) {
-        let (messages, event) = self.nodes[position].complete_writes(count);
+        let node = &mut self.nodes[position];
+        if node.pending_writes.is_empty() && node.pending_chunks.is_empty() {
+            return;
+        }
+        let (messages, event) = node.complete_writes(count);
         self.network.extend(messages);
         if let Some(event) = event {
             self.handle(position, event);
@@ -305,7 +310,7 @@ impl Cluster {
             let index = snapshot.meta.last.index.0.to_le_bytes();
             assert!(snapshot.data.ends_with(&index), "the data belongs to the snapshot");
         }
-        let term = self.nodes[position].raft.status().term;
+        let term = self.nodes[position].raft.status_summary().term;
         for entry in batch.applied {
             let index = entry.id.index;
             self.commit_terms.entry(index).or_insert(term);
@@ -336,7 +341,7 @@ impl Cluster {
     /// Checks a member's term for monotonicity, and a leader for Election Safety and Leader
     /// Completeness.
     fn check(&mut self, position: usize) {
-        let status = self.nodes[position].raft.status();
+        let status = self.nodes[position].raft.status_summary();
         let previous_term = core::mem::replace(&mut self.last_seen_terms[position], status.term);
         // A member that has restarted is exempt, because a crash may lose an unsynced term.
         assert!(
@@ -344,8 +349,12 @@ impl Cluster {
             "terms never decrease"
         );
         if status.role == "leader" {
-            let me = *self.leaders.entry(status.term).or_insert(status.me);
-            assert_eq!(me, status.me, "election safety (figure 3)");
+            let me = self.nodes[position].me;
+            assert_eq!(
+                *self.leaders.entry(status.term).or_insert(me),
+                me,
+                "election safety (figure 3)"
+            );
             self.check_completeness(position);
         }
     }
@@ -354,7 +363,7 @@ impl Cluster {
     /// every entry that was *committed* in an earlier term.
     fn check_completeness(&self, position: usize) {
         let node = &self.nodes[position];
-        let term = node.raft.status().term;
+        let term = node.raft.status_summary().term;
         for (index, entry) in self.ledger.iter().rev().take(20) {
             let is_earlier_term = self.commit_terms[index] < term;
             // Skip the entries that the leader has compacted.

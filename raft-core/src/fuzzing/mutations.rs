@@ -31,20 +31,21 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::WithdrawalIgnored,
 ];
 
-/// The mutations that the random schedules must detect.
-const DETECTED_BY_SCHEDULES: &[Mutation] = &[
-    Mutation::PreVoteCountsAsVote,
-    Mutation::IndexComparedBeforeTerm,
-    Mutation::TruncateWithoutConflict,
-    Mutation::AckBeforeDurable,
-    Mutation::ReadBeforeOwnTermCommit,
-    Mutation::LeaseKeptOnStepDown,
-    Mutation::SnapshotLosesConfiguration,
-    Mutation::ChunkAcceptedAfterGap,
-    Mutation::InstallBehindCommit,
-    Mutation::SnapshotOfALaterConfiguration,
-    Mutation::OnlyTheNewHalfVotes,
-    Mutation::ConfigurationOutlivesItsEntry,
+/// The mutations that the random schedules must detect, each with the seed at which the search
+/// starts. If a seed no longer fails, the test takes longer, and prints one that does.
+const DETECTED_BY_SCHEDULES: &[(Mutation, u64)] = &[
+    (Mutation::PreVoteCountsAsVote, 134),
+    (Mutation::IndexComparedBeforeTerm, 44),
+    (Mutation::TruncateWithoutConflict, 839),
+    (Mutation::AckBeforeDurable, 69),
+    (Mutation::ReadBeforeOwnTermCommit, 6),
+    (Mutation::LeaseKeptOnStepDown, 2149),
+    (Mutation::SnapshotLosesConfiguration, 70),
+    (Mutation::ChunkAcceptedAfterGap, 97),
+    (Mutation::InstallBehindCommit, 35),
+    (Mutation::SnapshotOfALaterConfiguration, 72),
+    (Mutation::OnlyTheNewHalfVotes, 1270),
+    (Mutation::ConfigurationOutlivesItsEntry, 9),
 ];
 
 /// Runs `test` with a mutation enabled. Returns the first line of the error or panic, if any.
@@ -74,9 +75,12 @@ fn script_failure(mutation: Option<Mutation>, scripts: &[(String, String)]) -> O
     })
 }
 
-/// Returns the first failure among the first `count` random schedules.
-fn schedule_failure(mutation: Option<Mutation>, count: u64) -> Option<String> {
-    (0..count).find_map(|seed| {
+/// Returns the first failure among the random schedules of these seeds.
+fn schedule_failure(
+    mutation: Option<Mutation>,
+    mut seeds: impl Iterator<Item = u64>,
+) -> Option<String> {
+    seeds.find_map(|seed| {
         // How many of every 256 steps are fault-free. Each schedule has 1,500 steps.
         let healthy_share = [0, 100, 180, 230][usize::try_from(seed / 8 % 4).unwrap()];
         let run = || {
@@ -95,7 +99,8 @@ fn every_mutation_is_detected() {
     };
     let scripts: Vec<_> = script_paths().into_iter().map(read).collect();
     assert_eq!(script_failure(None, &scripts), None, "no mutation is enabled");
-    assert_eq!(schedule_failure(None, 1_000), None, "no mutation is enabled");
+    let seeds = (0..1_000).chain(DETECTED_BY_SCHEDULES.iter().map(|(_, seed)| *seed));
+    assert_eq!(schedule_failure(None, seeds), None, "no mutation is enabled");
 
     // Detected mutations panic on this thread. Silence those panics, but not those of other tests.
     let (hook, quiet_thread) = (take_hook(), std::thread::current().id());
@@ -113,9 +118,10 @@ fn every_mutation_is_detected() {
         if !NOT_DETECTED_BY_SCRIPTS.contains(&mutation) {
             report(mutation, "the scripts", script_failure(Some(mutation), &scripts));
         }
-        if DETECTED_BY_SCHEDULES.contains(&mutation) {
-            report(mutation, "random schedules", schedule_failure(Some(mutation), SCHEDULES_MAX));
-        }
+    }
+    for &(mutation, first) in DETECTED_BY_SCHEDULES {
+        let seeds = (first..SCHEDULES_MAX).chain(0..first);
+        report(mutation, "random schedules", schedule_failure(Some(mutation), seeds));
     }
     let _ = take_hook();
     assert!(missed.is_empty(), "not detected: {missed:#?}");

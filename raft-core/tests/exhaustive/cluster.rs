@@ -143,6 +143,17 @@ impl Exploration {
         !member.node.pending_writes.is_empty()
             && member.node.pending_writes.len() >= self.bounds.writes
     }
+
+    /// Whether a delivery may change the state. Most are duplicates, which need no copy of it.
+    fn has_effect(&self, cluster: &Cluster, fingerprint: u64, message: &Message) -> bool {
+        let (before, syncs) = (&cluster.members[receiver_position(message)], self.syncs(cluster));
+        let (after, sent, reports) =
+            self.steps.outcome(before, Step::Receive(fingerprint), Some(message), syncs);
+        let is_new = |(fingerprint, message): &FingerprintedMessage| {
+            cluster.find(*fingerprint).is_err() && !cluster.is_obsolete(message, self.bounds.stale)
+        };
+        after != *before || !reports.is_empty() || sent.iter().any(is_new)
+    }
 }
 
 impl Model for Exploration {
@@ -208,7 +219,9 @@ impl Model for Exploration {
             return;
         }
         for (fingerprint, message) in cluster.network.iter() {
-            if !self.is_busy(&cluster.members[receiver_position(message)]) {
+            if !self.is_busy(&cluster.members[receiver_position(message)])
+                && self.has_effect(cluster, *fingerprint, message)
+            {
                 actions.push((receiver_position(message), Step::Receive(*fingerprint)));
             }
         }
@@ -338,16 +351,18 @@ impl Cluster {
     }
 
     fn message(&self, fingerprint: u64) -> &Message {
-        let position =
-            self.network.binary_search_by_key(&fingerprint, |(fingerprint, _)| *fingerprint);
-        &self.network[position.expect("what arrives was sent")].1
+        &self.network[self.find(fingerprint).expect("what arrives was sent")].1
+    }
+
+    fn find(&self, fingerprint: u64) -> Result<usize, usize> {
+        self.network.binary_search_by_key(&fingerprint, |(fingerprint, _)| *fingerprint)
     }
 
     fn send(&mut self, messages: &[FingerprintedMessage], stale: Stale) {
         for (fingerprint, message) in messages {
-            let slot =
-                self.network.binary_search_by_key(fingerprint, |(fingerprint, _)| *fingerprint);
-            if let (Err(slot), false) = (slot, self.is_obsolete(message, stale)) {
+            if let Err(slot) = self.find(*fingerprint)
+                && !self.is_obsolete(message, stale)
+            {
                 Arc::make_mut(&mut self.network).insert(slot, (*fingerprint, Arc::clone(message)));
             }
         }
