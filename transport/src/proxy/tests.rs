@@ -47,7 +47,7 @@ async fn request_for(url: &str, address: &str, response: &[u8]) -> Vec<u8> {
     request
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn http_tunnel_keeps_first_bytes() {
     let start = |target| format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: holm");
     let request = request_for("proxy:3128", "[::1]:443", HTTP_OK).await;
@@ -58,7 +58,7 @@ async fn http_tunnel_keeps_first_bytes() {
     assert_eq!(request, format!("{}\r\n{header}\r\n\r\n", start("hub:7600")).as_bytes());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn socks_tunnel_keeps_first_bytes() {
     let ipv6 = [&b"\x04"[..], &[0; 15], b"\x01"].concat();
     for (host, encoded) in
@@ -87,7 +87,7 @@ fn response_variants_open_tunnel() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusal_names_code_but_no_password() {
     let oversized = [b"HTTP/1.1 200 ", &[b'a'; http::HEAD_BYTES_MAX][..], b"\n\n"].concat();
     let error = run(&Proxy::new("p").unwrap(), &oversized, usize::MAX).unwrap_err();
@@ -111,7 +111,7 @@ async fn refusal_names_code_but_no_password() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn island_and_exceptions_bypass_proxy() {
     let inner = Arc::new(Scripted { response: HTTP_OK.to_vec(), ..Scripted::default() });
     let network = Proxy::new("proxy:1").unwrap().no_proxy("near").unwrap().wrap(inner.clone());

@@ -21,21 +21,15 @@ fn dialling(address: &str, secrets: &[u8]) -> Config {
 /// Waits until `two` has refused a connection for `reason`, and checks that neither member has
 /// reported a peer as up.
 async fn expect_refusal(two: &mut Endpoint, one: &mut Endpoint, reason: RefusalReason) {
-    let refused = async {
-        while !two.transport.refusal_counts().contains_key(&reason) {
-            tokio::task::yield_now().await;
-        }
-    };
-    with_timeout(refused).await;
+    wait_until(|| two.transport.refusal_counts().contains_key(&reason)).await;
     assert!(one.inbound.is_empty() && two.inbound.is_empty(), "a peer is up");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn members_with_secret_and_keys_connect() {
     let (mut two, address) = listening(&[1]).await;
     let mut one = Endpoint::start(dialling(&address, &[1]));
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
     one.exchange_messages(&mut two).await;
     assert_eq!(
         (one.peer(2).reached, two.peer(1).reached),
@@ -44,7 +38,7 @@ async fn members_with_secret_and_keys_connect() {
     assert!(one.peer(2).lost.is_empty() && two.peer(1).lost.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_key_closes_connection() {
     let (two, address) = listening(&[1]).await;
     let mut one = Endpoint::start(dialling(&address, &[1]));
@@ -54,7 +48,7 @@ async fn new_key_closes_connection() {
     one.expect_down(two.me).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn adjacent_rotation_steps_connect() {
     // Each pair is one step of a rotation: the new secret is added, moved to the front, and left
     // alone in the ring.
@@ -62,14 +56,13 @@ async fn adjacent_rotation_steps_connect() {
         for (mine, other) in [(first, second), (second, first)] {
             let (mut two, address) = listening(other).await;
             let mut one = Endpoint::start(dialling(&address, mine));
-            one.expect_up(two.me).await;
-            two.expect_up(one.me).await;
+            one.expect_link(&mut two).await;
             one.exchange_messages(&mut two).await;
         }
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn live_rotation_keeps_links_and_sessions() {
     let (listener, address) = bind_port().await;
     let hub = encrypted_config(member(2), Some(listener), vec![awaited_peer(1), awaited_peer(3)]);
@@ -106,20 +99,20 @@ async fn live_rotation_keeps_links_and_sessions() {
     while one.next().await != (Inbound::Note { from: three.me, note: note.clone() }) {}
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn insecure_transport_rejects_key_ring() {
     let one = Endpoint::start(config(member(1), None, vec![awaited_peer(2)]));
     assert_eq!(one.transport.set_key_ring(ring(&[1])), Err(Error::Insecure));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_secret_is_refused() {
     let (mut two, address) = listening(&[1]).await;
     let mut one = Endpoint::start(dialling(&address, &[2]));
     expect_refusal(&mut two, &mut one, RefusalReason::Secret).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_cluster_is_refused() {
     let (mut two, address) = listening(&[1]).await;
     let other = Config { cluster: "other".to_owned(), ..dialling(&address, &[1]) };
@@ -127,7 +120,7 @@ async fn wrong_cluster_is_refused() {
     expect_refusal(&mut two, &mut one, RefusalReason::Cluster).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_key_is_refused() {
     let (mut two, address) = listening(&[1]).await;
     let stolen = Config { security: encrypted(3, &[1]), ..dialling(&address, &[1]) };
@@ -135,7 +128,7 @@ async fn wrong_key_is_refused() {
     expect_refusal(&mut two, &mut one, RefusalReason::Key).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_member_is_refused() {
     let (mut two, address) = listening(&[1]).await;
     let four = config(member(4), None, vec![dialled_peer(2, &address)]);
@@ -143,24 +136,19 @@ async fn unknown_member_is_refused() {
     expect_refusal(&mut two, &mut four, RefusalReason::Stranger).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_member_at_address_is_refused() {
     // Member 3 listens at the address of member 2. It knows the secret, but has another id and key.
     let (listener, address) = bind_port().await;
     let three = config(member(3), Some(listener), vec![awaited_peer(1)]);
     let three = Endpoint::start(Config { security: encrypted(3, &[1]), ..three });
     let one = Endpoint::start(dialling(&address, &[1]));
-    let failed = async {
-        while one.peer(2).dials_failed == 0 {
-            tokio::task::yield_now().await;
-        }
-    };
-    with_timeout(failed).await;
+    wait_until(|| one.peer(2).dials_failed > 0).await;
     assert!(three.transport.refusal_counts().contains_key(&RefusalReason::Destination));
     assert!(one.inbound.is_empty() && three.inbound.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn encrypted_and_insecure_refuse_each_other() {
     let (_two, address) = listening(&[1]).await;
     let insecure = Config { security: Security::Insecure, ..dialling(&address, &[1]) };
@@ -168,12 +156,7 @@ async fn encrypted_and_insecure_refuse_each_other() {
     let _other = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
     for config in [insecure, dialling(&insecure_address, &[1])] {
         let one = Endpoint::start(config);
-        let refused = async {
-            while !one.transport.refusal_counts().contains_key(&RefusalReason::Security) {
-                tokio::task::yield_now().await;
-            }
-        };
-        with_timeout(refused).await;
+        wait_until(|| one.transport.refusal_counts().contains_key(&RefusalReason::Security)).await;
         let error = one.peer(2).last_error.expect("an error");
         assert!(error.contains("insecure = true"), "{error}");
     }
@@ -186,16 +169,15 @@ type Tamper = fn(connection: usize, offset: usize, bytes: &mut Vec<u8>);
 /// Starts a man-in-the-middle proxy to `address`. Returns the proxy's address and its connection
 /// counter.
 async fn start_proxy(address: String, tamper: Tamper) -> (String, Arc<AtomicUsize>) {
-    let (listener, proxy_address) = bind_port().await;
+    let (mut listener, proxy_address) = bind_port().await;
     let connections = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&connections);
     tokio::task::spawn(async move {
         loop {
-            let (dialler, _) = listener.accept().await.expect("a dial");
+            let (dialler, upstream) = intercept(&mut listener, &address).await;
             let number = counter.fetch_add(1, Ordering::SeqCst);
-            let upstream = TcpStream::connect(&address).await.expect("the listener");
-            let (mut from, mut back) = tokio::io::split(dialler);
-            let (mut responses, mut to) = tokio::io::split(upstream);
+            let (mut from, mut back) = (dialler.reader, dialler.writer);
+            let (mut responses, mut to) = (upstream.reader, upstream.writer);
             tokio::task::spawn(async move {
                 let _ = tokio::io::copy(&mut responses, &mut back).await;
                 let _ = back.shutdown().await;
@@ -217,7 +199,7 @@ async fn start_proxy(address: String, tamper: Tamper) -> (String, Arc<AtomicUsiz
     (proxy_address, connections)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tampering_closes_only_that_connection() {
     let (mut two, address) = listening(&[1]).await;
     // Alter the first connection long after its handshake, and leave later connections intact.
@@ -229,8 +211,7 @@ async fn tampering_closes_only_that_connection() {
     })
     .await;
     let mut one = Endpoint::start(dialling(&proxy_address, &[1]));
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
     let note = Bytes::from(vec![7; 8000]);
     one.transport.send_control(two.me.node, note.clone()).expect("up");
     two.expect_down(one.me).await;
@@ -242,29 +223,28 @@ async fn tampering_closes_only_that_connection() {
     assert!(connections.load(Ordering::SeqCst) >= 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replayed_session_is_refused() {
     let (two, address) = listening(&[1]).await;
     // A proxy that records everything that an honest dialler sends.
-    let (listener, recorder) = bind_port().await;
+    let (mut listener, recorder) = bind_port().await;
     let upstream = address.clone();
     let recording = tokio::task::spawn(async move {
-        let (dialler, _) = listener.accept().await.expect("a dial");
-        let upstream = TcpStream::connect(upstream).await.expect("the listener");
-        let (mut from, mut back) = tokio::io::split(dialler);
-        let (mut responses, mut to) = tokio::io::split(upstream);
+        let (dialler, upstream) = intercept(&mut listener, &upstream).await;
+        let (mut from, mut back) = (dialler.reader, dialler.writer);
+        let (mut responses, mut to) = (upstream.reader, upstream.writer);
         tokio::task::spawn(async move { tokio::io::copy(&mut responses, &mut back).await });
         let (mut recorded, mut buffer) = (Vec::new(), [0; 4096]);
         while let Ok(read @ 1..) = from.read(&mut buffer).await {
             recorded.extend_from_slice(&buffer[..read]);
             to.write_all(&buffer[..read]).await.expect("open");
         }
+        to.shutdown().await.expect("open");
         recorded
     });
     let mut two = two;
     let mut one = Endpoint::start(dialling(&recorder, &[1]));
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
     for _ in 0..8 {
         one.transport.send_control(two.me.node, Bytes::from_static(&[1; 64])).expect("up");
         assert!(matches!(two.next().await, Inbound::Note { .. }));
@@ -297,7 +277,7 @@ async fn start_pair(epochs: [Epoch; 2], security: fn(u64) -> Security) -> [Endpo
 const SECURITY_MODES: [fn(u64) -> Security; 2] =
     [|_| Security::Insecure, |node| encrypted(node, &[1])];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn different_epochs_are_refused() {
     for security in SECURITY_MODES {
         for epochs in [[ONE, Epoch::FIRST], [Epoch::FIRST, ONE], [ONE, OTHER]] {
@@ -307,25 +287,23 @@ async fn different_epochs_are_refused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn equal_or_unassigned_epochs_connect() {
     for security in SECURITY_MODES {
         for epochs in [[ONE, ONE], [ONE, Epoch::UNASSIGNED], [Epoch::UNASSIGNED, Epoch::FIRST]] {
             let [mut first, mut second] = start_pair(epochs, security).await;
-            first.expect_up(second.me).await;
-            second.expect_up(first.me).await;
+            first.expect_link(&mut second).await;
             first.exchange_messages(&mut second).await;
         }
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn member_connects_after_epoch_change() {
     for security in SECURITY_MODES {
         let [mut first, mut second] = start_pair([ONE, Epoch::FIRST], security).await;
         expect_refusal(&mut first, &mut second, RefusalReason::Epoch).await;
         second.transport.change_epoch(ONE);
-        second.expect_up(first.me).await;
-        first.expect_up(second.me).await;
+        second.expect_link(&mut first).await;
     }
 }

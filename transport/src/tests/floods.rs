@@ -21,8 +21,7 @@ async fn connected_pair() -> (Endpoint, Endpoint, MemoryNetwork) {
     let mut two = Endpoint::start(two);
     let one = encrypted_config(member(1), None, vec![dialled_peer(2, "the door")]);
     let mut one = Endpoint::start(Config { network: Arc::new(network.clone()), ..one });
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
     (one, two, network)
 }
 
@@ -61,12 +60,7 @@ fn half_open_flood_has_bounded_memory() {
     assert!(network.0.live.load(Ordering::SeqCst) > 0, "some handshakes are pending");
     runtime.block_on(async {
         tokio::time::sleep(Timing::default().hello_timeout * TIMEOUT_FACTOR_MAX).await;
-        let gone = async {
-            while network.0.live.load(Ordering::SeqCst) > 0 {
-                tokio::task::yield_now().await;
-            }
-        };
-        with_timeout(gone).await;
+        wait_until(|| network.0.live.load(Ordering::SeqCst) == 0).await;
         one.exchange_messages(&mut two).await;
     });
     let refused = two.transport.refusal_counts();
@@ -86,13 +80,11 @@ fn half_open_flood_has_bounded_memory() {
 async fn tcp_flood_leaves_link_intact() {
     // Open few connections at a time, so that the test runs with a limit of a thousand open files.
     const WAVE: usize = 250;
-    let (listener, address) = bind_port().await;
-    let mut two =
-        Endpoint::start(encrypted_config(member(2), Some(listener), vec![awaited_peer(1)]));
-    let mut one =
-        Endpoint::start(encrypted_config(member(1), None, vec![dialled_peer(2, &address)]));
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    let (mut two, address) =
+        start_on_tcp(encrypted_config(member(2), None, vec![awaited_peer(1)])).await;
+    let (mut one, _) =
+        start_on_tcp(encrypted_config(member(1), None, vec![dialled_peer(2, &address)])).await;
+    one.expect_link(&mut two).await;
     let refused = |two: &Endpoint| {
         let refused = two.transport.refusal_counts();
         assert!(
@@ -106,22 +98,12 @@ async fn tcp_flood_leaves_link_intact() {
     for wave in 1..=FLOOD_CONNECTIONS / WAVE {
         let mut connections = Vec::new();
         for _ in 0..WAVE {
-            connections.push(TcpStream::connect(&address).await.expect("a listener"));
+            connections.push(Tcp.dial(&address).await.expect("a listener"));
         }
-        let processed = async {
-            while refused(&two) < wave * WAVE - per_address_max {
-                tokio::task::yield_now().await;
-            }
-        };
-        with_timeout(processed).await;
+        wait_until(|| refused(&two) >= wave * WAVE - per_address_max).await;
         one.exchange_messages(&mut two).await;
     }
-    let over = async {
-        while refused(&two) < FLOOD_CONNECTIONS {
-            tokio::task::yield_now().await;
-        }
-    };
-    with_timeout(over).await;
+    wait_until(|| refused(&two) >= FLOOD_CONNECTIONS).await;
     one.exchange_messages(&mut two).await;
     assert!(one.inbound.is_empty() && two.inbound.is_empty(), "no peer went up or down");
 }
@@ -215,8 +197,7 @@ async fn member_connects_despite_slow_handshakes() {
     two.expect_down(member(1)).await;
     let one = encrypted_config(member(1), None, vec![dialled_peer(2, "the door")]);
     let mut one = Endpoint::start(Config { network: Arc::new(network), seed: [3; 32], ..one });
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
     assert_eq!(
         two.transport.refusal_counts(),
         [(RefusalReason::Crowded, 1)].into(),
@@ -267,7 +248,7 @@ async fn slow_listener_times_out_and_is_redialled() {
     assert!(one.inbound.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusals_are_counted_and_rate_logged() {
     let (log, _guard) = Log::capture();
     let (listener, address) = bind_port().await;

@@ -18,12 +18,11 @@ async fn honest_pair() -> (Endpoint, Endpoint, String) {
     config_2.limits.note_bytes_max = 1 << 10;
     let mut two = Endpoint::start(config_2);
     let mut one = Endpoint::start(config(member(1), None, vec![dialled_peer(2, &address)]));
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
     (one, two, address)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_first_frame_is_refused_by_reason() {
     let (mut one, mut two, address) = honest_pair().await;
     let (three, to) = (member(3), two.me.node);
@@ -63,26 +62,21 @@ async fn invalid_first_frame_is_refused_by_reason() {
     assert!(two.inbound.is_empty(), "nothing else happened");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dialler_of_other_cluster_is_refused() {
     let (listener, address) = bind_port().await;
     let two = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
     let mut other = config(member(1), None, vec![dialled_peer(2, &address)]);
     other.cluster = "other".to_owned();
     let one = Endpoint::start(other);
-    let failed = async {
-        while one.transport.peers()[0].dials_failed == 0 {
-            tokio::task::yield_now().await;
-        }
-    };
-    with_timeout(failed).await;
+    wait_until(|| one.transport.peers()[0].dials_failed > 0).await;
     let error = one.transport.peers()[0].last_error.clone().expect("an error");
     assert!(error.contains("see the peer's log"), "{error}");
     assert!(two.transport.refusal_counts()[&RefusalReason::Cluster] >= 1);
     assert!(one.inbound.is_empty() && two.inbound.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn oversized_frame_closes_only_its_link() {
     let (mut one, mut two, address) = honest_pair().await;
     let mut raw = RawPeer::connect_insecure(&address, member(3), 7, two.me).await;
@@ -95,7 +89,7 @@ async fn oversized_frame_closes_only_its_link() {
     one.exchange_messages(&mut two).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn spoofed_source_or_destination_is_dropped() {
     let (one, mut two, address) = honest_pair().await;
     let (three, to) = (member(3), two.me);
@@ -127,7 +121,7 @@ async fn spoofed_source_or_destination_is_dropped() {
     assert_eq!(lost[&DropReason::TooLong], 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn second_hello_closes_connection() {
     let (_one, mut two, address) = honest_pair().await;
     let three = member(3);
@@ -138,12 +132,11 @@ async fn second_hello_closes_connection() {
     two.expect_down(three).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_connections_evict_oldest_handshake() {
     let (listener, address) = bind_port().await;
     let mut config_2 = config(member(2), Some(listener), vec![awaited_peer(1)]);
     (config_2.limits.handshakes_max, config_2.limits.handshakes_per_address_max) = (2, 2);
-    config_2.timing.hello_timeout = Duration::from_secs(3600);
     let mut two = Endpoint::start(config_2);
     let (mut first, _) = RawPeer::connect_and_open(&address).await;
     let _second = RawPeer::connect(&address).await;
@@ -151,12 +144,11 @@ async fn idle_connections_evict_oldest_handshake() {
     assert_eq!(first.next().await, None);
     assert_eq!(two.transport.refusal_counts()[&RefusalReason::Crowded], 1);
     let mut one = Endpoint::start(config(member(1), None, vec![dialled_peer(2, &address)]));
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
     one.exchange_messages(&mut two).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_connection_times_out() {
     let (listener, address) = bind_port().await;
     let mut config_2 = config(member(2), Some(listener), vec![awaited_peer(1)]);
@@ -168,7 +160,7 @@ async fn silent_connection_times_out() {
     assert_eq!(two.transport.refusal_counts()[&RefusalReason::Silent], 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_config_is_rejected_with_hint() {
     let refused = |invalidate: fn(&mut Config)| {
         let mut config = config(member(1), None, vec![awaited_peer(2)]);
@@ -196,8 +188,7 @@ async fn encrypted_honest_pair() -> (Endpoint, Endpoint, String) {
     let mut two = Endpoint::start(two);
     let mut one =
         Endpoint::start(encrypted_config(member(1), None, vec![dialled_peer(2, &address)]));
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
     (one, two, address)
 }
 
@@ -208,7 +199,7 @@ fn control_header(from: MemberId) -> Header {
 /// Produces the bytes that the hostile member sends after its handshake.
 type Attack = fn(&mut RawPeer) -> Vec<u8>;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bad_encrypted_frame_closes_only_its_link() {
     let (log, _guard) = Log::capture();
     let (mut one, mut two, address) = encrypted_honest_pair().await;
@@ -266,7 +257,7 @@ async fn bad_encrypted_frame_closes_only_its_link() {
     assert!(one.inbound.is_empty() && two.inbound.is_empty(), "no other peer went up or down");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_frames_are_dropped_and_logged() {
     let (log, _guard) = Log::capture();
     let (_one, mut two, address) = encrypted_honest_pair().await;
@@ -292,7 +283,7 @@ async fn invalid_frames_are_dropped_and_logged() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn member_cannot_forge_relayed_frames() {
     let (mut one, mut two, address) = encrypted_honest_pair().await;
     let three = member(3);
@@ -320,23 +311,22 @@ async fn member_cannot_forge_relayed_frames() {
     one.exchange_messages(&mut two).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replay_into_later_connection_fails() {
     // The number of bytes that the dialler sends during its handshake: two unencrypted frames.
     const HANDSHAKE: usize = 36 + 100 + 36 + 112;
     let (listener, address) = bind_port().await;
     let mut two =
         Endpoint::start(encrypted_config(member(2), Some(listener), vec![awaited_peer(1)]));
-    let (proxy, proxy_address) = bind_port().await;
+    let (mut proxy, proxy_address) = bind_port().await;
     // A proxy that records the first connection, and replays it inside the second.
     let (stop, mut stopped) = tokio::sync::oneshot::channel();
     tokio::task::spawn(async move {
         let mut recorded = Vec::new();
         for connection in 0.. {
-            let (dialler, _) = proxy.accept().await.expect("a dial");
-            let upstream = TcpStream::connect(&address).await.expect("the listener");
-            let (mut from, mut back) = tokio::io::split(dialler);
-            let (mut responses, mut to) = tokio::io::split(upstream);
+            let (dialler, upstream) = intercept(&mut proxy, &address).await;
+            let (mut from, mut back) = (dialler.reader, dialler.writer);
+            let (mut responses, mut to) = (upstream.reader, upstream.writer);
             tokio::task::spawn(async move { tokio::io::copy(&mut responses, &mut back).await });
             let (mut forwarded, mut buffer) = (0, [0; HANDSHAKE]);
             while forwarded < HANDSHAKE {
@@ -358,12 +348,12 @@ async fn replay_into_later_connection_fails() {
                     break;
                 }
             }
+            let _ = to.shutdown().await;
         }
     });
     let mut one =
         Endpoint::start(encrypted_config(member(1), None, vec![dialled_peer(2, &proxy_address)]));
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
     let note = Bytes::from(vec![5; 512]);
     for _ in 0..8 {
         one.transport.send_control(two.me.node, note.clone()).expect("up");
@@ -380,7 +370,7 @@ async fn replay_into_later_connection_fails() {
     assert!(two.inbound.is_empty(), "no message was delivered twice");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn record_flood_is_bounded() {
     let (mut one, mut two, address) = encrypted_honest_pair().await;
     let three = member(3);
@@ -438,27 +428,16 @@ async fn record_flood_is_bounded() {
     assert!(one.inbound.is_empty() && two.inbound.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn relaying_stops_at_hop_limit() {
     // The links form the chain 1, 2, 3, 4, so frames from 1 to 4 need two relays.
     for (hops_max, arrives) in [(2, true), (1, false)] {
-        let ports = [bind_port().await, bind_port().await, bind_port().await, bind_port().await];
-        let addresses: Vec<String> = ports.iter().map(|(_, address)| address.clone()).collect();
-        let mut ends = Vec::new();
-        for (node, (listener, _)) in (1..=4_u64).zip(ports) {
-            let peer = |other: u64| match usize::try_from(node) {
-                Ok(index) if other == node + 1 => dialled_peer(other, &addresses[index]),
-                _ => awaited_peer(other),
-            };
-            let peers = (1..=4).filter(|other| *other != node).map(peer).collect();
-            let mut config = config(member(node), Some(listener), peers);
+        let configure = |me, listener, peers| {
+            let mut config = config(me, listener, peers);
             config.limits.hops_max = Some(hops_max);
-            ends.push(Endpoint::start(config));
-        }
-        for end in &mut ends {
-            let others: Vec<_> = (1..=4).map(member).filter(|other| *other != end.me).collect();
-            end.expect_all_up(&others).await;
-        }
+            config
+        };
+        let mut ends = chain(configure).await;
         let [one, two, three, four] = &mut ends[..] else { panic!("four") };
         one.exchange_messages(three).await;
         let message = one.message(four.me, 1);
@@ -467,12 +446,7 @@ async fn relaying_stops_at_hop_limit() {
             assert_eq!(four.next().await, Inbound::Message(message));
             continue;
         }
-        let lost = async {
-            while !three.peer(2).lost.contains_key(&DropReason::HopsUsedUp) {
-                tokio::task::yield_now().await;
-            }
-        };
-        with_timeout(lost).await;
+        wait_until(|| three.peer(2).lost.contains_key(&DropReason::HopsUsedUp)).await;
         assert!(
             !two.peer(1).lost.contains_key(&DropReason::HopsUsedUp),
             "the first relay passed it on"

@@ -196,7 +196,7 @@ fn drops(three: &Endpoint) -> Vec<(u64, DropReason, u64)> {
 /// alteration.
 type Case = (&'static str, u64, DropReason, fn(&mut Frame));
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn altered_relayed_frames_are_dropped() {
     let (log, _guard) = Log::capture();
     let (mut one, mut three, mut relay) = through_a_relay(0).await;
@@ -248,7 +248,7 @@ async fn altered_relayed_frames_are_dropped() {
     assert!(one.inbound.is_empty() && three.inbound.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replayed_frames_are_delivered_once() {
     let (log, _guard) = Log::capture();
     let (mut one, mut three, mut relay) = through_a_relay(0).await;
@@ -275,7 +275,7 @@ async fn replayed_frames_are_delivered_once() {
     one.exchange_messages(&mut three).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn delayed_frame_arrives_out_of_order() {
     let (mut one, mut three, mut relay) = through_a_relay(0).await;
     relay.set_mode(Tampering::Hold);
@@ -291,7 +291,7 @@ async fn delayed_frame_arrives_out_of_order() {
     one.exchange_messages(&mut three).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn handshake_survives_relay_corruption() {
     let (mut one, mut three, _relay) = through_a_relay(3).await;
     let refused = [&one, &three].map(|end| end.transport.refusal_counts());
@@ -299,7 +299,7 @@ async fn handshake_survives_relay_corruption() {
     one.exchange_messages(&mut three).await;
 }
 
-/// A loopback network on which a relay holds back large relayed frames until they are released.
+/// A network on which a relay holds back large relayed frames until they are released.
 #[derive(Debug, Default)]
 struct DelayingNetwork(Mutex<Hold>);
 
@@ -335,12 +335,12 @@ impl DelayingNetwork {
 }
 
 impl Network for DelayingNetwork {
-    fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
-        Tcp.dial(address)
+    fn dial(&self, _: &str) -> BoxFuture<'_, Stream> {
+        unreachable!("the hub only listens")
     }
 
-    fn listen(&self, address: &str) -> BoxFuture<'_, Listener> {
-        Tcp.listen(address)
+    fn listen(&self, _: &str) -> BoxFuture<'_, Listener> {
+        unreachable!("the listener is bound")
     }
 
     fn pass_on(&self, frame: RelayedFrame, forward: &mut dyn FnMut(RelayedFrame)) {
@@ -364,7 +364,7 @@ impl Network for DelayingNetwork {
 /// Frames larger than this are the test's control messages, not pings or handshakes.
 const LARGE_FRAME_BYTES: usize = 300;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn frame_from_before_restart_is_dropped() {
     let ((hub_port, hub_address), (port_3, address_3)) = (bind_port().await, bind_port().await);
     let network = Arc::new(DelayingNetwork::default());
@@ -390,12 +390,7 @@ async fn frame_from_before_restart_is_dropped() {
     one.transport
         .send_control(NodeId(3), Bytes::from(vec![1; 2 * LARGE_FRAME_BYTES]))
         .expect("a way");
-    with_timeout(async {
-        while network.held() == 0 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    wait_until(|| network.held() > 0).await;
     one.transport.shutdown().await;
     three.expect_down(member(1)).await;
     // After its restart, member 1 also has a direct link to member 3.
@@ -404,12 +399,7 @@ async fn frame_from_before_restart_is_dropped() {
         vec![dialled_peer(2, &hub_address), dialled_peer(3, &address_3), awaited_peer(4)];
     restarted.seed[31] = 1;
     let _restarted = Endpoint::start(restarted);
-    with_timeout(async {
-        while three.peer(1).reached != Reachability::Inbound {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    wait_until(|| three.peer(1).reached == Reachability::Inbound).await;
     network.release();
     let note = Bytes::from(vec![4; 2 * LARGE_FRAME_BYTES]);
     four.transport.send_control(NodeId(3), note.clone()).expect("a way");

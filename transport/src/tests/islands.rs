@@ -4,7 +4,7 @@
 use super::*;
 use crate::{DropReason, Reachability};
 
-type Configure = fn(MemberId, Option<TcpListener>, Vec<Peer>) -> Config;
+type Configure = fn(MemberId, Option<Listener>, Vec<Peer>) -> Config;
 
 const BOTH: [Configure; 2] = [config, encrypted_config];
 
@@ -22,7 +22,7 @@ async fn hub_and_spokes(configure: Configure, adjust: fn(&mut Config)) -> [Endpo
     [spoke(1, 3), hub, spoke(3, 1)]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dial_only_spokes_talk_through_hub() {
     for configure in BOTH {
         let [mut one, mut hub, mut three] = hub_and_spokes(configure, |_| ()).await;
@@ -51,25 +51,10 @@ async fn dial_only_spokes_talk_through_hub() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fragmented_message_crosses_two_relays() {
     for configure in BOTH {
-        // The links form the chain 1, 2, 3, 4.
-        let ports = [bind_port().await, bind_port().await, bind_port().await, bind_port().await];
-        let addresses: Vec<String> = ports.iter().map(|(_, address)| address.clone()).collect();
-        let mut ends = Vec::new();
-        for (node, (listener, _)) in (1..=4_u64).zip(ports) {
-            let peer = |other: u64| match usize::try_from(node) {
-                Ok(index) if other == node + 1 => dialled_peer(other, &addresses[index]),
-                _ => awaited_peer(other),
-            };
-            let peers = (1..=4).filter(|other| *other != node).map(peer).collect();
-            ends.push(Endpoint::start(configure(member(node), Some(listener), peers)));
-        }
-        for end in &mut ends {
-            let others: Vec<_> = (1..=4).map(member).filter(|other| *other != end.me).collect();
-            end.expect_all_up(&others).await;
-        }
+        let mut ends = chain(configure).await;
         let [one, .., four] = &mut ends[..] else { panic!("four") };
         assert_eq!(one.peer(4).reached, Reachability::Via(NodeId(2)));
         let data: Bytes = (0..=u8::MAX).cycle().take(3 << 20).collect();
@@ -83,16 +68,17 @@ async fn fragmented_message_crosses_two_relays() {
 }
 
 /// Spawns a proxy that forwards one connection to `address` until its task is aborted.
-fn proxy(listener: TcpListener, address: String) -> tokio::task::JoinHandle<()> {
+fn proxy(mut listener: Listener, address: String) -> tokio::task::JoinHandle<()> {
     tokio::task::spawn(async move {
-        let (mut dialler, _) = listener.accept().await.expect("a dial");
+        let (dialler, upstream) = intercept(&mut listener, &address).await;
         drop(listener);
-        let mut upstream = TcpStream::connect(address).await.expect("a listener");
-        let _ = tokio::io::copy_bidirectional(&mut dialler, &mut upstream).await;
+        let [mut near, mut far] =
+            [dialler, upstream].map(|it| tokio::io::join(it.reader, it.writer));
+        let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
     })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn direct_to_relay_failover_does_not_flap() {
     for configure in BOTH {
         let ((hub_port, hub_address), (port_3, address_3)) = (bind_port().await, bind_port().await);
@@ -112,20 +98,17 @@ async fn direct_to_relay_failover_does_not_flap() {
         let proxy = proxy(proxy_port, address_3);
         let peers = vec![dialled_peer(2, &hub_address), dialled_peer(3, &proxy_address)];
         one.transport.set_peers(peers).expect("valid peers");
-        let wait_for = async |one: &Endpoint, three: &Endpoint, expected: [Reachability; 2]| {
-            while [one.peer(3).reached, three.peer(1).reached] != expected {
-                tokio::task::yield_now().await;
-            }
-        };
-        with_timeout(wait_for(&one, &three, [Reachability::Direct, Reachability::Inbound])).await;
+        let routes =
+            |one: &Endpoint, three: &Endpoint| [one.peer(3).reached, three.peer(1).reached];
+        wait_until(|| routes(&one, &three) == [Reachability::Direct, Reachability::Inbound]).await;
         one.exchange_messages(&mut three).await;
         proxy.abort();
-        with_timeout(wait_for(&one, &three, [Reachability::Via(NodeId(2)); 2])).await;
+        wait_until(|| routes(&one, &three) == [Reachability::Via(NodeId(2)); 2]).await;
         one.exchange_messages(&mut three).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn relaying_off_provides_no_route() {
     let off = |config: &mut Config| config.relaying = Relaying::Off;
     let [mut one, mut hub, mut three] = hub_and_spokes(config, off).await;
@@ -143,7 +126,7 @@ async fn relaying_off_provides_no_route() {
     assert_eq!(one.peer(3).reached, Reachability::Not);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn relay_shutdown_takes_its_routes_down() {
     for configure in BOTH {
         let [mut one, hub, mut three] = hub_and_spokes(configure, |_| ()).await;

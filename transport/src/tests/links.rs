@@ -1,7 +1,6 @@
 //! Direct links: how they are established, deduplicated, replaced, detected as dead and closed, and
 //! how they follow peers that move, restart, run twice or are removed.
 
-use super::memory_network::MemoryNetwork;
 use super::*;
 use crate::link::connection::CLOSE_DUPLICATE;
 use crate::network::connect_to;
@@ -14,15 +13,18 @@ use std::task::Poll;
 
 /// Starts member 1, which dials, and member 2, which only listens, and waits until both are up.
 async fn linked() -> (Endpoint, Endpoint, String) {
-    let (listener, address) = bind_port().await;
-    let mut acceptor = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
+    let (mut acceptor, address) = listening().await;
     let mut dialler = Endpoint::start(config(member(1), None, vec![dialled_peer(2, &address)]));
-    dialler.expect_up(acceptor.me).await;
-    acceptor.expect_up(dialler.me).await;
+    dialler.expect_link(&mut acceptor).await;
     (dialler, acceptor, address)
 }
 
-#[tokio::test]
+async fn listening() -> (Endpoint, String) {
+    let (listener, address) = bind_port().await;
+    (Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)])), address)
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_connection_carries_both_directions() {
     let (mut dialler, mut acceptor, _) = linked().await;
     dialler.exchange_messages(&mut acceptor).await;
@@ -36,7 +38,7 @@ async fn one_connection_carries_both_directions() {
     assert!(outbound.lost.is_empty() && back.lost.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn three_members_reach_each_other() {
     let ports = [bind_port().await, bind_port().await, bind_port().await];
     let addresses: Vec<String> = ports.iter().map(|(_, address)| address.clone()).collect();
@@ -47,11 +49,8 @@ async fn three_members_reach_each_other() {
         ends.push(Endpoint::start(config(member(node), Some(listener), peers)));
     }
     for end in &mut ends {
-        let both = [end.next().await, end.next().await];
-        let others = (1..=3).map(member).filter(|other| *other != end.me);
-        for peer in others {
-            assert!(both.contains(&Inbound::Up { peer }), "{both:?}");
-        }
+        let others: Vec<_> = (1..=3).map(member).filter(|other| *other != end.me).collect();
+        end.expect_all_up(&others).await;
     }
     let [one, two, three] = &mut ends[..] else { panic!("three") };
     one.exchange_messages(two).await;
@@ -59,7 +58,7 @@ async fn three_members_reach_each_other() {
     three.exchange_messages(one).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn simultaneous_dials_keep_one_connection() {
     for _ in 0..20 {
         let ((listener, address_1), (other_listener, address_2)) =
@@ -71,8 +70,7 @@ async fn simultaneous_dials_keep_one_connection() {
             Some(other_listener),
             vec![dialled_peer(1, &address_1)],
         ));
-        one.expect_up(two.me).await;
-        two.expect_up(one.me).await;
+        one.expect_link(&mut two).await;
         let mut settled = false;
         let mut sent = 0_u64;
         while !settled {
@@ -103,10 +101,9 @@ async fn simultaneous_dials_keep_one_connection() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn second_connection_replaces_without_flap() {
-    let (listener, address) = bind_port().await;
-    let mut acceptor = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
+    let (mut acceptor, address) = listening().await;
     let (me, to) = (member(1), acceptor.me);
     let mut first = RawPeer::connect_insecure(&address, me, 7, to).await;
     acceptor.expect_up(me).await;
@@ -122,10 +119,9 @@ async fn second_connection_replaces_without_flap() {
     assert_eq!(acceptor.transport.peers()[0].duplicates, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restarted_peer_goes_down_then_up() {
-    let (listener, address) = bind_port().await;
-    let mut acceptor = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
+    let (mut acceptor, address) = listening().await;
     let (old, to) = (member(1), acceptor.me);
     let mut half_open = RawPeer::connect_insecure(&address, old, 7, to).await;
     acceptor.expect_up(old).await;
@@ -140,7 +136,7 @@ async fn restarted_peer_goes_down_then_up() {
     assert_eq!(acceptor.transport.peers()[0].lost[&DropReason::OtherIncarnation], 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_incarnation_is_reconnected() {
     let (mut dialler, acceptor, address) = linked().await;
     let old = acceptor.me;
@@ -148,7 +144,7 @@ async fn new_incarnation_is_reconnected() {
     dialler.expect_down(old).await;
     let early = dialler.message(old, 1);
     assert_eq!(dialler.transport.send(early.clone()), Err(DropReason::NoLink));
-    let listener = TcpListener::bind(&address).await.expect("shutdown has freed the port");
+    let listener = network().listen(&address).await.expect("shutdown has freed the port");
     let new = MemberId::new(old.node, Incarnation(9));
     let mut back = Endpoint::start(config(new, Some(listener), vec![awaited_peer(1)]));
     dialler.expect_up(new).await;
@@ -156,16 +152,14 @@ async fn new_incarnation_is_reconnected() {
     dialler.exchange_messages(&mut back).await;
 }
 
-/// Starts a member with a keepalive timeout of 100 ms, and connects a silent peer to it. The
-/// timeout grows with the handshake's round trip, so the caller must run in virtual time.
+/// Starts a member with a keepalive timeout of 100 ms, and connects a silent peer to it.
 async fn start_with_short_timeout() -> (Endpoint, RawPeer) {
-    let network = MemoryNetwork::default();
-    let mut config = config(member(2), None, vec![awaited_peer(1)]);
-    config.listener = Some(Box::new(network.clone()));
+    let (listener, address) = bind_port().await;
+    let mut config = config(member(2), Some(listener), vec![awaited_peer(1)]);
     config.timing.keepalive_interval = Duration::from_millis(10);
     config.timing.keepalive_timeout = Duration::from_millis(100);
     let mut acceptor = Endpoint::start(config);
-    let raw = network.connect("198.51.100.1").insecure_handshake(member(1), 7, acceptor.me).await;
+    let raw = RawPeer::connect_insecure(&address, member(1), 7, acceptor.me).await;
     acceptor.expect_up(member(1)).await;
     (acceptor, raw)
 }
@@ -198,10 +192,9 @@ async fn trickling_frame_times_out() {
     assert!(error.starts_with("a frame of 1004 bytes took longer than 100ms"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ping_is_echoed_and_pong_sets_round_trip() {
-    let (listener, address) = bind_port().await;
-    let mut acceptor = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
+    let (mut acceptor, address) = listening().await;
     let (me, to) = (member(1).node, acceptor.me.node);
     let mut raw = RawPeer::connect_insecure(&address, member(1), 7, acceptor.me).await;
     acceptor.expect_up(member(1)).await;
@@ -215,9 +208,9 @@ async fn ping_is_echoed_and_pong_sets_round_trip() {
     assert!(acceptor.transport.peers()[0].round_trip.is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_acceptor_is_redialled() {
-    let (listener, address) = bind_port().await;
+    let (mut listener, address) = bind_port().await;
     let mut config = config(member(1), None, vec![dialled_peer(2, &address)]);
     config.timing.hello_timeout = Duration::from_millis(50);
     let end = Endpoint::start(config);
@@ -229,15 +222,13 @@ async fn silent_acceptor_is_redialled() {
     drop((first, second));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_queue_drops_only_excess_messages() {
-    let (listener, address) = bind_port().await;
-    let mut acceptor = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
+    let (mut acceptor, address) = listening().await;
     let mut config = config(member(1), None, vec![dialled_peer(2, &address)]);
     config.limits.queue_frames_max = 3;
     let mut dialler = Endpoint::start(config);
-    dialler.expect_up(acceptor.me).await;
-    acceptor.expect_up(dialler.me).await;
+    dialler.expect_link(&mut acceptor).await;
     // The test does not yield between the sends, so nothing is written meanwhile.
     let sent: Vec<_> =
         (0..5).map(|round| dialler.transport.send(dialler.message(acceptor.me, round))).collect();
@@ -250,7 +241,7 @@ async fn full_queue_drops_only_excess_messages() {
     dialler.exchange_messages(&mut acceptor).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_inbound_channel_drops_and_counts() {
     let (listener, address) = bind_port().await;
     let mut config = config(member(2), Some(listener), vec![awaited_peer(1)]);
@@ -271,7 +262,7 @@ async fn full_inbound_channel_drops_and_counts() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dropped_transport_stops_all_tasks() {
     let (mut dialler, acceptor, address) = linked().await;
     let Endpoint { me, transport, mut inbound } = acceptor;
@@ -279,12 +270,16 @@ async fn dropped_transport_stops_all_tasks() {
     // The tasks hold the senders: when the channel closes, the last task has ended.
     assert_eq!(with_timeout(inbound.recv()).await, None);
     dialler.expect_down(me).await;
-    TcpListener::bind(&address).await.expect("the listener is closed");
+    network().listen(&address).await.expect("the listener is closed");
 }
 
 #[tokio::test]
 async fn large_snapshot_chunk_arrives_intact() {
-    let (dialler, mut acceptor, _) = linked().await;
+    let (mut acceptor, address) =
+        start_on_tcp(config(member(2), None, vec![awaited_peer(1)])).await;
+    let (mut dialler, _) =
+        start_on_tcp(config(member(1), None, vec![dialled_peer(2, &address)])).await;
+    dialler.expect_link(&mut acceptor).await;
     let data: Vec<u8> = (0..=u8::MAX).cycle().take(8 << 20).collect();
     let (length, data) = (9 << 20, Bytes::from(data));
     let meta = holm_raft_core::SnapshotMeta::default();
@@ -295,7 +290,7 @@ async fn large_snapshot_chunk_arrives_intact() {
     assert!(acceptor.next().await == Inbound::Message(message), "the snapshot changed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn moved_peer_is_found_at_fallback_address() {
     for configure in [config, encrypted_config] {
         let ((moved, new_address), (other, old_address)) = (bind_port().await, bind_port().await);
@@ -304,8 +299,7 @@ async fn moved_peer_is_found_at_fallback_address() {
         let mut one =
             Endpoint::start(configure(member(1), None, vec![dialled_peer(2, &old_address)]));
         one.transport.set_fallback_addresses([(NodeId(2), new_address)].into());
-        one.expect_up(two.me).await;
-        two.expect_up(one.me).await;
+        one.expect_link(&mut two).await;
         one.exchange_messages(&mut two).await;
     }
 }
@@ -333,21 +327,19 @@ impl Network for FixedAddresses {
 
 #[tokio::test]
 async fn dial_skips_address_of_other_member() {
-    let ((listener, _), (other, _)) = (bind_port().await, bind_port().await);
-    let named = [&other, &listener].map(|listener| listener.local_addr().expect("bound"));
-    let mut two = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
-    let _three = Endpoint::start(config(member(3), Some(other), vec![awaited_peer(1)]));
+    let (mut two, right) = start_on_tcp(config(member(2), None, vec![awaited_peer(1)])).await;
+    let (_three, wrong) = start_on_tcp(config(member(3), None, vec![awaited_peer(1)])).await;
+    let named = [wrong, right].map(|address| address.parse().expect("a socket address"));
     let dialler = config(member(1), None, vec![dialled_peer(2, "two:7001")]);
     let mut one =
         Endpoint::start(Config { network: Arc::new(FixedAddresses(named.into())), ..dialler });
-    one.expect_up(two.me).await;
-    two.expect_up(one.me).await;
+    one.expect_link(&mut two).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unreachable_new_address_keeps_connection() {
     let (mut dialler, mut acceptor, _) = linked().await;
-    let (listener, address) = bind_port().await;
+    let (mut listener, address) = bind_port().await;
     dialler.transport.set_peers(vec![dialled_peer(2, &address)]).expect("valid peers");
     // Each dial fails, because the connection is closed at once.
     for _ in 0..2 {
@@ -356,7 +348,7 @@ async fn unreachable_new_address_keeps_connection() {
     dialler.exchange_messages(&mut acceptor).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn other_process_at_new_address_takes_over() {
     let (mut dialler, old, _) = linked().await;
     let (listener, address) = bind_port().await;
@@ -364,12 +356,11 @@ async fn other_process_at_new_address_takes_over() {
     let mut new = Endpoint::start(config(replacement, Some(listener), vec![awaited_peer(1)]));
     dialler.transport.set_peers(vec![dialled_peer(2, &address)]).expect("valid peers");
     dialler.expect_down(old.me).await;
-    dialler.expect_up(new.me).await;
-    new.expect_up(dialler.me).await;
+    dialler.expect_link(&mut new).await;
     dialler.exchange_messages(&mut new).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn released_method_closes_connection_on_new_address() {
     let (mut dialler, acceptor, _) = linked().await;
     let (_listener, address) = bind_port().await;
@@ -377,14 +368,12 @@ async fn released_method_closes_connection_on_new_address() {
     dialler.expect_down(acceptor.me).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn removed_peer_goes_down_and_can_return() {
-    let (listener, address) = bind_port().await;
-    let mut acceptor = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
+    let (mut acceptor, address) = listening().await;
     let mut dialler = Endpoint::start(config(member(1), None, vec![dialled_peer(2, &address)]));
     for _ in 0..3 {
-        dialler.expect_up(acceptor.me).await;
-        acceptor.expect_up(dialler.me).await;
+        dialler.expect_link(&mut acceptor).await;
         dialler.transport.set_peers(Vec::new()).expect("valid peers");
         dialler.expect_down(acceptor.me).await;
         acceptor.expect_down(dialler.me).await;
@@ -392,11 +381,10 @@ async fn removed_peer_goes_down_and_can_return() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cloned_process_is_refused_and_logged() {
     let (log, _guard) = Log::capture();
-    let (listener, address) = bind_port().await;
-    let mut acceptor = Endpoint::start(config(member(2), Some(listener), vec![awaited_peer(1)]));
+    let (mut acceptor, address) = listening().await;
     let (me, to) = (member(1), acceptor.me);
     let _first = RawPeer::connect_insecure(&address, me, 8, to).await;
     acceptor.expect_up(me).await;
@@ -449,18 +437,17 @@ impl Accept for Exhausted {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn handshakes_continue_while_accept_fails() {
     let (listener, address) = bind_port().await;
     let listener_config = encrypted_config(member(2), None, vec![awaited_peer(1)]);
-    let listener: Listener = Box::new(Exhausted(Box::new(listener)));
+    let listener: Listener = Box::new(Exhausted(listener));
     let mut listener_config = Config { listener: Some(listener), ..listener_config };
     let timeout = Duration::from_millis(200);
     (listener_config.timing.backoff_max, listener_config.timing.hello_timeout) = (timeout, timeout);
     let mut acceptor = Endpoint::start(listener_config);
     let mut dialler =
         Endpoint::start(encrypted_config(member(1), None, vec![dialled_peer(2, &address)]));
-    dialler.expect_up(acceptor.me).await;
-    acceptor.expect_up(dialler.me).await;
+    dialler.expect_link(&mut acceptor).await;
     assert_eq!(acceptor.transport.refusal_counts(), [].into());
 }

@@ -1,4 +1,4 @@
-//! Tests of the whole transport over loopback, and their helpers: `Endpoint` is a transport with
+//! Tests of the whole transport in virtual time, and their helpers: `Endpoint` is a transport with
 //! its receiver, `RawPeer` is a peer that can send arbitrary bytes, and `Log` captures log lines.
 
 mod corpora;
@@ -15,7 +15,7 @@ mod slow_links;
 
 use crate::epoch::Epoch;
 use crate::keys::{KeyPair, KeyRing, Secret};
-use crate::network::{Stream, Tcp};
+use crate::network::{Listener, Network, Stream, Tcp};
 use crate::secure::handshake::{Channel, Credentials, Initiator, Introduction};
 use crate::secure::primitives::SecureRng;
 use crate::wire::decoder::FrameDecoder;
@@ -25,12 +25,13 @@ use crate::wire::hello::{Hello, LinkSecurity, Opening};
 use crate::{Config, Dial, Inbound, Limits, Peer, Relaying, Security, Timing, Transport};
 use bytes::{BufMut, Bytes, BytesMut};
 use holm_raft_core::{Body, Incarnation, MemberId, Message, NodeId, Term};
+use std::cell::Cell;
 use std::fmt::{Debug, Write};
 use std::future::Future;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::mpsc::Receiver;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -38,16 +39,43 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
 const CLUSTER: &str = "islands";
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn member(node: u64) -> MemberId {
     MemberId::new(NodeId(node), Incarnation(node * 100))
 }
 
-/// Binds a free loopback port, and returns the listener and its address.
-async fn bind_port() -> (TcpListener, String) {
+thread_local! {
+    /// The in-memory network of the test on this thread.
+    static NETWORK: Arc<dyn Network> = crate::memory_network::MemoryNetwork::default().attach(0);
+    static NEXT_PORT: Cell<u16> = const { Cell::new(1) };
+}
+
+fn network() -> Arc<dyn Network> {
+    NETWORK.with(Arc::clone)
+}
+
+/// Binds a free port of the in-memory network, and returns the listener and its address.
+async fn bind_port() -> (Listener, String) {
+    let address = format!("memory:{}", NEXT_PORT.replace(NEXT_PORT.get() + 1));
+    (network().listen(&address).await.expect("a free port"), address)
+}
+
+/// Accepts a connection for a proxy, and connects to `address`. Returns both streams.
+async fn intercept(listener: &mut Listener, address: &str) -> (Stream, Stream) {
+    let dialler = listener.accept().await.expect("a dial");
+    (dialler, network().dial(address).await.expect("a listener"))
+}
+
+/// Starts a member on a loopback socket. A pause of a loaded machine does not end its links.
+async fn start_on_tcp(mut config: Config) -> (Endpoint, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
-    (listener, address)
+    config.listener = Some(Box::new(listener));
+    config.network = Arc::new(Tcp);
+    (config.timing.connect_timeout, config.timing.hello_timeout) = (TIMEOUT, TIMEOUT);
+    config.timing.keepalive_timeout = TIMEOUT;
+    (Endpoint::start(config), address)
 }
 
 /// Returns the fixed key pair of member `node`.
@@ -79,20 +107,49 @@ fn awaited_peer(node: u64) -> Peer {
     Peer { node: NodeId(node), address: None, dial: Dial::Wait, key }
 }
 
-fn config(me: MemberId, listener: Option<TcpListener>, peers: Vec<Peer>) -> Config {
+fn config(me: MemberId, listener: Option<Listener>, peers: Vec<Peer>) -> Config {
     let mut seed = [0; 32];
     seed[..8].copy_from_slice(&me.incarnation.0.to_le_bytes());
-    let listener = listener.map(|listener| Box::new(listener) as _);
-    Config { listener, peers, ..Config::new(CLUSTER, me, seed, Security::Insecure) }
+    let network = network();
+    Config { listener, peers, network, ..Config::new(CLUSTER, me, seed, Security::Insecure) }
 }
 
-fn encrypted_config(me: MemberId, listener: Option<TcpListener>, peers: Vec<Peer>) -> Config {
+fn encrypted_config(me: MemberId, listener: Option<Listener>, peers: Vec<Peer>) -> Config {
     Config { security: encrypted(me.node.0, &[1]), ..config(me, listener, peers) }
 }
 
 /// Awaits `future`, and fails the test after 60 s instead of hanging.
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future).await.expect("the test timed out")
+    tokio::time::timeout(TIMEOUT, future).await.expect("the test timed out")
+}
+
+async fn wait_until(mut condition: impl FnMut() -> bool) {
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(tokio::time::Instant::now() < deadline, "the condition never holds");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Starts four members whose links form a chain, and waits until all reach each other.
+async fn chain(
+    configure: impl Fn(MemberId, Option<Listener>, Vec<Peer>) -> Config,
+) -> Vec<Endpoint> {
+    let (mut ends, mut previous) = (Vec::new(), String::new());
+    for node in 1..=4 {
+        let (listener, address) = bind_port().await;
+        let peer = |other| {
+            if other + 1 == node { dialled_peer(other, &previous) } else { awaited_peer(other) }
+        };
+        let peers = (1..=4).filter(|other| *other != node).map(peer).collect();
+        ends.push(Endpoint::start(configure(member(node), Some(listener), peers)));
+        previous = address;
+    }
+    for end in &mut ends {
+        let others: Vec<_> = (1..=4).map(member).filter(|other| *other != end.me).collect();
+        end.expect_all_up(&others).await;
+    }
+    ends
 }
 
 /// A running transport with the receiver of its events.
@@ -116,6 +173,12 @@ impl Endpoint {
 
     async fn expect_up(&mut self, peer: MemberId) {
         assert_eq!(self.next().await, Inbound::Up { peer });
+    }
+
+    /// Waits until the two members have reported each other as up.
+    async fn expect_link(&mut self, other: &mut Self) {
+        self.expect_up(other.me).await;
+        other.expect_up(self.me).await;
     }
 
     async fn expect_down(&mut self, peer: MemberId) {
@@ -233,13 +296,7 @@ struct RawPeer {
 
 impl RawPeer {
     async fn connect(address: &str) -> Self {
-        Self::new(TcpStream::connect(address).await.expect("a listener"))
-    }
-
-    fn new(stream: TcpStream) -> Self {
-        let (reader, writer) = tokio::io::split(stream);
-        let from = "a test".to_owned();
-        Self::from_stream(Stream { reader: Box::new(reader), writer: Box::new(writer), from })
+        Self::from_stream(network().dial(address).await.expect("a listener"))
     }
 
     fn from_stream(stream: Stream) -> Self {

@@ -17,7 +17,8 @@ async fn send_request(
     caller: Caller,
     request: &[u8],
 ) -> Result<NonMemberResponse, NonMemberError> {
-    with_timeout(request_as_non_member(&Tcp, address, caller, request, Timing::default())).await
+    with_timeout(request_as_non_member(&*network(), address, caller, request, Timing::default()))
+        .await
 }
 
 /// Responds to each request with its bytes reversed, and records the senders in `seen`.
@@ -30,7 +31,7 @@ async fn serve_reversed(mut requests: Receiver<NonMemberRequest>, seen: Arc<Mute
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn non_member_with_secret_gets_response() {
     for security in [Security::Insecure, encrypted(9, &[1])] {
         let (listener, address) = bind_port().await;
@@ -54,7 +55,7 @@ async fn non_member_with_secret_gets_response() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_secret_or_cluster_gets_no_response() {
     let (listener, address) = bind_port().await;
     let end = Endpoint::start(encrypted_config(member(1), Some(listener), vec![]));
@@ -71,7 +72,7 @@ async fn wrong_secret_or_cluster_gets_no_response() {
     assert_eq!((refused[&RefusalReason::Secret], refused[&RefusalReason::Cluster]), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn oversized_or_unhandled_request_is_refused() {
     let (listener, address) = bind_port().await;
     let end = Endpoint::start(encrypted_config(member(1), Some(listener), vec![]));
@@ -89,7 +90,7 @@ async fn oversized_or_unhandled_request_is_refused() {
     assert_eq!(end.transport.refusal_counts()[&RefusalReason::Busy], 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn member_can_send_non_member_request() {
     let (listener, address) = bind_port().await;
     let mut end =

@@ -117,7 +117,7 @@ struct Star {
 impl Star {
     fn start(
         shapes: &[Shape],
-        configure: fn(MemberId, Option<TcpListener>, Vec<Peer>) -> Config,
+        configure: fn(MemberId, Option<Listener>, Vec<Peer>) -> Config,
     ) -> Self {
         let nodes = 1..=shapes.len() as u64 + 1;
         let peers = |me| {
