@@ -476,7 +476,7 @@ mod tests {
                 held.retain(|(until, _, _)| *until > usize::from(number));
                 number += 1;
                 for (_, number, Frame { body, .. }) in &held {
-                    assert!(body.len() == 60_000 && body.iter().all(|byte| byte == number));
+                    assert!(body[..] == [*number; 60_000]);
                 }
             });
             prop_assert_eq!(usize::from(number), holds.len());
