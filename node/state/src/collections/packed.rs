@@ -59,6 +59,11 @@ impl PackedMap {
         self.len
     }
 
+    /// Whether the map has no keys.
+    pub const fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Returns the value of `key`.
     #[inline]
     pub fn get(&self, key: &[u8]) -> Option<PackedValue<'_>> {
