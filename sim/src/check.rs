@@ -29,10 +29,10 @@ pub use workload::{Client, Workload};
 /// Tests a state machine under simulated faults, once for each seed. Links, disks, clocks and
 /// processes fail, members join and leave, and snapshots are taken and transferred.
 ///
-/// Every member starts with the state of `machine`. As in a [`Node`](holm_runtime::Node), each command is
-/// encoded, replicated through the log, and decoded before it is applied. Clients retry a command
-/// under the same sequence number, so it takes effect exactly once. The following properties are
-/// checked; a failure reports the name in bold.
+/// Every member starts with the state of `machine`. As in a [`Node`](holm_runtime::Node), each
+/// command is encoded, replicated through the log, and decoded before it is applied. Clients retry
+/// a command under the same sequence number, so it takes effect exactly once. The following
+/// properties are checked; a failure reports the name in bold.
 ///
 /// - **deterministic**: after each command, all members have produced the same reply and identical
 ///   snapshots.

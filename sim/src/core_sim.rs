@@ -272,7 +272,7 @@ impl Simulation {
         self.trace.record(0, || TraceEvent::Holm {
             version: crate::trace::VERSION,
             world: "core",
-            seed: plan.settings.plain_seed(),
+            seed: plan.settings.run_seed(),
             members: (1..)
                 .zip(&plan.islands)
                 .map(|(node, island)| Place { node, island: *island })
@@ -380,7 +380,7 @@ impl Simulation {
             self.trace.record(self.now, || TraceEvent::Violation { checker, says: says.clone() });
         }
         Outcome {
-            seed: self.plan.settings.plain_seed(),
+            seed: self.plan.settings.run_seed(),
             commits: self.checkers.committed.last().0,
             elections: self.checkers.election.terms(),
             installed: self.checkers.machine.installed,

@@ -6,11 +6,11 @@
 //!
 //! # Testing your own code
 //!
-//! [`check()`] runs your [`StateMachine`](holm_runtime::StateMachine) on a simulated cluster under faults, and verifies
-//! that it is deterministic, survives snapshots and keeps your invariants. [`check_durable`]
-//! crashes and reopens a database, and [`check_upgrade`] runs two builds together. These need no
-//! special build. `check_node` runs a whole service, including its own tasks, and requires `--cfg
-//! madsim`.
+//! [`check()`] runs your [`StateMachine`](holm_runtime::StateMachine) on a simulated cluster under
+//! faults, and verifies that it is deterministic, survives snapshots and keeps your invariants.
+//! [`check_durable`] crashes and reopens a database, and [`check_upgrade`] runs two builds
+//! together. These need no special build. `check_node` runs a whole service, including its own
+//! tasks, and requires `--cfg madsim`.
 //!
 //! # Research
 //!

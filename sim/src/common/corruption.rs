@@ -1,9 +1,19 @@
-//! Log corruption faults shared by both simulators: corrupts the newest segment of a stopped
-//! member's log.
+//! Log corruption faults shared by both simulators.
 
 use super::random::Random;
-use holm_wal::SimDisk;
+use holm_wal::{Disk, SimDisk};
 use std::io;
+
+/// The way in which a fault corrupts a disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Corruption {
+    /// The process is killed, and [`corrupt_newest_segment`] runs.
+    NewestSegment,
+    /// A bit flips in one of the [`older_files`].
+    BitFlip,
+    /// The next write goes to the wrong location.
+    MisdirectedWrite,
+}
 
 /// The end of a segment's magic number and version. These bytes are left intact, because a changed
 /// version would be read as a newer format.
@@ -51,14 +61,25 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
     files.sync_directory()
 }
 
+/// Returns the names of the snapshots, and of all log segments except the newest.
+pub(crate) fn older_files(disk: &dyn Disk) -> Vec<String> {
+    let mut names = disk.list().unwrap_or_default();
+    names.retain(|name| name.starts_with("segment-") || name.starts_with("snapshot-"));
+    let newest = names.iter().filter(|name| name.starts_with("segment-")).max().cloned();
+    names.retain(|name| Some(name) != newest.as_ref());
+    names
+}
+
 /// Generates scenarios in which a corrupt log may hold the only reachable copy of committed
 /// entries: one member is isolated and falls behind, then a second member's log is corrupted while
-/// a third member is killed. A third of the seeds get such scenarios. `isolate`, `rot` (corrupt the
-/// log) and `kill` build a simulator's actions from a member and a duration. Returns the actions
-/// with their times. Times and durations are in microseconds.
+/// a third member is killed. A third of the seeds get such scenarios. The functions build a
+/// simulator's actions from a member and a duration. Returns the actions with their times. Times
+/// and durations are in microseconds.
 pub(crate) fn scenarios<H>(
     (seed, voters, faults_end): (u64, u64, u64),
-    [isolate, rot, kill]: [fn(u64, u64) -> H; 3],
+    isolate: fn(u64, u64) -> H,
+    corrupt: fn(u64) -> H,
+    kill: fn(u64, u64) -> H,
 ) -> Vec<(u64, H)> {
     // A separate random stream keeps the rest of the plan independent of these scenarios.
     let mut random = Random::new(seed, 37);
@@ -69,8 +90,7 @@ pub(crate) fn scenarios<H>(
         let time = random.between(faults_end / 3, faults_end * 9 / 10);
         let lag = random.below(faults_end / 4 + 1);
         actions.push((time - lag, isolate(lagging, lag + 1)));
-        // A duration of 0 makes `rot` corrupt the newest log segment.
-        actions.push((time, rot(corrupted, 0)));
+        actions.push((time, corrupt(corrupted)));
         actions.push((time + 1, kill(killed, random.pick(&[1_000, 500_000, 1_500_000]))));
     }
     actions

@@ -63,8 +63,19 @@ impl fmt::Display for TextError {
 
 impl std::error::Error for TextError {}
 
-/// The number of the island whose member is the witness.
-pub(crate) const WITNESS_ISLAND: u64 = 100;
+/// The location of a member: an island of data members, or the witness's own island.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Site {
+    Data(u64),
+    Witness,
+}
+
+impl Site {
+    /// Returns a member's site if the data members alternate between two sites.
+    pub(crate) const fn alternating(member: u64, witness: u64) -> Self {
+        if member == witness { Self::Witness } else { Self::Data(2 - member % 2) }
+    }
+}
 
 /// Returns whether the ordinary plan of this seed has a witness, as one in eight does.
 pub(crate) const fn has_witness(seed: u64) -> bool {

@@ -11,6 +11,7 @@ use crate::checkers::reads::ReadMethod;
 use crate::checkers::{Check, linearizable};
 use crate::common::active_member;
 use crate::common::machine::{Command, Write};
+use crate::common::schedule::Mode;
 use crate::trace::TraceEvent;
 use bytes::Bytes;
 use holm_raft_core::{Event, Index, ProposalOutcome, RequestNumber};
@@ -204,8 +205,8 @@ impl Simulation {
         let member = &mut self.members[current.member_idx];
         (current.attempt, current.min_read_index) = (clients.attempts, min_read_index);
         (current.number, current.boot) = (member.next_request(), member.boots);
-        // Old schedule files (format version 2) number requests globally instead of per process.
-        if self.plan.settings.is_version_2() {
+        // Simplified runs number requests globally instead of per process.
+        if self.plan.settings.is_simplified() {
             current.number = RequestNumber(clients.attempts);
         }
         (current.sent_event, current.clock) = (self.events, member.clock.millis(self.now));
@@ -253,9 +254,8 @@ impl Simulation {
         let _scope = active_member::enter(member_idx);
         let event = match kind {
             Request::Write(command) => {
-                // Update the core's clock before the proposal, except when replaying an old
-                // schedule file (format version 2).
-                if !self.plan.settings.is_version_2() {
+                // Update the core's clock before the proposal, except in a simplified run.
+                if !self.plan.settings.is_simplified() {
                     self.members[member_idx].handle(Event::Clock { now: clock });
                 }
                 let padding = self.plan.settings.padding;
@@ -284,10 +284,10 @@ impl Simulation {
             return;
         };
         // A restarted member reuses request numbers, so cancel only if the member has not
-        // restarted. Old schedule files (format version 2) never reuse a number.
-        let is_version_2 = self.plan.settings.is_version_2();
+        // restarted. Simplified runs never reuse a number.
+        let is_simplified = self.plan.settings.is_simplified();
         if self.members[member_idx].is_up()
-            && (is_version_2 || self.members[member_idx].boots == boot)
+            && (is_simplified || self.members[member_idx].boots == boot)
         {
             self.handle(member_idx, Event::Forget { number });
         }
@@ -432,10 +432,10 @@ impl Simulation {
         if let Err(violation) =
             self.checkers.fresh_reads.check_read(read_mode, current.min_read_index, index)
         {
-            if read_mode == ReadMethod::Lease && self.plan.settings.beyond == 1 {
-                // This run deliberately exceeds the clock drift bound (`beyond`) to provoke stale
-                // lease reads. Count the read and discard its result, so that the other checkers do
-                // not report the read.
+            if read_mode == ReadMethod::Lease && self.plan.settings.mode() == Mode::BeyondDrift {
+                // This run deliberately exceeds the clock drift bound to provoke stale lease reads.
+                // Count the read and discard its result, so that the other checkers do not report
+                // the read.
                 self.checkers.fresh_reads.stale_leases += 1;
                 self.coverage.count_event("stale lease read");
                 self.clients.clients.entry(client).or_default().current = None;

@@ -6,6 +6,7 @@ use super::network::{LinkDirection, index_of_member};
 use super::operators::MemberChange;
 use super::{SimEvent, Simulation};
 use crate::checkers::durable::Crash;
+use crate::common::corruption::{Corruption, older_files};
 use crate::common::random::Random;
 use crate::trace::TraceEvent;
 use holm_wal::Faults;
@@ -50,13 +51,17 @@ impl Simulation {
             return self.leader().is_some();
         }
         // Only faults that target one member have further preconditions.
-        let (Some(member), true) = (target_member(action), action.is_fault()) else { return true };
+        let (Some(member), true) = (action.field("member").map(index_of_member), action.is_fault())
+        else {
+            return true;
+        };
         let is_up = self.members[member].is_up();
         match action {
             Action::Wipe { .. } => is_up && self.has_quorum_without(&[member]),
-            // `Rot` with a duration of 0 corrupts the newest log segment. Recovery may miss that
-            // corruption after a power cut.
-            Action::Rot { lasting: 0, .. } if !self.members[member].has_no_planned_power_cut() => {
+            // Recovery may miss this corruption after a power cut.
+            _ if action.corruption() == Some(Corruption::NewestSegment)
+                && !self.members[member].has_no_planned_power_cut() =>
+            {
                 false
             }
             // A member whose disk may be corrupt counts as unavailable until a restart has verified
@@ -153,9 +158,11 @@ impl Simulation {
             Action::FailRead { member } => self.members[index_of_member(member)].disk.fail_reads(1),
             Action::Fill { member, .. } => self.fill_disk(index_of_member(member)),
             Action::Stall { member, .. } => self.stall_disk(index_of_member(member)),
-            // `Rot` corrupts stored data. A duration of 0 selects the newest log
-            // segment.
-            Action::Rot { member, lasting: 0 } => self.corrupt_log(index_of_member(member)),
+            Action::Rot { member, .. }
+                if action.corruption() == Some(Corruption::NewestSegment) =>
+            {
+                self.corrupt_log(index_of_member(member))
+            }
             Action::Rot { member, .. } => self.flip_bit(index_of_member(member)),
             Action::Misdirect { member, .. } => {
                 self.members[index_of_member(member)]
@@ -173,34 +180,23 @@ impl Simulation {
         }
     }
 
-    /// Carries out an operator action: a membership change, a leadership transfer or a snapshot.
-    /// `Add` adds a voter, `Learn` a learner, and `Join` a learner that becomes a voter once it has
-    /// caught up.
+    /// Carries out a membership change, a leadership transfer or a snapshot.
     fn begin_operator_action(&mut self, action: Action) {
-        match action {
-            Action::Add { member } => {
-                self.request_change(MemberChange::Add(index_of_member(member)))
-            }
-            Action::Learn { member } => {
-                self.request_change(MemberChange::Learn(index_of_member(member)))
-            }
-            Action::Join { member } => {
-                self.request_change(MemberChange::Join(index_of_member(member)))
-            }
-            Action::Remove { member } => {
-                self.request_change(MemberChange::Remove(index_of_member(member)))
-            }
-            Action::RemoveLeader {} => self.request_change(MemberChange::RemoveLeader),
-            Action::Swap { member, leaves } => {
-                self.request_change(MemberChange::Swap {
-                    joins: index_of_member(member),
-                    leaves: index_of_member(leaves),
-                });
-            }
-            Action::Transfer { member } => self.transfer(index_of_member(member)),
-            Action::Snapshot { member } => self.snapshot(index_of_member(member)),
-            _ => {}
-        }
+        let change = match action {
+            Action::Add { member } => MemberChange::Add(index_of_member(member)),
+            Action::Learn { member } => MemberChange::Learn(index_of_member(member)),
+            Action::Join { member } => MemberChange::Join(index_of_member(member)),
+            Action::Remove { member } => MemberChange::Remove(index_of_member(member)),
+            Action::RemoveLeader {} => MemberChange::RemoveLeader,
+            Action::Swap { member, leaves } => MemberChange::Swap {
+                joins: index_of_member(member),
+                leaves: index_of_member(leaves),
+            },
+            Action::Transfer { member } => return self.transfer(index_of_member(member)),
+            Action::Snapshot { member } => return self.snapshot(index_of_member(member)),
+            _ => return,
+        };
+        self.request_change(change);
     }
 
     /// Toggles the link of the plan's `Flap` fault with the index `action_idx`, if that fault is
@@ -438,10 +434,10 @@ impl Simulation {
 
     /// Makes the member's disk full by limiting its capacity to its current usage. In half of the
     /// cases, syncs fail as well, as on a copy-on-write file system where each write needs new
-    /// space. Old schedule files (format version 2) replay without failing syncs.
+    /// space. Simplified runs have no failing syncs.
     fn fill_disk(&mut self, member_idx: usize) {
-        let is_version_2 = self.plan.settings.is_version_2();
-        if !is_version_2 && self.streams.stream(member_idx, self.now).one_in(2) {
+        let is_simplified = self.plan.settings.is_simplified();
+        if !is_simplified && self.streams.stream(member_idx, self.now).one_in(2) {
             // The rate is per million syncs, so 70% of the syncs fail.
             let faults = Faults { full_syncs: 700_000, ..Faults::default() };
             self.members[member_idx].disk.set_faults(faults);
@@ -466,10 +462,7 @@ impl Simulation {
     /// a torn write.
     fn flip_bit(&mut self, member_idx: usize) {
         let disk = self.members[member_idx].disk.attach();
-        let mut names = disk.list().unwrap_or_default();
-        names.retain(|name| name.starts_with("segment-") || name.starts_with("snapshot-"));
-        let newest = names.iter().filter(|name| name.starts_with("segment-")).max().cloned();
-        names.retain(|name| Some(name) != newest.as_ref());
+        let names = older_files(&*disk);
         if names.is_empty() {
             return;
         }
@@ -538,11 +531,4 @@ pub(crate) fn apply_link_fault(link: &mut LinkDirection, action: &Action, phase:
         Action::Narrow { bytes, .. } => link.bytes_per_milli = value(*bytes, 0),
         _ => link.cuts = count(link.cuts),
     }
-}
-
-/// Returns the index of the member that `action` targets, if the action has a `member` field.
-fn target_member(action: &Action) -> Option<usize> {
-    let fields = action.fields();
-    let member = fields.iter().find(|(key, _)| *key == "member");
-    member.map(|(_, member)| index_of_member(*member))
 }

@@ -7,20 +7,13 @@ mod wide_area;
 mod witness;
 
 use super::action::{Action, Class};
-use super::plan::{Link, Plan, Settings};
+use super::plan::{Latency, Link, Plan, Settings, Variation};
 use super::topology;
 use super::topology::FixedTopology;
 use crate::common::corruption;
 use crate::common::random::Random;
 use crate::common::schedule::{Mode, has_witness};
 use focus::Focus;
-
-/// The constructors of the actions that corruption scenarios consist of.
-const CORRUPTION: [fn(u64, u64) -> Action; 3] = [
-    |member, duration| Action::Isolate { member, lasting: duration },
-    |member, duration| Action::Rot { member, lasting: duration },
-    |member, duration| Action::Kill { member, lasting: duration },
-];
 
 impl Plan {
     /// Generates the plan for `seed`.
@@ -59,11 +52,10 @@ impl Plan {
         // The second argument of `Random::new` selects an independent stream of the same seed.
         let mut random = Random::new(seed, 1);
         let random = &mut random;
-        // Clear the seed's highest bit, which would mark the plan as an old schedule file.
-        let mut settings = sample_settings(seed & !Settings::VERSION_2_FLAG, random);
+        let mut settings = sample_settings(seed, random);
         if mode == Mode::BeyondDrift {
-            // Let clocks exceed the drift bound (`beyond`), and make leases assume no drift.
-            settings.beyond = 1;
+            // Let clocks exceed the drift bound, and make leases assume no drift.
+            settings.set_mode(mode);
             settings.drift = 0;
         }
         // `emphasis` is the combination of faults on which this run focuses.
@@ -84,7 +76,7 @@ impl Plan {
         // In a third of the runs within the clock drift bound, each start of a member samples its
         // own settings.
         if mode == Mode::Within && Random::new(seed, 11).one_in(3) {
-            settings.frozen_apart = Settings::PER_MEMBER;
+            settings.set_variation(Variation::Settings);
         }
         let mut actions = sample_faults(&settings, &islands, emphasis, random);
         actions.extend(emphasis.scenarios(&settings, random));
@@ -92,7 +84,14 @@ impl Plan {
         actions.extend(sample_client_requests(&settings, emphasis, random));
         if mode == Mode::Within && !emphasis.is_undisturbed(&settings) {
             let run = (seed, settings.voters, settings.faults_end);
-            actions.extend(corruption::scenarios(run, CORRUPTION));
+            let isolate = |member, lasting| Action::Isolate { member, lasting };
+            let kill = |member, lasting| Action::Kill { member, lasting };
+            actions.extend(corruption::scenarios(
+                run,
+                isolate,
+                Action::corrupt_newest_segment,
+                kill,
+            ));
         }
         if let Some(faults) = &overrides.faults {
             let is_allowed = |class: Class| !class.is_fault() || faults.contains(&class);
@@ -154,17 +153,14 @@ impl Overrides {
     }
 }
 
-/// Samples the settings of a run. Times are in microseconds, and the message fault rates (`loss`,
-/// `repeats`, `reorders`) in millionths. `turn` is the input batching window, and `frozen_apart`
-/// makes members encode equal snapshots differently.
+/// Samples the settings of a run.
 fn sample_settings(seed: u64, random: &mut Random) -> Settings {
     let members = random.pick(&[3, 3, 3, 4, 4, 5, 5, 5, 6, 7]);
     let voters = if random.one_in(3) { members } else { members - random.below(members - 2) };
     let zero_or_below =
         |random: &mut Random, max| if random.one_in(2) { 0 } else { random.below(max) };
     let disk_high = random.pick(&[300, 2_000, 4_000, 20_000]);
-    Settings {
-        seed,
+    let mut settings = Settings {
         members,
         voters: voters.max(3),
         relaying: u64::from(!random.one_in(4)),
@@ -178,22 +174,28 @@ fn sample_settings(seed: u64, random: &mut Random) -> Settings {
         snapshot_chunk_bytes: random.pick(&[40, 100, 4_096]),
         turn: random.pick(&[0, 0, 100, 2_000]),
         recent_entries: random.pick(&[0, 8, 64]),
-        frozen_apart: random.below(2),
-        segment_bytes: random.pick(&[2_048, 4_096, 16_384]),
-        drift: random.pick(&[0, 50, 100, 200]),
-        padding: random.pick(&[61, 61, 200, 900]),
-        keys: random.pick(&[1, 2, 4, 8]),
-        latency: random.below(3),
-        loss: zero_or_below(random, 50_000),
-        repeats: zero_or_below(random, 50_000),
-        repeat_late: random.pick(&[300_000, 300_000, 3_000_000]),
-        reorders: zero_or_below(random, 100_000),
         disk_low: 50,
         disk_high,
-        faults_end: random.between(2_000_000, 6_000_000),
-        keep_down: u64::from(random.one_in(4)),
         ..Settings::default()
-    }
+    };
+    settings.set_run_seed(seed);
+    settings.set_variation(random.pick(&[Variation::None, Variation::SnapshotBytes]));
+    settings.segment_bytes = random.pick(&[2_048, 4_096, 16_384]);
+    settings.drift = random.pick(&[0, 50, 100, 200]);
+    settings.padding = random.pick(&[61, 61, 200, 900]);
+    settings.keys = random.pick(&[1, 2, 4, 8]);
+    settings.set_distribution(random.pick(&[
+        Latency::Uniform,
+        Latency::LongTail,
+        Latency::MostlyLow,
+    ]));
+    settings.loss = zero_or_below(random, 50_000);
+    settings.repeats = zero_or_below(random, 50_000);
+    settings.repeat_late = random.pick(&[300_000, 300_000, 3_000_000]);
+    settings.reorders = zero_or_below(random, 100_000);
+    settings.faults_end = random.between(2_000_000, 6_000_000);
+    settings.keep_down = u64::from(random.one_in(4));
+    settings
 }
 
 /// Enables a random subset of the fault kinds, and schedules faults of each enabled kind at random
@@ -209,9 +211,8 @@ fn sample_faults(
     let is_fault_free = random.one_in(16) || emphasis.is_undisturbed(settings);
     let classes = [Class::Link, Class::Process, Class::Disk, Class::Clock];
     for class in classes {
-        // Runs whose clocks exceed the drift bound (`beyond`) get only faults that can break
-        // leases.
-        let exceeds_drift = settings.beyond == 1;
+        // Runs whose clocks exceed the drift bound get only faults that can break leases.
+        let exceeds_drift = settings.mode() == Mode::BeyondDrift;
         let is_class_enabled = !is_fault_free && !exceeds_drift && random.below(100) < 65;
         let kinds = Action::KEYWORDS.iter().filter(|(_, kind_class, _)| *kind_class == class);
         for (word, ..) in kinds {
@@ -241,11 +242,11 @@ fn sample_faults(
 }
 
 /// Samples the value of the fault parameter named `key`. `lasting` (the fault's duration) and
-/// `period` are in microseconds. `settings.beyond` is 1 if clocks may exceed the drift bound. Any
+/// `period` are in microseconds.  Any
 /// key that is not listed names a member.
 fn sample_field(key: &str, settings: &Settings, islands: &[u64], random: &mut Random) -> u64 {
     match key {
-        "lasting" if settings.beyond == 1 => random.between(300_000, 2_000_000),
+        "lasting" if settings.mode() == Mode::BeyondDrift => random.between(300_000, 2_000_000),
         "lasting" => {
             let max = random.pick(&[50_000, 500_000, 500_000, 2_000_000]);
             random.between(10_000, max)
@@ -262,7 +263,9 @@ fn sample_field(key: &str, settings: &Settings, islands: &[u64], random: &mut Ra
         "millionths" => random.pick(&[20_000, 200_000, 600_000]),
         "bytes" => random.pick(&[5, 50, 500]),
         "island" => random.pick(islands),
-        "permille" if settings.beyond == 1 => random.pick(&[250, 400, 1_000, 2_500]),
+        "permille" if settings.mode() == Mode::BeyondDrift => {
+            random.pick(&[250, 400, 1_000, 2_500])
+        }
         "permille" => random.between(1_000 - settings.drift, 1_000 + settings.drift),
         "millis" => random.pick(&[5, 50, 500, 5_000]),
         _ => random.between(1, settings.members),
@@ -271,11 +274,11 @@ fn sample_field(key: &str, settings: &Settings, islands: &[u64], random: &mut Ra
 
 /// Adjusts a sampled fault so that it has an effect. For example, a partition between a member and
 /// itself becomes the isolation of that member.
-const fn make_effective(fault: Action, settings: &Settings) -> Action {
+fn make_effective(fault: Action, settings: &Settings) -> Action {
     match fault {
         // Isolate the leader for at least an election timeout, so that another leader can be
         // elected.
-        Action::IsolateLeader { lasting: duration } if settings.beyond == 0 => {
+        Action::IsolateLeader { lasting: duration } if settings.mode() == Mode::Within => {
             let timeout = settings.election_ticks * settings.tick;
             Action::IsolateLeader { lasting: timeout + duration % (4 * timeout) }
         }
@@ -341,9 +344,8 @@ fn sample_client_requests(
     random: &mut Random,
 ) -> Vec<(u64, Action)> {
     let mut actions = Vec::new();
-    // Runs whose clocks exceed the drift bound (`beyond`) send many lease reads, to provoke stale
-    // ones.
-    let exceeds_drift = settings.beyond == 1;
+    // Runs whose clocks exceed the drift bound send many lease reads, to provoke stale ones.
+    let exceeds_drift = settings.mode() == Mode::BeyondDrift;
     let sampled = random.pick(&[10, 40, 70]);
     let read_percent = if exceeds_drift || emphasis == Focus::Leases { 60 } else { sampled };
     let sampled = random.pick(&[0, 50, 100]);

@@ -65,9 +65,9 @@ impl Simulation {
         }
         let count = self.members.len();
         // Do not probe with writes if the run has a guest (an application's state machine under
-        // test), because all commands for the guest must come from the schedule. Old schedule files
-        // (format version 2) always probe with writes.
-        let probe_writes = self.guests.is_none() || self.plan.settings.is_version_2();
+        // test), because all commands for the guest must come from the schedule. Simplified runs
+        // always probe with writes.
+        let probe_writes = self.guests.is_none() || self.plan.settings.is_simplified();
         let rounds = if self.plan.settings.is_wide_area() { 1 } else { PROBE_ROUNDS };
         for member_idx in (1..=rounds).flat_map(|_| 0..count) {
             if self.is_reachable(member_idx) {

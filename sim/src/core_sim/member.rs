@@ -354,8 +354,8 @@ impl Member {
         )
     }
 
-    /// Returns whether an iteration would do anything. Always true for old schedule files (format
-    /// version 2), which run an iteration after each tick.
+    /// Returns whether an iteration would do anything. Always true for simplified runs, which run
+    /// an iteration after each tick.
     pub(super) fn has_work(&self) -> bool {
         self.running.as_ref().is_none_or(|running| running.has_work())
     }

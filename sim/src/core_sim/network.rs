@@ -4,13 +4,14 @@
 //!
 //! The checkers inspect each outgoing message before the network delays, duplicates or drops it.
 
-use super::plan::Plan;
+use super::plan::{Latency, Plan};
 use super::random::RandomStreams;
 use super::slab::Slab;
 use super::{InTransit, SimEvent, Simulation};
 use crate::checkers::reads::Leases;
 use crate::checkers::{Check, election};
 use crate::common::random::Random;
+use crate::common::schedule::Mode;
 use crate::trace::TraceEvent;
 use bytes::Bytes;
 use holm_raft_core::{Body, Entry, EntryId, Event, Message, PeerLink};
@@ -32,7 +33,7 @@ pub(crate) struct Network {
     links: Vec<LinkDirection>,
     /// The random number stream of each link direction.
     streams: RandomStreams,
-    latency: u64,
+    latency: Latency,
     loss: u64,
     repeats: u64,
     repeat_late: u64,
@@ -77,7 +78,28 @@ pub(crate) enum SendOutcome {
     /// The message arrives at `arrives_at`, and a duplicate may arrive at `duplicate_at`.
     Arrives { arrives_at: u64, duplicate_at: Option<u64> },
     /// The message is lost, for this reason.
-    Lost(&'static str),
+    Lost(Loss),
+}
+
+/// The reason why a message is lost.
+#[derive(Clone, Copy)]
+pub(crate) enum Loss {
+    NoRoute,
+    HalfOpen,
+    Random,
+    FullQueue,
+}
+
+impl Loss {
+    /// Returns the reason's name in traces and coverage tables.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::NoRoute => "no way",
+            Self::HalfOpen => "half-open",
+            Self::Random => "loss",
+            Self::FullQueue => "full queue",
+        }
+    }
 }
 
 impl Network {
@@ -102,7 +124,7 @@ impl Network {
             links,
             // 2 distinguishes the links' random streams from other uses of the seed.
             streams: RandomStreams::new(plan, 2, member_count * member_count),
-            latency: settings.latency,
+            latency: settings.distribution(),
             loss: settings.loss,
             repeats: settings.repeats,
             repeat_late: settings.repeat_late,
@@ -133,8 +155,7 @@ impl Network {
         }
         (self.loss, self.repeats, self.reorders, self.no_relay) = (0, 0, 0, 0);
         self.relaying = true;
-        // Latency distribution 0 is uniform, without a long tail.
-        self.latency = 0;
+        self.latency = Latency::Uniform;
         self.invalidate_routes();
     }
 
@@ -154,16 +175,18 @@ impl Network {
         let (mut current, mut time) = (from, now);
         let mut duplicate_delay = None;
         loop {
-            let Some(next) = self.next_hop(current, to) else { return SendOutcome::Lost("no way") };
+            let Some(next) = self.next_hop(current, to) else {
+                return SendOutcome::Lost(Loss::NoRoute);
+            };
             let link_idx = current * self.member_count + next;
             let link = &mut self.links[link_idx];
             // A half-open link drops all messages, although routing still uses the link.
             if link.half_open > 0 {
-                return SendOutcome::Lost("half-open");
+                return SendOutcome::Lost(Loss::HalfOpen);
             }
             let random = self.streams.stream(link_idx, now);
             if random.happens(self.loss + link.loss) {
-                return SendOutcome::Lost("loss");
+                return SendOutcome::Lost(Loss::Random);
             }
             // On a link with limited bandwidth, the message queues behind earlier ones. A bandwidth
             // of 0 means unlimited: `checked_div` then returns `None`.
@@ -178,11 +201,10 @@ impl Network {
                     // The link's queue holds more than 2 s of data. Drop the message, because
                     // senders never block.
                     link.busy_until = starts_at;
-                    return SendOutcome::Lost("full queue");
+                    return SendOutcome::Lost(Loss::FullQueue);
                 }
                 time = link.busy_until;
             }
-            // `self.latency` selects the distribution between the link's `low` and `high` bounds.
             let latency =
                 sample_latency(random, self.latency, link.low, link.high) * link.latency_factor;
             let mut arrives_at = time + latency;
@@ -208,7 +230,7 @@ impl Network {
             }
             via.push(next);
             if via.len() > HOPS_MAX {
-                return SendOutcome::Lost("no way");
+                return SendOutcome::Lost(Loss::NoRoute);
             }
             time += RELAY_MICROS;
             current = next;
@@ -314,16 +336,11 @@ impl Network {
     }
 }
 
-/// Samples a latency from the distribution `shape`: 0 is uniform between `low` and `high`, 1 adds a
-/// long tail, and 2 is mostly `low`.
-fn sample_latency(random: &mut Random, shape: u64, low: u64, high: u64) -> u64 {
-    match shape {
-        0 => random.between(low, high),
-        // A long tail: one message in 50 takes ten times as long.
-        1 => random.between(low, high) * if random.one_in(50) { 10 } else { 1 },
-        // Mostly the minimum.
-        _ if random.one_in(4) => random.between(low, high),
-        _ => low,
+fn sample_latency(random: &mut Random, distribution: Latency, low: u64, high: u64) -> u64 {
+    match distribution {
+        Latency::LongTail => random.between(low, high) * if random.one_in(50) { 10 } else { 1 },
+        Latency::MostlyLow if !random.one_in(4) => low,
+        Latency::Uniform | Latency::MostlyLow => random.between(low, high),
     }
 }
 
@@ -425,8 +442,9 @@ impl Simulation {
         let nodes = (from as u64 + 1, to as u64 + 1);
         let kind = message.body.name();
         match sent {
-            SendOutcome::Lost(reason) => {
-                self.report_unsent(from, &message, reason);
+            SendOutcome::Lost(loss) => {
+                let reason = loss.name();
+                self.report_unsent(from, &message, loss);
                 let (from, to) = nodes;
                 self.trace.record(self.now, || TraceEvent::Lost {
                     id,
@@ -453,15 +471,14 @@ impl Simulation {
     }
 
     /// Tells the sender's core about a forwarded proposal or read that could not be sent at all,
-    /// because no route exists or a queue is full. The core can then refuse the request. Old
-    /// schedule files (format version 2) replay without this report.
-    fn report_unsent(&mut self, from: usize, message: &Message, reason: &str) {
-        let is_version_2 = self.plan.settings.is_version_2();
+    /// because no route exists or a queue is full. The core can then refuse the request. Simplified
+    /// runs lack this report.
+    fn report_unsent(&mut self, from: usize, message: &Message, loss: Loss) {
+        let is_simplified = self.plan.settings.is_simplified();
         let (Body::Propose { number, .. } | Body::Read { number, .. }) = message.body else {
             return;
         };
-        // "no way" is the network's loss reason for a missing route.
-        if !is_version_2 && ["no way", "full queue"].contains(&reason) {
+        if !is_simplified && matches!(loss, Loss::NoRoute | Loss::FullQueue) {
             self.members[from].handle(Event::Unsent { number });
             self.schedule_after(0, SimEvent::Iteration(from));
         }
@@ -496,10 +513,9 @@ impl Simulation {
 
     /// Checks that `message` respects its sender's lease promises (the times for which the sender
     /// has promised not to join an election). For a new leader's first heartbeat, also checks that
-    /// all earlier leases have expired. Skipped if clocks may exceed the drift bound (`beyond` is
-    /// 1).
+    /// all earlier leases have expired. Skipped if clocks may exceed the drift bound.
     fn check_leases(&mut self, message: &Message) -> Check {
-        if self.plan.settings.beyond == 1 {
+        if self.plan.settings.mode() == Mode::BeyondDrift {
             return Ok(());
         }
         // Heartbeat rounds count from 1, so round 1 identifies a new leader.

@@ -57,10 +57,10 @@ impl Simulation {
             MemberChange::Swap { joins, leaves } => {
                 let mut steps = vec![Step::Voter(member(joins)), Step::Remove(node(leaves))];
                 // Swap a second pair in the same change if the member after `joins` is a learner.
-                // Old schedule files (format version 2) swap only one pair.
+                // Simplified runs swap only one pair.
                 let next = |member_idx: usize| (member_idx + 1) % self.members.len();
                 let (joins, leaves) = (next(joins), next(leaves));
-                if !self.plan.settings.is_version_2() && self.is_learner(leader, joins) {
+                if !self.plan.settings.is_simplified() && self.is_learner(leader, joins) {
                     steps.extend([Step::Voter(member(joins)), Step::Remove(node(leaves))]);
                 }
                 steps
@@ -192,9 +192,8 @@ impl Simulation {
         let (configuration_index, applied) = &self.configuration;
         let logs = self.members.iter().map(|member| &member.shadow);
         let logged = logs.flat_map(|log| log.entries(configuration_index.next(), log.last().index));
-        // Old schedule files (format version 2) ignore configurations in transit, so that those
-        // files replay unchanged.
-        let includes_in_transit = !self.plan.settings.is_version_2();
+        // Simplified runs ignore configurations in transit.
+        let includes_in_transit = !self.plan.settings.is_simplified();
         let in_flight = self.in_transit.iter().filter(|_| includes_in_transit);
         let sent = in_flight.flat_map(|flight| match &flight.message.body {
             Body::Append { entries, .. } => &entries[..],

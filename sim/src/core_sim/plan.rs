@@ -3,7 +3,7 @@
 
 use super::action::Action;
 use crate::common::schedule::shrink::Schedule;
-use crate::common::schedule::{WITNESS_ISLAND, settings, summarize};
+use crate::common::schedule::{Site, settings, summarize};
 
 /// A complete description of one run of the core simulator: its settings, topology and scheduled
 /// actions. A plan is [generated](Plan::generate) from a seed or [parsed](Plan::parse) from a
@@ -35,8 +35,8 @@ pub struct Link {
 }
 
 settings! {
-    /// The seed for random values within the run. Its highest bit marks an old schedule file
-    /// (format version 2).
+    /// The seed for random values within the run. Its highest bit is reserved for the file's format
+    /// version.
     seed = 0 in 0..=u64::MAX;
     /// The number of members.
     members = 3 in 1..=64;
@@ -70,8 +70,9 @@ settings! {
     recent_entries = 64 in 0..=1_000_000;
     /// The differences between members. 0: none. 1: members encode equal states to different
     /// snapshot bytes. 2: in addition, each start of a member samples its own settings. 3: in
-    /// addition, members have priorities and adapt to their links, except for those that act as an
-    /// older release. 4: all members adapt, and clients wait longer, as wide-area links require.
+    /// addition, members have priorities and adapt to their links, except for those that exchange
+    /// no lease promises. 4: all members adapt, and clients wait longer, as wide-area links
+    /// require.
     frozen_apart = 0 in 0..=4;
     /// The size of a log segment, in bytes.
     segment_bytes = 16_384 in 2_048..=1_073_741_824;
@@ -107,20 +108,41 @@ settings! {
     keep_down = 0 in 0..=1;
 }
 
-impl Settings {
-    /// The bit in `seed` that marks a plan from an old schedule file (format version 2). Such plans
-    /// replay with the simulator's behaviour at that version: for example, all random values come
-    /// from one stream, and a full disk stops the member's process.
-    pub(super) const VERSION_2_FLAG: u64 = 1 << 63;
-    /// The lowest value of `frozen_apart` with which each start of a member samples its settings.
-    pub(super) const PER_MEMBER: u64 = 2;
-    /// The lowest value of `frozen_apart` with which members adapt to their links.
-    pub(crate) const ADAPTIVE: u64 = 3;
-    /// The value of `frozen_apart` for a run on wide-area links.
-    pub(super) const WIDE_AREA: u64 = 4;
+/// How the members of a run differ. Each level includes the previous ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Variation {
+    None,
+    /// Members encode equal states to different snapshot bytes.
+    SnapshotBytes,
+    /// Each start of a member samples its own settings.
+    Settings,
+    /// Most members have priorities and adapt to their links.
+    Adaptive,
+    /// All members adapt, and clients wait longer.
+    WideArea,
+}
 
-    pub(super) const fn is_wide_area(&self) -> bool {
-        self.frozen_apart == Self::WIDE_AREA
+/// The distribution of a link's latency between its bounds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Latency {
+    Uniform,
+    /// One message in 50 takes ten times as long.
+    LongTail,
+    MostlyLow,
+}
+
+/// How closely the simulated driver follows the real one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fidelity {
+    /// All random values come from one stream, request numbers are global, and a full disk stops
+    /// the process. There is no commit hint, fast open or salvage. No seed generates such a run.
+    Simplified,
+    Full,
+}
+
+impl Settings {
+    pub(super) fn is_wide_area(&self) -> bool {
+        self.variation() == Variation::WideArea
     }
 
     /// Returns the longest safe lease on the leader's clock, in milliseconds. That is the election
@@ -130,15 +152,8 @@ impl Settings {
         promise_millis * (1_000 - self.drift) / (1_000 + self.drift)
     }
 
-    /// Returns the seed without the flag bit that marks an old schedule file (format version 2).
-    pub(crate) const fn plain_seed(&self) -> u64 {
-        self.seed & !Self::VERSION_2_FLAG
-    }
-
-    /// Returns whether the plan comes from an old schedule file (format version 2), and therefore
-    /// replays with the simulator's behaviour at that version.
-    pub(super) const fn is_version_2(&self) -> bool {
-        self.seed & Self::VERSION_2_FLAG != 0
+    pub(super) fn is_simplified(&self) -> bool {
+        self.fidelity() == Fidelity::Simplified
     }
 }
 
@@ -155,7 +170,8 @@ impl Plan {
     /// Returns the member that is the witness whenever it is in the configuration.
     #[must_use]
     pub fn witness(&self) -> Option<u64> {
-        (1..).zip(&self.islands).find(|(_, island)| **island == WITNESS_ISLAND).map(|(id, _)| id)
+        let mut members = (1..).zip(&self.islands);
+        members.find(|(_, island)| Site::of_island(**island) == Site::Witness).map(|(id, _)| id)
     }
 
     /// Returns a copy of the plan with only the first `members` members. Links and actions that

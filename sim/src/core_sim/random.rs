@@ -18,16 +18,16 @@ pub(crate) struct RandomStreams {
     purpose: u64,
     random: Random,
     /// For each stream, its latest time slice and the number of samples taken in that slice. Empty
-    /// for old schedule files (format version 2), in which all streams share one generator.
+    /// for simplified runs, in which all streams share one generator.
     positions: Vec<(u64, u64)>,
 }
 
 impl RandomStreams {
     /// Creates `stream_count` streams from the plan's seed. Each `purpose` gives independent
-    /// streams. For an old schedule file (format version 2), all streams share one generator.
+    /// streams. In a simplified run, all streams share one generator.
     pub(crate) fn new(plan: &Plan, purpose: u64, stream_count: usize) -> Self {
-        let seed = plan.settings.plain_seed();
-        let positions = vec![(0, 0); if plan.settings.is_version_2() { 0 } else { stream_count }];
+        let seed = plan.settings.run_seed();
+        let positions = vec![(0, 0); if plan.settings.is_simplified() { 0 } else { stream_count }];
         Self { seed, purpose, random: Random::new(seed, purpose), positions }
     }
 

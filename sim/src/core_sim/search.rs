@@ -7,7 +7,7 @@
 
 use super::action::{Action, Class};
 use super::member::Member;
-use super::plan::{Plan, Settings};
+use super::plan::Plan;
 use super::{Mode, Outcome, Simulation, Tracing};
 use crate::common::random::Random;
 use holm_raft_core::{Body, Message, StatusSummary};
@@ -83,8 +83,7 @@ impl Search {
     /// Returns a plan from the corpus with a new seed and up to three random mutations.
     fn mutated_plan(&mut self) -> Plan {
         let (mut plan, other) = (self.pick(), self.pick());
-        // Clear the seed's highest bit, which would mark the plan as an old schedule file.
-        plan.settings.seed = self.random.next() & !Settings::VERSION_2_FLAG;
+        plan.settings.set_run_seed(self.random.next());
         for _ in 0..self.random.below(4) {
             match self.random.below(4) {
                 0 => self.remove_actions(&mut plan),

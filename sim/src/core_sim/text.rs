@@ -19,8 +19,7 @@ use crate::common::schedule::{check_members, parse_lines, parse_values, push_act
 use std::fmt::Write;
 
 /// The current version of the schedule format. It changes whenever the simulator would run an
-/// existing schedule differently. Schedules of version 2 still replay with their original
-/// behaviour.
+/// existing schedule differently.
 pub const VERSION: u64 = 3;
 
 impl Plan {
@@ -31,10 +30,10 @@ impl Plan {
     }
 
     /// Returns the plan as the text of a schedule file, with `format_action` producing the text of
-    /// each action. A plan from a file in the old format version 2 keeps that version number.
+    /// each action.
     pub(crate) fn text_with(&self, format_action: impl Fn(&Action) -> String) -> String {
-        let (seed, is_version_2) = (self.settings.plain_seed(), self.settings.is_version_2());
-        let mut out = format!("holm-schedule {}\n", if is_version_2 { 2 } else { VERSION });
+        let seed = self.settings.run_seed();
+        let mut out = format!("holm-schedule {}\n", self.settings.version());
         out.push_str(&Settings { seed, ..self.settings.clone() }.text());
         for (member, island) in (1..).zip(&self.islands) {
             writeln!(out, "island member={member} is={island}").expect("a string");
@@ -60,11 +59,10 @@ impl Plan {
             links: Vec::new(),
             happenings: Vec::new(),
         };
-        let version =
-            parse_lines(text, ("holm-schedule", &[2, VERSION]), |words| plan.parse_line(words))?;
-        if version == 2 {
-            plan.settings.seed |= Settings::VERSION_2_FLAG;
-        }
+        let version = parse_lines(text, ("holm-schedule", Settings::VERSIONS), |words| {
+            plan.parse_line(words)
+        })?;
+        plan.settings.record_version(version);
         // An error that spans several lines is reported at the last line.
         let last = text.lines().count();
         plan.validate().map_err(|message| TextError { line: last, what: message })?;

@@ -5,7 +5,7 @@
 
 use super::plan::{Link, Settings};
 use crate::common::random::Random;
-use crate::common::schedule::WITNESS_ISLAND;
+use crate::common::schedule::Site;
 use holm_runtime::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 
@@ -75,7 +75,7 @@ pub(super) fn sample(members: u64, voters: u64, random: &mut Random) -> (Vec<u64
 /// Returns two sites, on which the data members alternate, and the links. All members dial the
 /// member `witness`. In half of the cases, the sites have no direct link.
 pub(super) fn two_sites(members: u64, witness: u64, random: &mut Random) -> (Vec<u64>, Vec<Link>) {
-    let site = |member: u64| if member == witness { WITNESS_ISLAND } else { 2 - member % 2 };
+    let site = |member: u64| Site::alternating(member, witness).island();
     let islands: Vec<u64> = (1..=members).map(site).collect();
     let is_mesh = random.one_in(2);
     let all = (1..=members).flat_map(|a| (a + 1..=members).map(move |b| (a, b)));
@@ -134,7 +134,8 @@ impl FixedTopology {
             let island = topology.islands.iter().position(|island| island.name == member.island);
             // An island is a group of members on one network. Islands are numbered from 1.
             let island = island.map_or(1, |index| index as u64 + 1);
-            islands.push(if member.is_witness() { WITNESS_ISLAND } else { island });
+            let site = if member.is_witness() { Site::Witness } else { Site::Data(island) };
+            islands.push(site.island());
         }
         let relaying = topology.members.iter().filter(|member| member.relay).count();
         if relaying != 0 && relaying != count {

@@ -3,7 +3,7 @@
 use super::units::{Bandwidth, Micros, Millionths, Span};
 use crate::core_sim::action::Action;
 use crate::core_sim::plan;
-use crate::core_sim::plan::Plan;
+use crate::core_sim::plan::{Plan, Variation};
 use holm_runtime::topology::FileError;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -323,7 +323,8 @@ impl Scenario {
             }
         }
         let ((election_ticks, heartbeat_ticks), members) = (self.ticks(), sites.len() as u64);
-        let settings = plan::Settings {
+        let variation = if settings.adaptive { Variation::Adaptive } else { Variation::None };
+        let mut settings = plan::Settings {
             seed,
             members,
             voters: members,
@@ -332,11 +333,11 @@ impl Scenario {
             election_ticks,
             heartbeat_ticks,
             pre_vote: settings.pre_vote.into(),
-            frozen_apart: if settings.adaptive { plan::Settings::ADAPTIVE } else { 0 },
             disk_low: settings.disk.low,
             disk_high: settings.disk.high,
             ..plan::Settings::default()
         };
+        settings.set_variation(variation);
         Plan { settings, islands: vec![1; sites.len()], links, happenings }
     }
 }

@@ -66,7 +66,7 @@ actions! {
     Link "corrupt" Corrupt { bundle, seed }
     /// Loses a bundle.
     Link "lose" Lose { bundle }
-    /// Gives a cluster a new key, unless the other cluster behaves like version 0.1.1.
+    /// Gives a cluster a new key, unless the other cluster lacks checkpoints.
     Operator "replace-key" ReplaceKey { cluster }
     /// Removes a cluster's courier and adds it again.
     Operator "re-add" ReAdd { cluster }
@@ -76,7 +76,7 @@ actions! {
     Operator "restore" Restore { cluster }
     /// Recovers a cluster of several members from one of them.
     Operator "recover" Recover { cluster, member }
-    /// Copies the disks of all members, unless either cluster behaves like version 0.1.1.
+    /// Copies the disks of all members, unless either cluster lacks checkpoints.
     Operator "copy-disks" CopyDisks { cluster }
     /// Reverts all disks to the latest copy.
     Disk "roll-back" RollBack { cluster }
@@ -97,7 +97,7 @@ settings! {
     snapshot_entries = 20 in 1..=1_000_000;
     /// 1 if the couriers carry no requests and no acknowledgements.
     one_way = 0 in 0..=1;
-    /// The cluster that exports and imports like version 0.1.1, or 0 for neither.
+    /// The cluster whose bundles have no checkpoints, or 0 for neither.
     legacy = 0 in 0..=2;
     /// 1 if bundles carry random times. Ignored unless `legacy` is 0.
     wrong_clocks = 0 in 0..=1;
@@ -114,6 +114,11 @@ pub struct Plan {
 }
 
 impl Settings {
+    /// Returns whether both clusters use checkpoints, which a rollback requires.
+    pub(crate) const fn can_roll_back(&self) -> bool {
+        self.has_checkpoints(1) && self.has_checkpoints(2)
+    }
+
     /// Returns the number of members of cluster 1 or 2.
     pub(crate) const fn members(&self, cluster: u64) -> u64 {
         if cluster == 1 { self.harbour_members } else { self.plant_members }

@@ -13,9 +13,11 @@ use crate::common::random::Random;
 use crate::node_sim::action::{Action, Class};
 use crate::node_sim::context::findings::{count_action, has_violation, trace_event};
 use crate::node_sim::plan::Plan;
+use crate::node_sim::plan::step::Step;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::Net;
 use crate::trace::TraceEvent;
+use madsim::task::spawn_local;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -58,19 +60,9 @@ impl Nemesis {
     /// Executes the plan's scheduled actions, except client requests, each in its own task. Returns
     /// when the actions have ended and the fault phase is over.
     pub(crate) async fn run(&self) {
-        let planned = (0..).zip(&self.plan.happenings);
-        let planned = planned.filter(|(_, (_, action))| action.class() != Class::Client);
-        let tasks: Vec<_> = planned
-            .map(|(action_index, (time, action))| {
-                (self.clone(), action_index, *time, action.clone())
-            })
-            .map(|(nemesis, action_index, time, action)| {
-                madsim::task::spawn_local(async move {
-                    nemesis.execute(action_index, time, action).await
-                })
-            })
-            .collect();
-        for task in tasks {
+        let steps = (1..).zip(self.plan.steps()).filter(|(_, (_, step))| step.client().is_none());
+        let spawn = |(number, (time, step))| spawn_local(self.clone().execute(number, time, step));
+        for task in steps.map(spawn).collect::<Vec<_>>() {
             task.await.expect("no fault panics");
         }
         sleep_until(self.started + Duration::from_micros(self.plan.settings.faults_end)).await;
@@ -78,64 +70,69 @@ impl Nemesis {
 
     /// Waits until the action's scheduled time, then executes it unless an invariant has been
     /// violated.
-    async fn execute(&self, action_index: u64, time: u64, action: Action) {
+    async fn execute(self, number: u64, time: u64, step: Step) {
         sleep_until(self.started + Duration::from_micros(time)).await;
         if has_violation() {
             return;
         }
-        match action.class() {
-            // Faults that lose acknowledged writes span several classes, and share one handler.
-            _ if matches!(
-                action,
-                Action::Wipe { .. }
-                    | Action::Rot { .. }
-                    | Action::Misdirect { .. }
-                    | Action::Lie { .. }
-            ) =>
-            {
-                self.inject_data_loss(action_index, &action).await;
+        let planned = &Planned { number, action: step.encode() };
+        let loses_data = matches!(planned.action, Action::Wipe { .. } | Action::Lie { .. })
+            || planned.action.corruption().is_some();
+        match planned.action.class() {
+            _ if matches!(step, Step::CrashPoint { .. }) => {
+                self.crash_between_steps(planned, time).await
             }
-            _ if matches!(action, Action::CutAmidStall { lasting: 0, .. }) => {
-                self.crash_between_steps(action_index, time, &action).await;
-            }
-            Class::Link => self.inject_link_fault(action_index, &action).await,
-            Class::Process => self.inject_process_fault(action_index, &action).await,
-            Class::Disk => self.inject_disk_fault(action_index, &action).await,
-            Class::Clock => self.inject_clock_fault(action_index, &action).await,
-            Class::Operator => self.run_operator_action(action_index, &action).await,
+            _ if loses_data => self.inject_data_loss(planned).await,
+            Class::Link => self.inject_link_fault(planned).await,
+            Class::Process => self.inject_process_fault(planned).await,
+            Class::Disk => self.inject_disk_fault(planned).await,
+            Class::Clock => self.inject_clock_fault(planned).await,
+            Class::Operator => self.run_operator_action(planned).await,
             Class::Client => {}
         }
     }
 
-    /// Counts an action and records its start in the trace. Actions that are skipped are never
-    /// recorded.
-    fn record_begin(&self, action_index: u64, action: &Action) {
-        count_action(action.keyword());
-        trace_event(|| TraceEvent::Begin {
-            // Trace lines number the actions from 1.
-            n: action_index + 1,
-            what: action.keyword(),
-            with: action.fields().into_iter().collect(),
-        });
-    }
-
-    /// Records the end of an action in the trace.
-    fn record_end(&self, action_index: u64, action: &Action) {
-        trace_event(|| TraceEvent::End { n: action_index + 1, what: action.keyword() });
-    }
-
-    /// Sleeps for the duration of an action.
-    async fn sleep_for_duration(&self, action: &Action) {
-        sleep(Duration::from_micros(action.duration().unwrap_or(0))).await;
-    }
-
     /// Returns the member that an action targets.
-    fn target(&self, action: &Action) -> Option<&Member> {
-        let node = action.field("member")?;
+    fn target(&self, planned: &Planned) -> Option<&Member> {
+        let node = planned.action.field("member")?;
         self.members.iter().find(|member| member.node == node)
+    }
+
+    /// Picks a random item, or returns `None` if there is none.
+    pub(crate) fn pick<T>(&self, items: impl Iterator<Item = T>) -> Option<T> {
+        let mut all: Vec<T> = items.collect();
+        let index = self.between(0, u64::try_from(all.len()).expect("small value").checked_sub(1)?);
+        Some(all.swap_remove(usize::try_from(index).expect("small value")))
     }
 
     pub(crate) fn between(&self, low: u64, high: u64) -> u64 {
         self.random.borrow_mut().between(low, high)
+    }
+}
+
+/// A fault or an operator action, with its position in the plan, starting at 1.
+struct Planned {
+    number: u64,
+    action: Action,
+}
+
+impl Planned {
+    /// Counts the action and records its start in the trace. Skipped actions are never recorded.
+    fn record_begin(&self) {
+        let (n, what) = (self.number, self.action.keyword());
+        count_action(what);
+        trace_event(|| TraceEvent::Begin {
+            n,
+            what,
+            with: self.action.fields().into_iter().collect(),
+        });
+    }
+
+    fn record_end(&self) {
+        trace_event(|| TraceEvent::End { n: self.number, what: self.action.keyword() });
+    }
+
+    async fn sleep_for_duration(&self) {
+        sleep(Duration::from_micros(self.action.duration().unwrap_or(0))).await;
     }
 }

@@ -2,15 +2,15 @@
 //! quality of links and clocks, and the scheduled actions. Random values within a run also derive
 //! from the plan's seed, so equal plans produce equal runs.
 
-pub(crate) mod call;
 mod generate;
 pub(crate) mod limits;
-pub(crate) mod sites;
+mod sites;
+pub(crate) mod step;
 pub(crate) mod topologies;
-mod wide_area;
+pub(crate) mod wide_area;
 
 use crate::common::schedule::shrink::Schedule;
-use crate::common::schedule::{WITNESS_ISLAND, settings, summarize};
+use crate::common::schedule::{Site, settings, summarize};
 use crate::node_sim::action::Action;
 use holm_runtime::PublicKey;
 use holm_runtime::topology::{Island, Link, Member, Topology};
@@ -175,7 +175,7 @@ impl Plan {
             let mut member = Member::new(id, name(place.island), address);
             member.key = key(id);
             member.relay = place.relays == 1;
-            if place.island == WITNESS_ISLAND { member.witness() } else { member }
+            if Site::of_island(place.island) == Site::Witness { member.witness() } else { member }
         };
         let used_islands: BTreeSet<u64> = self.places.iter().map(|place| place.island).collect();
         let closed = self.closed.iter().filter(|(from, to)| {
@@ -201,7 +201,7 @@ impl Plan {
     #[must_use]
     pub fn witness(&self) -> Option<u64> {
         let mut members = (1..).zip(&self.places);
-        members.find(|(_, place)| place.island == WITNESS_ISLAND).map(|(id, _)| id)
+        members.find(|(_, place)| Site::of_island(place.island) == Site::Witness).map(|(id, _)| id)
     }
 
     /// Returns whether a member keeps its log in memory, which the last `in_memory` members of the
@@ -223,16 +223,17 @@ impl Plan {
     /// first.
     #[must_use]
     pub fn linked_pairs(&self) -> Vec<(u64, u64)> {
-        linked_pairs(&self.topology(|_| None))
+        let topology = self.layout();
+        let ids = || topology.members.iter().map(|member| member.id);
+        let pairs = ids().flat_map(|one| ids().map(move |other| (one, other)));
+        let may_link = |one, other| topology.may_dial(one, other) || topology.may_dial(other, one);
+        pairs.filter(|(one, other)| one < other && may_link(*one, *other)).collect()
     }
-}
 
-/// Returns the pairs of members of which at least one may dial the other, with the lower id first.
-pub(crate) fn linked_pairs(topology: &Topology) -> Vec<(u64, u64)> {
-    let ids = || topology.members.iter().map(|member| member.id);
-    let pairs = ids().flat_map(|one| ids().map(move |other| (one, other)));
-    let may_link = |one, other| topology.may_dial(one, other) || topology.may_dial(other, one);
-    pairs.filter(|(one, other)| one < other && may_link(*one, *other)).collect()
+    /// Returns the topology without public keys.
+    pub(crate) fn layout(&self) -> Topology {
+        self.topology(|_| None)
+    }
 }
 
 /// The address on which a member listens.

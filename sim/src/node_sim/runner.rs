@@ -14,8 +14,7 @@ use crate::node_sim::context::findings::{
 };
 use crate::node_sim::context::{cluster, configurations, findings};
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::plan::topologies::Shape;
-use crate::node_sim::plan::{Plan, sites};
+use crate::node_sim::plan::Plan;
 use crate::node_sim::scenarios::{address_change, divergence, idle_expiry, old_cluster, stability};
 use crate::node_sim::workloads;
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
@@ -203,18 +202,14 @@ fn create_network(plan: &Plan) -> Net {
     let is_encrypted = settings.sealed == 1;
     let links = if is_encrypted { LinkSecurity::Encrypted } else { LinkSecurity::Insecure };
     count_event(if is_encrypted { "links sealed" } else { "links insecure" });
-    if let Some(shape) = Shape::from_index(settings.shape) {
-        count_event(shape.event_name());
-    } else if settings.shape == sites::TWO_SITES {
-        count_event("topology: two sites and a witness");
-    }
+    count_event(settings.topology_shape().event_name());
     let faults = RelayFaults {
         lose: settings.relays_lose,
         repeat: settings.relays_repeat,
         hold: settings.relays_hold,
         alter: settings.relays_alter,
     };
-    let topology = plan.topology(|_| None);
+    let topology = plan.layout();
     let quality = |from, to| plan.quality(from, to);
     let net = Net::new(&topology, quality, (links, faults), settings.seed);
     if plan.is_wide_area() {
@@ -241,9 +236,10 @@ async fn wait_for_clients(clients: &[(u64, JoinHandle<()>)], timeout: Duration) 
 /// Runs the scenarios that end a run, which the seed selects.
 async fn run_closing_scenarios(nemesis: &Nemesis) {
     let Nemesis { plan, members, .. } = nemesis;
-    // `beyond` is 0 if all faults stay within the fault model.
     let is_selected = |period, phase| {
-        plan.settings.beyond == 0 && plan.settings.seed % period == phase && !has_violation()
+        plan.settings.mode() == Mode::Within
+            && plan.settings.seed % period == phase
+            && !has_violation()
     };
     witness::check_disks(members);
     if plan.is_wide_area() {

@@ -11,7 +11,7 @@
 //! ```
 
 use crate::common::schedule::{TextError, check_members, parse_lines, parse_values, push_action};
-use crate::node_sim::plan::call::{Call, format_action, parse_action};
+use crate::node_sim::plan::step::Step;
 use crate::node_sim::plan::{Directed, Place, Plan, Quality, Settings};
 use std::fmt::Write;
 
@@ -48,9 +48,8 @@ impl Plan {
             )
             .expect("writing to a String cannot fail");
         }
-        for (time, action) in &self.happenings {
-            writeln!(out, "at {time} {}", format_action(action))
-                .expect("writing to a String cannot fail");
+        for (time, step) in self.steps() {
+            writeln!(out, "at {time} {}", step.text()).expect("writing to a String cannot fail");
         }
         out
     }
@@ -129,7 +128,7 @@ impl Plan {
                 Ok(())
             }
             ["at", time, keyword, ref rest @ ..] => {
-                push_action(&mut self.happenings, time, || parse_action(keyword, rest))
+                push_action(&mut self.happenings, time, || Ok(Step::parse(keyword, rest)?.encode()))
             }
             _ => Err(format!(
                 "`{}` can't begin a line; write `set`, `member`, `closed`, `link` or `at`",
@@ -177,12 +176,11 @@ impl Plan {
                 return Err(format!("a link from {from} to {to}; members are 1 to {members}"));
             }
         }
-        // `|_| None` omits the members' public keys.
-        self.topology(|_| None).check().map_err(|error| {
+        self.layout().check().map_err(|error| {
             format!("the members and islands do not form a valid topology: {error}; change `member`, `closed`")
         })?;
         // The founders (the first `voters` members) bootstrap the cluster on their own.
-        let mut founding = self.topology(|_| None);
+        let mut founding = self.layout();
         founding.members.retain(|member| member.id <= self.founders());
         founding.check().map_err(|error| {
             format!(
@@ -195,14 +193,10 @@ impl Plan {
     /// Checks that the actions refer to existing members and keys.
     fn validate_actions(&self) -> Result<(), String> {
         let Settings { members, keys, .. } = self.settings;
-        for (time, action) in &self.happenings {
-            let fields = action.fields();
-            let call = Call::from_action(action);
-            let keyword = call.map_or(action.keyword(), |call| call.kind.keyword());
-            check_members(*time, (keyword, &fields), members)?;
-            let field = |key| action.field(key).unwrap_or(0);
-            let register = call.map_or(Some(field("key")), Call::register);
-            if let Some(key) = register.filter(|key| *key >= keys) {
+        for (time, step) in self.steps() {
+            let (action, keyword) = (step.encode(), step.keyword());
+            check_members(time, (keyword, &action.fields()), members)?;
+            if let Some(key) = step.register().filter(|key| *key >= keys) {
                 let last = keys - 1;
                 return Err(format!("at {time}, key={key}; write a key from 0 to {last}"));
             }
@@ -214,7 +208,7 @@ impl Plan {
                     "at {time}, `{keyword}` names the same member twice; use two different members"
                 ));
             }
-            if field("client") > 60_000 {
+            if step.client() > Some(60_000) {
                 return Err(format!("at {time}, `client` is too high; write at most 60000"));
             }
             if action.field("permille") == Some(0) {

@@ -1,7 +1,5 @@
-//! The workloads for everything beyond single reads and writes of registers: the built-in store,
-//! bursts of proposals, tickets, claims, session tokens, backups, snapshots, leaders' jobs,
-//! upgrades, watches, RPCs and a member's operation. This module dispatches client requests to
-//! them, and runs their final checks.
+//! The clients and their workloads, each of which checks its own responses. This module dispatches
+//! requests to the workloads, and runs their final checks.
 
 pub(crate) mod backups;
 mod batches;
@@ -19,54 +17,67 @@ pub(crate) mod tokens;
 mod upgrades;
 pub(crate) mod watches;
 
+use crate::checkers::reads::ReadMethod;
 use crate::node_sim::action::Action;
-use crate::node_sim::plan::call::{Call, CallKind};
+use crate::node_sim::context::findings::count_action;
+use crate::node_sim::plan::step::{Call, CallKind};
 use crate::node_sim::world::member::Member;
-use clients::{NodeClient, Observations};
+use crate::node_sim::world::register::Change;
+use clients::{ClientSession, NodeClient, Observations};
 
-/// Performs a request to a built-in service. Returns false if the action is not such a request.
-/// `number` is the request's position in the client's schedule, and `at` is the member to contact.
-///
-/// `Action` is a released, exhaustive enum, so newer workloads share the action of an older one.
-pub(crate) async fn dispatch(client: &NodeClient, number: u64, action: &Action) -> bool {
-    match *action {
-        Action::Issue { ticket, millis, at, .. } => client.issue(ticket, millis, at).await,
-        Action::Present { ticket, at, .. } => client.present(ticket, at).await,
-        Action::Claim { key, millis, at, lasting: duration, .. } => {
-            let claim = client.claim(number, (key, millis), at, duration);
-            tokio::join!(claim, client.lead(number, at, duration));
+impl NodeClient {
+    /// Performs a request. Some actions drive several workloads at once. Here and in all workloads,
+    /// `number` is the position of the request in the client's schedule.
+    async fn perform(&self, number: u64, action: &Action, session: &mut Option<ClientSession>) {
+        count_action(action.keyword());
+        let write = |change| self.write_with_retries(number, action.into(), change);
+        match *action {
+            Action::Put { value, .. } => write(Change::Put(value)).await,
+            Action::AddTo { value, .. } => write(Change::Add(value)).await,
+            Action::PutInSession { .. } => {
+                *session = self.put_in_session(number, action.into(), session.take()).await;
+            }
+            Action::Read { .. } => self.read(action.into(), ReadMethod::Round).await,
+            Action::LeaseRead { .. } => self.read(action.into(), ReadMethod::Lease).await,
+            Action::ReadOn { at, .. } => self.read_from_last_index(at).await,
+            Action::Issue { ticket, millis, at, .. } => self.issue(ticket, millis, at).await,
+            Action::Present { ticket, at, .. } => self.present(ticket, at).await,
+            Action::Claim { key, millis, at, lasting, .. } => {
+                let claim = self.claim(number, (key, millis), at, lasting);
+                tokio::join!(claim, self.lead(number, at, lasting));
+            }
+            Action::Browse { at, .. } => self.update_session(at).await,
+            Action::LogOut { at, .. } => self.log_out(at).await,
+            Action::RotateKeys { at, .. } => {
+                tokio::join!(self.rotate_keys(at), self.use_new_version(number, at));
+            }
+            Action::BackUp { at, .. } => {
+                tokio::join!(self.back_up(at), self.request_snapshot(at), self.verify(at));
+            }
+            _ => unreachable!("only requests have a client"),
         }
-        Action::Browse { at, .. } => client.update_session(at).await,
-        Action::LogOut { at, .. } => client.log_out(at).await,
-        Action::RotateKeys { at, .. } => {
-            _ = tokio::join!(client.rotate_keys(at), client.use_new_version(number, at))
-        }
-        Action::BackUp { at, .. } => {
-            _ = tokio::join!(client.back_up(at), client.request_snapshot(at), client.verify(at))
-        }
-        _ => return false,
     }
-    true
-}
 
-/// Performs a call. `number` is the request's position in the client's schedule.
-pub(crate) async fn dispatch_call(client: &NodeClient, number: u64, call: Call) {
-    match call.kind {
-        CallKind::ProposeMany
-        | CallKind::ProposeAndDrop
-        | CallKind::Pipeline
-        | CallKind::ProposeOverloaded => {
-            client.propose_many(number, call).await;
+    /// Performs a call. `number` is the request's position in the client's schedule.
+    async fn perform_call(&self, number: u64, call: Call) {
+        match call.kind {
+            CallKind::Propose => self.propose_once(number, call).await,
+            CallKind::ProposeMany
+            | CallKind::ProposeAndDrop
+            | CallKind::Pipeline
+            | CallKind::ProposeOverloaded => {
+                self.propose_many(number, call).await;
+            }
+            CallKind::ProposeBatch => self.propose_batch(number, call).await,
+            CallKind::Watch => self.watch_with_cancellation(call).await,
+            CallKind::Inspect => self.inspect(call).await,
+            CallKind::Rpc => self.call_member(number, call).await,
+            CallKind::ChangeSecrets => self.change_secrets(call).await,
+            CallKind::ShutDown => self.shut_down(call).await,
+            CallKind::Withdraw => self.withdraw(number, call).await,
+            CallKind::RevokeKey => self.revoke_key(call).await,
+            _ => self.use_store(number, call).await,
         }
-        CallKind::ProposeBatch => client.propose_batch(number, call).await,
-        CallKind::Watch => client.watch_with_cancellation(call).await,
-        CallKind::Inspect => client.inspect(call).await,
-        CallKind::Rpc => client.call_member(number, call).await,
-        CallKind::ChangeSecrets => client.change_secrets(call).await,
-        CallKind::ShutDown => client.shut_down(call).await,
-        CallKind::Withdraw => client.withdraw(number, call).await,
-        CallKind::RevokeKey => client.revoke_key(call).await,
-        _ => client.use_store(number, call).await,
     }
 }
 

@@ -12,7 +12,7 @@ use crate::common::active_member;
 use crate::common::outcome::catch_panic;
 use crate::core_sim::action::Action;
 use crate::core_sim::network::{HEADER_BYTES, Network, SendOutcome, index_of_member};
-use crate::core_sim::plan::{Plan, Settings};
+use crate::core_sim::plan::{Plan, Variation};
 use crate::core_sim::random::RandomStreams;
 use crate::trace::Trace;
 use crate::{Coverage, Outcome, Violation};
@@ -127,7 +127,7 @@ impl<P: Protocol> Cluster<P> {
             cluster.check_liveness()
         });
         Outcome {
-            seed: cluster.plan.settings.plain_seed(),
+            seed: cluster.plan.settings.run_seed(),
             commits: cluster.observer.commits(),
             elections: 0,
             installed: 0,
@@ -238,7 +238,7 @@ impl<P: Protocol> Cluster<P> {
             election_ticks: ticks(settings.election_ticks),
             heartbeat_ticks: ticks(settings.heartbeat_ticks),
             pre_vote: settings.pre_vote == 1,
-            adaptive: settings.frozen_apart >= Settings::ADAPTIVE,
+            adaptive: settings.variation() >= Variation::Adaptive,
         };
         let first_tick = self.now + random.between(1, settings.tick);
         let (machine, mut out) = (&mut self.machines[member], Output(Vec::new()));

@@ -2,8 +2,9 @@
 //! scenarios: short sequences of faults whose order matters.
 
 use crate::common::random::Random;
+use crate::common::schedule::Mode;
 use crate::core_sim::action::{Action, Class};
-use crate::core_sim::plan::Settings;
+use crate::core_sim::plan::{Settings, Variation};
 
 type Actions = Vec<(u64, Action)>;
 
@@ -50,10 +51,9 @@ pub(super) enum Focus {
 
 impl Focus {
     /// Samples a focus (the combination of faults that a run makes frequent), and adjusts
-    /// `settings` to that focus. Runs that exceed the clock drift bound (`beyond` is 1) get no
-    /// focus.
+    /// `settings` to that focus. Runs that exceed the clock drift bound get no focus.
     pub(super) fn sample(settings: &mut Settings, random: &mut Random) -> Self {
-        if settings.beyond == 1 {
+        if settings.mode() == Mode::BeyondDrift {
             return Self::None;
         }
         let focus = match random.below(26) {
@@ -114,7 +114,7 @@ impl Focus {
                 settings.snapshot_chunk_bytes = random.pick(&[40, 100]);
                 settings.install_log_bytes_max = 400;
                 // Members encode equal states to different snapshot bytes.
-                settings.frozen_apart = 1;
+                settings.set_variation(Variation::SnapshotBytes);
             }
             Self::Partitions => {
                 settings.members = random.between(4, 7);

@@ -4,7 +4,7 @@
 
 use crate::common::random::Random;
 use crate::core_sim::action::{Action, Class};
-use crate::core_sim::plan::{Link, Plan, Settings};
+use crate::core_sim::plan::{Latency, Link, Plan, Variation};
 
 /// The factor by which a wide-area run stretches the schedule. Its ticks are longer and its clients
 /// send fewer requests, so the run costs about as much as any other.
@@ -14,9 +14,9 @@ const STRETCH: u64 = 8;
 pub(super) fn vary(plan: &mut Plan) {
     let random = &mut Random::new(plan.settings.seed, 13);
     match random.below(8) {
-        0 => plan.settings.frozen_apart = Settings::ADAPTIVE,
+        0 => plan.settings.set_variation(Variation::Adaptive),
         1 => {
-            plan.settings.frozen_apart = Settings::WIDE_AREA;
+            plan.settings.set_variation(Variation::WideArea);
             stretch(plan, random);
             lengthen_links(plan, random);
             plan.happenings.sort();
@@ -34,7 +34,8 @@ fn stretch(plan: &mut Plan, random: &mut Random) {
     settings.faults_end *= STRETCH;
     settings.patience *= STRETCH;
     // A long tail, or a reordered message, would be delayed for a large part of the run.
-    (settings.latency, settings.reorders) = (random.pick(&[0, 2]), settings.reorders / 10);
+    settings.set_distribution(random.pick(&[Latency::Uniform, Latency::MostlyLow]));
+    settings.reorders /= 10;
     plan.happenings.retain(|(_, action)| action.class() != Class::Client || random.one_in(3));
     for (time, action) in &mut plan.happenings {
         *time *= STRETCH;

@@ -1,7 +1,7 @@
 //! Gives a generated plan a witness. Most such plans also get two sites, which fail in turn.
 
 use crate::common::random::Random;
-use crate::common::schedule::WITNESS_ISLAND;
+use crate::common::schedule::Site;
 use crate::core_sim::action::Action;
 use crate::core_sim::plan::Plan;
 use crate::core_sim::topology;
@@ -27,7 +27,7 @@ pub(super) fn add(plan: &mut Plan) {
         settings.relaying = 1;
         super::fit_election_timeout(settings, &plan.links);
     }
-    plan.islands[usize::try_from(witness - 1).expect("a few")] = WITNESS_ISLAND;
+    plan.islands[usize::try_from(witness - 1).expect("a few")] = Site::Witness.island();
     for (_, action) in &mut plan.happenings {
         *action = action.with("island", random.pick(&plan.islands));
     }

@@ -65,9 +65,9 @@ impl Member {
     /// Plans `cuts` power cuts, each of which waits for `trigger`.
     fn cut_power_at(&mut self, trigger: Trigger, cuts: u64) {
         // `wrote_mixed` records a log write with both a term and entries, which triggers a cut.
-        // Clear the flag, so that a write from before this call triggers none. Old schedule files
-        // (format version 2) replay with the flag unchanged.
-        if let Some(running) = self.running.as_mut().filter(|running| !running.is_version_2()) {
+        // Clear the flag, so that a write from before this call triggers none. Simplified runs keep
+        // the flag.
+        if let Some(running) = self.running.as_mut().filter(|running| !running.is_simplified()) {
             running.wrote_mixed = false;
         }
         // A `limit` of `u64::MAX` means that the trigger has not fired yet.
@@ -84,11 +84,10 @@ impl Member {
 
     /// Returns whether the log's segment files differ from `known_files`. A new segment counts even
     /// before its file is renamed, because the job that renames the file also syncs it, and a power
-    /// cut after that job would be too late. Old schedule files (format version 2) compare only the
-    /// file names.
+    /// cut after that job would be too late. Simplified runs compare only the file names.
     fn have_files_changed(&self, known_files: &[String]) -> bool {
         let files = self.segment_files();
-        let running = self.running.as_ref().filter(|running| !running.is_version_2());
+        let running = self.running.as_ref().filter(|running| !running.is_simplified());
         files != known_files
             || running.is_some_and(|running| running.wal.segment_count() > files.len())
     }

@@ -14,7 +14,7 @@ use crate::checkers::{Checkers, Holds, durable, ensure};
 use crate::common::corruption::corrupt_newest_segment;
 use crate::common::random::Random;
 use crate::core_sim::network;
-use crate::core_sim::plan::Settings;
+use crate::core_sim::plan::{Settings, Variation};
 use holm_raft_core as raft;
 use holm_raft_core::{Boot, Entry, EntryId, Index, NodeId, Raft, Restored, Switch};
 use holm_wal::{CommitHint, Error, Identity, Proof, Recovered, Salvage, Snapshot, Snapshots, Wal};
@@ -34,12 +34,10 @@ impl Member {
         let settings = &self.own_settings.settings.clone();
         let attached_disk = self.disk.attach();
         self.arm_power_cut();
-        // Old schedule files (format version 2) replay without fast opens and without the commit
-        // hint, which saves the commit index for the next start.
-        let is_version_2 = settings.is_version_2();
+        let is_simplified = settings.is_simplified();
         // A fast open trusts the footers of log segments, and would hide corruption until the
         // entries are read. Use it for half of the starts, and never on a disk that was corrupted.
-        let is_fast_open = !is_version_2 && !self.was_corrupted && seed.is_multiple_of(2);
+        let is_fast_open = !is_simplified && !self.was_corrupted && seed.is_multiple_of(2);
         let open = || {
             let (disk, options) = (Arc::clone(&attached_disk), options(settings));
             if is_fast_open { Wal::open_fast(disk, options) } else { Wal::open(disk, options) }
@@ -56,7 +54,7 @@ impl Member {
             Snapshots::open_checked(Arc::clone(&attached_disk)).map_err(|e| self.open_failed(e))?;
         let meta = newest.as_ref().map(|snapshot| snapshot.meta.clone());
         recovered.check_snapshot(meta.as_ref()).map_err(|e| self.open_failed(e))?;
-        let commit_hint = (!is_version_2).then(|| CommitHint::for_wal(&wal)).transpose();
+        let commit_hint = (!is_simplified).then(|| CommitHint::for_wal(&wal)).transpose();
         let commit_hint = commit_hint.map_err(|error| self.open_failed(error))?;
         self.check_recovered(&wal, &recovered, first.tail, newest.as_ref(), checkers)?;
         let log = recovered.restored(&wal).map_err(|e| self.open_failed(e))?;
@@ -324,12 +322,12 @@ impl MemberSettings {
     pub(super) fn sample(&mut self, plan: &Settings, node: NodeId, seed: u64) {
         self.settings = plan.clone();
         // A lease promise is the time for which a follower refuses to vote after a heartbeat. If
-        // settings vary per member, one member in six acts as an older release that does not
-        // exchange these promises. Such a member keeps the plan's settings, because its leases are
-        // safe only with the minimum election timeout.
-        self.exchanges_promises = plan.frozen_apart >= Settings::PER_MEMBER
+        // settings vary per member, one member in six does not exchange these promises. Such a
+        // member keeps the plan's settings, because its leases are safe only with the minimum
+        // election timeout.
+        self.exchanges_promises = plan.variation() >= Variation::Settings
             && (plan.is_wide_area() || !Random::new(plan.seed, 100 + node.0).one_in(6));
-        self.priority = (self.exchanges_promises && plan.frozen_apart >= Settings::ADAPTIVE)
+        self.priority = (self.exchanges_promises && plan.variation() >= Variation::Adaptive)
             .then(|| Random::new(seed, 13).pick(&[0, 50, 50, 90]));
         if !self.exchanges_promises {
             return;
@@ -392,12 +390,12 @@ impl Member {
 
     /// Plans the salvage of the corrupt log: a rebuild from the parts that are still readable.
     /// Returns `None` if the log cannot be salvaged, which is an invariant violation if only its
-    /// newest segment was corrupted. Old schedule files (format version 2) never salvage.
+    /// newest segment was corrupted. Simplified runs never salvage.
     pub(in crate::core_sim) fn plan_salvage(
         &self,
         settings: &Settings,
     ) -> Result<Option<Salvage>, StopReason> {
-        if settings.is_version_2() {
+        if settings.is_simplified() {
             return Ok(None);
         }
         let disk = self.disk.attach();

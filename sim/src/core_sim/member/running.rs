@@ -9,7 +9,7 @@ use crate::checkers::replication::Committed;
 use crate::checkers::{Checkers, durable, ensure, membership};
 use crate::common::machine::Command;
 use crate::core_sim::guest::{GuestApplied, GuestFactory, GuestState};
-use crate::core_sim::plan::Settings;
+use crate::core_sim::plan::{Settings, Variation};
 use crate::core_sim::witness;
 use bytes::Bytes;
 use holm_raft_core::{
@@ -66,8 +66,8 @@ pub(in crate::core_sim) struct Running {
     pub(in crate::core_sim) truncations: u32,
     /// The applied index at which a snapshot last failed because the disk was full.
     snapshot_failed_at: Index,
-    /// The commit hint, which saves the commit index for the next start. `None` for old schedule
-    /// files (format version 2).
+    /// The commit hint, which saves the commit index for the next start. `None` for simplified
+    /// runs.
     commit_hint: Option<CommitHint>,
     batches: u64,
     batches_synced: u64,
@@ -137,8 +137,11 @@ impl Running {
             snapshots,
             snapshot_entries: settings.snapshot_entries,
             recent_entries: settings.recent_entries,
-            // If `frozen_apart` is not 0, each member pads its snapshots differently.
-            salt: settings.frozen_apart.min(Settings::PER_MEMBER) * me.node.0,
+            salt: match settings.variation() {
+                Variation::None => 0,
+                Variation::SnapshotBytes => me.node.0,
+                _ => 2 * me.node.0,
+            },
             newest_snapshot,
             saving_snapshot: None,
             incoming_chunks: Vec::new(),
@@ -164,16 +167,15 @@ impl Running {
         })
     }
 
-    /// Returns whether the run replays an old schedule file (format version 2). Only such runs have
-    /// no commit hint, the saved commit index.
-    pub(super) const fn is_version_2(&self) -> bool {
+    /// Only a simplified run has no commit hint.
+    pub(super) const fn is_simplified(&self) -> bool {
         self.commit_hint.is_none()
     }
 
-    /// Returns whether an iteration would do anything. Always true for old schedule files (format
-    /// version 2), which replay without skipping iterations.
+    /// Returns whether an iteration would do anything. Always true for simplified runs, which skip
+    /// no iteration.
     pub(super) fn has_work(&self) -> bool {
-        self.is_version_2()
+        self.is_simplified()
             || self.raft.has_ready()
             || self.wal.is_disk_full()
             || !self.completions.lock().expect("the lock is not poisoned").is_empty()
@@ -202,8 +204,8 @@ impl Running {
             let Some(ready) = ready.filter(|ready| !ready.is_empty()) else { break };
             self.process_ready(ready, shadow, effects, checkers)?;
         }
-        // Old schedule files (format version 2) start a sync only in `process_ready`.
-        if !self.is_version_2() {
+        // Simplified runs start a sync only in `process_ready`.
+        if !self.is_simplified() {
             self.sync();
         }
         // Tell `shadow`, the checkers' model of the log, which entries the core has not written
@@ -304,8 +306,8 @@ impl Running {
     /// `shadow`, the checkers' model of the log. The write's messages (`persist.then`) are held
     /// until the write is durable.
     ///
-    /// If the disk is full, returns the write to the core. With an old schedule file (format
-    /// version 2), a full disk stops the process instead.
+    /// If the disk is full, returns the write to the core. In a simplified run, a full disk stops
+    /// the process instead.
     fn persist(
         &mut self,
         mut persist: Persist,
@@ -336,7 +338,7 @@ impl Running {
             }
         }
         let appended = self.wal.append(&Batch::from(&persist));
-        if self.is_witness && (!matches!(appended, Err(Error::Full { .. })) || self.is_version_2())
+        if self.is_witness && (!matches!(appended, Err(Error::Full { .. })) || self.is_simplified())
         {
             let entries = persist.entries.into_iter();
             persist.entries = entries.map(|entry| self.original(entry, checkers)).collect();
@@ -344,7 +346,7 @@ impl Running {
         let chain_at = |id: EntryId| checkers.committed.chain(id.index).unwrap_or_default();
         let number = match appended {
             Ok(number) => number,
-            Err(Error::Full { .. }) if !self.is_version_2() => {
+            Err(Error::Full { .. }) if !self.is_simplified() => {
                 effects.coverage_events.push("write refused by a full disk");
                 // The truncations are still pending, because the write was refused.
                 self.truncations += truncations;
@@ -485,8 +487,8 @@ impl Running {
     }
 
     /// Handles the result of a completed disk job: a log sync, stored snapshot chunks, or a saved
-    /// snapshot. A sync or snapshot that failed on a full disk is retried later. With an old
-    /// schedule file (format version 2), that failure stops the process instead.
+    /// snapshot. A sync or snapshot that failed on a full disk is retried later. In a simplified
+    /// run, that failure stops the process instead.
     fn handle_completion(
         &mut self,
         completion: Completion,
@@ -498,7 +500,7 @@ impl Running {
                 let synced = result.is_ok();
                 match self.wal.finish_sync(result) {
                     // The disk is full, but no data is lost. The next iteration retries the sync.
-                    Err(Error::Full { .. }) if !self.is_version_2() => return Ok(()),
+                    Err(Error::Full { .. }) if !self.is_simplified() => return Ok(()),
                     synced => synced.map_err(|error| stop_reason(&error))?,
                 };
                 if synced {
@@ -513,7 +515,7 @@ impl Running {
                 self.on_chunks_stored();
             }
             Completion::Snapshot(Err(error))
-                if error.kind() == io::ErrorKind::StorageFull && !self.is_version_2() =>
+                if error.kind() == io::ErrorKind::StorageFull && !self.is_simplified() =>
             {
                 (self.saving_snapshot, self.snapshot_failed_at) = (None, self.applied);
             }

@@ -206,7 +206,7 @@ impl Nemesis {
         let site: Vec<u64> = ids.map(|(node, _)| node).collect();
         let remains = |node| configuration.member(node).is_some() && !site.contains(&node);
         let links = self.plan.linked_pairs().into_iter();
-        let remaining = Reachability::new(&self.plan.topology(|_| None), links, remains);
+        let remaining = Reachability::new(&self.plan.layout(), links, remains);
         if has_violation() || remaining.quorum(&configuration.voters()).is_none() {
             return;
         }

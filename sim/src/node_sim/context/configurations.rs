@@ -9,6 +9,8 @@
 use super::findings::{report_violation, trace_event};
 use crate::checkers::describe;
 use crate::trace::TraceEvent;
+use holm_raft_core::MemberRole;
+use holm_raft_core::MemberRole::{Demoted, Incoming, Joining, Learner, Outgoing, Voter};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct ConfiguredMember {
     pub(crate) node: u64,
     pub(crate) incarnation: u64,
-    /// The `Debug` name of the member's role in the configuration, such as `Voter` or `Learner`.
-    pub(crate) role: String,
+    pub(crate) role: MemberRole,
 }
 
 /// A cluster configuration and the index of its log entry.
@@ -49,7 +50,14 @@ pub(crate) fn record_latest(node: u64, index: u64, members: &str) {
         let mut parts = word.split(':');
         let mut next = || parts.next().unwrap_or_default();
         let (node, incarnation) = (next().parse().unwrap_or(0), next().parse().unwrap_or(0));
-        ConfiguredMember { node, incarnation, role: next().to_owned() }
+        ConfiguredMember {
+            node,
+            incarnation,
+            role: *[Voter, Incoming, Outgoing, Demoted, Learner, Joining]
+                .iter()
+                .find(|role| word.ends_with(&format!("{role:?}")))
+                .expect("a role"),
+        }
     };
     let members: Vec<ConfiguredMember> = members.split_whitespace().map(parse_member).collect();
     check_configuration(&members);
@@ -74,9 +82,9 @@ pub(crate) fn record_commit(node: u64, commit: u64) {
     if let Some(newer) = newer {
         trace_event(|| TraceEvent::Configured {
             index: newer.index,
-            voters: newer.nodes_with_role(&["Voter", "Incoming"]),
-            outgoing: newer.nodes_with_role(&["Outgoing", "Demoted"]),
-            learners: newer.nodes_with_role(&["Learner", "Joining"]),
+            voters: newer.nodes_with_role(&[Voter, Incoming]),
+            outgoing: newer.nodes_with_role(&[Outgoing, Demoted]),
+            learners: newer.nodes_with_role(&[Learner, Joining]),
         });
     }
 }
@@ -131,18 +139,18 @@ pub(crate) fn describe_voters() -> Option<String> {
 
 impl Configuration {
     fn describe_voters(&self) -> String {
-        let old = self.nodes_with_role(&["Voter", "Outgoing", "Demoted"]);
-        describe::halves(&old, &self.nodes_with_role(&["Voter", "Incoming"]))
+        let old = self.nodes_with_role(&[Voter, Outgoing, Demoted]);
+        describe::halves(&old, &self.nodes_with_role(&[Voter, Incoming]))
     }
 
     /// Lists the members with their roles.
     pub(crate) fn describe_members(&self) -> String {
         let members = self.members.iter();
-        describe::members(members.map(|it| format!("{} ({})", it.node, it.role.to_lowercase())))
+        describe::members(members.map(|it| format!("{} ({:?})", it.node, it.role).to_lowercase()))
     }
 
-    fn nodes_with_role(&self, roles: &[&str]) -> Vec<u64> {
-        let matching = self.members.iter().filter(|member| roles.contains(&&*member.role));
+    fn nodes_with_role(&self, roles: &[MemberRole]) -> Vec<u64> {
+        let matching = self.members.iter().filter(|member| roles.contains(&member.role));
         matching.map(|member| member.node).collect()
     }
 
@@ -152,12 +160,12 @@ impl Configuration {
 
     /// Returns the voters, including both halves of a joint configuration.
     pub(crate) fn voters(&self) -> Vec<u64> {
-        self.nodes_with_role(&["Voter", "Incoming", "Outgoing", "Demoted"])
+        self.nodes_with_role(&[Voter, Incoming, Outgoing, Demoted])
     }
 
     /// Returns whether no member is joining, and the configuration is not joint.
     pub(crate) fn is_settled(&self) -> bool {
-        self.nodes_with_role(&["Incoming", "Outgoing", "Demoted", "Joining"]).is_empty()
+        self.nodes_with_role(&[Incoming, Outgoing, Demoted, Joining]).is_empty()
     }
 
     /// Returns whether the healthy members form a majority of both the new and the old voters.
@@ -167,12 +175,11 @@ impl Configuration {
     pub(crate) fn has_quorum(&self, is_healthy: impl Fn(&ConfiguredMember) -> bool) -> bool {
         // In a joint configuration, `Incoming` members vote only in the new half, and `Outgoing`
         // and `Demoted` members only in the old half.
-        let halves: [&[&str]; 2] = [&["Voter", "Incoming"], &["Voter", "Outgoing", "Demoted"]];
-        let is_promoted =
-            |member: &ConfiguredMember| member.role == "Joining" && !is_healthy(member);
+        let halves: [&[MemberRole]; 2] = [&[Voter, Incoming], &[Voter, Outgoing, Demoted]];
+        let is_promoted = |member: &ConfiguredMember| member.role == Joining && !is_healthy(member);
         halves.into_iter().all(|half| {
             let is_voter =
-                |member: &&ConfiguredMember| half.contains(&&*member.role) || is_promoted(member);
+                |member: &&ConfiguredMember| half.contains(&member.role) || is_promoted(member);
             let voters: Vec<&ConfiguredMember> = self.members.iter().filter(is_voter).collect();
             let healthy_count = voters.iter().filter(|member| is_healthy(member)).count();
             voters.is_empty() || healthy_count > voters.len() / 2
@@ -212,7 +219,7 @@ pub(crate) fn check_configuration(members: &[ConfiguredMember]) {
     let new_voter = INCARNATIONS.with_borrow_mut(|incarnations| {
         let is_founding = incarnations.configured.is_empty();
         // `Incoming` is a voter in the new half of a joint configuration.
-        let is_voter = |member: &&ConfiguredMember| matches!(&*member.role, "Voter" | "Incoming");
+        let is_voter = |member: &&ConfiguredMember| matches!(member.role, Voter | Incoming);
         let is_new = |member: &&ConfiguredMember| {
             !incarnations.configured.contains(&(member.node, member.incarnation))
         };

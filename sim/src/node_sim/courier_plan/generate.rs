@@ -63,7 +63,8 @@ impl Generator {
     /// Adds one operation of a client or of the operator.
     fn add_step(&mut self) {
         let (cluster, seed) = (self.random.between(1, 2), self.random.below(ACTION_SEEDS));
-        let (legacy, members) = (self.plan.settings.legacy, self.plan.settings.members(cluster));
+        let settings = &self.plan.settings;
+        let (can_roll_back, members) = (settings.can_roll_back(), settings.members(cluster));
         let member = self.random.between(1, members);
         // The width of each range is the weight of its operation.
         match self.random.below(45) {
@@ -77,9 +78,9 @@ impl Generator {
             }
             24..36 => self.add_delivery(cluster),
             36..39 => self.add(Action::BackUp { cluster }),
-            39..41 if legacy == 0 => self.add(Action::CopyDisks { cluster }),
-            41 if self.has_disasters && legacy == 0 => self.add(Action::RollBack { cluster }),
-            42 if self.has_disasters && legacy == 0 => {
+            39..41 if can_roll_back => self.add(Action::CopyDisks { cluster }),
+            41 if self.has_disasters && can_roll_back => self.add(Action::RollBack { cluster }),
+            42 if self.has_disasters && can_roll_back => {
                 self.add(Action::RollBackRequest { cluster, seed });
                 self.add_export(3 - cluster, 1);
                 self.add_delivery(3 - cluster);
@@ -89,7 +90,7 @@ impl Generator {
                 2 if members > 1 => self.add(Action::Recover { cluster, member }),
                 _ => self.add(Action::ReAdd { cluster }),
             },
-            44 if legacy != 3 - cluster => self.add(Action::ReplaceKey { cluster }),
+            44 if settings.has_checkpoints(3 - cluster) => self.add(Action::ReplaceKey { cluster }),
             _ => {}
         }
     }

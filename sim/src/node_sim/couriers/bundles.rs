@@ -26,7 +26,7 @@ pub(super) enum Extent {
 pub(super) struct ExportedBundle {
     pub(super) files: InMemory,
     pub(super) manifest: Manifest,
-    pieces: Vec<Chunk>,
+    chunks: Vec<Chunk>,
     /// The number of the sender's history at the time of the export.
     pub(super) history: u8,
     /// All keys that the sender shared at the time of the export.
@@ -51,8 +51,8 @@ impl ExportedBundle {
         let Manifest { since, revision, keys, requests, answers, .. } = bundle.manifest;
         let counts = format!("{keys} keys, {requests} requests, {answers} answers");
         trace_note(|| format!("{} exports revisions {since} to {revision}: {counts}", side.name));
-        for piece in &bundle.pieces {
-            let Chunk::Keys(keys) = piece else { continue };
+        for chunk in &bundle.chunks {
+            let Chunk::Keys(keys) = chunk else { continue };
             let private = keys.iter().filter(|it| !rules::is_shared(&it.key, it.value.as_ref()));
             let private: Vec<_> = private.map(|entry| &entry.key).collect();
             ensure(private.is_empty(), rules::ONLY_SHARED_KEYS, || {
@@ -87,16 +87,16 @@ impl ExportedBundle {
         }
         // Some clusters stamp their bundles with a random time, as if the wall clock were wrong.
         let micros = if side.has_clock { now() } else { random.below(1 << 52) };
-        let pieces = contents.chunks(SystemTime::UNIX_EPOCH + Duration::from_micros(micros));
-        let pieces: Vec<_> = pieces.expect("within the limits").collect();
+        let chunks = contents.chunks(SystemTime::UNIX_EPOCH + Duration::from_micros(micros));
+        let chunks: Vec<_> = chunks.expect("within the limits").collect();
         let ((files, manifest), model) =
-            (encrypt(&pieces, &side.key.borrow(), random), side.model());
+            (encrypt(&chunks, &side.key.borrow(), random), side.model());
         let (history, shared_keys) = (model.history, model.shared_keys());
         let (keys, exported_at_ms) = ((side.public_key(), manifest.to), now() / 1000);
         Ok(Self {
             files,
             manifest,
-            pieces,
+            chunks,
             history,
             shared_keys,
             was_imported: false,
@@ -121,7 +121,7 @@ impl ExportedBundle {
             }
             // Forge the bundle by encrypting its chunks with a key that the receiver does not know.
             1 => {
-                files = encrypt(&self.pieces, &random_key_pair(random), random).0;
+                files = encrypt(&self.chunks, &random_key_pair(random), random).0;
                 ("bundles forged", &["no courier has the key"])
             }
             2 if self.files.0.len() > 1 => {
@@ -138,13 +138,13 @@ impl ExportedBundle {
     }
 }
 
-/// Encrypts a bundle's chunks (`pieces`) with `key` into in-memory files. In half of the cases,
+/// Encrypts a bundle's chunks  with `key` into in-memory files. In half of the cases,
 /// uses the smallest part size, so that the bundle may span several files.
-fn encrypt(pieces: &[Chunk], key: &KeyPair, random: &mut Random) -> (InMemory, Manifest) {
+fn encrypt(chunks: &[Chunk], key: &KeyPair, random: &mut Random) -> (InMemory, Manifest) {
     let mut files = InMemory::default();
     let writer = Writer::new(&mut files, COURIER_NAME, key).with_ephemeral(random_key_pair(random));
     let writer = writer.with_part_bytes(random.pick(&[PART_BYTES_MIN, u64::MAX]));
-    let written = writer.write_all(pieces.to_vec()).expect("the data is in memory");
+    let written = writer.write_all(chunks.to_vec()).expect("the data is in memory");
     (files, written.manifest)
 }
 
@@ -177,7 +177,7 @@ impl From<BundleError> for ImportError {
 
 /// Imports an intact bundle (an export of the cluster `from`) into the cluster `side`, and checks
 /// the result and `side`'s replica of the sender's keys. The power fails before the chunk with the
-/// number `power_cut_at_piece`. The outer error is a violated invariant; the inner error is a
+/// number `power_cut_at`. The outer error is a violated invariant; the inner error is a
 /// permitted failure of the import.
 ///
 /// The checks depend on which of the sender's histories the replica and the bundle come from. A
@@ -187,10 +187,10 @@ pub(super) async fn import(
     bundle: &ExportedBundle,
     (from, side): (&Side, &Side),
     flags: Flags,
-    power_cut_at_piece: u64,
+    power_cut_at: Option<u64>,
 ) -> Result<Result<(), ImportError>, Violation> {
     let before = side.model().replica_keys();
-    let result = deliver(bundle, &bundle.files, side, flags, power_cut_at_piece).await?;
+    let result = deliver(bundle, &bundle.files, side, flags, power_cut_at).await?;
     let after = side.model().replica_keys();
     let message = || describe_import(bundle, flags, &result, [&before, &after]);
     let is_other_history = before.history().is_some_and(|history| history != bundle.history);
@@ -298,7 +298,7 @@ async fn check_import_time(bundle: &ExportedBundle, (from, side): (&Side, &Side)
     };
     ensure(imported_at_ms >= Some(exported_at_ms), rules::IMPORT_TIME, message)?;
     if exported_at_ms.is_multiple_of(4) {
-        _ = deliver(bundle, &bundle.files, side, Flags::None, u64::MAX).await?;
+        _ = deliver(bundle, &bundle.files, side, Flags::None, None).await?;
         let after = side.model().imported_at_ms();
         ensure(after == imported_at_ms, rules::IMPORT_TIME, || {
             let [before, after] = [imported_at_ms, after].map(time);
@@ -313,7 +313,7 @@ async fn check_import_time(bundle: &ExportedBundle, (from, side): (&Side, &Side)
 
 /// Checks that a bundle from or to a replaced key is rejected, with an error that names the cause.
 pub(super) async fn import_with_replaced_key(bundle: &ExportedBundle, side: &Side) -> Check {
-    let result = deliver(bundle, &bundle.files, side, Flags::Force, u64::MAX).await?;
+    let result = deliver(bundle, &bundle.files, side, Flags::Force, None).await?;
     let is_named = match &result {
         Err(ImportError::Corrupt(error)) => matches!(error.flaw, BundleErrorKind::ForAnother(_)),
         Err(ImportError::Refused(CourierError::ReplacedKey { .. })) => {
@@ -338,8 +338,7 @@ pub(super) async fn import_corrupted(
     random: &mut Random,
 ) -> Check {
     let (files, phrases) = bundle.corrupted(random);
-    // `u64::MAX` means no power cut during the import.
-    let result = messages::import(&deliver(bundle, &files, side, Flags::None, u64::MAX).await?);
+    let result = messages::import(&deliver(bundle, &files, side, Flags::None, None).await?);
     ensure(phrases.iter().any(|phrase| result.contains(phrase)), rules::CORRUPT_BUNDLES, || {
         let phrases = describe::alternatives(phrases.iter().map(|phrase| format!("`{phrase}`")));
         format!("the import of a corrupt bundle {result}, instead of an error with {phrases}")
@@ -347,7 +346,7 @@ pub(super) async fn import_corrupted(
 }
 
 /// Imports a bundle's `files` into the cluster `side` by proposing the bundle's chunks one by one,
-/// and stops with `PowerCut` before the chunk numbered `power_cut_at_piece`. Checks that `side`'s
+/// and stops with `PowerCut` before the chunk numbered `power_cut_at`. Checks that `side`'s
 /// replica of the sender's keys changes atomically, and that a rejected bundle leaves the state
 /// unchanged. The outer error is a violated invariant; the inner error is a failed import.
 async fn deliver(
@@ -355,13 +354,13 @@ async fn deliver(
     files: &InMemory,
     side: &Side,
     flags: Flags,
-    power_cut_at_piece: u64,
+    power_cut_at: Option<u64>,
 ) -> Result<Result<ImportStatus, ImportError>, Violation> {
     let before = side.model().store.clone();
     // Proposes one chunk (`delivery`) as a log entry. `Take` and `TakeChecked` are the import
     // commands without and with the sender's checkpoints, which reveal a rollback of the sender.
     let propose = |delivery: holm_runtime::store::remote::Delivery, checkpoints| async move {
-        if delivery.number >= power_cut_at_piece {
+        if power_cut_at.is_some_and(|chunk| delivery.number >= chunk) {
             return Err(ImportError::PowerCut);
         }
         let (epoch, force, chunk) = (side.model().epoch, flags == Flags::Force, delivery.number);

@@ -12,8 +12,6 @@ use holm_runtime::courier::CourierError;
 
 /// The random stream of an action's `seed`.
 const ACTION_STREAM: u64 = 210;
-/// The number of a chunk that no bundle has, for an import without a power cut.
-const NO_POWER_CUT: u64 = u64::MAX;
 
 pub(super) struct Operator<'a> {
     sides: &'a [Side; 2],
@@ -131,7 +129,7 @@ impl<'a> Operator<'a> {
         } else {
             Flags::None
         };
-        let cut_at = if cut_at == 0 { NO_POWER_CUT } else { cut_at };
+        let cut_at = (cut_at > 0).then_some(cut_at);
         let (.., bundle) = &mut self.bundles[position];
         bundle.was_imported = true;
         import(bundle, (from, to), flags, cut_at).await.map(drop)
@@ -177,9 +175,9 @@ async fn deliver_reliably(from: &Side, to: &Side, random: &mut Random) -> Check 
     let mut result = Ok(());
     for extent in [Extent::Incremental, Extent::Full] {
         let bundle = ExportedBundle::export(from, extent, random).await?;
-        result = import(&bundle, (from, to), Flags::Reset, NO_POWER_CUT).await?;
+        result = import(&bundle, (from, to), Flags::Reset, None).await?;
         if let Err(ImportError::Refused(CourierError::MaybeOlder { .. })) = result {
-            result = import(&bundle, (from, to), Flags::Force, NO_POWER_CUT).await?;
+            result = import(&bundle, (from, to), Flags::Force, None).await?;
         }
         if !matches!(
             result,

@@ -232,8 +232,8 @@ impl ClusterModel {
         self.advance(store)?;
         // The open requests are read from the chunks of an export, whose timestamp is irrelevant.
         let contents = self.store.contents(COURIER_NAME, epoch).expect("just checked");
-        for piece in contents.chunks(SystemTime::UNIX_EPOCH).expect("within the limits") {
-            let Chunk::Requests(open) = piece else { continue };
+        for chunk in contents.chunks(SystemTime::UNIX_EPOCH).expect("within the limits") {
+            let Chunk::Requests(open) = chunk else { continue };
             for (number, (_, request)) in open {
                 match request {
                     Request::Write(write) => drop(self.requests.insert(number, write.key)),
@@ -359,7 +359,7 @@ pub(super) fn check_converged(side: &Side, other: &Side) -> Check {
             format!("{} {}, and {effect}", request(), messages::outcome(&outcome))
         };
         ensure(outcome != Outcome::Open, LOSS_RECOVERY, message)?;
-        // An import in the format of version 0.1.1 keeps no answered requests.
+        // An import without checkpoints keeps no answered requests.
         let listed = local.courier().request(*number).map(|request| request.keys().0);
         let is_listed = listed == side.has_checkpoints.then(|| vec![key.as_str()]);
         ensure(

@@ -38,8 +38,7 @@ pub(super) struct Side {
     pub(super) remote_key: Cell<PublicKey>,
     pub(super) terms: Policy,
     model: RefCell<ClusterModel>,
-    /// Whether this cluster uses checkpoints in bundles. If not, it exports and imports like
-    /// version 0.1.1.
+    /// Whether this cluster uses checkpoints in bundles.
     pub(super) has_checkpoints: bool,
     /// Whether both clusters use checkpoints, which a rollback requires.
     pub(super) can_roll_back: bool,
@@ -71,7 +70,7 @@ impl Side {
     /// for keys under `in/` unless the courier is one-way.
     pub(super) fn create_pair(settings: &Settings) -> [Self; 2] {
         let mut random = Random::new(settings.seed, 202);
-        let Settings { snapshot_entries, legacy, wrong_clocks, .. } = *settings;
+        let Settings { snapshot_entries, wrong_clocks, .. } = *settings;
         let one_way = settings.one_way == 1;
         let key = |number: u8| KeyPair::from_private_key([number; 32].into());
         [("harbour", 1), ("plant", 2)].map(|(name, number)| {
@@ -100,9 +99,9 @@ impl Side {
                     one_way,
                 },
                 model: RefCell::default(),
-                has_checkpoints: legacy != u64::from(number),
-                can_roll_back: legacy == 0,
-                has_clock: wrong_clocks == 0 || legacy != 0,
+                has_checkpoints: settings.has_checkpoints(number.into()),
+                can_roll_back: settings.can_roll_back(),
+                has_clock: wrong_clocks == 0 || !settings.can_roll_back(),
                 backup: RefCell::default(),
                 image: RefCell::default(),
                 request: RefCell::default(),

@@ -5,12 +5,12 @@
 //! name changes and a number of further disk operations. A crash at a random time would hardly ever
 //! fall there, because most steps follow each other without a delay.
 
-use super::Nemesis;
+use super::{Nemesis, Planned};
 use crate::common::random::Random;
-use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster;
 use crate::node_sim::context::findings::{count_event, has_violation, trace_note};
 use crate::node_sim::world::member::Member;
+use holm_runtime::Role;
 use holm_runtime::handle::NodeInternals;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,8 +26,8 @@ const BURST: u64 = 4;
 
 impl Nemesis {
     /// Crashes a member at points that derive from the action's `time`, and so survive shrinking.
-    pub(super) async fn crash_between_steps(&self, action_index: u64, time: u64, action: &Action) {
-        let Some(member) = self.target(action) else { return };
+    pub(super) async fn crash_between_steps(&self, planned: &Planned, time: u64) {
+        let Some(member) = self.target(planned) else { return };
         let is_formed = member.status().is_some_and(|status| status.formed);
         let is_idle = !member.disk_busy.get() && !member.host.is_reserved();
         if !is_formed || !is_idle || member.is_in_memory() {
@@ -35,7 +35,7 @@ impl Nemesis {
         }
         member.host.try_reserve();
         member.disk_busy.set(true);
-        self.record_begin(action_index, action);
+        planned.record_begin();
         let random = &mut Random::new(self.plan.settings.seed ^ time, 51);
         madsim::task::spawn_local(self.clone().grow_log(random.pick(&[5, 40, 120, 120])));
         let has_conflict = append_entries(member, random.pick(&[1, 5, 30, 100])).await;
@@ -60,7 +60,7 @@ impl Nemesis {
         member.fail_syncs(0);
         member.disk_busy.set(false);
         member.host.release();
-        self.record_end(action_index, action);
+        planned.record_end();
     }
 
     /// Commits up to `count` entries, so that snapshots and new segments are due. A member that is
@@ -81,7 +81,8 @@ impl Nemesis {
 /// If the member is the leader, appends `count` entries without effect, and waits until they are
 /// committed or the member has seen a later term. Returns whether they were left uncommitted.
 async fn append_entries(member: &Member, count: u64) -> bool {
-    let Some(node) = member.running().filter(|node| node.status_now().role == "leader") else {
+    let Some(node) = member.running().filter(|node| node.status_now().role() == Role::Leader)
+    else {
         return false;
     };
     let term = node.status_now().term;

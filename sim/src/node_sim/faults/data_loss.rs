@@ -3,8 +3,9 @@
 //! others keep a quorum, and that member counts as lost until its disk is repaired or replaced. In
 //! `Mode::BeyondDisks`, any member may be targeted.
 
-use super::Nemesis;
-use crate::common::corruption::corrupt_newest_segment;
+use super::{Nemesis, Planned};
+use crate::common::corruption::{Corruption, corrupt_newest_segment, older_files};
+use crate::common::schedule::Mode;
 use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::sync_count;
 use crate::node_sim::context::configurations;
@@ -25,8 +26,6 @@ const SYNCS_UNTIL_PROVEN: u64 = 6;
 const DISK_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout for a repair that must succeed, even while other faults occur.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
-/// The value of the setting `beyond` that lets the disks of a majority fail.
-const BEYOND_DISKS: u64 = 2;
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -35,13 +34,13 @@ impl Nemesis {
     /// with a new disk. Skips the fault if the member is down or has no configuration yet
     /// (`formed`), is affected by another fault, has no disk, or is needed for a quorum. Runs that
     /// deliberately exceed the fault model (`is_beyond_disks`) ignore the quorum condition.
-    pub(super) async fn inject_data_loss(&self, action_index: u64, action: &Action) {
-        let Some(member) = self.target(action) else { return };
+    pub(super) async fn inject_data_loss(&self, planned: &Planned) {
+        let Some(member) = self.target(planned) else { return };
         let is_running = member.status().is_some_and(|status| status.formed);
         let is_idle = !member.host.is_reserved() && !member.disk_busy.get();
-        let is_beyond_disks = self.plan.settings.beyond == BEYOND_DISKS;
+        let is_beyond_disks = self.plan.settings.mode() == Mode::BeyondDisks;
         // Beside an active witness, the disk may hold the only copy of committed commands.
-        let is_replaced = matches!(action, Action::Wipe { .. } | Action::Lie { .. });
+        let is_replaced = matches!(planned.action, Action::Wipe { .. } | Action::Lie { .. });
         if !is_running
             || !is_idle
             || member.is_in_memory()
@@ -53,33 +52,34 @@ impl Nemesis {
         member.host.try_reserve();
         member.disk_busy.set(true);
         member.mark_suspect();
-        match action {
+        match planned.action {
             Action::Wipe { .. } => {
-                self.record_begin(action_index, action);
+                planned.record_begin();
                 self.record_before_stop(member);
-                self.replace_disk(member, action).await;
+                self.replace_disk(member, planned).await;
             }
             Action::Lie { .. } => {
-                self.record_begin(action_index, action);
+                planned.record_begin();
                 // The disk now acknowledges syncs without performing them.
                 member.disk().set_lie(Lie::All);
-                self.sleep_for_duration(action).await;
+                planned.sleep_for_duration().await;
                 self.record_before_stop(member);
                 member.power_cut();
                 if is_beyond_disks {
                     // The operator is unaware that the disk ignored syncs, so it stays in use.
                     member.disk().set_lie(Lie::None);
-                    self.restart_corrupted(member, action).await;
+                    self.restart_corrupted(member, planned).await;
                 } else {
                     // An operator replaces a disk that ignores syncs.
-                    self.replace_disk(member, action).await;
+                    self.replace_disk(member, planned).await;
                 }
             }
-            // Bit rot with a duration of 0 targets the newest log segment.
-            Action::Rot { lasting: 0, .. } => self.corrupt_log(action_index, action, member).await,
-            _ => self.corrupt_and_restart(action_index, action, member).await,
+            _ if planned.action.corruption() == Some(Corruption::NewestSegment) => {
+                self.corrupt_log(planned, member).await
+            }
+            _ => self.corrupt_and_restart(planned, member).await,
         }
-        self.record_end(action_index, action);
+        planned.record_end();
         member.clear_suspect();
         member.host.release();
         member.disk_busy.set(false);
@@ -88,16 +88,16 @@ impl Nemesis {
     /// Flips a bit or misdirects a write, then restarts the member, which must detect the
     /// corruption and repair it from other members. Replaces the disk instead if too few syncs
     /// followed to make the corruption detectable.
-    async fn corrupt_and_restart(&self, action_index: u64, action: &Action, member: &Member) {
+    async fn corrupt_and_restart(&self, planned: &Planned, member: &Member) {
         let initial_syncs = sync_count(member.node);
-        self.record_begin(action_index, action);
-        if matches!(action, Action::Rot { .. }) {
+        planned.record_begin();
+        if planned.action.corruption() == Some(Corruption::BitFlip) {
             self.flip_random_bit(member);
         } else {
             // Send the next write to the wrong location.
             member.disk().misdirect(1);
         }
-        self.sleep_for_duration(action).await;
+        planned.sleep_for_duration().await;
         let deadline = Instant::now() + DISK_TIMEOUT;
         let is_detectable = || sync_count(member.node) >= initial_syncs + SYNCS_UNTIL_PROVEN;
         while !is_detectable() && member.is_up() && Instant::now() < deadline {
@@ -107,17 +107,17 @@ impl Nemesis {
         member.disk().misdirect(0);
         if !is_detectable() {
             count_event("disks that nothing bore witness to");
-            return self.replace_disk(member, action).await;
+            return self.replace_disk(member, planned).await;
         }
         self.record_before_stop(member);
         member.kill();
-        self.restart_corrupted(member, action).await;
+        self.restart_corrupted(member, planned).await;
     }
 
     /// Kills a member, corrupts the newest segment of its log, and restarts the member. Reports a
     /// liveness violation unless the member repairs its log in time or has left the cluster.
-    async fn corrupt_log(&self, action_index: u64, action: &Action, member: &Member) {
-        self.record_begin(action_index, action);
+    async fn corrupt_log(&self, planned: &Planned, member: &Member) {
+        planned.record_begin();
         self.record_before_stop(member);
         member.kill();
         corrupt_newest_segment(&member.disk(), &mut self.random.borrow_mut());
@@ -143,21 +143,21 @@ impl Nemesis {
     }
 
     /// Starts a member on its corrupt disk, and replaces the disk if the log cannot be repaired.
-    async fn restart_corrupted(&self, member: &Member, action: &Action) {
+    async fn restart_corrupted(&self, member: &Member, planned: &Planned) {
         if !self.start_and_repair(member, DISK_TIMEOUT).await {
             count_event("disks beyond repair");
-            return self.replace_disk(member, action).await;
+            return self.replace_disk(member, planned).await;
         }
         count_event("starts on a disk that was damaged");
     }
 
     /// Replaces a member's disk by an empty one and restarts the member. For a `Wipe` action, the
     /// member first stays down for the action's duration.
-    async fn replace_disk(&self, member: &Member, action: &Action) {
+    async fn replace_disk(&self, member: &Member, planned: &Planned) {
         member.wipe();
         configurations::forget(member.node);
-        if matches!(action, Action::Wipe { .. }) {
-            self.sleep_for_duration(action).await;
+        if matches!(planned.action, Action::Wipe { .. }) {
+            planned.sleep_for_duration().await;
         }
         member.host.restart();
         count_event("disks that were lost");
@@ -167,17 +167,7 @@ impl Nemesis {
     fn flip_random_bit(&self, member: &Member) {
         let disk = member.disk();
         let attached = disk.attach();
-        let mut names = attached.list().unwrap_or_default();
-        names.retain(|name| name.starts_with("segment-") || name.starts_with("snapshot-"));
-        let newest_segment =
-            names.iter().filter(|name| name.starts_with("segment-")).max().cloned();
-        names.retain(|name| Some(name) != newest_segment.as_ref());
-        let Some(last) = u64::try_from(names.len()).ok().and_then(|count| count.checked_sub(1))
-        else {
-            return;
-        };
-        let index = usize::try_from(self.between(0, last)).expect("small value");
-        let Some(name) = names.get(index) else { return };
+        let Some(name) = &self.pick(older_files(&*attached).into_iter()) else { return };
         let len = attached.open(name).map_or(0, |file| file.len());
         if len > 0 {
             let offset = usize::try_from(self.between(0, len - 1)).expect("the file is small");

@@ -2,8 +2,7 @@
 //! disk, or gives a new machine a one-time ticket with which it joins on its own, sometimes across
 //! a power cut. A second machine then tries the same ticket and must be refused.
 
-use super::Nemesis;
-use crate::node_sim::action::Action;
+use super::{Nemesis, Planned};
 use crate::node_sim::checkers::witness::is_witness;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::configurations::Configuration;
@@ -13,6 +12,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::process::Invitation;
+use holm_raft_core::MemberRole;
 use holm_runtime::join::{JoinError, join};
 use holm_runtime::members::{Change, Promotion};
 use std::time::Duration;
@@ -43,13 +43,7 @@ impl Nemesis {
     /// Starts the machine `node` with an empty disk, and adds it to the cluster as a learner once
     /// its node waits to be added. `votes` selects when the learner becomes a voter. Does nothing
     /// if the machine is already a member or is affected by a fault.
-    pub(super) async fn add(
-        &self,
-        action_index: u64,
-        action: &Action,
-        node: u64,
-        votes: Promotion,
-    ) {
+    pub(super) async fn add(&self, planned: &Planned, node: u64, votes: Promotion) {
         let Some(member) = self.reserve_non_member(node) else { return };
         member.wipe();
         member.host.restart();
@@ -58,14 +52,14 @@ impl Nemesis {
             sleep(POLL_INTERVAL).await;
         }
         if let Some(new) = member.as_new_member() {
-            self.change_members(action_index, action, Change::Add { new, votes }).await;
+            self.change_members(planned, Change::Add { new, votes }).await;
         }
         member.host.release();
     }
 
     /// Issues a one-time join ticket for a machine outside the cluster, and lets the machine join
     /// with the ticket by dialling the current members.
-    pub(super) async fn join(&self, action_index: u64, action: &Action, node: u64) {
+    pub(super) async fn join(&self, planned: &Planned, node: u64) {
         let Some(member) = self.reserve_non_member(node) else { return };
         let configuration = configurations::latest_committed();
         let addresses = member.addresses(|other| configuration.member(other).is_some());
@@ -73,7 +67,7 @@ impl Nemesis {
         let is_learner = self.plan.settings.seed.wrapping_add(node) % 4 == 2 && !is_witness(node);
         let votes = if is_learner { Promotion::WhenPromoted } else { Promotion::OnceCaughtUp };
         if let Some(invitation) = self.invite_as(node, addresses, votes).await {
-            self.record_begin(action_index, action);
+            planned.record_begin();
             self.join_by_ticket(member, invitation).await;
             if is_learner && has_joined(member) {
                 check_learner(node);
@@ -164,10 +158,10 @@ impl Nemesis {
 /// role.
 fn check_learner(node: u64) {
     let configuration = configurations::latest_committed();
-    match configuration.member(node).map(|member| member.role.as_str()) {
-        Some("Learner") | None => count_event("learners that joined by a ticket"),
+    match configuration.member(node).map(|member| member.role) {
+        Some(MemberRole::Learner) | None => count_event("learners that joined by a ticket"),
         Some(role) => {
-            let message = format!("member {node} joined as a learner, but its role is {role}");
+            let message = format!("member {node} joined as a learner, but its role is {role:?}");
             report_violation("a learner's ticket grants no vote", message);
         }
     }

@@ -1,6 +1,6 @@
 //! Injects link and connection faults.
 
-use super::Nemesis;
+use super::{Nemesis, Planned};
 use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::findings::count_event;
@@ -11,16 +11,16 @@ use tokio::time::sleep;
 
 impl Nemesis {
     /// Executes a link or connection fault.
-    pub(super) async fn inject_link_fault(&self, action_index: u64, action: &Action) {
-        match *action {
-            Action::Cut { from, to, .. } => self.cut(action_index, action, &[(from, to)]).await,
-            Action::Part { a, b, .. } => self.cut(action_index, action, &[(a, b), (b, a)]).await,
+    pub(super) async fn inject_link_fault(&self, planned: &Planned) {
+        match planned.action {
+            Action::Cut { from, to, .. } => self.cut(planned, &[(from, to)]).await,
+            Action::Part { a, b, .. } => self.cut(planned, &[(a, b), (b, a)]).await,
             Action::Isolate { member, .. } => {
-                self.cut(action_index, action, &self.links_of(|node| node == member)).await;
+                self.cut(planned, &self.links_of(|node| node == member)).await;
             }
             Action::IsolateLeader { .. } => {
                 let Some(leader) = leader() else { return };
-                self.cut(action_index, action, &self.links_of(|node| node == leader)).await;
+                self.cut(planned, &self.links_of(|node| node == leader)).await;
             }
             Action::IslandOff { island, .. } => {
                 // An island is a network zone. `places` holds the island of each member.
@@ -30,37 +30,35 @@ impl Nemesis {
                 };
                 let links = self.links_of(is_on_island);
                 if !links.is_empty() {
-                    self.cut(action_index, action, &links).await;
+                    self.cut(planned, &links).await;
                 }
             }
-            Action::Flap { a, b, times, .. } => {
-                self.flap(action_index, action, (a, b), times).await
-            }
+            Action::Flap { a, b, times, .. } => self.flap(planned, (a, b), times).await,
             Action::Hang { a, b } => {
-                self.fail_connections(action_index, action, (a, b), ConnectionFailure::Hang)
+                self.fail_connections(planned, (a, b), ConnectionFailure::Hang)
             }
             Action::HalfOpen { a, b } => {
-                self.fail_connections(action_index, action, (a, b), ConnectionFailure::HalfOpen)
+                self.fail_connections(planned, (a, b), ConnectionFailure::HalfOpen)
             }
             Action::Reset { a, b } => {
-                self.fail_connections(action_index, action, (a, b), ConnectionFailure::Reset)
+                self.fail_connections(planned, (a, b), ConnectionFailure::Reset)
             }
             Action::Slow { from, to, micros, .. } => {
                 let slower =
                     |quality: Quality| Quality { latency: micros, jitter: micros / 2, ..quality };
-                self.change_quality(action_index, action, (from, to), slower).await;
+                self.change_quality(planned, (from, to), slower).await;
             }
             Action::Narrow { from, to, bytes, .. } => {
                 let narrower = |quality: Quality| Quality { bandwidth: bytes.max(1), ..quality };
-                self.change_quality(action_index, action, (from, to), narrower).await;
+                self.change_quality(planned, (from, to), narrower).await;
             }
             Action::Lossy { from, to, millionths, .. } => {
                 let worse = |quality: Quality| Quality { lost: millionths, ..quality };
-                self.change_quality(action_index, action, (from, to), worse).await;
+                self.change_quality(planned, (from, to), worse).await;
             }
             Action::Garble { from, to, millionths, .. } => {
                 let worse = |quality: Quality| Quality { garbled: millionths, ..quality };
-                self.change_quality(action_index, action, (from, to), worse).await;
+                self.change_quality(planned, (from, to), worse).await;
             }
             // Only record the link here. The recovery phase cuts it after the other faults.
             Action::StayCut { a, b } => self.stay_cut_links.borrow_mut().push((a, b)),
@@ -77,20 +75,20 @@ impl Nemesis {
     }
 
     /// Cuts the given link directions for the duration of an action.
-    async fn cut(&self, action_index: u64, action: &Action, directions: &[(u64, u64)]) {
-        self.record_begin(action_index, action);
+    async fn cut(&self, planned: &Planned, directions: &[(u64, u64)]) {
+        planned.record_begin();
         directions.iter().for_each(|(from, to)| self.net.cut(*from, *to));
-        self.sleep_for_duration(action).await;
+        planned.sleep_for_duration().await;
         directions.iter().for_each(|(from, to)| self.net.heal(*from, *to));
-        self.record_end(action_index, action);
+        planned.record_end();
     }
 
     /// Cuts and heals a link `times` times within the action's duration, resetting its connections
     /// after each cut.
-    async fn flap(&self, action_index: u64, action: &Action, (a, b): (u64, u64), times: u64) {
-        self.record_begin(action_index, action);
+    async fn flap(&self, planned: &Planned, (a, b): (u64, u64), times: u64) {
+        planned.record_begin();
         let times = times.clamp(1, 100);
-        let half_period = Duration::from_micros(action.duration().unwrap_or(0) / times / 2);
+        let half_period = Duration::from_micros(planned.action.duration().unwrap_or(0) / times / 2);
         for _ in 0..times {
             self.net.cut(a, b);
             self.net.cut(b, a);
@@ -100,19 +98,13 @@ impl Nemesis {
             self.net.fail(a, b, ConnectionFailure::Reset);
             sleep(half_period).await;
         }
-        self.record_end(action_index, action);
+        planned.record_end();
     }
 
     /// Makes the connections between two members fail, if there are any.
-    fn fail_connections(
-        &self,
-        action_index: u64,
-        action: &Action,
-        (a, b): (u64, u64),
-        failure: ConnectionFailure,
-    ) {
+    fn fail_connections(&self, planned: &Planned, (a, b): (u64, u64), failure: ConnectionFailure) {
         if self.net.fail(a, b, failure) > 0 {
-            self.record_begin(action_index, action);
+            planned.record_begin();
         }
     }
 
@@ -120,17 +112,16 @@ impl Nemesis {
     /// quality.
     async fn change_quality(
         &self,
-        action_index: u64,
-        action: &Action,
+        planned: &Planned,
         (from, to): (u64, u64),
         change: impl FnOnce(Quality) -> Quality,
     ) {
-        self.record_begin(action_index, action);
+        planned.record_begin();
         let original = self.plan.quality(from, to);
         self.net.set_quality(from, to, change(original));
-        self.sleep_for_duration(action).await;
+        planned.sleep_for_duration().await;
         self.net.set_quality(from, to, original);
-        self.record_end(action_index, action);
+        planned.record_end();
     }
 
     /// Ends all link and relay faults.

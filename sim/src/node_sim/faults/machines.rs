@@ -1,10 +1,11 @@
 //! Injects process, disk and clock faults.
 
-use super::Nemesis;
+use super::{Nemesis, Planned};
 use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::wait_for_next_term;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::world::member::Member;
+use holm_runtime::Role;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -18,10 +19,10 @@ impl Nemesis {
     /// in three cases: another fault already affects the process; the member has a disk but does
     /// not belong to the cluster yet, so a restart would change its identity; or the member would
     /// lose its in-memory log and the others have no quorum without it.
-    pub(super) async fn inject_process_fault(&self, action_index: u64, action: &Action) {
-        let Some(member) = self.target(action) else { return };
+    pub(super) async fn inject_process_fault(&self, planned: &Planned) {
+        let Some(member) = self.target(planned) else { return };
         let is_formed = member.status().is_some_and(|status| status.formed);
-        let loses_log = member.is_in_memory() && !matches!(action, Action::Pause { .. });
+        let loses_log = member.is_in_memory() && !matches!(planned.action, Action::Pause { .. });
         let is_tolerable = !loses_log || self.has_quorum_without(member);
         if !is_tolerable || !(is_formed || loses_log) || !member.host.try_reserve() {
             return;
@@ -30,19 +31,17 @@ impl Nemesis {
             // A suspect member does not count towards a quorum when other faults are chosen.
             member.mark_suspect();
         }
-        match *action {
-            Action::Kill { .. } => {
-                self.stop_and_restart(action_index, action, member, Member::kill).await
-            }
+        match planned.action {
+            Action::Kill { .. } => self.stop_and_restart(planned, member, Member::kill).await,
             Action::PowerCut { .. } => {
-                self.stop_and_restart(action_index, action, member, Member::power_cut).await
+                self.stop_and_restart(planned, member, Member::power_cut).await
             }
             // `replace(true)` reserves the disk. Skip the fault if the disk was already reserved.
             Action::CutAmidStall { .. } if member.disk_busy.replace(true) => {}
             Action::CutAmidStall { .. } => {
                 member.disk().stall();
-                self.sleep_for_duration(action).await;
-                self.stop_and_restart(action_index, action, member, Member::power_cut).await;
+                planned.sleep_for_duration().await;
+                self.stop_and_restart(planned, member, Member::power_cut).await;
                 member.disk_busy.set(false);
             }
             Action::CutAtTerm { .. } => {
@@ -51,32 +50,32 @@ impl Nemesis {
                     madsim::task::spawn_local(async move { node.transfer(None).await });
                 }
                 if timeout(NEW_TERM_TIMEOUT, wait_for_next_term(member.node)).await.is_ok() {
-                    self.stop_and_restart(action_index, action, member, Member::power_cut).await;
+                    self.stop_and_restart(planned, member, Member::power_cut).await;
                 }
             }
             Action::Pause { .. } => {
-                self.record_begin(action_index, action);
+                planned.record_begin();
                 member.host.pause();
-                self.sleep_for_duration(action).await;
+                planned.sleep_for_duration().await;
                 member.host.resume();
-                self.record_end(action_index, action);
+                planned.record_end();
             }
             Action::RestartLoop { times, period, .. } => {
-                self.record_begin(action_index, action);
+                planned.record_begin();
                 self.restart_repeatedly(member, times, period).await;
-                self.record_end(action_index, action);
+                planned.record_end();
             }
             Action::SlowStart { .. } if member.disk_busy.replace(true) => {}
             Action::SlowStart { .. } => {
-                self.record_begin(action_index, action);
+                planned.record_begin();
                 self.record_before_stop(member);
                 member.kill();
                 member.disk().stall();
                 member.host.restart();
-                self.sleep_for_duration(action).await;
+                planned.sleep_for_duration().await;
                 member.disk().resume();
                 member.disk_busy.set(false);
-                self.record_end(action_index, action);
+                planned.record_end();
             }
             _ => {}
         }
@@ -106,55 +105,55 @@ impl Nemesis {
 
     /// Executes a disk fault that loses no acknowledged writes. Skips the fault if the member is
     /// down or has no configuration yet (`formed`), has no disk, or already has a disk fault.
-    pub(super) async fn inject_disk_fault(&self, action_index: u64, action: &Action) {
-        let Some(member) = self.target(action) else { return };
+    pub(super) async fn inject_disk_fault(&self, planned: &Planned) {
+        let Some(member) = self.target(planned) else { return };
         let is_formed = member.status().is_some_and(|status| status.formed);
         // `replace(true)` reserves the disk, and returns whether another fault had reserved it.
         if !is_formed || member.is_in_memory() || member.disk_busy.replace(true) {
             return;
         }
-        match *action {
+        match planned.action {
             Action::Stall { .. } => {
-                self.record_begin(action_index, action);
+                planned.record_begin();
                 member.disk().stall();
-                self.sleep_for_duration(action).await;
+                planned.sleep_for_duration().await;
                 member.disk().resume();
-                self.record_end(action_index, action);
+                planned.record_end();
             }
             Action::Fill { .. } => {
-                self.record_begin(action_index, action);
+                planned.record_begin();
                 member.disk().set_capacity(0);
-                self.sleep_for_duration(action).await;
+                planned.sleep_for_duration().await;
                 member.disk().set_capacity(u64::MAX);
-                self.record_end(action_index, action);
+                planned.record_end();
             }
             Action::FailRead { .. } => {
-                self.record_begin(action_index, action);
+                planned.record_begin();
                 member.fail_reads(1);
-                self.sleep_for_duration(action).await;
+                planned.sleep_for_duration().await;
                 // Disarm the disk, but tolerate a stop until the member has had time to react.
                 // `member.fail_reads(0)` then ends that tolerance.
                 member.disk().fail_reads(0);
                 sleep(DETECTION_TIME).await;
                 member.fail_reads(0);
-                self.record_end(action_index, action);
+                planned.record_end();
             }
             Action::FailSync { .. } | Action::FailSyncAndCut { .. } => {
-                self.record_begin(action_index, action);
+                planned.record_begin();
                 member.fail_syncs(1);
-                self.sleep_for_duration(action).await;
+                planned.sleep_for_duration().await;
                 // Disarm the disk, but tolerate a stop until the member has had time to react.
                 // `member.fail_syncs(0)` then ends that tolerance.
                 member.disk().fail_syncs(0);
                 sleep(DETECTION_TIME).await;
                 member.fail_syncs(0);
-                let cuts_power = matches!(action, Action::FailSyncAndCut { .. });
+                let cuts_power = matches!(planned.action, Action::FailSyncAndCut { .. });
                 if cuts_power && member.host.try_reserve() {
                     count_event("power cuts after a failed sync");
-                    self.stop_for(action, member, Member::power_cut).await;
+                    self.stop_for(planned, member, Member::power_cut).await;
                     member.host.release();
                 }
-                self.record_end(action_index, action);
+                planned.record_end();
             }
             _ => {}
         }
@@ -162,17 +161,17 @@ impl Nemesis {
     }
 
     /// Makes a member's clock jump, or changes its rate for the duration of the action.
-    pub(super) async fn inject_clock_fault(&self, action_index: u64, action: &Action) {
-        let Some(member) = self.target(action) else { return };
-        self.record_begin(action_index, action);
-        match *action {
+    pub(super) async fn inject_clock_fault(&self, planned: &Planned) {
+        let Some(member) = self.target(planned) else { return };
+        planned.record_begin();
+        match planned.action {
             Action::Jump { millis, .. } => member.host.state.clock.jump(millis * 1_000),
             Action::Rate { permille, .. } => {
                 member.host.state.clock.set_rate(permille);
-                self.sleep_for_duration(action).await;
+                planned.sleep_for_duration().await;
                 // 1,000 thousandths is the normal rate.
                 member.host.state.clock.set_rate(1_000);
-                self.record_end(action_index, action);
+                planned.record_end();
             }
             _ => {}
         }
@@ -180,23 +179,17 @@ impl Nemesis {
 
     /// Stops a member by calling `stop`, restarts it after the action's duration, and records both
     /// in the trace.
-    async fn stop_and_restart(
-        &self,
-        action_index: u64,
-        action: &Action,
-        member: &Member,
-        stop: fn(&Member),
-    ) {
-        self.record_begin(action_index, action);
-        self.stop_for(action, member, stop).await;
-        self.record_end(action_index, action);
+    async fn stop_and_restart(&self, planned: &Planned, member: &Member, stop: fn(&Member)) {
+        planned.record_begin();
+        self.stop_for(planned, member, stop).await;
+        planned.record_end();
     }
 
     /// Stops a member by calling `stop`, and restarts it after the action's duration.
-    async fn stop_for(&self, action: &Action, member: &Member, stop: fn(&Member)) {
+    async fn stop_for(&self, planned: &Planned, member: &Member, stop: fn(&Member)) {
         self.record_before_stop(member);
         stop(member);
-        self.sleep_for_duration(action).await;
+        planned.sleep_for_duration().await;
         member.host.restart();
     }
 
@@ -211,11 +204,11 @@ impl Nemesis {
         if peers.any(|member| member.reached == via_member) {
             count_event("relays that died");
         }
-        if status.is_some_and(|status| status.role == "leader") {
+        if status.is_some_and(|status| status.role() == Role::Leader) {
             count_event("leaders that died");
         }
         let statuses = self.members.iter().filter_map(Member::status);
-        statuses.filter(|status| status.role == "leader").for_each(|leader| {
+        statuses.filter(|status| status.role() == Role::Leader).for_each(|leader| {
             member.record_durable(&leader);
         });
     }

@@ -2,7 +2,7 @@
 //! time, and readmit members that have lost their disks. They stay within Holm's fault model: a
 //! majority of every configuration that may be in force keeps its disks.
 
-use super::Nemesis;
+use super::{Nemesis, Planned};
 use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::configurations;
@@ -10,8 +10,9 @@ use crate::node_sim::context::configurations::{Configuration, ConfiguredMember};
 use crate::node_sim::context::findings::{count_event, has_violation, trace_note};
 use crate::node_sim::world::any_node::AnyNode;
 use crate::node_sim::world::member::Member;
-use holm_runtime::Error;
+use holm_raft_core::MemberRole;
 use holm_runtime::members::{Change, MembershipError, Promotion};
+use holm_runtime::{Error, Role};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -23,37 +24,33 @@ const UNKNOWN_OUTCOME_WAIT: Duration = Duration::from_secs(3);
 
 impl Nemesis {
     /// Executes an operator action, unless another one is in progress.
-    pub(super) async fn run_operator_action(&self, action_index: u64, action: &Action) {
+    pub(super) async fn run_operator_action(&self, planned: &Planned) {
         if self.is_operating.replace(true) {
             return;
         }
-        match *action {
+        match planned.action {
             Action::Transfer { member } => {
                 if let Some(node) = self.any_node() {
-                    self.record_begin(action_index, action);
+                    planned.record_begin();
                     let result = node.transfer(Some(member)).await;
                     trace_note(|| format!("transfer to {member}: {}", describe(&result)));
                 }
             }
-            Action::Add { member } => {
-                self.add(action_index, action, member, Promotion::OnceCaughtUp).await
-            }
-            Action::Learn { member } => {
-                self.add(action_index, action, member, Promotion::WhenPromoted).await
-            }
-            Action::Join { member } => self.join(action_index, action, member).await,
+            Action::Add { member } => self.add(planned, member, Promotion::OnceCaughtUp).await,
+            Action::Learn { member } => self.add(planned, member, Promotion::WhenPromoted).await,
+            Action::Join { member } => self.join(planned, member).await,
             Action::Promote { member } => {
-                self.change_members(action_index, action, Change::Promote { node: member }).await;
+                self.change_members(planned, Change::Promote { node: member }).await;
             }
             Action::Demote { member } => {
-                self.change_members(action_index, action, Change::Demote { node: member }).await;
+                self.change_members(planned, Change::Demote { node: member }).await;
             }
             Action::Remove { member } => {
-                self.change_members(action_index, action, Change::Remove { node: member }).await;
+                self.change_members(planned, Change::Remove { node: member }).await;
             }
             Action::RemoveLeader {} => {
                 if let Some(node) = leader() {
-                    self.change_members(action_index, action, Change::Remove { node }).await;
+                    self.change_members(planned, Change::Remove { node }).await;
                 }
             }
             _ => {}
@@ -63,7 +60,7 @@ impl Nemesis {
 
     /// Requests a membership change through a random member, unless the change would leave too few
     /// healthy voters.
-    pub(super) async fn change_members(&self, action_index: u64, action: &Action, change: Change) {
+    pub(super) async fn change_members(&self, planned: &Planned, change: Change) {
         let Some(node) = self.any_node() else { return };
         if !self.is_safe_change(&change) {
             return;
@@ -75,7 +72,7 @@ impl Nemesis {
         // `begin_leaving` marks the member as being removed, and returns false if an earlier
         // request has set the mark. In that case a refusal of this request must not clear the mark.
         let leaving = leaving.filter(|member| member.begin_leaving());
-        self.record_begin(action_index, action);
+        planned.record_begin();
         if self.request_change(&node, change).await == ChangeResult::Refused {
             leaving.inspect(|member| member.cancel_leaving());
         }
@@ -103,15 +100,7 @@ impl Nemesis {
     pub(crate) fn any_node(&self) -> Option<AnyNode> {
         let configuration = configurations::latest_committed();
         let is_member = |member: &&Member| configuration.member(member.node).is_some();
-        let running: Vec<&Member> = self
-            .members
-            .iter()
-            .filter(is_member)
-            .filter(|member| member.any_node().is_some())
-            .collect();
-        let count = u64::try_from(running.len()).expect("small value");
-        let index = self.between(0, count.checked_sub(1)?);
-        running[usize::try_from(index).expect("small value")].any_node()
+        self.pick(self.members.iter().filter(is_member).filter_map(Member::any_node))
     }
 
     /// Returns whether every configuration that may be in force would still have three voters and a
@@ -122,18 +111,17 @@ impl Nemesis {
                 Change::Remove { node } => config.members.retain(|member| member.node != *node),
                 Change::Demote { node } => {
                     let matching = config.members.iter_mut().filter(|member| member.node == *node);
-                    matching.for_each(|member| "Learner".clone_into(&mut member.role));
+                    matching.for_each(|member| member.role = MemberRole::Learner);
                 }
                 Change::Promote { node } => {
                     let matching = config.members.iter_mut().filter(|member| member.node == *node);
-                    matching.for_each(|member| "Voter".clone_into(&mut member.role));
+                    matching.for_each(|member| member.role = MemberRole::Voter);
                 }
                 Change::Add { new, votes: Promotion::OnceCaughtUp } => {
                     config.members.push(ConfiguredMember {
                         node: new.member.id,
                         incarnation: new.incarnation.0,
-                        // `Joining` is a learner that becomes a voter automatically.
-                        role: "Joining".to_owned(),
+                        role: MemberRole::Joining,
                     })
                 }
                 // The other changes leave the voters as they are.
@@ -187,7 +175,8 @@ impl Nemesis {
                 // configuration still lists the old one.
                 let is_other_incarnation =
                     |configured: &ConfiguredMember| configured.incarnation != member.incarnation();
-                let is_waiting = member.status().is_some_and(|status| status.role == "waiting");
+                let is_waiting =
+                    member.status().is_some_and(|status| status.role() == Role::Waiting);
                 if !is_waiting
                     || member.is_in_memory()
                     || !configuration.member(member.node).is_some_and(is_other_incarnation)

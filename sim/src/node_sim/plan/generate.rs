@@ -3,19 +3,13 @@
 
 mod calls;
 
+use super::step::Step;
 use super::topologies::Shape;
 use super::{Directed, Place, Plan, Quality, Settings};
 use crate::common::corruption;
 use crate::common::random::Random;
 use crate::common::schedule::{Mode, has_witness};
 use crate::node_sim::action::{Action, Class};
-
-/// Constructors for the three actions of a log corruption scenario.
-const CORRUPTION: [fn(u64, u64) -> Action; 3] = [
-    |member, duration| Action::Isolate { member, lasting: duration },
-    |member, duration| Action::Rot { member, lasting: duration },
-    |member, duration| Action::Kill { member, lasting: duration },
-];
 
 impl Plan {
     /// Generates the plan of a seed: settings, topology, link qualities, faults and client
@@ -38,20 +32,12 @@ impl Plan {
     fn generate_varied(seed: u64, mode: Mode, vary: fn(&mut Self)) -> Self {
         let mut random = Random::new(seed, 5);
         let random = &mut random;
-        let shapes = Shape::ALL;
-        let shape = random.below(shapes.len() as u64);
-        let mut settings = random_settings(seed, shape, random);
-        // `beyond` encodes which assumption of the fault model, if any, the run exceeds.
-        settings.beyond = match mode {
-            Mode::Within => 0,
-            Mode::BeyondDrift => 1,
-            Mode::BeyondDisks => 2,
-        };
+        let shape = random.pick(&Shape::GENERATED);
+        let mut settings = random_settings(seed, random);
+        settings.set_topology_shape(shape);
+        settings.set_mode(mode);
         let members = usize::try_from(settings.members).expect("small value");
-        let topology_shape = Shape::from_index(shape).expect("the shape number is in range");
-        // `places` holds each member's island (network zone) and clock. `closed` lists the pairs of
-        // islands for which the first cannot dial the second.
-        let (mut places, closed) = topology_shape.generate(members, random);
+        let (mut places, closed) = shape.generate(members, random);
         for (member, place) in (1..).zip(&mut places) {
             (place.rate, place.ahead) = random_clock(mode, member, random);
         }
@@ -67,14 +53,19 @@ impl Plan {
             links = plan.linked_pairs();
             plan.qualities = random_qualities(&links, random);
         }
-        // Schedule the faults and the register requests. Runs within the fault model also get
-        // requests to the built-in services (`requests`), and log corruption scenarios.
         plan.happenings = random_faults(&plan, &links, mode, random);
         plan.happenings.extend(random_requests(&plan, mode, random));
         if mode == Mode::Within {
-            plan.happenings.extend(requests(&plan));
+            plan.happenings.extend(service_requests(&plan));
             let run = (seed, plan.founders(), plan.settings.faults_end);
-            plan.happenings.extend(corruption::scenarios(run, CORRUPTION));
+            let isolate = |member, lasting| Action::Isolate { member, lasting };
+            let kill = |member, lasting| Action::Kill { member, lasting };
+            plan.happenings.extend(corruption::scenarios(
+                run,
+                isolate,
+                Action::corrupt_newest_segment,
+                kill,
+            ));
             plan.happenings.extend(crash_points(&plan));
             if let Some(witness) = plan.witness() {
                 plan.add_site_failures(witness);
@@ -108,7 +99,7 @@ impl Plan {
 
 /// Generates the settings of a run: cluster size, encryption, relay fault rates, snapshot interval
 /// and length of the fault phase.
-fn random_settings(seed: u64, shape: u64, random: &mut Random) -> Settings {
+fn random_settings(seed: u64, random: &mut Random) -> Settings {
     // Relay fault rates are in millionths of the forwarded frames.
     let mut rate = || random.pick(&[0, 0, 5_000, 30_000]);
     let [relays_lose, relays_repeat, relays_hold, relays_alter] = [rate(), rate(), rate(), rate()];
@@ -117,7 +108,6 @@ fn random_settings(seed: u64, shape: u64, random: &mut Random) -> Settings {
         members: random.pick(&[3, 3, 4, 4, 5, 5, 6]),
         // 1 means that links are encrypted.
         sealed: u64::from(!random.one_in(5)),
-        shape,
         relays_lose,
         relays_repeat,
         relays_hold,
@@ -227,7 +217,7 @@ fn crash_points(plan: &Plan) -> Actions {
             actions.push((time, Action::Transfer { member }));
             actions.push((time + 150_000, Action::Isolate { member, lasting }));
         }
-        actions.push((time + 150_001, Action::CutAmidStall { member, lasting: 0 }));
+        actions.push((time + 150_001, Step::CrashPoint { member }.encode()));
     }
     actions
 }
@@ -375,7 +365,7 @@ type Actions = Vec<(u64, Action)>;
 
 /// Generates the client requests to Holm's built-in services: one-time tickets, claims on keys,
 /// session tokens and backups. Each service is exercised in about half of the plans.
-fn requests(plan: &Plan) -> Actions {
+fn service_requests(plan: &Plan) -> Actions {
     let mut random = Random::new(plan.settings.seed, 8);
     let random = &mut random;
     let mut actions = Actions::new();

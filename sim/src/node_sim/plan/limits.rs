@@ -97,6 +97,7 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 mod drawn {
     use super::{LIMITS, When};
     use crate::common::random::Random;
+    use crate::common::schedule::Mode;
     use crate::node_sim::context::findings::{count_event, event_count, trace_note};
     use crate::node_sim::plan::Plan;
     use holm_raft_core::limit::{self, HOOKS, Hooks};
@@ -128,7 +129,7 @@ mod drawn {
         let mut drawn: Vec<_> = LIMITS.iter().filter_map(draw).collect();
         let expires = drawn.iter().any(|(name, ..)| *name == RETENTION);
         drawn.retain(|(_, when, _)| {
-            plan.settings.beyond == 0 && (expires || *when != When::Expiring)
+            plan.settings.mode() == Mode::Within && (expires || *when != When::Expiring)
         });
         for (name, _, value) in &drawn {
             trace_note(|| format!("{name} is {value}"));

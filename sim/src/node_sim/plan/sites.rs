@@ -4,11 +4,8 @@
 use super::Plan;
 use super::topologies::Shape;
 use crate::common::random::Random;
-use crate::common::schedule::WITNESS_ISLAND;
+use crate::common::schedule::Site;
 use crate::node_sim::action::Action;
-
-/// The value of the setting `shape` for two sites and a witness.
-pub(crate) const TWO_SITES: u64 = Shape::ALL.len() as u64;
 
 impl Plan {
     /// Makes the last founder the witness or, in some plans, the next member.
@@ -26,22 +23,25 @@ impl Plan {
         }
         let joins_later = founders < members && random.one_in(3);
         let witness = founders + u64::from(joins_later);
-        (self.settings.voters, self.settings.shape) = (founders, TWO_SITES);
+        self.settings.voters = founders;
+        self.settings.set_topology_shape(Shape::TwoSites);
         for (member, place) in (1..).zip(&mut self.places) {
-            place.island = if member == witness { WITNESS_ISLAND } else { 2 - member % 2 };
+            place.island = Site::alternating(member, witness).island();
             (place.listens, place.relays) = (1, 1);
         }
-        self.closed = vec![(WITNESS_ISLAND, 1), (WITNESS_ISLAND, 2), (2, 1)];
+        let [first, second, third] =
+            [Site::Data(1), Site::Data(2), Site::Witness].map(Site::island);
+        self.closed = vec![(third, first), (third, second), (second, first)];
         if !joins_later && !random.one_in(3) {
-            self.closed.push((1, 2));
+            self.closed.push((first, second));
         }
     }
 
     /// Moves a member to the witness's island, without a change to who may dial whom.
     fn move_to_witness_island(&mut self, member: u64) {
         let place = &mut self.places[usize::try_from(member - 1).expect("small value")];
-        let former = std::mem::replace(&mut place.island, WITNESS_ISLAND);
-        let rename = |island: u64| if island == former { WITNESS_ISLAND } else { island };
+        let former = std::mem::replace(&mut place.island, Site::Witness.island());
+        let rename = |island: u64| if island == former { Site::Witness.island() } else { island };
         let pairs = self.closed.iter().filter(|(from, to)| [*from, *to].contains(&former));
         let copies: Vec<_> = pairs.map(|(from, to)| (rename(*from), rename(*to))).collect();
         self.closed.extend(copies);

@@ -19,6 +19,8 @@ pub(crate) enum Shape {
     OneWay,
     Ring,
     Any,
+    /// Two sites and a witness, which replace a generated topology.
+    TwoSites,
 }
 
 /// A topology with members and islands numbered from 0: each member's island, the closed island
@@ -32,7 +34,7 @@ struct Layout {
 }
 
 impl Shape {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const GENERATED: [Self; 7] = [
         Self::OneIsland,
         Self::Hub,
         Self::Chain,
@@ -53,6 +55,7 @@ impl Shape {
             Self::OneWay => "topology: one way",
             Self::Ring => "topology: ring",
             Self::Any => "topology: any",
+            Self::TwoSites => "topology: two sites and a witness",
         }
     }
 
@@ -71,18 +74,13 @@ impl Shape {
                 qualities: Vec::new(),
                 happenings: Vec::new(),
             };
-            let validity = plan.topology(|_| None).check();
+            let validity = plan.layout().check();
             if validity.is_ok() {
                 return (plan.places, plan.closed);
             }
             // Only a random graph can be invalid; generate another one.
             assert_eq!(self, Self::Any, "{validity:?}");
         }
-    }
-
-    /// Returns the shape at this index of [`ALL`](Self::ALL).
-    pub(crate) fn from_index(number: u64) -> Option<Self> {
-        Self::ALL.get(usize::try_from(number).ok()?).copied()
     }
 
     /// Assigns `members` members to islands (network zones), and chooses the `closed` pairs of
@@ -118,7 +116,7 @@ impl Shape {
                 let islands = indexes.iter().map(|index| side(*index)).collect();
                 Layout { islands, closed: [(1, 2), (2, 1)].into(), ..Layout::default() }
             }
-            Self::OneWay => {
+            Self::OneWay | Self::TwoSites => {
                 let islands = indexes.iter().map(|index| index % 2).collect();
                 Layout { islands, closed: [(1, 0)].into(), ..Layout::default() }
             }

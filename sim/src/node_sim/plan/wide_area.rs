@@ -13,7 +13,7 @@ const ROUTE_MICROS_MAX: u64 = 4_000_000;
 /// The factor by which the times of actions are stretched, and register requests are thinned out.
 const STRETCH: u64 = 3;
 /// The socket buffer of a wide-area link. Urgent frames cannot overtake the bytes in the buffer.
-const BUFFER_BYTES: u64 = 256 << 10;
+pub(crate) const BUFFER_BYTES: u64 = 256 << 10;
 /// The client numbers up to this one belong to the register workload.
 pub(crate) const REGISTER_CLIENTS: u64 = 4;
 
@@ -55,11 +55,6 @@ impl Plan {
             }
         }
         self.stretch_schedule();
-    }
-
-    /// Returns whether the plan has long links with large buffers.
-    pub(crate) fn is_wide_area(&self) -> bool {
-        self.qualities.iter().any(|link| link.quality.window == BUFFER_BYTES)
     }
 
     /// Returns a member's priority as leader. Priorities differ in half of the wide-area plans,

@@ -7,7 +7,7 @@
 use crate::node_sim::context::findings::{count_event, has_violation, now, report_violation};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, LATEST_TTL, Register};
-use holm_runtime::Node;
+use holm_runtime::{Node, Role};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -73,7 +73,7 @@ async fn wait_for_leader(members: &[Member]) -> Option<(&Member, Node<Register>)
     for _ in 0..200 {
         let running = members.iter().filter_map(|member| Some((member, member.running()?)));
         for (member, node) in running {
-            if node.status_now().role == "leader" && node.read(|_| ()).await.is_ok() {
+            if node.status_now().role() == Role::Leader && node.read(|_| ()).await.is_ok() {
                 return Some((member, node)).filter(|_| !has_violation());
             }
         }

@@ -3,6 +3,7 @@
 //! whose clock has jumped ahead.
 
 use crate::common::random::Random;
+use crate::common::schedule::Mode;
 use crate::node_sim::context::findings::{count_event, report_violation};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::workloads::backups::{WallClock, restore_env, single_member_config};
@@ -25,7 +26,7 @@ const WALL_MICROS: [u64; 2] = [(1 << 32) - 100, 1_800_000_000_000_000];
 /// In a quarter of the runs, restores the founders before they first start.
 pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
     let random = &mut Random::new(plan.settings.seed, 53);
-    if !random.one_in(4) || plan.settings.beyond != 0 || plan.settings.in_memory != 0 {
+    if !random.one_in(4) || plan.settings.mode() != Mode::Within || plan.settings.in_memory != 0 {
         return;
     }
     let founders = &members[..usize::try_from(plan.founders()).expect("small value")];

@@ -75,9 +75,7 @@ impl Nemesis {
         let links = self.plan.linked_pairs().into_iter();
         let open = links.filter(|(one, other)| self.net.is_open(*one, *other));
         let configuration = configurations::latest_committed();
-        Reachability::new(&self.plan.topology(|_| None), open, |node| {
-            configuration.member(node).is_some()
-        })
+        Reachability::new(&self.plan.layout(), open, |node| configuration.member(node).is_some())
     }
 
     /// Returns the connected members, if they form a quorum.

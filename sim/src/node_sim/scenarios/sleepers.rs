@@ -4,6 +4,7 @@
 //! few members of that sleeper's outdated configuration as possible, and must still elect a leader.
 
 use super::recovery::{Reachability, serves_read};
+use crate::common::schedule::Mode;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::configurations::Configuration;
 use crate::node_sim::context::findings::{
@@ -46,8 +47,7 @@ impl Nemesis {
     /// has four to eight machines, all with disks, and the topology allows the changes.
     pub(crate) async fn run_sleeper_scenario(&self) {
         let settings = &self.plan.settings;
-        // `beyond` is 0 if all faults stay within the fault model.
-        let is_eligible = settings.beyond == 0 && settings.in_memory == 0;
+        let is_eligible = settings.mode() == Mode::Within && settings.in_memory == 0;
         if !is_eligible || !(4..=8).contains(&settings.members) || has_violation() {
             return;
         }
@@ -160,9 +160,7 @@ impl Nemesis {
         let links = open.iter().copied();
         let links = links.filter(|(one, other)| can_dial(*one, *other) || can_dial(*other, *one));
         let reachability = Reachability::new(&topology, links, |node| survivors.contains(&node));
-        // Sometimes delete the endorsements (the proofs of membership that new members show to a
-        // returning member), as if the members had been replaced under version 0.1.1, which issues
-        // none.
+        // Sometimes delete the endorsements, which not every cluster has.
         let loses_endorsements = self.between(0, 4) == 0;
         let updates_files =
             loses_endorsements || reachability.quorum(&voters).as_ref() != Some(&survivors);
@@ -209,9 +207,7 @@ impl Nemesis {
     /// changes) as possible without disconnecting the `survivors`, so that the sleeper depends on
     /// relays. Returns the links that stay open.
     fn cut_links(&self, sleeper: u64, survivors: &Nodes) -> Vec<(u64, u64)> {
-        // `|_| None` omits the public keys, which reachability does not need.
-        let (topology, voters) =
-            (self.plan.topology(|_| None), configurations::latest_committed().voters());
+        let (topology, voters) = (self.plan.layout(), configurations::latest_committed().voters());
         let mut open = self.plan.linked_pairs();
         let should_cut = self.between(0, 1) == 0;
         for other in without(survivors, sleeper).into_iter().filter(|_| should_cut) {
@@ -269,9 +265,7 @@ impl Nemesis {
 
     /// Returns whether `nodes` are connected among themselves and contain a majority of `voters`.
     fn is_quorum(&self, nodes: &Nodes, voters: &[u64]) -> bool {
-        // `|_| None` omits the public keys, which reachability does not need.
-        let (topology, links) =
-            (self.plan.topology(|_| None), self.plan.linked_pairs().into_iter());
+        let (topology, links) = (self.plan.layout(), self.plan.linked_pairs().into_iter());
         let reachability = Reachability::new(&topology, links, |node| nodes.contains(&node));
         reachability.quorum(voters).as_ref() == Some(nodes)
     }
@@ -293,13 +287,6 @@ impl Nemesis {
 
     fn machine(&self, node: u64) -> &Member {
         self.members.iter().find(|member| member.node == node).expect("the member is in the plan")
-    }
-
-    /// Picks a random item, or returns `None` if there is none.
-    fn pick<T>(&self, items: impl Iterator<Item = T>) -> Option<T> {
-        let mut all: Vec<T> = items.collect();
-        let index = self.between(0, u64::try_from(all.len()).expect("small value").checked_sub(1)?);
-        Some(all.swap_remove(usize::try_from(index).expect("small value")))
     }
 }
 

@@ -12,6 +12,8 @@ use crate::node_sim::context::findings::{count_event, has_violation, report_viol
 use crate::node_sim::plan::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command};
+use holm_raft_core::MemberRole;
+use holm_runtime::Role;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -35,7 +37,7 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     wait_for_preferred_leader(plan, members).await;
     sleep(IDLE_TIME).await;
     let mut running = members.iter().filter_map(Member::running);
-    let Some(leader) = running.find(|node| node.status_now().role == "leader") else {
+    let Some(leader) = running.find(|node| node.status_now().role() == Role::Leader) else {
         return report_violation(NAME, "the idle cluster has no leader".to_owned());
     };
     let (term, started_at) = (leader.status_now().term, Instant::now());
@@ -68,7 +70,7 @@ async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
     let highest = voters().map(|voter| plan.priority(voter.node)).max();
     let is_preferred_leader = |voter: &Member| {
         Some(plan.priority(voter.node)) == highest
-            && voter.status().is_some_and(|status| status.role == "leader")
+            && voter.status().is_some_and(|status| status.role() == Role::Leader)
     };
     let deadline = Instant::now() + PREFERENCE_TIMEOUT;
     while !has_violation() && !voters().any(is_preferred_leader) {
@@ -83,7 +85,8 @@ async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
 
 fn is_data_voter(node: u64) -> bool {
     let configuration = configurations::latest_committed();
-    !is_witness(node) && configuration.member(node).is_some_and(|member| member.role == "Voter")
+    !is_witness(node)
+        && configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter)
 }
 
 /// Returns the time in which the large command must commit, if its copies for all followers share

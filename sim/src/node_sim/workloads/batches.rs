@@ -8,7 +8,7 @@
 use super::clients::{NodeClient, ensure};
 use crate::node_sim::checkers::outcomes::{REPLY_MATCHES, track_batch};
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::plan::call::{Call, REPETITIONS_MAX};
+use crate::node_sim::plan::step::{Call, REPETITIONS_MAX};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use std::time::Duration;

@@ -5,17 +5,18 @@
 use super::backups::CompletedCommand;
 use crate::checkers::linearizable;
 use crate::checkers::linearizable::{Handle, History, OperationKind};
+use crate::checkers::reads::ReadMethod;
 use crate::common::random::Random;
+use crate::common::schedule::Mode;
 use crate::node_sim::action::Action;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::witness::is_witness;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
-    count_action, count_event, has_violation, now, report_violation, trace_event,
+    count_event, has_violation, now, report_violation, trace_event,
 };
 use crate::node_sim::plan::Plan;
-use crate::node_sim::plan::call::{Call, CallKind};
-use crate::node_sim::workloads;
+use crate::node_sim::plan::step::{Call, Step};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use crate::trace::TraceEvent as Line;
@@ -46,14 +47,14 @@ pub(crate) struct Observations {
 }
 
 /// A client session, with the id of the member that it was opened on.
-type ClientSession = (u64, holm_runtime::Client<Register>);
+pub(super) type ClientSession = (u64, holm_runtime::Client<Register>);
 
 /// A simulated client, which has one request in flight at a time.
 pub(crate) struct NodeClient {
     id: u64,
     plan: Rc<Plan>,
     started: Instant,
-    requests: Vec<(u64, Action)>,
+    requests: Vec<(u64, Step)>,
     members: Rc<Vec<Member>>,
     observations: Rc<Observations>,
     random: RefCell<Random>,
@@ -69,11 +70,19 @@ struct PendingOperation {
 }
 
 /// A scheduled request, and the member that receives the first attempt.
-struct Request {
-    kind: &'static str,
+pub(super) struct Request {
+    keyword: &'static str,
     key: u64,
     value: u64,
     member_id: u64,
+}
+
+impl From<&Action> for Request {
+    fn from(action: &Action) -> Self {
+        let [key, value, member_id] =
+            ["key", "value", "at"].map(|name| action.field(name).unwrap_or(0));
+        Self { keyword: action.keyword(), key, value, member_id }
+    }
 }
 
 impl Observations {
@@ -110,8 +119,7 @@ impl Observations {
 }
 
 impl NodeClient {
-    /// Creates all clients of a plan. Each client's requests are the plan's scheduled actions whose
-    /// `client` field has that client's id.
+    /// Creates all clients of a plan.
     pub(crate) fn all(
         plan: &Plan,
         members: &Rc<Vec<Member>>,
@@ -120,13 +128,11 @@ impl NodeClient {
     ) -> Vec<Self> {
         let plan = Rc::new(plan.clone());
         let client = |id: u64| {
-            let is_own_request =
-                |(_, request): &&(u64, Action)| request.field("client") == Some(id);
             Self {
                 id,
                 plan: Rc::clone(&plan),
                 started,
-                requests: plan.happenings.iter().filter(is_own_request).cloned().collect(),
+                requests: plan.steps().filter(|(_, step)| step.client() == Some(id)).collect(),
                 members: Rc::clone(members),
                 observations: Rc::clone(observations),
                 // The offset keeps the clients' random streams apart from the run's other streams.
@@ -140,45 +146,15 @@ impl NodeClient {
     /// Sends the client's scheduled requests in order, until they are exhausted or the run ends.
     pub(crate) async fn run(self) {
         let mut session = None;
-        for (number, (time, action)) in (0..).zip(&self.requests) {
+        for (number, (time, step)) in (0..).zip(&self.requests) {
             sleep_until(self.started + Duration::from_micros(*time)).await;
             if self.observations.stop.get() || has_violation() {
                 return;
             }
-            if let Some(call) = Call::from_action(action) {
-                match call.kind {
-                    CallKind::Propose => self.propose_once(number, call).await,
-                    _ => workloads::dispatch_call(&self, number, call).await,
-                }
-                continue;
-            }
-            count_action(action.keyword());
-            // `dispatch` runs the requests that do not concern registers, and returns whether the
-            // request was one of those.
-            if workloads::dispatch(&self, number, action).await {
-                continue;
-            }
-            // A field that the action lacks is 0. The field `at` is the member to contact first.
-            let field = |key| action.field(key).unwrap_or(0);
-            let request = Request {
-                kind: action.keyword(),
-                key: field("key"),
-                value: field("value"),
-                member_id: field("at"),
-            };
-            match action {
-                Action::Put { value, .. } => {
-                    self.write_with_retries(number, request, Change::Put(*value)).await
-                }
-                Action::AddTo { value, .. } => {
-                    self.write_with_retries(number, request, Change::Add(*value)).await;
-                }
-                Action::PutInSession { .. } => {
-                    session = self.put_in_session(number, request, session).await;
-                }
-                Action::ReadOn { .. } => self.read_from_last_index(request.member_id).await,
-                // The remaining requests are linearizable reads and lease reads.
-                _ => self.read(request).await,
+            match *step {
+                Step::Action(ref action) => self.perform(number, action, &mut session).await,
+                Step::Call(call) => self.perform_call(number, call).await,
+                Step::CrashPoint { .. } => unreachable!("a fault has no client"),
             }
         }
     }
@@ -220,7 +196,7 @@ impl NodeClient {
     /// linearizability histories. Returns the operation's number.
     pub(crate) fn trace_request(
         &self,
-        kind: &'static str,
+        keyword: &'static str,
         key: u64,
         value: u64,
         member_id: u64,
@@ -228,7 +204,7 @@ impl NodeClient {
         let op = self.observations.operations.get() + 1;
         self.observations.operations.set(op);
         // 0 is the number of the first attempt.
-        self.record_request(op, &Request { kind, key, value, member_id }, 0);
+        self.record_request(op, &Request { keyword, key, value, member_id }, 0);
         op
     }
 
@@ -252,10 +228,10 @@ impl NodeClient {
 
     /// Proposes a write under an idempotency key, and retries it at random members until it is
     /// acknowledged.
-    async fn write_with_retries(&self, number: u64, request: Request, change: Change) {
+    pub(super) async fn write_with_retries(&self, number: u64, request: Request, change: Change) {
         let command = self.command(number, request.key, change);
         let key = format!("client {} command {number}", self.id);
-        let operation = self.begin_operation(&request, change.operation());
+        let operation = self.begin_operation(&request, change.operation(), None);
         let mut member_id = request.member_id;
         let mut attempt = 0;
         while !has_violation() {
@@ -292,11 +268,11 @@ impl NodeClient {
     }
 
     /// Sets a register with a plain proposal, which has no idempotency key and is never retried.
-    async fn propose_once(&self, number: u64, Call { kind, key, value, at, .. }: Call) {
+    pub(super) async fn propose_once(&self, number: u64, Call { kind, key, value, at, .. }: Call) {
         let Some(node) = self.member(at).running() else { return };
         let command = self.command(number, key, Change::Put(value));
-        let request = Request { kind: kind.keyword(), key, value, member_id: at };
-        let operation = self.begin_operation(&request, command.change.operation());
+        let request = Request { keyword: kind.keyword(), key, value, member_id: at };
+        let operation = self.begin_operation(&request, command.change.operation(), None);
         match outcomes::track(at, command.id(), node.propose(command)).await {
             Ok(applied) => {
                 count_event("plain proposals");
@@ -310,7 +286,7 @@ impl NodeClient {
     /// member. An existing `session` overrides the member in `request`; otherwise a session is
     /// opened there. Returns the session for reuse, or `None` if that member is down or the write
     /// failed.
-    async fn put_in_session(
+    pub(super) async fn put_in_session(
         &self,
         number: u64,
         request: Request,
@@ -325,8 +301,11 @@ impl NodeClient {
                 (member.node, member.running()?.client())
             }
         };
-        let operation =
-            self.begin_operation(&Request { member_id: member, ..request }, change.operation());
+        let operation = self.begin_operation(
+            &Request { member_id: member, ..request },
+            change.operation(),
+            None,
+        );
         let result = client.propose(command.clone()).await;
         outcomes::check_result(member, command.id(), &result);
         match result {
@@ -353,7 +332,7 @@ impl NodeClient {
 
     /// Reads a member's local state with `read_from`, and checks that the state is at least as new
     /// as the last one that this client read.
-    async fn read_from_last_index(&self, member_id: u64) {
+    pub(super) async fn read_from_last_index(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
         let min_index = self.last_read_index.get();
@@ -375,11 +354,11 @@ impl NodeClient {
     }
 
     /// Performs one linearizable read or lease read, and records the result in the histories.
-    async fn read(&self, request: Request) {
+    pub(super) async fn read(&self, request: Request, method: ReadMethod) {
         let member = self.member(request.member_id);
         let Some(node) = member.running() else { return };
-        let is_lease_read = request.kind == "lease-read";
-        let operation = self.begin_operation(&request, OperationKind::Read);
+        let is_lease_read = method == ReadMethod::Lease;
+        let operation = self.begin_operation(&request, OperationKind::Read, Some(method));
         let register_id = request.key;
         let query = move |register: &Register| register.value(register_id);
         let read =
@@ -395,18 +374,17 @@ impl NodeClient {
         }
     }
 
-    /// Records the start of an operation in the trace and in the linearizability history. In runs
-    /// where clocks drift more than leases tolerate, a lease read may be stale. Those runs leave
-    /// lease reads out of `history`, and also record every operation in `history_with_leases`.
-    fn begin_operation(&self, request: &Request, kind: OperationKind) -> PendingOperation {
-        let op = self.observations.operations.get() + 1;
-        self.observations.operations.set(op);
-        // 0 is the number of the first attempt.
-        self.record_request(op, request, 0);
-        // `beyond == 1` selects the fault mode with excessive clock drift.
-        let is_beyond_drift = self.plan.settings.beyond == 1;
-        let is_excluded = is_beyond_drift && request.kind == "lease-read";
-        let (client, keyword, member) = (self.id, request.kind, request.member_id);
+    /// Records the start of an operation in the trace and in the linearizability history.
+    fn begin_operation(
+        &self,
+        request: &Request,
+        kind: OperationKind,
+        method: Option<ReadMethod>,
+    ) -> PendingOperation {
+        let op = self.trace_request(request.keyword, request.key, request.value, request.member_id);
+        let is_beyond_drift = self.plan.settings.mode() == Mode::BeyondDrift;
+        let is_excluded = is_beyond_drift && method == Some(ReadMethod::Lease);
+        let (client, keyword, member) = (self.id, request.keyword, request.member_id);
         let details = linearizable::Request { number: op, client, keyword, member, micros: now() };
         let begin = |history: &RefCell<History>| {
             history.borrow_mut().begin_request(request.key, kind, details)
@@ -420,11 +398,11 @@ impl NodeClient {
     /// attempt, and counts the retries.
     fn record_request(&self, op: u64, request: &Request, attempt: u64) {
         let client = self.id;
-        let Request { kind, key, value, member_id } = *request;
+        let Request { keyword, key, value, member_id } = *request;
         trace_event(|| Line::Asks {
             op,
             client,
-            what: kind,
+            what: keyword,
             key,
             value,
             at: member_id,

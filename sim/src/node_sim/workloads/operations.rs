@@ -15,9 +15,10 @@ use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
     action_count, count_event, event_count, report_violation,
 };
-use crate::node_sim::plan::call::Call;
+use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::register::Register;
+use holm_raft_core::MemberRole;
 use holm_runtime::members::{Change, ChangeOptions, Members};
 use holm_runtime::rendezvous::Affinity;
 use holm_runtime::{
@@ -168,7 +169,7 @@ async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
 /// Asks a voter to demote itself under an outdated configuration index, which must be refused.
 async fn check_stale_change(node: &Node<Register>) {
     let (id, committed) = (node.id(), configurations::latest_committed());
-    let is_voter = committed.member(id).is_some_and(|member| member.role == "Voter");
+    let is_voter = committed.member(id).is_some_and(|member| member.role == MemberRole::Voter);
     let Some(stale) = committed.index.checked_sub(1).filter(|_| is_voter) else { return };
     let options = ChangeOptions { expect: Some(Index(stale)), ..ChangeOptions::default() };
     let result = node.change_members_with(Change::Demote { node: id }, options).await;

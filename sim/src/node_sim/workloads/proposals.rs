@@ -10,7 +10,7 @@
 use super::clients::{NodeClient, check_error, ensure};
 use crate::node_sim::checkers::outcomes::{is_applied, track};
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::plan::call::{Call, CallKind, REPETITIONS_MAX};
+use crate::node_sim::plan::step::{Call, CallKind, REPETITIONS_MAX};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Applied, Client, Error, Node, ProposeOptions};

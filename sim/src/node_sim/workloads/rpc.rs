@@ -7,7 +7,7 @@
 
 use super::clients::{NodeClient, ensure};
 use crate::node_sim::context::findings::{count_event, report_violation};
-use crate::node_sim::plan::call::Call;
+use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::register::Register;
 use bytes::Bytes;
 use holm_runtime::Node;

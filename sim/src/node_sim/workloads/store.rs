@@ -25,7 +25,7 @@ use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
     count_event, has_violation, report_violation, with_findings,
 };
-use crate::node_sim::plan::call::{Call, CallKind};
+use crate::node_sim::plan::step::{Call, CallKind};
 use crate::node_sim::plan::{Plan, limits};
 use crate::node_sim::world::member::Member;
 use holm_runtime::rendezvous::Fence;

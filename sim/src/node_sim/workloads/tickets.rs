@@ -12,8 +12,8 @@ use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
     action_count, count_event, has_violation, now, report_violation,
 };
-use crate::node_sim::plan::call::Call;
 use crate::node_sim::plan::limits;
+use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::Register;
 use holm_runtime::session::{TicketError, Tickets};

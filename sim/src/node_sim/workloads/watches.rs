@@ -5,7 +5,7 @@
 use super::clients::{NodeClient, Observations, ensure};
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, has_violation, report_violation};
-use crate::node_sim::plan::call::Call;
+use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Latest, Register};
 use holm_raft_core::bug;

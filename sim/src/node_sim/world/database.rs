@@ -6,6 +6,7 @@
 
 use super::register::{Command, Register};
 use crate::common::random::Random;
+use crate::common::schedule::Mode;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::plan::Settings;
 use holm_runtime::{DurableStateMachine, Position, StateHasher, StateMachine, StateResult};
@@ -24,7 +25,7 @@ std::thread_local! {
 
 /// Decides whether the run on this thread keeps its state in databases.
 pub(crate) fn choose_for_run(settings: &Settings) {
-    IS_ENABLED.set(settings.beyond == 0 && Random::new(settings.seed, 40).one_in(3));
+    IS_ENABLED.set(settings.mode() == Mode::Within && Random::new(settings.seed, 40).one_in(3));
 }
 
 pub(crate) fn is_enabled() -> bool {

@@ -9,6 +9,7 @@ use super::network::Net;
 use super::process::{Invitation, serve};
 use super::register::Register;
 use crate::common::random::Random;
+use crate::common::schedule::Mode;
 use crate::node_sim::checkers::witness;
 use crate::node_sim::checkers::witness::is_witness;
 use crate::node_sim::context::cluster::record_down;
@@ -19,8 +20,8 @@ use holm_runtime::members::{NewMember, StorageKind};
 use holm_runtime::store::Store;
 use holm_runtime::topology::Topology;
 use holm_runtime::{
-    Config, Environment, KeyPair, KeyRing, Listen, Node, NodeBuilder, OpenError, PublicKey, Secret,
-    Security, Start, StateMachine, Status,
+    Config, Environment, KeyPair, KeyRing, Listen, Node, NodeBuilder, OpenError, PublicKey, Role,
+    Secret, Security, Start, StateMachine, Status,
 };
 use holm_wal::{MemoryDisk, SimDisk};
 use std::cell::Cell;
@@ -290,7 +291,8 @@ impl Member {
 
     /// Returns the description needed to add this member, if its node is waiting to be added.
     pub(crate) fn as_new_member(&self) -> Option<NewMember> {
-        let incarnation = self.status().filter(|status| status.role == "waiting")?.incarnation;
+        let incarnation =
+            self.status().filter(|status| status.role() == Role::Waiting)?.incarnation;
         let member = self.state.shared.topology.member(self.node)?.clone();
         Some(NewMember { incarnation, member, storage: self.state.storage })
     }
@@ -493,11 +495,11 @@ impl MemberState {
 }
 
 /// In a third of the runs, gives a member its own random timeouts and size limits at each start, so
-/// that members run with different settings. Runs whose faults exceed the fault model
-/// (`settings.beyond`) are exempt. The election timeout only grows, because the plan's value is the
-/// shortest that suits the network.
+/// that members run with different settings. Runs whose faults exceed the fault model are exempt.
+/// The election timeout only grows, because the plan's value is the shortest that suits the
+/// network.
 pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl FnOnce() -> u64) {
-    if settings.beyond != 0 || !Random::new(settings.seed, 11).one_in(3) {
+    if settings.mode() != Mode::Within || !Random::new(settings.seed, 11).one_in(3) {
         return;
     }
     count_event("starts with own settings");

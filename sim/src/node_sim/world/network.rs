@@ -498,7 +498,7 @@ mod tests {
     fn topology(shape: Shape) -> Topology {
         let (places, closed) = shape.generate(3, &mut Random::new(1, 0));
         let (settings, qualities, happenings) = (Settings::default(), Vec::new(), Vec::new());
-        Plan { settings, places, closed, qualities, happenings }.topology(|_| None)
+        Plan { settings, places, closed, qualities, happenings }.layout()
     }
 
     /// Runs a test on a network of three members that may all dial each other.

@@ -5,7 +5,7 @@ use crate::common::random::Random;
 use crate::core_sim::action::{Action, Class};
 use crate::core_sim::faults::{Phase, affected_links, apply_link_fault};
 use crate::core_sim::network::{Network, index_of_member};
-use crate::core_sim::plan::{Plan, Settings};
+use crate::core_sim::plan::{Plan, Settings, Variation};
 use crate::core_sim::{Overrides, topology};
 use crate::protocol::Protocol;
 use crate::{Mode, Violation};
@@ -22,8 +22,9 @@ pub(crate) fn generate(seed: u64) -> Plan {
         (plan.islands, plan.links) = topology::one_island(members, &mut Random::new(seed, 1));
     }
     // Half of the runs adapt to their links.
-    let frozen_apart = seed % 2 * Settings::ADAPTIVE;
-    plan.settings = Settings { voters: members, frozen_apart, keep_down: 0, ..plan.settings };
+    let variation = if seed % 2 == 1 { Variation::Adaptive } else { Variation::None };
+    plan.settings.set_variation(variation);
+    plan.settings = Settings { voters: members, keep_down: 0, ..plan.settings };
     plan.happenings.retain(|(_, action)| match action {
         Action::Put { .. } | Action::AddTo { .. } | Action::Stall { .. } => true,
         Action::Wipe { .. } | Action::SlowStart { .. } => false,

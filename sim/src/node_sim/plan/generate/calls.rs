@@ -5,7 +5,7 @@ use super::Actions;
 use crate::common::random::Random;
 use crate::node_sim::action::{Action, Class};
 use crate::node_sim::plan::Plan;
-use crate::node_sim::plan::call::{Call, CallKind};
+use crate::node_sim::plan::step::{Call, CallKind, Step};
 use crate::node_sim::plan::wide_area::REGISTER_CLIENTS;
 
 /// One in this many plans runs the store.
@@ -76,7 +76,7 @@ impl Generator {
         for _ in 0..self.random.between(1, count_max) {
             let (key, value) = arguments(&mut self.random);
             let call = Call { kind, client, key, value, at: self.random.between(1, self.members) };
-            self.added.push((self.random.below(self.faults_end), call.to_action()));
+            self.added.push((self.random.below(self.faults_end), Step::Call(call).encode()));
         }
     }
 
@@ -98,7 +98,7 @@ impl Generator {
             let at = affected.unwrap_or_else(|| self.random.between(1, self.members));
             let (kind, key, value) = request(&mut self.random);
             let call = Call { kind, client: self.new_client(), key, value, at };
-            self.added.push((time, call.to_action()));
+            self.added.push((time, Step::Call(call).encode()));
         }
     }
 
@@ -112,7 +112,8 @@ impl Generator {
             if let Action::Put { client, key, value, at } = *action
                 && self.random.one_in(2)
             {
-                *action = Call { kind: CallKind::Propose, client, key, value, at }.to_action();
+                *action =
+                    Step::Call(Call { kind: CallKind::Propose, client, key, value, at }).encode();
             }
         }
         self.accompany_faults(plan, |random| {
@@ -197,7 +198,7 @@ impl Generator {
             match (action.field("client"), action.field("at")) {
                 (Some(client @ ..=REGISTER_CLIENTS), Some(at)) => {
                     let (kind, key, value) = request(&mut self.random);
-                    *action = Call { kind, client, key, value, at }.to_action();
+                    *action = Step::Call(Call { kind, client, key, value, at }).encode();
                     true
                 }
                 (Some(_), _) => matches!(action, Action::BackUp { .. }),

@@ -6,7 +6,7 @@
 use super::model::Model;
 use super::write::Write;
 use crate::common::random::Random;
-use crate::node_sim::plan::call::{Call, CallKind};
+use crate::node_sim::plan::step::{Call, CallKind};
 use bytes::Bytes;
 use holm_runtime::store::page::KeyFilter;
 use holm_runtime::store::{Command, Put, Renewal, Transaction};

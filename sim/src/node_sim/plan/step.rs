@@ -1,14 +1,21 @@
-//! The client requests that [`Action`] has no variant for.
-//!
-//! `Action` is a released, exhaustive enum. A [`Call`] therefore has its own keyword in a schedule
-//! file, but is stored in a plan as an `Action::Put` whose `key` holds the kind in its upper half.
-//! No register has so high a number.
+//! The [`Step`]s of a plan, as the node simulator executes them.
 
 use super::Plan;
 use crate::common::schedule::parse_values;
 use crate::node_sim::action::Action;
 
-/// A scheduled request. The meaning of `key` and `value` depends on the kind.
+/// One scheduled step of a run.
+pub(crate) enum Step {
+    Action(Action),
+    Call(Call),
+    /// Crashes a member between two steps of an operation on its files.
+    CrashPoint {
+        member: u64,
+    },
+}
+
+/// A request beyond those that [`Action`] lists. The meaning of `key` and `value` depends on the
+/// kind.
 #[derive(Clone, Copy)]
 pub(crate) struct Call {
     pub(crate) kind: CallKind,
@@ -28,7 +35,7 @@ macro_rules! call_kinds {
         }
 
         /// All kinds with their keywords, in the order of their discriminants.
-        const KINDS: &[(CallKind, &str)] = &[$((CallKind::$name, $keyword),)*];
+        pub(crate) const KINDS: &[(CallKind, &str)] = &[$((CallKind::$name, $keyword),)*];
     };
 }
 
@@ -88,9 +95,6 @@ call_kinds! {
     "store-watch" StoreWatch,
 }
 
-/// The number of bits of `Action::Put::key` that hold a call's own key.
-const KEY_BITS: u32 = 32;
-const KEY_MAX: u64 = (1 << KEY_BITS) - 1;
 /// The maximum number of proposals, watch results or RPCs of one call.
 pub(crate) const REPETITIONS_MAX: u64 = 1_000;
 
@@ -106,59 +110,59 @@ impl CallKind {
 }
 
 impl Call {
-    /// Returns the call that an action holds, if any.
-    pub(crate) fn from_action(action: &Action) -> Option<Self> {
-        let Action::Put { client, key, value, at } = *action else { return None };
-        let position = usize::try_from((key >> KEY_BITS).checked_sub(1)?).ok()?;
-        Some(Self { kind: KINDS.get(position)?.0, client, key: key & KEY_MAX, value, at })
-    }
-
-    /// Returns the register that the call writes to, if its key is one.
-    pub(crate) fn register(self) -> Option<u64> {
-        (self.kind == CallKind::Propose).then_some(self.key)
-    }
-
-    pub(crate) const fn to_action(self) -> Action {
-        let Self { kind, client, key, value, at } = self;
-        Action::Put { client, key: (kind as u64 + 1) << KEY_BITS | key, value, at }
-    }
+    pub(crate) const KEY_MAX: u64 = u32::MAX as u64;
 }
 
-/// Formats an action or a call as it appears in a schedule, after the time.
-pub(crate) fn format_action(action: &Action) -> String {
-    let Some(Call { kind, client, key, value, at }) = Call::from_action(action) else {
-        return action.text();
-    };
-    format!("{} client={client} key={key} value={value} at={at}", kind.keyword())
-}
-
-/// Parses an action or a call from its keyword and its `KEY=NUMBER` words.
-pub(crate) fn parse_action(keyword: &str, words: &[&str]) -> Result<Action, String> {
-    let check_key = |key| match key {
-        ..=KEY_MAX => Ok(()),
-        _ => Err(format!("`key` is {key}; write at most {KEY_MAX}")),
-    };
-    if let Some(&(kind, _)) = KINDS.iter().find(|(_, known)| *known == keyword) {
-        let [client, key, value, at] = parse_values(words, ["client", "key", "value", "at"])?;
-        check_key(key)?;
-        return Ok(Call { kind, client, key, value, at }.to_action());
+impl Step {
+    pub(crate) fn keyword(&self) -> &'static str {
+        if let Self::Call(call) = self { call.kind.keyword() } else { self.encode().keyword() }
     }
-    let is_known = Action::KEYWORDS.iter().any(|(known, ..)| *known == keyword);
-    let action = Action::parse(keyword, words).map_err(|error| {
-        let calls = KINDS.iter().filter(|_| !is_known);
-        calls.fold(error, |error, (_, keyword)| format!("{error}, {keyword}"))
-    })?;
-    check_key(action.field("key").unwrap_or(0)).map(|()| action)
+
+    /// Returns the client that sends this step, if the step is a request.
+    pub(crate) fn client(&self) -> Option<u64> {
+        self.encode().field("client")
+    }
+
+    /// Returns the register that the step reads or writes, if any.
+    pub(crate) fn register(&self) -> Option<u64> {
+        match self {
+            Self::Action(action) => action.field("key"),
+            Self::Call(Call { kind: CallKind::Propose, key, .. }) => Some(*key),
+            _ => None,
+        }
+    }
+
+    /// Formats the step as it appears in a schedule, after the time.
+    pub(crate) fn text(&self) -> String {
+        let Self::Call(Call { client, key, value, at, .. }) = self else {
+            return self.encode().text();
+        };
+        format!("{} client={client} key={key} value={value} at={at}", self.keyword())
+    }
+
+    /// Parses a step from its keyword and its `KEY=NUMBER` words.
+    pub(crate) fn parse(keyword: &str, words: &[&str]) -> Result<Self, String> {
+        let check_key = |key| match key {
+            ..=Call::KEY_MAX => Ok(()),
+            _ => Err(format!("`key` is {key}; write at most {}", Call::KEY_MAX)),
+        };
+        if let Some(&(kind, _)) = KINDS.iter().find(|(_, known)| *known == keyword) {
+            let [client, key, value, at] = parse_values(words, ["client", "key", "value", "at"])?;
+            return check_key(key).map(|()| Self::Call(Call { kind, client, key, value, at }));
+        }
+        let is_known = Action::KEYWORDS.iter().any(|(known, ..)| *known == keyword);
+        let action = Action::parse(keyword, words).map_err(|error| {
+            let calls = KINDS.iter().filter(|_| !is_known);
+            calls.fold(error, |error, (_, keyword)| format!("{error}, {keyword}"))
+        })?;
+        check_key(action.field("key").unwrap_or(0)).map(|()| Self::decode(&action))
+    }
 }
 
 impl Plan {
-    fn calls(&self) -> impl Iterator<Item = Call> {
-        self.happenings.iter().filter_map(|(_, action)| Call::from_action(action))
-    }
-
     /// Returns whether the members replicate the built-in store instead of registers.
     pub(crate) fn uses_store(&self) -> bool {
-        self.calls().any(|call| call.kind.needs_store())
+        self.steps().any(|(_, step)| matches!(step, Step::Call(call) if call.kind.needs_store()))
     }
 
     /// Returns whether the plan has requests whose checkers assume that no session key is revoked.
@@ -172,19 +176,20 @@ impl Plan {
             Pipeline, ProposeAndDrop, ProposeBatch, ProposeMany, ProposeOverloaded, Rpc, Watch,
         };
         let uses_store = self.uses_store();
-        for (time, action) in &self.happenings {
-            let call = Call::from_action(action);
-            let keyword = call.map_or(action.keyword(), |call| call.kind.keyword());
-            let needs_registers = match call {
-                Some(Call { kind, .. }) => !kind.needs_store() && kind != CallKind::ShutDown,
-                None => action.field("client").is_some() && keyword != "back-up",
+        for (time, step) in self.steps() {
+            let needs_registers = match step {
+                Step::Call(Call { kind, .. }) => !kind.needs_store() && kind != CallKind::ShutDown,
+                Step::Action(Action::BackUp { .. }) => false,
+                _ => step.client().is_some(),
             };
-            let problem = match call {
+            let problem = match step {
                 _ if uses_store && needs_registers => "can't run on the store; remove it",
-                Some(Call { kind: CallKind::RevokeKey, .. }) if self.uses_session_tokens() => {
+                Step::Call(Call { kind: CallKind::RevokeKey, .. })
+                    if self.uses_session_tokens() =>
+                {
                     "would end the sessions of `browse`; remove one of them"
                 }
-                Some(Call {
+                Step::Call(Call {
                     kind:
                         ProposeMany | ProposeAndDrop | ProposeBatch | ProposeOverloaded | Pipeline
                         | Watch | Rpc,
@@ -193,7 +198,7 @@ impl Plan {
                 }) if value > REPETITIONS_MAX => "repeats too often; write `value=1000` at most",
                 _ => continue,
             };
-            return Err(format!("at {time}, `{keyword}` {problem}"));
+            return Err(format!("at {time}, `{}` {problem}", step.keyword()));
         }
         Ok(())
     }

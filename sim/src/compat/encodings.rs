@@ -1,0 +1,163 @@
+//! Converts between the simulators' own types and the numbers in plans and schedule files.
+//!
+//! `Plan`, `Settings` and `Action` are released and exhaustive, so each later concept is stored as
+//! a special value of an existing field. Only this module knows those values.
+
+use crate::common::corruption::Corruption;
+use crate::common::schedule::{Mode, Site};
+use crate::core_sim::plan::{Fidelity, Latency, Variation};
+use crate::node_sim::action::Action;
+use crate::node_sim::plan::step::{Call, KINDS, Step};
+use crate::node_sim::plan::topologies::Shape;
+use crate::node_sim::plan::wide_area::BUFFER_BYTES;
+use crate::{core_sim, node_sim};
+
+/// The island whose member is the witness.
+const WITNESS_ISLAND: u64 = 100;
+
+impl Site {
+    /// Returns the site's island number in a plan.
+    pub(crate) const fn island(self) -> u64 {
+        match self {
+            Self::Data(island) => island,
+            Self::Witness => WITNESS_ISLAND,
+        }
+    }
+
+    pub(crate) const fn of_island(island: u64) -> Self {
+        if island == WITNESS_ISLAND { Self::Witness } else { Self::Data(island) }
+    }
+}
+
+/// Defines the accessors of a setting that holds a position in a list of values. A larger number
+/// selects the last value.
+macro_rules! enumerated {
+    ($field:ident: $type:ty, $get:ident, $set:ident, [$($value:ident),*]) => {
+        #[cfg_attr(not(madsim), allow(dead_code, reason = "only a run reads some settings"))]
+        pub(crate) fn $get(&self) -> $type {
+            let values = [$(<$type>::$value),*];
+            values[usize::try_from(self.$field).unwrap_or(usize::MAX).min(values.len() - 1)]
+        }
+
+        pub(crate) fn $set(&mut self, value: $type) {
+            let position = [$(<$type>::$value),*].iter().position(|listed| *listed == value);
+            self.$field = position.expect("the simulator supports the value") as u64;
+        }
+    };
+}
+
+/// The bit of the setting `seed` that marks a core schedule of format version 2.
+const VERSION_2_FLAG: u64 = 1 << 63;
+
+impl core_sim::plan::Settings {
+    /// The format versions that can be replayed.
+    pub(crate) const VERSIONS: &[u64] = &[2, core_sim::text::VERSION];
+
+    enumerated!(beyond: Mode, mode, set_mode, [Within, BeyondDrift]);
+    enumerated!(latency: Latency, distribution, set_distribution, [Uniform, LongTail, MostlyLow]);
+    enumerated!(frozen_apart: Variation, variation, set_variation, [
+        None, SnapshotBytes, Settings, Adaptive, WideArea
+    ]);
+
+    /// Returns the seed for the random values of the run.
+    pub(crate) const fn run_seed(&self) -> u64 {
+        self.seed & !VERSION_2_FLAG
+    }
+
+    /// Sets the seed of a new plan.
+    pub(crate) const fn set_run_seed(&mut self, seed: u64) {
+        self.seed = seed & !VERSION_2_FLAG;
+    }
+
+    /// Schedules of version 2 replay with the simulator's behaviour at that version.
+    pub(crate) const fn fidelity(&self) -> Fidelity {
+        if self.version() == 2 { Fidelity::Simplified } else { Fidelity::Full }
+    }
+
+    /// Returns the format version of the plan's schedule file.
+    pub(crate) const fn version(&self) -> u64 {
+        if self.seed & VERSION_2_FLAG == 0 { core_sim::text::VERSION } else { 2 }
+    }
+
+    /// Records the format version of the file that the settings were read from.
+    pub(crate) const fn record_version(&mut self, version: u64) {
+        if version == 2 {
+            self.seed |= VERSION_2_FLAG;
+        }
+    }
+}
+
+impl node_sim::plan::Settings {
+    enumerated!(beyond: Mode, mode, set_mode, [Within, BeyondDrift, BeyondDisks]);
+    enumerated!(shape: Shape, topology_shape, set_topology_shape, [
+        OneIsland, Hub, Chain, Bridge, OneWay, Ring, Any, TwoSites
+    ]);
+}
+
+impl node_sim::plan::Plan {
+    /// Returns whether the plan is a wide-area plan, which only its socket buffers reveal.
+    pub(crate) fn is_wide_area(&self) -> bool {
+        self.qualities.iter().any(|link| link.quality.window == BUFFER_BYTES)
+    }
+
+    /// Returns the scheduled steps, each with its time in microseconds.
+    pub(crate) fn steps(&self) -> impl Iterator<Item = (u64, Step)> {
+        self.happenings.iter().map(|(time, action)| (*time, Step::decode(action)))
+    }
+}
+
+impl node_sim::courier_plan::Settings {
+    /// Returns whether a cluster's bundles have checkpoints, which those of version 0.1.1 lack.
+    pub(crate) const fn has_checkpoints(&self, cluster: u64) -> bool {
+        self.legacy != cluster
+    }
+}
+
+/// In both simulators, `rot` with a duration of 0 corrupts the newest log segment.
+macro_rules! corruptions {
+    ($($action:ty),*) => {$(
+        impl $action {
+            pub(crate) const fn corrupt_newest_segment(member: u64) -> Self {
+                Self::Rot { member, lasting: 0 }
+            }
+
+            #[cfg_attr(not(madsim), allow(dead_code, reason = "only a run corrupts disks"))]
+            pub(crate) const fn corruption(&self) -> Option<Corruption> {
+                match self {
+                    Self::Rot { lasting: 0, .. } => Some(Corruption::NewestSegment),
+                    Self::Rot { .. } => Some(Corruption::BitFlip),
+                    Self::Misdirect { .. } => Some(Corruption::MisdirectedWrite),
+                    _ => None,
+                }
+            }
+        }
+    )*};
+}
+
+corruptions!(core_sim::action::Action, Action);
+
+/// A call is stored as a `Put` whose key has the call's kind above these bits.
+const KEY_BITS: u32 = Call::KEY_MAX.count_ones();
+
+impl Step {
+    pub(crate) fn decode(action: &Action) -> Self {
+        let kind = |key: u64| KINDS.get(usize::try_from(key >> KEY_BITS).ok()?.checked_sub(1)?);
+        match *action {
+            Action::Put { client, key, value, at } if let Some(&(kind, _)) = kind(key) => {
+                Self::Call(Call { kind, client, key: key & Call::KEY_MAX, value, at })
+            }
+            Action::CutAmidStall { member, lasting: 0 } => Self::CrashPoint { member },
+            _ => Self::Action(action.clone()),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Action {
+        match *self {
+            Self::Action(ref action) => action.clone(),
+            Self::Call(Call { kind, client, key, value, at }) => {
+                Action::Put { client, key: (kind as u64 + 1) << KEY_BITS | key, value, at }
+            }
+            Self::CrashPoint { member } => Action::CutAmidStall { member, lasting: 0 },
+        }
+    }
+}
