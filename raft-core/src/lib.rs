@@ -121,6 +121,8 @@ mod mutation;
 mod pacing;
 mod peers;
 mod priority;
+#[doc(hidden)]
+pub mod probe;
 mod progress;
 mod promise;
 pub mod quorum;

@@ -4,6 +4,13 @@
 mod encodings;
 mod methods;
 
+/// The targets of the node simulator's own log lines, which are part of each seed's trace.
+#[cfg(madsim)]
+pub(crate) mod targets {
+    pub(crate) const CLIENTS: &str = "holm_sim::node_sim::clients";
+    pub(crate) const PROCESS: &str = "holm_sim::node_sim::process";
+}
+
 /// The former modules of the crate's root.
 pub(crate) mod root {
     #[doc(hidden)]

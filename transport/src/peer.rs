@@ -10,6 +10,7 @@ use crate::relay::session::{PeerSessions, RelayChannel};
 use crate::status::{Counts, DropReason, PeerStatus, Reachability, Traffic};
 use crate::transport::Inbound;
 use crate::wire::frame::FrameKind;
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{MemberId, NodeId, bug, limit};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -292,6 +293,7 @@ impl PeerHandle {
             }
             if let Some((peer, start)) = current {
                 tracing::debug!(%peer, start, ?reached, "reached");
+                probe::emit(|| Probe::PeerReached { peer: peer.node, boot: start });
                 self.deliver(Inbound::Up { peer }).await;
             }
             *announced = current;
@@ -360,6 +362,7 @@ impl PeerHandle {
         if (stats.member, stats.reached) != (member, reachability) {
             if let Some(peer) = member.filter(|peer| Some(*peer) == stats.member) {
                 tracing::debug!(%peer, reached = ?reachability, "route to peer changed");
+                probe::emit(|| Probe::RouteChanged);
             }
             (stats.since, stats.round_trip) = (Instant::now(), None);
             (stats.member, stats.reached) = (member, reachability);

@@ -84,7 +84,6 @@ use snapshots::SnapshotManager;
 use status::{LocalStatus, StatusPublisher};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
-use trace::Tracer;
 use witness::WitnessMonitor;
 
 /// The maximum number of peer messages and client requests that one iteration of the event loop
@@ -123,7 +122,6 @@ struct Driver {
     removal_check: RemovalCheck,
     negotiation: Negotiation,
     status: StatusPublisher,
-    tracer: Tracer,
     witness: WitnessMonitor,
     /// The number of undecodable control messages. A warning is logged whenever it has doubled.
     undecodable_total: u64,
@@ -179,7 +177,6 @@ impl Driver {
             removal_check: RemovalCheck::default(),
             negotiation: Negotiation::default(),
             status,
-            tracer: Tracer::default(),
             witness: WitnessMonitor::default(),
             undecodable_total: 0,
         }
@@ -220,7 +217,7 @@ impl Driver {
         ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
         self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)?;
         self.process_ready().await?;
-        self.tracer.trace_iteration(&self.cx, self.applier.applied());
+        trace::iteration(&self.cx, self.applier.applied());
         loop {
             // While a batch of proposals is growing, let other tasks run so that they can add to
             // it.
@@ -245,7 +242,7 @@ impl Driver {
             self.batcher.propose_batch(&mut self.cx, &self.log, &mut self.pending);
             self.process_ready().await?;
             self.cx.metrics.record_iteration(started_at, 1 + drained);
-            self.tracer.trace_iteration(&self.cx, self.applier.applied());
+            trace::iteration(&self.cx, self.applier.applied());
         }
     }
 

@@ -118,3 +118,9 @@ pub fn check_dropped(message: &Message, dropped_before: u64, dropped_after: u64)
         )
     })
 }
+
+/// Returns whether a message responds to a candidate or a leader, as all of a witness's must.
+pub(crate) const fn is_response(body: &Body) -> bool {
+    matches!(body, Body::PreVoted(_) | Body::Voted(_) | Body::Appended { .. })
+        || matches!(body, Body::Rejected { .. } | Body::HeartbeatAck { .. } | Body::Received { .. })
+}

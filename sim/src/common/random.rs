@@ -50,3 +50,18 @@ impl Random {
         items[usize::try_from(index).expect("an index fits in usize")]
     }
 }
+
+#[cfg(madsim)]
+impl Random {
+    /// Fills a buffer with one draw for each byte.
+    pub(crate) fn fill(&mut self, bytes: &mut [u8]) {
+        bytes.fill_with(|| self.next().to_le_bytes()[0]);
+    }
+
+    /// Fills a buffer with one draw for every eight bytes.
+    pub(crate) fn fill_words(&mut self, bytes: &mut [u8]) {
+        for part in bytes.chunks_mut(8) {
+            part.copy_from_slice(&self.next().to_le_bytes()[..part.len()]);
+        }
+    }
+}

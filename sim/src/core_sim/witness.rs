@@ -10,6 +10,7 @@
 use super::Simulation;
 use crate::checkers::durable::Crash;
 use crate::checkers::log_model::LogModel;
+use crate::checkers::membership::is_response;
 use crate::checkers::replication::is_quorum;
 use crate::checkers::{Check, describe, ensure};
 use holm_raft_core::{Body, EntryId, EntryKind, Index, MemberId, Message, Raft, Term};
@@ -64,11 +65,7 @@ impl Simulation {
         let Some(history) = &mut self.witness else { return Ok(()) };
         let (sender, Message { term, body, .. }) = (message.from.node, message);
         if from == history.member_idx {
-            let is_response =
-                matches!(body, Body::PreVoted(_) | Body::Voted(_) | Body::Appended { .. })
-                    || matches!(body, Body::Rejected { .. } | Body::HeartbeatAck { .. })
-                    || matches!(body, Body::Received { .. });
-            return ensure(is_response.into(), RESPONDS, || {
+            return ensure(is_response(body).into(), RESPONDS, || {
                 format!("member {sender} sends the request `{}`", body.name())
             });
         }

@@ -4,9 +4,12 @@ use crate::check::Sweep;
 use crate::checkers::Violation;
 use crate::common::outcome::{Tracing, catch_panic};
 use crate::common::random::Random;
-use crate::node_sim::context::findings;
+use crate::node_sim::context;
 use crate::node_sim::context::findings::{has_violation, now, record_check, report_violation};
+use crate::node_sim::plan::address;
+use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::machines::{FaultInjector, Machine, Machines, ServiceError};
+use holm_runtime::topology::Topology;
 use madsim::runtime::Runtime;
 use std::fmt;
 use std::time::Duration;
@@ -72,9 +75,7 @@ where
 {
     for seed in sweep.seeds.clone() {
         let (sweep, service, clients) = (sweep.clone(), service.clone(), clients.clone());
-        // Each run needs its own thread, because hash keys and findings are thread-local.
-        let run = move || {
-            findings::reset(Tracing::Kept);
+        let findings = context::isolate(Tracing::Kept, move || {
             let result = catch_panic(|| {
                 let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
                 let duration = sweep
@@ -86,15 +87,9 @@ where
                 runtime.block_on(run_scenario(seed, duration, sweep, service, clients));
             });
             record_check(result);
-            let findings = findings::take();
-            // `None` means that the seed has passed.
-            let violation = findings.violation?;
-            Some(FailedService { seed, violation, faults: findings.trace.text() })
-        };
-        let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(run);
-        if let Some(failed) = thread.expect("the thread starts").join().expect("panics are caught")
-        {
-            return Err(failed);
+        });
+        if let Some(violation) = findings.violation {
+            return Err(FailedService { seed, violation, faults: findings.trace.text() });
         }
     }
     Ok(())
@@ -113,7 +108,9 @@ async fn run_scenario<H, S, T>(
     S: Future<Output = Result<H, ServiceError>> + Send + 'static,
     T: Future<Output = Result<(), String>> + 'static,
 {
-    let machines = Machines::start(seed, &sweep, String::new(), service);
+    let addresses = (1..=sweep.overrides.members.unwrap_or(3)).map(address);
+    let topology = sweep.topology.unwrap_or_else(|| Topology::from_addresses(addresses));
+    let machines = Machines::start(seed, &topology, String::new(), service);
     let mut clients = madsim::task::spawn_local(clients(machines.clone()));
     let faults_end = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let faults = FaultInjector::new(&machines, sweep.overrides.faults.as_deref(), faults_end);
@@ -144,9 +141,7 @@ async fn run_scenario<H, S, T>(
         }
     }
     clients.abort();
-    machines.switch_off();
-    // madsim drops the tasks of killed machines only when it next polls them.
-    sleep(Duration::from_millis(1)).await;
+    switch_off(machines.hosts()).await;
 }
 
 /// The report of a seed for which [`check_node`] failed.

@@ -3,5 +3,6 @@
 pub(crate) mod committed_log;
 pub(crate) mod outcomes;
 pub(crate) mod promises;
+pub(crate) mod reachability;
 pub(crate) mod relay_sessions;
 pub(crate) mod witness;

@@ -16,12 +16,14 @@ mod side;
 
 use crate::checkers::{Check, Violation};
 use crate::common::outcome::{Outcome, Tracing};
+use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{
-    count_action, has_violation, now, record_check, trace_event, trace_note, with_findings,
+    Findings, count_action, has_violation, now, record_check, trace_event, trace_note,
 };
 use crate::node_sim::courier_plan::{Action, Plan};
 use crate::node_sim::runner::run_on_new_thread;
-use crate::node_sim::world::machines::{Machines, ProcessFault};
+use crate::node_sim::world::host::{ProcessFault, switch_off};
+use crate::node_sim::world::machines::Machines;
 use crate::trace::{Place, TraceEvent, VERSION};
 use holm_runtime::Node;
 use holm_runtime::store::Store;
@@ -29,7 +31,7 @@ use madsim::runtime::Runtime;
 use operator::Operator;
 use side::Side;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::subscriber::NoSubscriber;
 
 /// The coverage events that a sweep must reach in order to pass.
@@ -93,10 +95,8 @@ pub(crate) fn replay_wrapped(
             let sides = Side::create_pair(&plan.settings);
             record_check(run_plan(&plan, &sides).await);
             let commits = sides.iter().map(Side::commit_index).sum();
-            with_findings(|findings| (findings.micros, findings.commit) = (now(), commits));
-            sides.iter().for_each(|side| side.machines.switch_off());
-            // madsim drops the tasks of killed machines only when it next polls them.
-            sleep(Duration::from_millis(1)).await;
+            Findings::with(|findings| (findings.micros, findings.commit) = (now(), commits));
+            switch_off(sides.iter().flat_map(|side| side.machines.hosts())).await;
         });
     })
 }
@@ -145,11 +145,11 @@ async fn run_plan(plan: &Plan, sides: &[Side; 2]) -> Check {
         let Some(side) = operator.side_of(action) else { continue };
         let line = || format!("`at {time} {}`", action.text());
         trace_note(|| format!("{} runs {}", side.name, line()));
-        with_findings(|findings| findings.operations.0 += 1);
+        Findings::with(|findings| findings.operations.0 += 1);
         run_step(operator.perform(action), faults_end).await.map_err(|violation| {
             violation.with_context(format!("during {} on {}", line(), side.describe()))
         })?;
-        with_findings(|findings| findings.operations.1 += 1);
+        Findings::with(|findings| findings.operations.1 += 1);
     }
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     run_step(operator.converge(), faults_end).await.map_err(|violation| {

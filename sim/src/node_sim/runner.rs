@@ -1,35 +1,41 @@
 //! The phases of a run: the members form a cluster, clients send requests while the planned faults
 //! occur, and then the cluster must recover in bounded time with all invariants intact.
 
-pub(crate) mod log_line;
+mod log_line;
+mod observer;
 
 use crate::checkers::{Violation, describe};
 use crate::common::outcome::{Outcome, Tracing, catch_panic};
 use crate::common::random::Random;
 use crate::common::schedule::shrink::Shrunk;
 use crate::common::schedule::{Mode, shrink};
-use crate::node_sim::checkers::witness;
+use crate::node_sim::checkers::{outcomes, witness};
+use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::findings::{
-    count_event, has_violation, record_check, report_violation, trace_event, with_findings,
+    Findings, count_event, has_violation, record_check, report, report_violation, trace_event,
 };
-use crate::node_sim::context::{cluster, configurations, findings};
+use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::plan::Plan;
-use crate::node_sim::scenarios::{address_change, divergence, idle_expiry, old_cluster, stability};
-use crate::node_sim::workloads;
+use crate::node_sim::scenarios::{
+    address_change, divergence, idle_expiry, old_cluster, site_failures, stability,
+};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
-use crate::node_sim::workloads::{claims, store, watches};
+use crate::node_sim::workloads::{claims, watches};
+use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::{LinkSecurity, Net, RelayFaults};
+use crate::node_sim::{context, workloads};
 use crate::trace::{Place, TraceEvent, VERSION};
+use holm_raft_core::probe;
 use holm_runtime::ReadResult;
 use log_line::Capture;
 use madsim::runtime::Runtime;
-use madsim::task::JoinHandle;
+use madsim::task::{JoinHandle, spawn_local};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// The simulated time that a run may take beyond the times in its plan.
 const EXTRA_TIME: Duration = Duration::from_secs(600);
@@ -39,8 +45,7 @@ const FORMATION_TIMEOUT: Duration = Duration::from_secs(20);
 const LOOKUP_MILLIS: [u64; 4] = [0, 0, 1_500, 5_000];
 /// The number of readers in the watch workload.
 const MIRRORS: u64 = 2;
-/// The time in microseconds after which the trace shows an undelivered message as lost.
-const LOST_AFTER_MICROS: u64 = 1_000_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Generates the plan of a seed and runs it.
 #[must_use]
@@ -79,25 +84,9 @@ pub(crate) fn run_on_new_thread(
     wrapper: impl FnOnce(&mut dyn FnMut()) + Send + 'static,
     run: impl Fn() + Send + 'static,
 ) -> Outcome {
-    // Each run has its own thread, because the standard library's hash keys and the run's findings
-    // are thread-local.
-    let run = move || {
-        findings::reset(tracing);
-        let mut run_catching_panics = || {
-            record_check(catch_panic(&run).map_err(classify_panic));
-        };
-        wrapper(&mut run_catching_panics);
-        take_outcome(seed)
-    };
-    let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(run);
-    thread.expect("the thread starts").join().expect("panics are caught")
-}
-
-/// Takes this thread's findings and converts them into the outcome of the run.
-fn take_outcome(seed: u64) -> Outcome {
-    let undelivered = cluster::take_undelivered();
-    let mut findings = findings::take();
-    findings.trace.record_lost(&undelivered, LOST_AFTER_MICROS);
+    let findings = context::isolate(tracing, move || {
+        wrapper(&mut || record_check(catch_panic(&run).map_err(classify_panic)));
+    });
     Outcome {
         seed,
         commits: findings.commit - findings.first_index.unwrap_or(0),
@@ -124,8 +113,9 @@ fn classify_panic(Violation { says, .. }: Violation) -> Violation {
     Violation { checker: if is_timeout { "liveness" } else { "own invariants" }, says }
 }
 
-/// Runs a plan in a new madsim runtime on the current thread, capturing the members' log lines.
+/// Runs a plan in a new madsim runtime on the current thread, and observes the members.
 fn run_on_current_thread(plan: &Plan) {
+    probe::OBSERVER.set(Some(observer::observe));
     tracing::subscriber::with_default(Capture, || {
         let settings = &plan.settings;
         let config = madsim::Config::default();
@@ -134,20 +124,19 @@ fn run_on_current_thread(plan: &Plan) {
         runtime.set_time_limit(planned + EXTRA_TIME);
         runtime.block_on(async {
             let members = run_phases(Arc::new(plan.clone())).await;
-            witness::check_disks(&members);
-            witness::excuse_documented_limit(&members);
-            with_findings(|findings| findings.micros = findings::now());
-            switch_off(&members).await;
+            check_disks(plan, &members);
+            site_failures::excuse_documented_limit(plan, &members);
+            Findings::with(|findings| findings.micros = findings::now());
+            switch_off(members.iter().map(|member| &member.host)).await;
         });
     });
 }
 
-/// Shuts down all members. Otherwise the runtime would leak their waiting tasks, which costs
-/// megabytes for each seed of a sweep.
-async fn switch_off(members: &[Member]) {
-    members.iter().for_each(|member| member.host.kill());
-    // madsim drops the tasks of killed machines only when it next polls them.
-    sleep(Duration::from_millis(1)).await;
+/// Searches all disks for commands, if the run has a witness.
+fn check_disks(plan: &Plan, members: &[Member]) {
+    for member in members.iter().filter(|_| plan.witness().is_some()) {
+        witness::check_disk(member.node, &member.disk());
+    }
 }
 
 /// Runs all phases of a plan: cluster formation, faults with client traffic, recovery, the final
@@ -155,6 +144,7 @@ async fn switch_off(members: &[Member]) {
 async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     trace_header(&plan);
     let (settings, net) = (&plan.settings, create_network(&plan));
+    conditions::choose(&plan);
     let members = Rc::new(Member::create_all(&plan, &net));
     old_cluster::prepare(&plan, &members).await;
     wait_until_formed(&plan, &members).await;
@@ -162,27 +152,23 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     let observations = Observations::new();
     let started = Instant::now();
     let clients = NodeClient::all(&plan, &members, &observations, started);
-    let spawn = |client: NodeClient| (client.id(), madsim::task::spawn_local(client.run()));
+    let spawn = |client: NodeClient| (client.id(), spawn_local(client.run()));
     let clients: Vec<_> = clients.into_iter().map(spawn).collect();
     // Start the readers that mirror a replicated table through watches.
     for reader in 0..MIRRORS {
         let random = Random::new(settings.seed, 2_000_000 + reader);
-        madsim::task::spawn_local(watches::follow(
-            Rc::clone(&members),
-            Rc::clone(&observations),
-            random,
-        ));
+        spawn_local(watches::follow(Rc::clone(&members), Rc::clone(&observations), random));
     }
     let recovery_timeout = Duration::from_micros(settings.patience);
     // The nemesis injects the plan's faults and operator actions.
     let nemesis = Nemesis::new(plan, net, Rc::clone(&members), started);
-    madsim::task::spawn_local(nemesis.clone().readmit_members());
+    spawn_local(nemesis.clone().readmit_members());
     nemesis.run().await;
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     nemesis.check_recovery().await;
     observations.stop.set(true);
     wait_for_clients(&clients, recovery_timeout).await;
-    with_findings(|findings| findings.operations = observations.history.borrow().counts());
+    Findings::with(|findings| findings.operations = observations.history.borrow().counts());
     if !has_violation() {
         if nemesis.plan.is_wide_area() {
             // The other final checks use TTLs that are shorter than a round trip.
@@ -222,14 +208,10 @@ fn create_network(plan: &Plan) -> Net {
 
 /// Waits until the tasks of all clients have finished, and reports the others on timeout.
 async fn wait_for_clients(clients: &[(u64, JoinHandle<()>)], timeout: Duration) {
-    let deadline = Instant::now() + timeout;
     let waiting = || clients.iter().filter(|(_, task)| !task.is_finished());
-    while !has_violation() && waiting().next().is_some() {
-        if Instant::now() > deadline {
-            let names = describe::list(waiting().map(|(id, _)| format!("client {id}")));
-            report_violation("liveness", format!("{names} got no response within {timeout:?}"));
-        }
-        sleep(Duration::from_millis(50)).await;
+    if !wait_until(timeout, POLL_INTERVAL, || waiting().next().is_none()).await {
+        let names = describe::list(waiting().map(|(id, _)| format!("client {id}")));
+        report!("liveness", "{names} got no response within {timeout:?}");
     }
 }
 
@@ -241,7 +223,7 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
             && plan.settings.seed % period == phase
             && !has_violation()
     };
-    witness::check_disks(members);
+    check_disks(plan, members);
     if plan.is_wide_area() {
         claims::clear();
         if !has_violation() {
@@ -296,13 +278,8 @@ fn trace_header(plan: &Plan) {
 async fn wait_until_formed(plan: &Plan, members: &[Member]) {
     let members = &members[..usize::try_from(plan.founders()).expect("small value")];
     let timeout = if plan.is_wide_area() { 3 * FORMATION_TIMEOUT } else { FORMATION_TIMEOUT };
-    let deadline = Instant::now() + timeout;
-    let is_formed = |member: &Member| member.status().is_some_and(|status| status.formed);
-    while !has_violation() && !members.iter().all(is_formed) {
-        if Instant::now() > deadline {
-            report_violation("liveness", format!("no cluster was formed within {timeout:?}"));
-        }
-        sleep(Duration::from_millis(50)).await;
+    if !wait_until(timeout, POLL_INTERVAL, || members.iter().all(Member::is_formed)).await {
+        report!("liveness", "no cluster was formed within {timeout:?}");
     }
 }
 
@@ -315,7 +292,7 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
     let (lease_check, already_failed) =
         (observations.history_with_leases.borrow().check(), has_violation());
     if lease_check.is_err() && !already_failed {
-        with_findings(|findings| findings.stale_leases += 1);
+        Findings::with(|findings| findings.stale_leases += 1);
         count_event("stale lease reads");
     }
     let (operations, answered) = observations.history.borrow().counts();
@@ -324,9 +301,9 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
     }
     let mut repeated = 0;
     let configuration = configurations::latest_committed();
-    let has_state = |node| configuration.member(node).is_some() && !witness::is_witness(node);
+    let has_state = |node| configuration.member(node).is_some() && !is_witness(node);
     // The store's workload has compared the members' stores with its model.
-    for member in members.iter().filter(|member| has_state(member.node) && !store::is_enabled()) {
+    for member in members.iter().filter(|member| has_state(member.node) && !uses_store()) {
         let Some(node) = member.running() else {
             return report_violation("liveness", format!("member {} is not running", member.node));
         };
@@ -337,7 +314,7 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
         };
         // Expect all acknowledged commands, plus any number of the commands whose outcome is
         // unknown.
-        let (tracked, uncertain) = crate::node_sim::checkers::outcomes::tracked_counts();
+        let (tracked, uncertain) = outcomes::tracked_counts();
         let (count, applied) = (observations.completed_count() + tracked, state.applied());
         let expected = count..=count + observations.uncertain() + uncertain;
         if !expected.contains(&applied) {

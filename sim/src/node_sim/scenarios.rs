@@ -5,5 +5,6 @@ pub(crate) mod divergence;
 pub(crate) mod idle_expiry;
 pub(crate) mod old_cluster;
 pub(crate) mod recovery;
+pub(crate) mod site_failures;
 pub(crate) mod sleepers;
 pub(crate) mod stability;

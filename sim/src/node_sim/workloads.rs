@@ -19,6 +19,7 @@ pub(crate) mod watches;
 
 use crate::checkers::reads::ReadMethod;
 use crate::node_sim::action::Action;
+use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::count_action;
 use crate::node_sim::plan::step::{Call, CallKind};
 use crate::node_sim::world::member::Member;
@@ -84,7 +85,7 @@ impl NodeClient {
 /// Runs the final checks of all service workloads. Call it after all faults have ended and all
 /// clients have finished.
 pub(crate) async fn check_at_end(members: &[Member], observations: &Observations) {
-    if store::is_enabled() {
+    if uses_store() {
         return store::check_at_end(members).await;
     }
     proposals::check_at_end(members).await;

@@ -29,6 +29,7 @@ use crate::wire::fragment::{Reassembler, Reassembly};
 use crate::wire::frame::{Flags, FrameKind, Header, TAG_BYTES};
 use bytes::{Buf, BufMut, BytesMut};
 use holm_raft_core::bug;
+use holm_raft_core::probe::{self, Probe};
 use std::fmt;
 use std::sync::Mutex;
 
@@ -110,9 +111,11 @@ impl RelayChannel {
             return Err(DropReason::NoSession);
         }
         session.next_number += 1;
-        // For the trace event: the peer's node id, and the id of the peer's current run.
-        let (peer, start) = (session.process.0.node.0, session.process.1);
-        tracing::trace!(peer, start, ?kind, "encrypted a frame for relaying");
+        // The last frame of a handshake may be so late that it addresses an earlier boot.
+        if matches!(kind, FrameKind::Message | FrameKind::Control) {
+            let (peer, boot) = session.process;
+            probe::emit(|| Probe::PayloadEncrypted { peer: peer.node, boot });
+        }
         out.encode_frame(header, |sink| {
             // An encrypted link copies the whole frame into one buffer, so the body can be
             // encrypted in place there.
@@ -198,6 +201,7 @@ impl PeerSessions {
         let renewed = self.process() == Some(session.process);
         let exchange = session.exchange;
         tracing::debug!(%peer, start, exchange, renewed, "relay session established");
+        probe::emit(|| Probe::RelaySessionEstablished { is_renewal: renewed });
         let mut previous = self.current.replace(session);
         bug!(OldSessionAccepted => previous = previous.or(self.previous.take()));
         self.previous = previous;
@@ -285,8 +289,8 @@ impl Session {
             self.decryptor.decrypt_in_place(number, &associated_data(header), &mut body, tag);
         result.map_err(|_| DropReason::Tampered)?;
         self.window.accept(number);
-        let (Self { exchange, process: (member, start), .. }, source) = (self, header.source.0);
-        tracing::trace!(%member, source, start, exchange, number, "decrypted a relayed frame");
+        let Self { exchange, process: (_, boot), .. } = *self;
+        probe::emit(|| Probe::FrameAccepted { source: header.source, boot, exchange, number });
         Ok(body)
     }
 }

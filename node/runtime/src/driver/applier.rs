@@ -15,6 +15,7 @@ use crate::state::applier::{
 };
 use crate::state::envelope::Envelope;
 use crate::state::reply::{BoxedRead, Watcher};
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term, limit};
 use holm_wal::Snapshot;
 use std::sync::Arc;
@@ -283,7 +284,7 @@ impl ApplierHandle {
         for entry in entries {
             let index = entry.id.index;
             assert_eq!(index, self.sent.next(), "entries are applied in order, exactly once");
-            super::trace::entry(cx, &entry);
+            probe::emit(|| Probe::Committed { node: cx.me.node, entry: &entry });
             batch.bytes += ENTRY_OVERHEAD_BYTES + entry.data.len() as u64;
             (batch.to, batch.time) = (entry.id, entry.time);
             self.sent = index;

@@ -151,7 +151,7 @@ impl Context {
     /// Sends a Raft message. If the transport refuses a forwarded proposal or read, reports that to
     /// the Raft core.
     pub(super) fn send_message(&mut self, message: Message) {
-        trace::message("leaves", &message);
+        trace::sent(&message);
         let to = message.to;
         let request_number = match message.body {
             Body::Propose { number, .. } | Body::Read { number, .. } => Some(number),

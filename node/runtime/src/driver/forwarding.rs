@@ -78,7 +78,7 @@ impl Queue {
         limit::record_hit("batches of forwarded messages");
         let mut proposals = Vec::new();
         let into_body = |message: Message| {
-            trace::message("leaves", &message);
+            trace::sent(&message);
             if let Body::Propose { number, .. } = message.body {
                 proposals.push(number);
             }

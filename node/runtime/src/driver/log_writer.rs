@@ -6,12 +6,12 @@
 
 use super::context::{Context, DiskEvent};
 use super::entry_cache::EntryCache;
-use super::trace;
 use crate::cluster::control::{ControlMessage, RepairOffer};
 use crate::cluster::status::{DiskState, DiskStatus};
 use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
 use crate::storage::promise::PromiseRecord;
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
     Body, Entry, EntryId, Event, Index, MemberId, Message, Persist, Term, WriteNumber, bug, limit,
 };
@@ -242,7 +242,7 @@ impl LogWriter {
         self.durable_write = durable;
         while self.held_messages.front().is_some_and(|held| held.write <= durable) {
             let held = self.held_messages.pop_front().expect("the queue is not empty");
-            trace::synced(cx, held.last);
+            probe::emit(|| Probe::Synced { node: cx.me.node, last: held.last });
             for message in held.messages {
                 cx.send_message(message);
             }
@@ -377,6 +377,7 @@ impl LogWriter {
             entries = offer.entries.len(),
             "offering entries for the repair of a corrupt log"
         );
+        probe::emit(|| Probe::RepairOffered);
         cx.send_control(from.node, &ControlMessage::RepairOffer(offer));
     }
 

@@ -12,6 +12,7 @@ use crate::cluster::members::{
 };
 use crate::storage::links::topology_members;
 use holm_raft_core as raft;
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
     ChangeError, Configuration, EntryId, Event, Index, Leave, MemberId, MemberRole, NodeId,
     RequestNumber, Step, bug,
@@ -223,6 +224,7 @@ pub(super) fn readmit_restarted_members(cx: &mut Context) {
             member = change.node(),
             "readmitting a member that restarted without its log"
         );
+        probe::emit(|| Probe::Readmitting);
         let number = cx.next_request_number();
         let (expected, leave) = (Some(config_index), Leave::Automatic);
         cx.raft.handle(Event::Change { number, expected, steps, leave });

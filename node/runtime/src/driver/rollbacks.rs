@@ -162,7 +162,7 @@ impl RollbackDetector {
     /// Passes a peer's Raft message to the core, and logs it if no correct member can have sent it.
     pub(super) fn on_message(&mut self, cx: &mut Context, message: Message) {
         let (from, kind) = (message.from, message.body.name());
-        trace::message("arrives", &message);
+        trace::received(&message);
         // The core's counter `impossible` counts dropped messages that no correct member sends.
         let invalid_before = cx.raft.dropped().impossible;
         cx.raft.handle(Event::Message(message));

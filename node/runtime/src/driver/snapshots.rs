@@ -15,6 +15,7 @@ use crate::state::replica::frozen::uncompressed_bytes;
 use crate::state::witness;
 use crate::storage::run_job;
 use bytes::Bytes;
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
     Body, Chunk, EntryId, Event, Index, MemberId, Message, NodeId, SnapshotId, SnapshotMeta, Term,
     limit,
@@ -376,6 +377,7 @@ impl SnapshotManager {
         self.retains_image = had_image && self.index() < index;
         self.has_logged_failure = false;
         tracing::info!(node = cx.config.node, index = last.index.0, "took a snapshot");
+        probe::emit(|| Probe::SnapshotTaken);
         if let Some(older) = self.newest.replace(saved) {
             let (start, log_bytes) = (older.meta.log_start(), log.wal().bytes());
             let is_needed = |it: &Exporter| it.needs_entries_through(start.id.index, log_bytes);
@@ -489,6 +491,7 @@ impl SnapshotManager {
         };
         let (index, bytes) = (snapshot.meta.last.index.0, snapshot.data.len());
         tracing::info!(node = cx.config.node, index, bytes, "installing the leader's snapshot");
+        probe::emit(|| Probe::SnapshotInstalled);
         cx.metrics.record_snapshot_install();
         self.newest = Some(snapshot.clone());
         self.corrupt_index = self.files.newest_corrupt();

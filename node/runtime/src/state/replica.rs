@@ -22,6 +22,7 @@ use crate::state::system;
 use crate::state::system::claims::Fence;
 use bytes::Bytes;
 use database::DatabaseState;
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{EntryId, Index, LogTime, bug};
 use holm_state::codec;
 use holm_state::digest::digest;
@@ -223,13 +224,9 @@ impl<S: StateMachine> Replica<S> {
         Ok(replies)
     }
 
-    /// Traces an entry that is about to reach the state machine, for the simulator's model of the
-    /// store. Other builds have no such event, so that no log filter can reveal a command.
-    fn trace_entry(&self, index: Index, now: LogTime, command: &[u8]) {
-        if cfg!(madsim) {
-            let (cluster, index, time_ms) = (self.system.name(), index.0, now.0);
-            tracing::trace!(target: "holm::apply", cluster, index, time_ms, command);
-        }
+    /// Reports an entry to the simulator's model of the store.
+    fn trace_entry(&self, index: Index, time: LogTime, command: &[u8]) {
+        probe::emit(|| Probe::Applying { cluster: self.system.name(), index, time, command });
     }
 
     /// Decodes and applies a command of the application.

@@ -6,13 +6,13 @@
 //!   entries up to its commit index. So does the part that the member will never apply again, but
 //!   may send to a follower.
 
-use super::witness::is_witness;
+use crate::node_sim::context::RunState;
+use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{count_event, report_violation};
-use crate::node_sim::scenarios::divergence::{copy_files, restore_files};
-use holm_raft_core::{EntryId, Index};
+use crate::node_sim::disk_image::{copy_files, restore_files};
+use holm_raft_core::{Entry, EntryId, Index};
 use holm_runtime::Status;
 use holm_wal::{Options, SimDisk, Snapshots, Wal};
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 const NAME: &str = "committed entries never change";
@@ -25,18 +25,20 @@ struct Committed {
     member: u64,
 }
 
-std::thread_local! {
-    static ENTRIES: RefCell<BTreeMap<u64, Committed>> = RefCell::default();
-}
+#[derive(Default)]
+struct Log(BTreeMap<u64, Committed>);
+
+impl RunState for Log {}
 
 /// Records or checks an entry that a member passes to its applier.
-pub(crate) fn record(member: u64, index: u64, term: u64, checksum: u32) {
+pub(crate) fn record(member: u64, Entry { id, data, .. }: &Entry) {
+    let (index, term, checksum) = (id.index.0, id.term.0, crc32fast::hash(data));
     // The witness's entries have no commands.
     if is_witness(member) {
         return check(member, "commits", (index, term), None);
     }
     let entry = Committed { term, checksum, member };
-    ENTRIES.with_borrow_mut(|entries| _ = entries.entry(index).or_insert(entry));
+    Log::with(|Log(entries)| _ = entries.entry(index).or_insert(entry));
     check(member, "commits", (index, term), Some(checksum));
 }
 
@@ -71,7 +73,7 @@ pub(crate) fn check_disk(status: &Status, disk: &SimDisk) {
 }
 
 fn check(member: u64, verb: &str, (index, term): (u64, u64), checksum: Option<u32>) {
-    let Some(first) = ENTRIES.with_borrow(|entries| entries.get(&index).copied()) else { return };
+    let Some(first) = Log::with(|Log(entries)| entries.get(&index).copied()) else { return };
     let other = if term != first.term {
         format!("one of term {}", first.term)
     } else if checksum.is_some_and(|checksum| checksum != first.checksum) {

@@ -5,12 +5,11 @@
 //! - After an error other than `Unknown` and `Stopped`, the command never takes effect.
 //! - A state has all commands of a batch or none.
 
+use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{count_event, report_violation};
-use crate::node_sim::world::register::{Command, Register};
 use holm_runtime::rendezvous::ClaimError;
 use holm_runtime::{Applied, Error};
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 pub(crate) const REPLY_MATCHES: &str = "a reply belongs to its command";
@@ -24,6 +23,7 @@ struct Outcomes {
     applied: BTreeMap<CommandId, Applied<u64>>,
     /// The commands that must never be applied, each with a description of its error.
     failed: BTreeMap<CommandId, String>,
+    late_retries: BTreeSet<CommandId>,
     /// The first and the last command of each batch.
     batches: Vec<[CommandId; 2]>,
     /// The number of tracked commands that were acknowledged.
@@ -32,9 +32,7 @@ struct Outcomes {
     uncertain_count: u64,
 }
 
-std::thread_local! {
-    static OUTCOMES: RefCell<Outcomes> = RefCell::default();
-}
+impl RunState for Outcomes {}
 
 /// The error of a proposal.
 pub(crate) trait ProposalError: Display {
@@ -54,15 +52,19 @@ impl ProposalError for ClaimError {
     }
 }
 
-impl Command {
-    pub(crate) const fn id(&self) -> CommandId {
-        (self.client, self.number)
-    }
+pub(crate) fn record_late_retry(id: CommandId) {
+    Outcomes::with(|outcomes| outcomes.late_retries.insert(id));
+}
+
+/// Returns whether a command was retried after its idempotency key had expired, in which case the
+/// reply names the index of the retry.
+pub(crate) fn was_retried_late(id: CommandId) -> bool {
+    Outcomes::with(|outcomes| outcomes.late_retries.contains(&id))
 }
 
 /// Records that a replica has applied a command.
 pub(crate) fn record_applied(id: CommandId, applied: Applied<u64>) {
-    OUTCOMES.with_borrow_mut(|outcomes| {
+    Outcomes::with(|outcomes| {
         outcomes.applied.insert(id, applied);
         outcomes.check_no_effect(id);
     });
@@ -70,7 +72,7 @@ pub(crate) fn record_applied(id: CommandId, applied: Applied<u64>) {
 
 /// Returns whether any replica has applied a command.
 pub(crate) fn is_applied(id: CommandId) -> bool {
-    OUTCOMES.with_borrow(|outcomes| outcomes.applied.contains_key(&id))
+    Outcomes::with(|outcomes| outcomes.applied.contains_key(&id))
 }
 
 /// Checks the result of a command's only proposal.
@@ -79,7 +81,7 @@ pub(crate) fn check_result(
     id @ (client, number): CommandId,
     result: &Result<Applied<u64>, impl ProposalError>,
 ) {
-    OUTCOMES.with_borrow_mut(|outcomes| match (result, outcomes.applied.get(&id)) {
+    Outcomes::with(|outcomes| match (result, outcomes.applied.get(&id)) {
         (Ok(actual), expected) if expected == Some(actual) => {}
         (Ok(actual), expected) => {
             let expected = expected.map_or("no member has applied it".to_owned(), |applied| {
@@ -116,11 +118,11 @@ pub(crate) async fn track<E: ProposalError>(
 /// Like [`track`], for a batch.
 pub(crate) async fn track_batch(
     member: u64,
-    commands: &[Command],
+    commands: &[CommandId],
     proposal: impl Future<Output = Result<Applied<Vec<u64>>, Error>>,
 ) -> Result<Applied<Vec<u64>>, Error> {
     if let [first, .., last] = commands {
-        OUTCOMES.with_borrow_mut(|outcomes| outcomes.batches.push([first.id(), last.id()]));
+        Outcomes::with(|outcomes| outcomes.batches.push([*first, *last]));
     }
     let result = count_outcome(commands.len() as u64, proposal).await;
     for (position, command) in commands.iter().enumerate() {
@@ -129,8 +131,8 @@ pub(crate) async fn track_batch(
             let reply = batch.reply.get(position).copied().unwrap_or(u64::MAX);
             Applied { reply, index: batch.index }
         };
-        if !command.was_retried_late() {
-            check_result(member, command.id(), &result.clone().map(single));
+        if !was_retried_late(*command) {
+            check_result(member, *command, &result.clone().map(single));
         }
     }
     result
@@ -142,9 +144,9 @@ async fn count_outcome<R, E: ProposalError>(
     proposal: impl Future<Output = Result<R, E>>,
 ) -> Result<R, E> {
     // Count the outcome as unknown first, because this future may be dropped while it waits.
-    OUTCOMES.with_borrow_mut(|outcomes| outcomes.uncertain_count += count);
+    Outcomes::with(|outcomes| outcomes.uncertain_count += count);
     let result = proposal.await;
-    OUTCOMES.with_borrow_mut(|outcomes| {
+    Outcomes::with(|outcomes| {
         outcomes.uncertain_count -= count * u64::from(!result.as_ref().is_err_and(E::is_uncertain));
         outcomes.acknowledged_count += count * u64::from(result.is_ok());
     });
@@ -152,11 +154,9 @@ async fn count_outcome<R, E: ProposalError>(
 }
 
 /// Checks that a state between two entries or transactions contains no part of a batch.
-pub(crate) fn check_batches(state: &Register) {
-    let has_applied = |(client, number): CommandId| state.has_applied(client, number);
+pub(crate) fn check_batches(has_applied: impl Fn(CommandId) -> bool) {
     let is_partial = |[first, last]: &[CommandId; 2]| has_applied(*first) != has_applied(*last);
-    let partial =
-        OUTCOMES.with_borrow(|outcomes| outcomes.batches.iter().copied().find(is_partial));
+    let partial = Outcomes::with(|outcomes| outcomes.batches.iter().copied().find(is_partial));
     if let Some([(client, first), (_, last)]) = partial {
         let message = format!("a state has a part of client {client}'s commands {first} to {last}");
         report_violation("a batch is atomic", message);
@@ -166,7 +166,7 @@ pub(crate) fn check_batches(state: &Register) {
 /// Returns the number of tracked commands that were acknowledged, and the number whose outcome is
 /// unknown.
 pub(crate) fn tracked_counts() -> (u64, u64) {
-    OUTCOMES.with_borrow(|outcomes| (outcomes.acknowledged_count, outcomes.uncertain_count))
+    Outcomes::with(|outcomes| (outcomes.acknowledged_count, outcomes.uncertain_count))
 }
 
 /// Describes a reply and its log index.

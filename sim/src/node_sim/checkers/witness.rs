@@ -2,244 +2,66 @@
 //!
 //! - No byte of a command reaches the witness's decrypted inbox or its disk.
 //! - The witness sends only responses, and offers no repairs.
-//! - Once the faults have ended, the cluster becomes redundant. From the moment that the leader
-//!   reports redundancy, the loss of any one island stops no writes and loses none.
 
-use crate::checkers::describe;
-use crate::node_sim::context::findings::{
-    action_count, count_event, event_count, has_violation, report_violation, trace_note,
-    with_findings,
-};
-use crate::node_sim::context::{cluster, configurations};
-use crate::node_sim::faults::Nemesis;
-use crate::node_sim::runner::log_line::LogLine;
-use crate::node_sim::scenarios::divergence::copy_files;
-use crate::node_sim::scenarios::recovery::Reachability;
-use crate::node_sim::world::any_node::with_node;
-use crate::node_sim::world::member::Member;
-use crate::node_sim::world::register::{Change, Command, Register};
-use holm_runtime::{Node, ProposeOptions, Role};
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
-use tracing::field::{Field, Visit};
+use crate::checkers::membership::is_response;
+use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::findings::{count_event, ensure, report};
+use crate::node_sim::disk_image::copy_files;
+use holm_raft_core::{Body, EntryKind, Message};
+use holm_wal::SimDisk;
 
 const NO_DATA: &str = "witness receives no data";
 const RESPONDS: &str = "witness only responds";
-const REDUNDANCY: &str = "redundancy";
 
 /// Parts of the clients' commands: the padding, and the text of idempotency keys.
-const MARKERS: [&[u8]; 2] = [&[7; 12], b" command "];
-/// The kinds of Raft messages that a witness may send.
-const RESPONSES: [&str; 6] =
-    ["pre-voted", "voted", "appended", "rejected", "heartbeat-ack", "received"];
-/// A client number that no other client uses.
-const CLIENT: u64 = 52;
-/// The number of writes that must complete while an island is down.
-const WRITES_PER_FAILURE: usize = 12;
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-std::thread_local! {
-    static WITNESS: Cell<Option<u64>> = const { Cell::new(None) };
-}
-
-/// Sets the witness of the run on this thread.
-pub(crate) fn choose_for_run(witness: Option<u64>) {
-    WITNESS.set(witness);
-}
-
-pub(crate) fn is_witness(node: u64) -> bool {
-    WITNESS.get() == Some(node)
-}
+pub(crate) const MARKERS: [&[u8]; 2] = [&[7; 12], b" command "];
 
 fn has_marker(bytes: &[u8]) -> bool {
     MARKERS.iter().any(|marker| bytes.windows(marker.len()).any(|window| window == *marker))
 }
 
-/// Checks each payload in a witness's inbox. The field's name is the kind of payload.
-pub(crate) struct InboxChecker;
-
-impl Visit for InboxChecker {
-    fn record_bytes(&mut self, field: &Field, bytes: &[u8]) {
-        let kind = field.name();
+/// Checks a Raft message that the witness has decrypted.
+pub(crate) fn check_received(message: &Message) {
+    match &message.body {
+        Body::Append { entries, .. } => {
+            let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
+            commands.for_each(|entry| check_payload("command", &entry.data, |_| true));
+        }
+        Body::Propose { data, .. } => check_payload("command", data, |_| true),
         // A witness's snapshot holds only a format version.
-        if has_marker(bytes) || kind == "command" || (kind == "snapshot" && bytes.len() > 1) {
-            report_violation(
-                NO_DATA,
-                format!("the witness receives a {kind} of {} bytes", bytes.len()),
-            );
-        }
-        count_event("payloads searched at the witness");
-    }
-
-    fn record_debug(&mut self, _: &Field, _: &dyn std::fmt::Debug) {}
-}
-
-/// Checks the kind of a Raft message that the member `from` sends.
-pub(crate) fn check_sent(from: u64, kind: &str) {
-    if is_witness(from) && !RESPONSES.contains(&kind) {
-        report_violation(RESPONDS, format!("the witness, member {from}, sends `{kind}`"));
+        Body::Snapshot(chunk) => check_payload("snapshot", &chunk.data, |data| data.len() > 1),
+        _ => {}
     }
 }
 
-/// Checks that a log line of the member `node` is no repair offer by the witness.
-pub(crate) fn check_line(node: u64, line: &LogLine) {
-    if is_witness(node) && line.message.starts_with("offering entries for the repair") {
-        report_violation(RESPONDS, format!("the witness, member {node}, offers a repair"));
+pub(crate) fn check_control(bytes: &[u8]) {
+    check_payload("control message", bytes, has_marker);
+}
+
+fn check_payload(kind: &str, bytes: &[u8], is_data: fn(&[u8]) -> bool) {
+    if is_data(bytes) {
+        report!(NO_DATA, "the witness receives a {kind} of {} bytes", bytes.len());
+    }
+    count_event("payloads searched at the witness");
+}
+
+pub(crate) fn check_sent(Message { from, body, .. }: &Message) {
+    if is_witness(from.node.0) && !is_response(body) {
+        report!(RESPONDS, "the witness, member {}, sends `{}`", from.node, body.name());
     }
 }
 
-/// Searches the witness's disk for markers. The data members' disks show that the search works.
-pub(crate) fn check_disks(members: &[Member]) {
-    for member in members.iter().filter(|_| WITNESS.get().is_some()) {
-        let files = copy_files(&member.disk()).unwrap_or_default();
-        match files.iter().find(|(_, bytes)| has_marker(bytes)) {
-            Some((name, _)) if is_witness(member.node) => {
-                let message =
-                    format!("file {name} of member {} holds part of a command", member.node);
-                report_violation(NO_DATA, message);
-            }
-            Some(_) => count_event("markers found on data members"),
-            None => {}
-        }
-    }
+pub(crate) fn check_repair_offer(node: u64) {
+    ensure(!is_witness(node), RESPONDS, || format!("the witness, member {node}, offers a repair"));
 }
 
-/// Withdraws a liveness violation that the documented limit explains: the witness's log is ahead of
-/// all intact data voters, and the voters that have lost data may have committed those entries.
-pub(crate) fn excuse_documented_limit(members: &[Member]) {
-    let Some(witness) = WITNESS.get() else { return };
-    let voters = configurations::latest_committed().voters();
-    let is_intact = |member: &&Member| {
-        member.status().is_some_and(|it| it.formed && it.role() != Role::Repairing)
-    };
-    let intact = members.iter().filter(is_intact).map(|member| member.node);
-    let intact: Vec<u64> =
-        intact.filter(|node| voters.contains(node) && *node != witness).collect();
-    let may_be_committed = voters.len() - intact.len() > voters.len() / 2;
-    let is_ahead = may_be_committed
-        && !intact.is_empty()
-        && intact.iter().all(|node| cluster::last_entry(*node) < cluster::last_entry(witness));
-    let has_lost_data = event_count("disks that were lost") + action_count("rot") > 0;
-    let is_excused = is_ahead
-        && has_lost_data
-        && with_findings(|findings| findings.violation.take_if(|it| it.checker == "liveness"))
-            .is_some();
-    if is_excused {
-        trace_note(|| "no violation, because only the witness is up to date".to_owned());
-        count_event("only the witness is up to date");
-    }
-}
-
-impl Nemesis {
-    /// Returns the node of the leader with the highest term.
-    fn leader_node(&self) -> Option<Node<Register>> {
-        let leader = cluster::leader()?;
-        self.members.iter().find(|member| member.node == leader)?.running()
-    }
-
-    /// Returns whether the cluster has no witness, or its leader reports redundancy.
-    pub(crate) fn is_redundant(&self) -> bool {
-        let leader = || self.members.iter().find(|member| Some(member.node) == cluster::leader());
-        let status = || Some(with_node!(leader()?.any_node()?, node => node.witness()));
-        WITNESS.get().is_none()
-            || status().is_some_and(|status| status.is_none_or(|it| it.redundant == Some(true)))
-    }
-
-    /// Waits until the cluster is redundant, and reports a liveness violation on timeout.
-    pub(crate) async fn wait_for_redundancy(&self) {
-        let timeout = self.recovery_timeout();
-        let deadline = Instant::now() + timeout;
-        while !has_violation() && !self.is_redundant() {
-            if Instant::now() > deadline {
-                report_violation(
-                    "liveness",
-                    format!("the cluster is not redundant after {timeout:?}"),
-                );
-            }
-            sleep(POLL_INTERVAL).await;
+/// Searches a member's disk for markers. The data members' disks show that the search works.
+pub(crate) fn check_disk(node: u64, disk: &SimDisk) {
+    match copy_files(disk).unwrap_or_default().iter().find(|(_, bytes)| has_marker(bytes)) {
+        Some((name, _)) if is_witness(node) => {
+            report!(NO_DATA, "file {name} of member {node} holds part of a command");
         }
-    }
-
-    /// Cuts the power of each island in turn while a client writes, each as soon as the leader
-    /// reports that the previous island has caught up. Skips the islands that a connected quorum
-    /// needs.
-    pub(crate) async fn fail_sites_in_turn(&self) {
-        let (completed, is_done) = (RefCell::new(Vec::new()), Cell::new(false));
-        let client = async {
-            for number in (0..).take_while(|_| !is_done.get() && !has_violation()) {
-                if self.write(number).await {
-                    completed.borrow_mut().push(number);
-                }
-                sleep(5 * POLL_INTERVAL).await;
-            }
-        };
-        let failures = async {
-            let islands: BTreeSet<u64> = self.plan.places.iter().map(|it| it.island).collect();
-            for island in islands {
-                self.wait_for_redundancy().await;
-                self.fail_site(island, &completed).await;
-            }
-            is_done.set(true);
-        };
-        tokio::join!(client, failures);
-    }
-
-    /// Makes one attempt to write through the leader. Returns whether the write has completed.
-    async fn write(&self, number: u64) -> bool {
-        let Some(node) = self.leader_node() else { return false };
-        let (change, padding) = (Change::Put(number), MARKERS[0].to_vec());
-        let command = Command { client: CLIENT, number, register: 0, change, padding };
-        let options = ProposeOptions { key: None, timeout: None };
-        // The leader may lose power, and then never responds.
-        let timeout = self.members[0].request_timeout();
-        let result = tokio::time::timeout(timeout, node.propose_with(command, options)).await;
-        matches!(result, Ok(Ok(_)))
-    }
-
-    /// Cuts the power of an island until further writes have completed, and checks that the new
-    /// leader has all `completed` writes.
-    async fn fail_site(&self, island: u64, completed: &RefCell<Vec<u64>>) {
-        let configuration = configurations::latest_committed();
-        let ids = (1..).zip(&self.plan.places).filter(|(_, place)| place.island == island);
-        let site: Vec<u64> = ids.map(|(node, _)| node).collect();
-        let remains = |node| configuration.member(node).is_some() && !site.contains(&node);
-        let links = self.plan.linked_pairs().into_iter();
-        let remaining = Reachability::new(&self.plan.layout(), links, remains);
-        if has_violation() || remaining.quorum(&configuration.voters()).is_none() {
-            return;
-        }
-        let is_lost = |member: &&Member| site.contains(&member.node) && member.status().is_some();
-        let lost: Vec<&Member> = self.members.iter().filter(is_lost).collect();
-        lost.iter().for_each(|member| member.power_cut());
-        let required = completed.borrow().len() + WRITES_PER_FAILURE;
-        let deadline = Instant::now() + self.recovery_timeout();
-        while !has_violation() && completed.borrow().len() < required {
-            if Instant::now() > deadline {
-                report_violation(
-                    REDUNDANCY,
-                    format!("writes stop while {} are down", describe::members(&site)),
-                );
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        let numbers = completed.borrow().clone();
-        let find_lost = move |state: &Register| {
-            numbers.iter().copied().find(|number| !state.has_applied(CLIENT, *number))
-        };
-        if let Some(node) = self.leader_node()
-            && let Ok(Some(number)) = node.read(find_lost).await
-        {
-            let (leader, site) = (node.id(), describe::members(&site));
-            report_violation(
-                REDUNDANCY,
-                format!(
-                    "member {leader} lacks the acknowledged write {number} after the loss of {site}"
-                ),
-            );
-        }
-        count_event("sites lost while redundant");
-        lost.iter().for_each(|member| member.host.restart());
+        Some(_) => count_event("markers found on data members"),
+        None => {}
     }
 }

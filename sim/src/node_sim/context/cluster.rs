@@ -1,19 +1,13 @@
-//! Observes the members of the node simulator through their log lines, and feeds the trace, the
-//! coverage counters and the checkers.
+//! The last known state of each member and the messages in flight, as the members' probes report
+//! them.
 
-use super::findings::{record_check, trace_event, with_findings};
-use super::{configurations, findings};
-use crate::node_sim::checkers::{committed_log, promises, relay_sessions, witness};
-use crate::node_sim::runner::log_line::LogLine;
-use crate::node_sim::workloads::backups::RESTORED_NODE_ID;
-use crate::node_sim::workloads::store;
+use super::findings::{Findings, record_check, trace_event};
+use super::{RunState, findings};
 use crate::trace::{State, TraceEvent};
-use holm_raft_core::{Incarnation, MemberId, NodeId, Term};
-use std::cell::RefCell;
+use holm_raft_core::{Index, MemberId, Message, StatusSummary};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use tokio::sync::Notify;
-use tracing::{Event, Level};
 
 /// The tasks that wait for a member to enter a new term, by member.
 type TermWaiters = BTreeMap<u64, Rc<Notify>>;
@@ -28,136 +22,73 @@ struct ClusterState {
     syncs: BTreeMap<u64, u64>,
     term_waiters: TermWaiters,
     sent: u64,
-    /// The messages in flight, keyed by their text. Each has the index of its `Sent` line in the
+    /// The messages in flight, keyed by [`message_key`]. Each has the index of its `Sent` line in the
     /// trace, and its number.
     in_flight: BTreeMap<String, VecDeque<(usize, u64)>>,
 }
 
-std::thread_local! {
-    static CLUSTER: RefCell<ClusterState> = RefCell::default();
+impl RunState for ClusterState {}
+
+/// Returns the key that matches a message's arrival with its `Sent` line, if the run is traced.
+fn message_key(Message { from, to, term, body }: &Message) -> Option<String> {
+    let is_traced = Findings::with(|findings| findings.trace.is_recording());
+    is_traced.then(|| format!("{} {} {} {term} {body}", from.node, to.node, body.name()))
 }
 
-/// Routes a log line by its target to the recorder for messages, driver iterations or
-/// configurations. Other lines go to the trace and the session checker. `node` is the member on
-/// whose machine the line was written, or 0.
-pub(crate) fn on_event(node: u64, event: &Event<'_>, line: &mut LogLine) {
-    let (target, level) = (event.metadata().target(), *event.metadata().level());
-    match target {
-        "holm::inbox" => return event.record(&mut witness::InboxChecker),
-        "holm::apply" => return store::record_entry(event),
-        _ => {}
-    }
-    line.read(event);
-    let is_restored = || line.number("node").is_some_and(|node| node >= RESTORED_NODE_ID);
-    match target {
-        "holm::message" => record_message(line),
-        // Ignore the separate clusters that backups are restored into.
-        "holm::turn" | "holm::members" | "holm::entry" | "holm::synced" if is_restored() => {}
-        // A turn is one iteration of a node's driver loop.
-        "holm::turn" => record_iteration(line),
-        "holm::synced" => promises::record_synced(node, line.number("last").unwrap_or(0)),
-        "holm::entry" => {
-            let [node, index, term] =
-                ["node", "index", "term"].map(|name| line.number(name).unwrap_or(0));
-            committed_log::record(node, index, term, line.checksum);
-        }
-        "holm::members" => {
-            let [node, index] = ["node", "index"].map(|name| line.number(name).unwrap_or(0));
-            configurations::record_latest(node, index, line.field("members"));
-        }
-        _ => {
-            // In `tracing`, more verbose levels are greater, so this skips only `TRACE` lines.
-            if level <= Level::DEBUG {
-                trace_event(|| TraceEvent::Said { node, says: format!("{target}: {line}") });
-            }
-            relay_sessions::check_line(node, line);
-            witness::check_line(node, line);
-        }
-    }
-}
-
-/// Checks and counts a Raft message that was sent or received. If tracing is on, records it and
-/// matches each arrival with its `Sent` line.
-fn record_message(line: &LogLine) {
-    let [from, to, term] = ["from", "to", "term"].map(|name| line.number(name).unwrap_or(0));
-    // The log field `way` is "leaves" or "arrives", and `says` holds the message's contents.
-    let kind = line.word("kind");
-    let is_sent = line.word("way") == "leaves";
-    if is_sent {
-        witness::check_sent(from, kind);
-        promises::check_message(from, kind, (to, term), line.field("says"));
-    } else {
-        // Coverage counts each message kind by the receiver's role.
-        let role = CLUSTER
-            .with_borrow(|cluster| cluster.states.get(&to).map_or("follower", |state| state.role));
-        with_findings(|findings| {
-            findings.messages += 1;
-            findings.coverage.count_message(role, kind);
-        });
-    }
-    if !line.is_complete {
-        return;
-    }
-    let content = line.field("says").to_owned();
-    let key = format!("{from} {to} {kind} {term} {content}");
-    CLUSTER.with_borrow_mut(|cluster| {
-        if is_sent {
-            cluster.sent += 1;
-            let id = cluster.sent;
-            // A placeholder for the delivery time, which is set when the message arrives.
-            let due = findings::now();
-            let line_index = with_findings(|findings| findings.trace.lines().len());
-            trace_event(|| TraceEvent::Sent {
-                id,
-                kind,
-                from,
-                to,
-                term,
-                via: Vec::new(),
-                due,
-                says: content,
-            });
-            cluster.in_flight.entry(key).or_default().push_back((line_index, id));
-        } else if let Some((line_index, id)) =
-            cluster.in_flight.get_mut(&key).and_then(VecDeque::pop_front)
-        {
-            with_findings(|findings| findings.trace.set_delivery_time(line_index, findings::now()));
-            trace_event(|| TraceEvent::Delivered { id });
-        }
+pub(crate) fn record_sent(message: &Message) {
+    let Some(key) = message_key(message) else { return };
+    let line_index = Findings::with(|findings| findings.trace.lines().len());
+    let id = ClusterState::with(|cluster| {
+        cluster.sent += 1;
+        cluster.in_flight.entry(key).or_default().push_back((line_index, cluster.sent));
+        cluster.sent
     });
+    let (from, to, term) = (message.from.node.0, message.to.node.0, message.term.0);
+    // The delivery time `due` is set when the message arrives.
+    let (kind, says, due) = (message.body.name(), message.body.to_string(), findings::now());
+    trace_event(|| TraceEvent::Sent { id, kind, from, to, term, via: Vec::new(), due, says });
 }
 
-/// Records a member's state after a driver iteration, runs the durability and election safety
-/// checks on it, and traces any change.
-fn record_iteration(line: &LogLine) {
-    let number = |name: &str| line.number(name).unwrap_or(0);
-    let node = number("node");
+pub(crate) fn record_received(message: &Message) {
+    let role = ClusterState::with(|cluster| Some(cluster.states.get(&message.to.node.0)?.role));
+    Findings::with(|findings| {
+        findings.messages += 1;
+        findings.coverage.count_message(role.unwrap_or("follower"), message.body.name());
+    });
+    let Some(key) = message_key(message) else { return };
+    let sent = ClusterState::with(|cluster| cluster.in_flight.get_mut(&key)?.pop_front());
+    let Some((line_index, id)) = sent else { return };
+    Findings::with(|findings| findings.trace.set_delivery_time(line_index, findings::now()));
+    trace_event(|| TraceEvent::Delivered { id });
+}
+
+/// Records a member's state after a driver iteration, checks election safety, and traces any change.
+pub(crate) fn record_iteration(member: MemberId, status: &StatusSummary, applied: Index) {
+    let node = member.node.0;
     let state = State {
         node,
-        incarnation: number("incarnation"),
-        role: line.word("role"),
-        term: number("term"),
-        leader: number("leader"),
-        start: number("start"),
-        last: number("last"),
-        last_term: number("last_term"),
-        durable: number("durable"),
-        commit: number("commit"),
-        applied: number("applied"),
+        incarnation: member.incarnation.0,
+        role: status.role,
+        term: status.term.0,
+        leader: status.leader.map_or(0, |leader| leader.node.0),
+        start: status.start.index.0,
+        last: status.last.index.0,
+        last_term: status.last.term.0,
+        durable: status.durable.0,
+        commit: status.committed.0,
+        applied: applied.0,
     };
-    with_findings(|findings| {
+    Findings::with(|findings| {
         findings.iterations += 1;
         if state.commit > 0 {
             findings.first_index.get_or_insert(state.start);
         }
         findings.commit = findings.commit.max(state.commit);
     });
-    configurations::record_commit(node, state.commit);
-    promises::check_iteration(node, state.term, state.durable);
-    if CLUSTER.with_borrow(|cluster| cluster.states.get(&node) == Some(&state)) {
+    if ClusterState::with(|cluster| cluster.states.get(&node) == Some(&state)) {
         return;
     }
-    let (before, terms) = CLUSTER.with_borrow_mut(|cluster| {
+    let (before, terms) = ClusterState::with(|cluster| {
         let before = cluster.states.insert(node, state.clone());
         // An advance of the durable index counts as a sync. A new term wakes the fault, if any,
         // that waits for one.
@@ -176,12 +107,11 @@ fn record_iteration(line: &LogLine) {
     });
     let role = before.as_ref().map_or("follower", |before| before.role);
     if role != state.role {
-        with_findings(|findings| findings.coverage.count_transition(role, state.role));
+        Findings::with(|findings| findings.coverage.count_transition(role, state.role));
     }
     if state.role == "leader" {
-        let leader = MemberId::new(NodeId(node), Incarnation(state.incarnation));
-        record_check(with_findings(|findings| {
-            findings.election.record_leader(Term(state.term), leader)
+        record_check(Findings::with(|findings| {
+            findings.election.record_leader(status.term, member)
         }));
     }
     if let Some(terms) = terms {
@@ -216,7 +146,7 @@ fn update_terms(terms: &mut Vec<(u64, u64)>, before: Option<&State>, current: &S
 
 /// Records that a member's process has ended.
 pub(crate) fn record_down(node: u64, reason: &str) {
-    CLUSTER.with_borrow_mut(|cluster| _ = cluster.states.remove(&node));
+    ClusterState::with(|cluster| _ = cluster.states.remove(&node));
     trace_event(|| TraceEvent::Down { node, why: reason.to_owned() });
 }
 
@@ -224,18 +154,18 @@ pub(crate) fn record_down(node: u64, reason: &str) {
 /// disk.
 pub(crate) async fn wait_for_next_term(node: u64) {
     let notify = Rc::new(Notify::new());
-    CLUSTER.with_borrow_mut(|cluster| cluster.term_waiters.insert(node, Rc::clone(&notify)));
+    ClusterState::with(|cluster| cluster.term_waiters.insert(node, Rc::clone(&notify)));
     notify.notified().await;
 }
 
 /// Returns how often a member's durable index has advanced.
 pub(crate) fn sync_count(node: u64) -> u64 {
-    CLUSTER.with_borrow(|cluster| cluster.syncs.get(&node).copied().unwrap_or(0))
+    ClusterState::with(|cluster| cluster.syncs.get(&node).copied().unwrap_or(0))
 }
 
 /// Returns the index at which `term` begins in a member's log, or a lower index.
 pub(crate) fn first_index_of(node: u64, term: u64) -> Option<u64> {
-    CLUSTER.with_borrow(|cluster| {
+    ClusterState::with(|cluster| {
         let run = cluster.terms.get(&node)?.iter().find(|(_, of)| *of == term);
         run.map(|(first, _)| *first)
     })
@@ -243,27 +173,26 @@ pub(crate) fn first_index_of(node: u64, term: u64) -> Option<u64> {
 
 /// Returns the term and the index of the last entry in a running member's log.
 pub(crate) fn last_entry(node: u64) -> Option<(u64, u64)> {
-    CLUSTER.with_borrow(|cluster| cluster.states.get(&node).map(|it| (it.last_term, it.last)))
+    ClusterState::with(|cluster| cluster.states.get(&node).map(|it| (it.last_term, it.last)))
 }
 
 /// Returns the highest term among the running members.
 pub(crate) fn highest_term() -> u64 {
-    CLUSTER.with_borrow(|cluster| cluster.states.values().map(|it| it.term).max().unwrap_or(0))
+    ClusterState::with(|cluster| cluster.states.values().map(|it| it.term).max().unwrap_or(0))
 }
 
 /// Returns the leader with the highest term among the running members.
 pub(crate) fn leader() -> Option<u64> {
-    CLUSTER.with_borrow(|cluster| {
+    ClusterState::with(|cluster| {
         let leaders = cluster.states.values().filter(|state| state.role == "leader");
         leaders.map(|state| (state.term, state.node)).max().map(|(_, node)| node)
     })
 }
 
-/// Takes the messages that are still in flight, each as the index of its `Sent` line and its
-/// number.
-pub(crate) fn take_undelivered() -> Vec<(usize, u64)> {
-    let in_flight = CLUSTER.with_borrow_mut(|cluster| std::mem::take(&mut cluster.in_flight));
+/// Marks the messages that never arrived as lost, one second after they were sent.
+pub(super) fn trace_lost_messages() {
+    let in_flight = ClusterState::with(|cluster| std::mem::take(&mut cluster.in_flight));
     let mut undelivered: Vec<(usize, u64)> = in_flight.into_values().flatten().collect();
     undelivered.sort_unstable();
-    undelivered
+    Findings::with(|findings| findings.trace.record_lost(&undelivered, 1_000_000));
 }

@@ -6,12 +6,13 @@
 //! incarnation, and every new or returning member must be a learner before it becomes a voter (Raft
 //! thesis, §4.2.1, and chapter 11 for members that lose their state).
 
+use super::RunState;
 use super::findings::{report_violation, trace_event};
 use crate::checkers::describe;
 use crate::trace::TraceEvent;
-use holm_raft_core::MemberRole;
+use holm_raft_core as raft;
 use holm_raft_core::MemberRole::{Demoted, Incoming, Joining, Learner, Outgoing, Voter};
-use std::cell::RefCell;
+use holm_raft_core::{Index, MemberRole};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A member in a configuration.
@@ -37,31 +38,22 @@ struct Memberships {
     last_index_as_member: BTreeMap<u64, u64>,
 }
 
-std::thread_local! {
-    static MEMBERSHIPS: RefCell<Memberships> = RefCell::default();
-}
+impl RunState for Memberships {}
 
-/// Records the latest configuration in the log of `node`; `index` is the log index of that
-/// configuration. `members` is a space-separated list of `NODE:INCARNATION:ROLE` items. Also checks
-/// that no new incarnation starts as a voter, and tracks the last configuration that listed each
-/// member.
-pub(crate) fn record_latest(node: u64, index: u64, members: &str) {
-    let parse_member = |word: &str| {
-        let mut parts = word.split(':');
-        let mut next = || parts.next().unwrap_or_default();
-        let (node, incarnation) = (next().parse().unwrap_or(0), next().parse().unwrap_or(0));
-        ConfiguredMember {
-            node,
-            incarnation,
-            role: *[Voter, Incoming, Outgoing, Demoted, Learner, Joining]
-                .iter()
-                .find(|role| word.ends_with(&format!("{role:?}")))
-                .expect("a role"),
-        }
+/// Records and checks the latest configuration in the log of `node`, if it has changed.
+pub(crate) fn record_latest(node: u64, (Index(index), latest): (Index, &raft::Configuration)) {
+    let convert = |(raft::Member { id, .. }, role): &(raft::Member, MemberRole)| ConfiguredMember {
+        node: id.node.0,
+        incarnation: id.incarnation.0,
+        role: *role,
     };
-    let members: Vec<ConfiguredMember> = members.split_whitespace().map(parse_member).collect();
+    let members: Vec<_> = latest.members().map(convert).collect();
+    let is_equal = |known: &Configuration| known.index == index && known.members == members;
+    if Memberships::with(|memberships| memberships.by_member.get(&node).is_some_and(is_equal)) {
+        return;
+    }
     check_configuration(&members);
-    MEMBERSHIPS.with_borrow_mut(|memberships| {
+    Memberships::with(|memberships| {
         for member in &members {
             let latest = memberships.last_index_as_member.entry(member.node).or_default();
             *latest = index.max(*latest);
@@ -73,7 +65,7 @@ pub(crate) fn record_latest(node: u64, index: u64, members: &str) {
 /// Records a member's commit index. If that commits a newer configuration, updates the committed
 /// configuration and adds it to the trace.
 pub(crate) fn record_commit(node: u64, commit: u64) {
-    let newer = MEMBERSHIPS.with_borrow_mut(|memberships| {
+    let newer = Memberships::with(|memberships| {
         let latest = memberships.by_member.get(&node)?;
         let is_newer = latest.index <= commit && latest.index > memberships.committed.index;
         is_newer.then(|| memberships.committed = latest.clone())?;
@@ -91,26 +83,26 @@ pub(crate) fn record_commit(node: u64, commit: u64) {
 
 /// Forgets the latest configuration in the log of a member that has lost its disk.
 pub(crate) fn forget(node: u64) {
-    MEMBERSHIPS.with_borrow_mut(|memberships| _ = memberships.by_member.remove(&node));
+    Memberships::with(|memberships| _ = memberships.by_member.remove(&node));
 }
 
 /// Returns the highest index of a configuration that contained this node id, in any log, or 0 if
 /// there is none.
 pub(crate) fn last_index_as_member(node: u64) -> u64 {
-    MEMBERSHIPS.with_borrow(|memberships| {
+    Memberships::with(|memberships| {
         memberships.last_index_as_member.get(&node).copied().unwrap_or(0)
     })
 }
 
 /// Returns the latest committed configuration.
 pub(crate) fn latest_committed() -> Configuration {
-    MEMBERSHIPS.with_borrow(|memberships| memberships.committed.clone())
+    Memberships::with(|memberships| memberships.committed.clone())
 }
 
 /// Returns all configurations that may be in force: the latest committed one, and any later one in
 /// a member's log.
 pub(crate) fn in_force() -> Vec<Configuration> {
-    MEMBERSHIPS.with_borrow(|memberships| {
+    Memberships::with(|memberships| {
         let later = memberships
             .by_member
             .values()
@@ -197,15 +189,11 @@ struct Incarnations {
     configured: BTreeSet<(u64, u64)>,
 }
 
-std::thread_local! {
-    static INCARNATIONS: RefCell<Incarnations> = RefCell::default();
-}
+impl RunState for Incarnations {}
 
 /// Records the start of an in-memory member, and reports a violation if it reuses an incarnation.
 pub(crate) fn record_start(node: u64, incarnation: u64) {
-    if !INCARNATIONS
-        .with_borrow_mut(|incarnations| incarnations.started.insert((node, incarnation)))
-    {
+    if !Incarnations::with(|incarnations| incarnations.started.insert((node, incarnation))) {
         let message =
             format!("member {node} has lost its log, but restarts as the same incarnation");
         report_violation(NAME, message);
@@ -215,8 +203,8 @@ pub(crate) fn record_start(node: u64, incarnation: u64) {
 /// Reports a violation if an incarnation (a member's identity, which changes when the member loses
 /// its log) is a voter in the first configuration that contains it. The cluster's first
 /// configuration is exempt. Records all `members` as seen, for later calls.
-pub(crate) fn check_configuration(members: &[ConfiguredMember]) {
-    let new_voter = INCARNATIONS.with_borrow_mut(|incarnations| {
+fn check_configuration(members: &[ConfiguredMember]) {
+    let new_voter = Incarnations::with(|incarnations| {
         let is_founding = incarnations.configured.is_empty();
         // `Incoming` is a voter in the new half of a joint configuration.
         let is_voter = |member: &&ConfiguredMember| matches!(member.role, Voter | Incoming);

@@ -1,15 +1,12 @@
-//! The findings of the current run: its coverage, its first violation and its trace. Each run has
-//! its own thread, so the findings are thread-local and any code, including a state machine, can
-//! report to them.
+//! The findings of the current run: its coverage, its first violation and its trace.
 
-use super::{cluster, configurations};
+use super::{RunState, cluster, configurations};
 use crate::checkers::election::ElectionSafety;
 use crate::checkers::{Check, Violation, describe};
 use crate::common::active_member;
 use crate::common::coverage::{Coverage, World};
 use crate::common::outcome::Tracing;
 use crate::trace::{Trace, TraceEvent};
-use std::cell::RefCell;
 use std::time::Duration;
 
 /// The findings of a run.
@@ -41,25 +38,14 @@ pub(crate) struct Findings {
     pub(crate) micros: u64,
 }
 
-std::thread_local! {
-    static FINDINGS: RefCell<Findings> = RefCell::default();
-}
+impl RunState for Findings {}
 
-/// Resets this thread's findings for a new run.
-pub(crate) fn reset(tracing: Tracing) {
-    let trace = if tracing == Tracing::Kept { Trace::recording() } else { Trace::default() };
-    let coverage = Coverage { world: World::Node, ..Coverage::default() };
-    FINDINGS.replace(Findings { coverage, trace, ..Findings::default() });
-}
-
-/// Returns the findings and clears them.
-pub(crate) fn take() -> Findings {
-    FINDINGS.take()
-}
-
-/// Calls a closure with mutable access to this thread's findings.
-pub(crate) fn with_findings<T>(change: impl FnOnce(&mut Findings) -> T) -> T {
-    FINDINGS.with_borrow_mut(change)
+impl Findings {
+    pub(super) fn new(tracing: Tracing) -> Self {
+        let trace = if tracing == Tracing::Kept { Trace::recording() } else { Trace::default() };
+        let coverage = Coverage { world: World::Node, ..Coverage::default() };
+        Self { coverage, trace, ..Self::default() }
+    }
 }
 
 /// Returns the simulated microseconds since the start of the run, or 0 outside a madsim runtime.
@@ -71,7 +57,7 @@ pub(crate) fn now() -> u64 {
 
 /// Appends an event to the trace, unless tracing is off or a violation has already ended the trace.
 pub(crate) fn trace_event(event: impl FnOnce() -> TraceEvent) {
-    FINDINGS.with_borrow_mut(|findings| {
+    Findings::with(|findings| {
         if findings.trace.is_recording() && findings.violation.is_none() {
             findings.trace.record(now(), event);
         }
@@ -85,33 +71,33 @@ pub(crate) fn trace_note(message: impl FnOnce() -> String) {
 
 /// Counts a scheduled action that took effect.
 pub(crate) fn count_action(keyword: &'static str) {
-    FINDINGS.with_borrow_mut(|findings| findings.coverage.count_action(keyword));
+    Findings::with(|findings| findings.coverage.count_action(keyword));
 }
 
 /// Returns how many actions with this keyword took effect.
 pub(crate) fn action_count(keyword: &'static str) -> u64 {
-    FINDINGS.with_borrow(|findings| findings.coverage.happened.get(keyword).copied().unwrap_or(0))
+    Findings::with(|findings| findings.coverage.happened.get(keyword).copied().unwrap_or(0))
 }
 
 /// Counts a coverage event.
 pub(crate) fn count_event(name: &'static str) {
-    FINDINGS.with_borrow_mut(|findings| findings.coverage.count_event(name));
+    Findings::with(|findings| findings.coverage.count_event(name));
 }
 
 /// Returns how often a coverage event occurred.
 pub(crate) fn event_count(name: &'static str) -> u64 {
-    FINDINGS.with_borrow(|findings| findings.coverage.others.get(name).copied().unwrap_or(0))
+    Findings::with(|findings| findings.coverage.others.get(name).copied().unwrap_or(0))
 }
 
 /// Records the violation of a failed check with its context, unless there is an earlier violation
 /// or checking is suspended.
 pub(crate) fn record_check(check: Check) {
     let Err(violation) = check else { return };
-    if FINDINGS.with_borrow(|findings| findings.violation.is_some() || findings.is_suspended) {
+    if Findings::with(|findings| findings.violation.is_some() || findings.is_suspended) {
         return;
     }
     let violation = add_context(violation);
-    FINDINGS.with_borrow_mut(|findings| {
+    Findings::with(|findings| {
         let Violation { checker, says } = violation.clone();
         findings.trace.record(now(), || TraceEvent::Violation { checker, says });
         findings.violation = Some(violation);
@@ -142,5 +128,20 @@ pub(crate) fn report_violation(checker: &'static str, message: String) {
 
 /// Returns whether an invariant has been violated, in which case the run should end.
 pub(crate) fn has_violation() -> bool {
-    FINDINGS.with_borrow(|findings| findings.violation.is_some())
+    Findings::with(|findings| findings.violation.is_some())
 }
+
+/// Reports a violation of `checker` unless `condition` holds.
+pub(crate) fn ensure(condition: bool, checker: &'static str, message: impl FnOnce() -> String) {
+    if !condition {
+        report_violation(checker, message());
+    }
+}
+
+/// Records a violation of a checker, with a message in the syntax of `format!`.
+macro_rules! report {
+    ($checker:expr, $($message:tt)+) => {
+        $crate::node_sim::context::findings::report_violation($checker, format!($($message)+))
+    };
+}
+pub(crate) use report;

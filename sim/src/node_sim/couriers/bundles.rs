@@ -149,7 +149,7 @@ fn encrypt(chunks: &[Chunk], key: &KeyPair, random: &mut Random) -> (InMemory, M
 }
 
 pub(super) fn random_key_pair(random: &mut Random) -> KeyPair {
-    KeyPair::generate(&mut |bytes| bytes.fill_with(|| random.next().to_le_bytes()[0]))
+    KeyPair::generate(&mut |bytes| random.fill(bytes))
 }
 
 /// The reason why a bundle was not imported.

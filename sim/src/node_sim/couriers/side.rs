@@ -4,12 +4,14 @@
 use super::bundles::random_key_pair;
 use super::rules::{COURIER_NAME, ClusterModel, HISTORY_KEY, HistoryCause, ensure};
 use super::{messages, rules};
-use crate::check::Sweep;
 use crate::checkers::{Check, Violation, describe};
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::courier_plan::Settings;
+use crate::node_sim::disk_image::copy_files;
+use crate::node_sim::plan::address;
 use crate::node_sim::workloads::backups::RISING_TERMS;
+use crate::node_sim::world::host::{CLUSTER_NAME, ProcessFault};
 use crate::node_sim::world::machines::{Machine, Machines};
 use bytes::Bytes;
 use holm_runtime::courier::{CourierError, Policy, Step, StepReply};
@@ -75,10 +77,7 @@ impl Side {
         let key = |number: u8| KeyPair::from_private_key([number; 32].into());
         [("harbour", 1), ("plant", 2)].map(|(name, number)| {
             let members = settings.members(number.into());
-            // The sweep only carries the topology, so its seed range is empty.
-            let mut sweep = Sweep::seeds(0..0);
-            sweep.topology =
-                Some(Topology::from_addresses((1..=members).map(crate::node_sim::plan::address)));
+            let topology = Topology::from_addresses((1..=members).map(address));
             let service = move |mut machine: Machine| async move {
                 machine.config.snapshot_entries = snapshot_entries;
                 Ok(with_small_segments(machine).open(Store::default()).await?)
@@ -86,7 +85,7 @@ impl Side {
             let accepts = if one_way { Vec::new() } else { vec!["in/".into()] };
             Self {
                 name,
-                machines: Machines::start(random.next(), &sweep, format!(" of {name}"), service),
+                machines: Machines::start(random.next(), &topology, format!(" of {name}"), service),
                 key: RefCell::new(key(number)),
                 remote_key: Cell::new(key(3 - number).public()),
                 // The courier's policy: the other cluster's public key (`3 - number` swaps 1 and
@@ -437,7 +436,7 @@ impl Side {
             (config, env)
         };
         let members: Vec<_> = all.iter().map(erase_disk).collect();
-        holm_runtime::restore(backup, "simulated", &members).await.expect("the disks are empty");
+        holm_runtime::restore(backup, CLUSTER_NAME, &members).await.expect("the disks are empty");
         self.start(all);
     }
 
@@ -449,7 +448,7 @@ impl Side {
             while !self.machines.host(id).try_reserve() {
                 sleep(PAUSE).await;
             }
-            self.machines.host(id).power_cut();
+            self.machines.host(id).inject(ProcessFault::PowerCut);
         }
         sleep(PAUSE).await;
         members
@@ -460,7 +459,7 @@ impl Side {
     pub(super) fn start(&self, members: Vec<u64>) {
         for &id in &members {
             // The power cut closes any files that a recovery or restore has left open.
-            self.machines.host(id).power_cut();
+            self.machines.host(id).inject(ProcessFault::PowerCut);
             self.machines.host(id).restart();
             self.machines.host(id).release();
         }
@@ -508,14 +507,8 @@ impl Side {
     pub(super) async fn take_image(&self) -> Check {
         let members = self.stop().await;
         let files = |id: &u64| {
-            // `edges` is the machine's environment.
-            let disk = self.machines.stopped(*id).edges.disk;
-            let copy = |name: String| {
-                let file = disk.open(&name).expect("the file is listed");
-                let length = usize::try_from(file.len()).expect("the data is in memory");
-                (name, file.copy(0, length).expect("the disk has no faults"))
-            };
-            (*id, disk.list().expect("the disk has no faults").into_iter().map(copy).collect())
+            let files = copy_files(&self.machines.host(*id).state.disk());
+            (*id, files.expect("the disk has no faults"))
         };
         let (disks, last_full_revision) =
             (members.iter().map(files).collect(), self.model().last_full_revision);

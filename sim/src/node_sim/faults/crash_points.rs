@@ -7,13 +7,13 @@
 
 use super::{Nemesis, Planned};
 use crate::common::random::Random;
-use crate::node_sim::context::cluster;
-use crate::node_sim::context::findings::{count_event, has_violation, trace_note};
+use crate::node_sim::context::findings::{count_event, trace_note};
+use crate::node_sim::context::{cluster, wait_until};
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_runtime::handle::NodeInternals;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 /// Shorter than the delay after which a member that has stopped is restarted.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -28,9 +28,8 @@ impl Nemesis {
     /// Crashes a member at points that derive from the action's `time`, and so survive shrinking.
     pub(super) async fn crash_between_steps(&self, planned: &Planned, time: u64) {
         let Some(member) = self.target(planned) else { return };
-        let is_formed = member.status().is_some_and(|status| status.formed);
         let is_idle = !member.disk_busy.get() && !member.host.is_reserved();
-        if !is_formed || !is_idle || member.is_in_memory() {
+        if !member.is_formed() || !is_idle || member.is_in_memory() {
             return;
         }
         member.host.try_reserve();
@@ -47,7 +46,7 @@ impl Nemesis {
             .stop_after_name_changes(name_changes, random.below(5) + u64::from(name_changes == 0));
         let crashes = random.between(1, CRASHES_MAX);
         for crash in 1..=crashes {
-            wait_until(|| member.disk().stopped_at().is_some()).await;
+            wait_until(TIMEOUT, POLL_INTERVAL, || member.disk().stopped_at().is_some()).await;
             count_crash(member, crash, has_conflict);
             self.record_before_stop(member);
             random.pick(&[Member::kill, Member::power_cut, Member::power_cut])(member);
@@ -93,7 +92,8 @@ async fn append_entries(member: &Member, count: u64) -> bool {
     sleep(2 * POLL_INTERVAL).await;
     let last = node.status_now().last;
     let status = node.status();
-    wait_until(|| status.borrow().commit >= last || status.borrow().term > term).await;
+    let is_decided = || status.borrow().commit >= last || status.borrow().term > term;
+    wait_until(TIMEOUT, POLL_INTERVAL, is_decided).await;
     status.borrow().term > term
 }
 
@@ -102,13 +102,6 @@ fn propose_once(member: &Member) {
     if let Some(node) = member.running() {
         // The timeout drops the future after its first poll.
         member.host.spawn(async move { _ = timeout(Duration::ZERO, node.propose_no_op()).await });
-    }
-}
-
-async fn wait_until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() && Instant::now() < deadline && !has_violation() {
-        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -8,13 +8,13 @@ use crate::common::corruption::{Corruption, corrupt_newest_segment, older_files}
 use crate::common::schedule::Mode;
 use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::sync_count;
-use crate::node_sim::context::configurations;
-use crate::node_sim::context::findings::{count_event, has_violation, report_violation};
+use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::{cluster, configurations, wait_until};
+use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_wal::Lie;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// The number of syncs that must follow an injected corruption before a restart can detect it.
 /// Corruption at the end of the log looks like a torn write; only later batches prove that the
@@ -36,12 +36,11 @@ impl Nemesis {
     /// deliberately exceed the fault model (`is_beyond_disks`) ignore the quorum condition.
     pub(super) async fn inject_data_loss(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
-        let is_running = member.status().is_some_and(|status| status.formed);
         let is_idle = !member.host.is_reserved() && !member.disk_busy.get();
         let is_beyond_disks = self.plan.settings.mode() == Mode::BeyondDisks;
         // Beside an active witness, the disk may hold the only copy of committed commands.
         let is_replaced = matches!(planned.action, Action::Wipe { .. } | Action::Lie { .. });
-        if !is_running
+        if !member.is_formed()
             || !is_idle
             || member.is_in_memory()
             || (is_replaced && !self.is_redundant())
@@ -85,6 +84,14 @@ impl Nemesis {
         member.disk_busy.set(false);
     }
 
+    /// Returns whether the cluster has no witness, or its leader reports redundancy.
+    pub(crate) fn is_redundant(&self) -> bool {
+        let leader = || self.members.iter().find(|member| Some(member.node) == cluster::leader());
+        let status = || Some(with_node!(leader()?.any_node()?, node => node.witness()));
+        self.plan.witness().is_none()
+            || status().is_some_and(|status| status.is_none_or(|it| it.redundant == Some(true)))
+    }
+
     /// Flips a bit or misdirects a write, then restarts the member, which must detect the
     /// corruption and repair it from other members. Replaces the disk instead if too few syncs
     /// followed to make the corruption detectable.
@@ -98,11 +105,8 @@ impl Nemesis {
             member.disk().misdirect(1);
         }
         planned.sleep_for_duration().await;
-        let deadline = Instant::now() + DISK_TIMEOUT;
         let is_detectable = || sync_count(member.node) >= initial_syncs + SYNCS_UNTIL_PROVEN;
-        while !is_detectable() && member.is_up() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-        }
+        wait_until(DISK_TIMEOUT, POLL_INTERVAL, || is_detectable() || !member.is_up()).await;
         // Cancel a misdirected write that has not happened yet.
         member.disk().misdirect(0);
         if !is_detectable() {
@@ -134,12 +138,8 @@ impl Nemesis {
     /// repair finished.
     async fn start_and_repair(&self, member: &Member, timeout: Duration) -> bool {
         member.host.restart();
-        let deadline = Instant::now() + timeout;
         let is_repaired = || member.status().is_some_and(|status| status.role() != Role::Repairing);
-        while !is_repaired() && Instant::now() < deadline && !has_violation() {
-            sleep(POLL_INTERVAL).await;
-        }
-        is_repaired()
+        wait_until(timeout, POLL_INTERVAL, is_repaired).await
     }
 
     /// Starts a member on its corrupt disk, and replaces the disk if the log cannot be repaired.
@@ -155,7 +155,6 @@ impl Nemesis {
     /// member first stays down for the action's duration.
     async fn replace_disk(&self, member: &Member, planned: &Planned) {
         member.wipe();
-        configurations::forget(member.node);
         if matches!(planned.action, Action::Wipe { .. }) {
             planned.sleep_for_duration().await;
         }

@@ -3,12 +3,10 @@
 //! a power cut. A second machine then tries the same ticket and must be refused.
 
 use super::{Nemesis, Planned};
-use crate::node_sim::checkers::witness::is_witness;
-use crate::node_sim::context::configurations;
+use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations::Configuration;
-use crate::node_sim::context::findings::{
-    count_event, has_violation, report_violation, trace_note,
-};
+use crate::node_sim::context::findings::{count_event, report_violation, trace_note};
+use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::process::Invitation;
@@ -16,7 +14,7 @@ use holm_raft_core::MemberRole;
 use holm_runtime::join::{JoinError, join};
 use holm_runtime::members::{Change, Promotion};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// The timeout for a new machine to start its node.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,10 +45,7 @@ impl Nemesis {
         let Some(member) = self.reserve_non_member(node) else { return };
         member.wipe();
         member.host.restart();
-        let deadline = Instant::now() + START_TIMEOUT;
-        while !member.is_up() && Instant::now() < deadline && !has_violation() {
-            sleep(POLL_INTERVAL).await;
-        }
+        wait_until(START_TIMEOUT, POLL_INTERVAL, || member.is_up()).await;
         if let Some(new) = member.as_new_member() {
             self.change_members(planned, Change::Add { new, votes }).await;
         }
@@ -123,10 +118,7 @@ impl Nemesis {
             member.host.restart();
         }
         let factor = if self.plan.is_wide_area() { WIDE_AREA_FACTOR } else { 1 };
-        let deadline = Instant::now() + JOIN_TIMEOUT * factor;
-        while !has_joined(member) && Instant::now() < deadline && !has_violation() {
-            sleep(POLL_INTERVAL).await;
-        }
+        wait_until(JOIN_TIMEOUT * factor, POLL_INTERVAL, || has_joined(member)).await;
         member.set_invitation(None);
         if has_joined(member) {
             self.reuse_ticket(member, &invitation).await;

@@ -2,10 +2,13 @@
 
 use super::{Nemesis, Planned};
 use crate::node_sim::action::Action;
+use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::cluster::leader;
+use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::plan::Quality;
 use crate::node_sim::world::network::ConnectionFailure;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -90,11 +93,9 @@ impl Nemesis {
         let times = times.clamp(1, 100);
         let half_period = Duration::from_micros(planned.action.duration().unwrap_or(0) / times / 2);
         for _ in 0..times {
-            self.net.cut(a, b);
-            self.net.cut(b, a);
+            self.net.cut_link(a, b);
             sleep(half_period).await;
-            self.net.heal(a, b);
-            self.net.heal(b, a);
+            self.net.heal_link(a, b);
             self.net.fail(a, b, ConnectionFailure::Reset);
             sleep(half_period).await;
         }
@@ -124,6 +125,19 @@ impl Nemesis {
         planned.record_end();
     }
 
+    /// Builds the reachability graph of the current members over the links that are open.
+    pub(crate) fn reachability(&self) -> Reachability {
+        let links = self.plan.linked_pairs().into_iter();
+        let open = links.filter(|(one, other)| self.net.is_open(*one, *other));
+        let configuration = configurations::latest_committed();
+        Reachability::new(&self.plan.layout(), open, |node| configuration.member(node).is_some())
+    }
+
+    /// Returns the connected members, if they form a quorum.
+    pub(crate) fn quorum(&self) -> Option<BTreeSet<u64>> {
+        self.reachability().quorum(&configurations::latest_committed().voters())
+    }
+
     /// Ends all link and relay faults.
     pub(crate) fn heal_links(&self) {
         self.net.relays().heal();
@@ -145,14 +159,12 @@ impl Nemesis {
             if !self.net.is_open(one, other) || !self.plan.linked_pairs().contains(&(one, other)) {
                 continue;
             }
-            self.net.cut(one, other);
-            self.net.cut(other, one);
+            self.net.cut_link(one, other);
             if self.quorum().is_some() {
                 cut.push((one, other));
                 continue;
             }
-            self.net.heal(one, other);
-            self.net.heal(other, one);
+            self.net.heal_link(one, other);
         }
         if !cut.is_empty() {
             crate::node_sim::context::findings::count_action("stay-cut");

@@ -4,6 +4,7 @@ use super::{Nemesis, Planned};
 use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::wait_for_next_term;
 use crate::node_sim::context::findings::count_event;
+use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use std::time::Duration;
@@ -21,10 +22,9 @@ impl Nemesis {
     /// lose its in-memory log and the others have no quorum without it.
     pub(super) async fn inject_process_fault(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
-        let is_formed = member.status().is_some_and(|status| status.formed);
         let loses_log = member.is_in_memory() && !matches!(planned.action, Action::Pause { .. });
         let is_tolerable = !loses_log || self.has_quorum_without(member);
-        if !is_tolerable || !(is_formed || loses_log) || !member.host.try_reserve() {
+        if !is_tolerable || !(member.is_formed() || loses_log) || !member.host.try_reserve() {
             return;
         }
         if loses_log {
@@ -32,16 +32,14 @@ impl Nemesis {
             member.mark_suspect();
         }
         match planned.action {
-            Action::Kill { .. } => self.stop_and_restart(planned, member, Member::kill).await,
-            Action::PowerCut { .. } => {
-                self.stop_and_restart(planned, member, Member::power_cut).await
-            }
+            Action::Kill { .. } => self.disrupt(planned, member, ProcessFault::Kill).await,
+            Action::PowerCut { .. } => self.disrupt(planned, member, ProcessFault::PowerCut).await,
             // `replace(true)` reserves the disk. Skip the fault if the disk was already reserved.
             Action::CutAmidStall { .. } if member.disk_busy.replace(true) => {}
             Action::CutAmidStall { .. } => {
                 member.disk().stall();
                 planned.sleep_for_duration().await;
-                self.stop_and_restart(planned, member, Member::power_cut).await;
+                self.disrupt(planned, member, ProcessFault::PowerCut).await;
                 member.disk_busy.set(false);
             }
             Action::CutAtTerm { .. } => {
@@ -50,16 +48,10 @@ impl Nemesis {
                     madsim::task::spawn_local(async move { node.transfer(None).await });
                 }
                 if timeout(NEW_TERM_TIMEOUT, wait_for_next_term(member.node)).await.is_ok() {
-                    self.stop_and_restart(planned, member, Member::power_cut).await;
+                    self.disrupt(planned, member, ProcessFault::PowerCut).await;
                 }
             }
-            Action::Pause { .. } => {
-                planned.record_begin();
-                member.host.pause();
-                planned.sleep_for_duration().await;
-                member.host.resume();
-                planned.record_end();
-            }
+            Action::Pause { .. } => self.disrupt(planned, member, ProcessFault::Pause).await,
             Action::RestartLoop { times, period, .. } => {
                 planned.record_begin();
                 self.restart_repeatedly(member, times, period).await;
@@ -107,28 +99,23 @@ impl Nemesis {
     /// down or has no configuration yet (`formed`), has no disk, or already has a disk fault.
     pub(super) async fn inject_disk_fault(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
-        let is_formed = member.status().is_some_and(|status| status.formed);
         // `replace(true)` reserves the disk, and returns whether another fault had reserved it.
-        if !is_formed || member.is_in_memory() || member.disk_busy.replace(true) {
+        if !member.is_formed() || member.is_in_memory() || member.disk_busy.replace(true) {
             return;
         }
+        planned.record_begin();
         match planned.action {
             Action::Stall { .. } => {
-                planned.record_begin();
                 member.disk().stall();
                 planned.sleep_for_duration().await;
                 member.disk().resume();
-                planned.record_end();
             }
             Action::Fill { .. } => {
-                planned.record_begin();
                 member.disk().set_capacity(0);
                 planned.sleep_for_duration().await;
                 member.disk().set_capacity(u64::MAX);
-                planned.record_end();
             }
             Action::FailRead { .. } => {
-                planned.record_begin();
                 member.fail_reads(1);
                 planned.sleep_for_duration().await;
                 // Disarm the disk, but tolerate a stop until the member has had time to react.
@@ -136,10 +123,8 @@ impl Nemesis {
                 member.disk().fail_reads(0);
                 sleep(DETECTION_TIME).await;
                 member.fail_reads(0);
-                planned.record_end();
             }
             Action::FailSync { .. } | Action::FailSyncAndCut { .. } => {
-                planned.record_begin();
                 member.fail_syncs(1);
                 planned.sleep_for_duration().await;
                 // Disarm the disk, but tolerate a stop until the member has had time to react.
@@ -150,13 +135,13 @@ impl Nemesis {
                 let cuts_power = matches!(planned.action, Action::FailSyncAndCut { .. });
                 if cuts_power && member.host.try_reserve() {
                     count_event("power cuts after a failed sync");
-                    self.stop_for(planned, member, Member::power_cut).await;
+                    self.stop_for(planned, member, ProcessFault::PowerCut).await;
                     member.host.release();
                 }
-                planned.record_end();
             }
             _ => {}
         }
+        planned.record_end();
         member.disk_busy.set(false);
     }
 
@@ -177,20 +162,21 @@ impl Nemesis {
         }
     }
 
-    /// Stops a member by calling `stop`, restarts it after the action's duration, and records both
-    /// in the trace.
-    async fn stop_and_restart(&self, planned: &Planned, member: &Member, stop: fn(&Member)) {
+    /// Like [`stop_for`](Self::stop_for), and records the action in the trace.
+    async fn disrupt(&self, planned: &Planned, member: &Member, fault: ProcessFault) {
         planned.record_begin();
-        self.stop_for(planned, member, stop).await;
+        self.stop_for(planned, member, fault).await;
         planned.record_end();
     }
 
-    /// Stops a member by calling `stop`, and restarts it after the action's duration.
-    async fn stop_for(&self, planned: &Planned, member: &Member, stop: fn(&Member)) {
-        self.record_before_stop(member);
-        stop(member);
+    /// Stops a member's process for the action's duration.
+    async fn stop_for(&self, planned: &Planned, member: &Member, fault: ProcessFault) {
+        if fault != ProcessFault::Pause {
+            self.record_before_stop(member);
+        }
+        member.inject(fault);
         planned.sleep_for_duration().await;
-        member.host.restart();
+        member.host.recover(fault);
     }
 
     /// Prepares for stopping a member: counts whether it is a relay or the leader, and records the

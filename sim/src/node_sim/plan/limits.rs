@@ -4,12 +4,9 @@
 //!
 //! All members of a run have the same limits, as the replicated ones require.
 
-#[cfg(madsim)]
-pub(crate) use drawn::{choose_for_run, is_lowered, lower_config, overload_count, retention};
-
 /// When a limit may be lowered.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum When {
+pub(crate) enum When {
     Always,
     /// Only on short links. The limit bounds the throughput of each round trip, for which the
     /// timeouts of wide-area runs leave no margin.
@@ -19,7 +16,7 @@ enum When {
 }
 
 /// The name of each limit, and the values that a run may lower it to.
-const LIMITS: &[(&str, When, &[u64])] = &[
+pub(crate) const LIMITS: &[(&str, When, &[u64])] = &[
     // Replication.
     ("append_bytes_max", When::Near, &[1, 400]),
     ("append_entries_max", When::Near, &[1, 2, 5]),
@@ -91,78 +88,4 @@ const RARE: &str = "waiting_messages_max";
 /// Returns the names of the limits that a sweep of 300 seeds must hit.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     LIMITS.iter().map(|(name, ..)| *name).filter(|name| *name != RARE)
-}
-
-#[cfg(madsim)]
-mod drawn {
-    use super::{LIMITS, When};
-    use crate::common::random::Random;
-    use crate::common::schedule::Mode;
-    use crate::node_sim::context::findings::{count_event, event_count, trace_note};
-    use crate::node_sim::plan::Plan;
-    use holm_raft_core::limit::{self, HOOKS, Hooks};
-    use holm_runtime::Config;
-    use std::cell::RefCell;
-    use std::collections::BTreeMap;
-    use std::time::Duration;
-
-    const RETENTION: &str = "idempotency_retention";
-    const REAL_RETENTION_MS: u64 = 600_000;
-
-    std::thread_local! {
-        static LOWERED: RefCell<BTreeMap<&'static str, u64>> = RefCell::default();
-    }
-
-    /// Draws the limits of the run on this thread. Runs beyond the fault model keep the real ones.
-    pub(crate) fn choose_for_run(plan: &Plan) {
-        let seed = plan.settings.seed;
-        // Some runs lower few limits and some many, as with the kinds of faults.
-        let percent = Random::new(seed, 50).pick(&[15, 30, 60]);
-        let draw = |&(name, when, values): &(&'static str, When, &[u64])| {
-            // Each limit has its own stream, so that a new limit leaves the others as they are.
-            let mut random = Random::new(seed, crc32fast::hash(name.as_bytes()).into());
-            let percent = if name == RETENTION { 50 } else { percent };
-            let is_allowed = when == When::Always || !plan.is_wide_area();
-            (is_allowed && !values.is_empty() && random.below(100) < percent)
-                .then(|| (name, when, random.pick(values)))
-        };
-        let mut drawn: Vec<_> = LIMITS.iter().filter_map(draw).collect();
-        let expires = drawn.iter().any(|(name, ..)| *name == RETENTION);
-        drawn.retain(|(_, when, _)| {
-            plan.settings.mode() == Mode::Within && (expires || *when != When::Expiring)
-        });
-        for (name, _, value) in &drawn {
-            trace_note(|| format!("{name} is {value}"));
-        }
-        LOWERED.set(drawn.into_iter().map(|(name, _, value)| (name, value)).collect());
-        let lowered = |name| LOWERED.with_borrow(|lowered| lowered.get(name).copied());
-        HOOKS.set(Some(Hooks { lowered, on_hit: count_event }));
-    }
-
-    pub(crate) fn is_lowered(name: &str) -> bool {
-        LOWERED.with_borrow(|lowered| lowered.contains_key(name))
-    }
-
-    /// Returns how often any member had no capacity for another request.
-    pub(crate) fn overload_count() -> u64 {
-        event_count("inbox_requests_max") + event_count("waiting_requests_max")
-    }
-
-    /// Returns the shortest time for which a member of this run retains an idempotency key.
-    pub(crate) fn retention() -> Duration {
-        Duration::from_millis(limit::value(RETENTION, REAL_RETENTION_MS))
-    }
-
-    /// Lowers the limits that are part of a member's configuration.
-    pub(crate) fn lower_config(config: Config) -> Config {
-        Config {
-            idempotency_retention: retention(),
-            frame_bytes_max: limit::value("frame_bytes_max", config.frame_bytes_max),
-            inbox_requests_max: limit::value("inbox_requests_max", config.inbox_requests_max),
-            snapshot_log_bytes: limit::value("snapshot_log_bytes_max", config.snapshot_log_bytes),
-            waiting_bytes_max: limit::value("waiting_bytes_max", config.waiting_bytes_max),
-            waiting_requests_max: limit::value("waiting_requests_max", config.waiting_requests_max),
-            ..config
-        }
-    }
 }

@@ -111,6 +111,26 @@ impl CallKind {
 
 impl Call {
     pub(crate) const KEY_MAX: u64 = u32::MAX as u64;
+
+    /// Returns the API of a `propose-batch`, and whether the batch has an idempotency key.
+    #[cfg(madsim)]
+    pub(crate) const fn batch_api(self) -> (BatchApi, bool) {
+        let api = match self.key {
+            2 => BatchApi::Session,
+            3 | 4 => BatchApi::Leadership,
+            _ => BatchApi::Node,
+        };
+        (api, self.key % 3 == 1)
+    }
+}
+
+/// The handle through which a batch is proposed.
+#[cfg(madsim)]
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BatchApi {
+    Node,
+    Session,
+    Leadership,
 }
 
 impl Step {

@@ -68,8 +68,7 @@ fn has_link_to_leader(node: &Node<Register>) -> bool {
 /// Proposes commands in sequence, and returns the number of the first with an unknown outcome.
 async fn first_lost_proposal(node: &Node<Register>, is_done: &Cell<bool>) -> Option<u64> {
     for number in (0..).take_while(|_| !is_done.get()) {
-        let (change, padding) = (Change::Put(0), Vec::new());
-        match node.propose(Command { client: CLIENT, number, register: 0, change, padding }).await {
+        match node.propose(Command::new((CLIENT, number), 0, Change::Put(0))).await {
             Ok(_) => (),
             Err(Error::Unknown { .. }) => return Some(number),
             Err(_) => break,

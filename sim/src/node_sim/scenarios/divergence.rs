@@ -9,13 +9,14 @@
 
 use crate::common::corruption::corrupt_newest_segment;
 use crate::common::random::Random;
-use crate::node_sim::context::configurations;
-use crate::node_sim::context::findings::{count_event, report_violation, with_findings};
+use crate::node_sim::context::conditions::uses_databases;
+use crate::node_sim::context::findings::{Findings, count_event, report_violation};
+use crate::node_sim::context::{RunState, configurations, wait_until};
+use crate::node_sim::disk_image::{copy_files, restore_files};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use bytes::Bytes;
 use holm_runtime::{MemberStatus, Role};
-use holm_wal::SimDisk;
 use std::io;
 use std::ops::Range;
 use std::time::Duration;
@@ -42,21 +43,18 @@ pub(crate) async fn check(members: &[Member], seed: u64) {
     let configuration = configurations::latest_committed();
     let mut members: Vec<_> =
         members.iter().filter(|member| configuration.member(member.node).is_some()).collect();
-    if crate::node_sim::world::database::is_enabled()
-        || members.len() < 3
-        || members.iter().any(|member| member.is_in_memory())
-    {
+    if uses_databases() || members.len() < 3 || members.iter().any(|member| member.is_in_memory()) {
         return;
     }
     let random = &mut Random::new(seed, 56);
     members.sort_by_cached_key(|_| random.below(1_000));
-    with_findings(|findings| findings.is_suspended = true);
+    Findings::with(|findings| findings.is_suspended = true);
     let (name, verdict) = if random.one_in(2) {
         (DIVERGENCE, diverge(&members, random).await)
     } else {
         (ROLLBACK, roll_back(&members, &configuration.voters(), random).await)
     };
-    with_findings(|findings| findings.is_suspended = false);
+    Findings::with(|findings| findings.is_suspended = false);
     match verdict {
         Some(Ok(event)) => count_event(event),
         Some(Err(message)) => report_violation(name, message),
@@ -170,8 +168,7 @@ async fn write(members: &[&Member], numbers: Range<u64>) -> Option<u64> {
     // A linearizable read succeeds only once there is a leader.
     node.read(|_| ()).await.ok()?;
     for number in numbers {
-        let (change, padding) = (Change::Put(0), Vec::new());
-        let command = Command { client: CLIENT, number, register: 0, change, padding };
+        let command = Command::new((CLIENT, number), 0, Change::Put(0));
         last = Some(node.propose(command).await.ok()?.index.0);
     }
     last
@@ -183,33 +180,11 @@ fn has_lost_commands(state: &Register) -> bool {
 
 /// Returns `None` unless the condition holds within the timeout.
 async fn wait_for(condition: impl Fn() -> bool) -> Option<()> {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() && Instant::now() < deadline {
-        sleep(Duration::from_millis(10)).await;
-    }
-    condition().then_some(())
+    wait_until(TIMEOUT, Duration::from_millis(10), condition).await.then_some(())
 }
 
 /// Switches a member off, and replaces its disk with a copy.
 fn revert(member: &Member, files: &[(String, Bytes)]) -> Option<()> {
     member.wipe();
     restore_files(&member.disk(), files).ok()
-}
-
-/// Reads the names and contents of all files on a disk.
-pub(crate) fn copy_files(disk: &SimDisk) -> io::Result<Vec<(String, Bytes)>> {
-    let disk = disk.attach();
-    let read = |name: String| {
-        let file = disk.open(&name)?;
-        Ok((name, file.copy(0, usize::try_from(file.len()).expect("the file is small"))?))
-    };
-    disk.list()?.into_iter().map(read).collect()
-}
-
-/// Creates files with the given names and contents on a disk.
-pub(crate) fn restore_files(disk: &SimDisk, files: &[(String, Bytes)]) -> io::Result<()> {
-    let disk = disk.attach();
-    files
-        .iter()
-        .try_for_each(|(name, bytes)| disk.create(name, bytes.len() as u64)?.write(0, &[bytes]))
 }

@@ -24,15 +24,10 @@ const TENURES_MAX: u32 = 4;
 /// expires neither early nor late. Gives no verdict if a request fails or an election intervenes.
 pub(crate) async fn check(members: &[Member]) {
     let Some((_, node)) = wait_for_leader(members).await else { return };
-    let (change, padding) = (Change::Put(0), Vec::new());
     // Applying any command also writes an entry under the client's number to the table `latest`,
     // with a TTL of `LATEST_TTL`. The command's other fields are irrelevant.
     let write_time = now();
-    if node
-        .propose(Command { client: CLIENT, number: 0, register: 0, change, padding })
-        .await
-        .is_err()
-    {
+    if node.propose(Command::new((CLIENT, 0), 0, Change::Put(0))).await.is_err() {
         return;
     }
     let is_present = |state: &Register| state.latest().get(&CLIENT).is_some();

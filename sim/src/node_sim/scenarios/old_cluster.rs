@@ -8,7 +8,7 @@ use crate::node_sim::context::findings::{count_event, report_violation};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::workloads::backups::{WallClock, restore_env, single_member_config};
 use crate::node_sim::world::database::Files;
-use crate::node_sim::world::host::SkewedClock;
+use crate::node_sim::world::host::{ProcessFault, SkewedClock};
 use crate::node_sim::world::member::Member;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::Store;
@@ -30,7 +30,7 @@ pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
         return;
     }
     let founders = &members[..usize::try_from(plan.founders()).expect("small value")];
-    founders.iter().for_each(|founder| founder.host.kill());
+    founders.iter().for_each(|founder| founder.host.inject(ProcessFault::Kill));
     let wall_clock = FixedWallClock(Duration::from_micros(random.pick(&WALL_MICROS)));
     let log_millis = random.pick(&LOG_TIMES);
     let result = if plan.uses_store() {

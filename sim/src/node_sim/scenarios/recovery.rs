@@ -1,21 +1,19 @@
 //! The recovery phase after the faults. Within bounded simulated time, the members of a connected
 //! quorum must commit again and catch up, and each member must correctly report its route to every
 //! other member.
-//!
-//! [`Reachability`] is an oracle that is independent of the routing code under test. From the open
-//! links, it computes the route that each member should use to each other member, and which members
-//! form a connected quorum.
 
 use crate::checkers::describe;
-use crate::node_sim::checkers::witness::is_witness;
-use crate::node_sim::context::configurations;
-use crate::node_sim::context::findings::{has_violation, now, report_violation, trace_note};
+use crate::node_sim::checkers::reachability::{Reachability, Route};
+use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::findings::{
+    has_violation, now, report, report_violation, trace_note,
+};
+use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::process::DURABLE;
-use holm_runtime::topology::Topology;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -42,8 +40,7 @@ impl Nemesis {
             self.check_liveness().await;
             self.check_routes().await;
             for (one, other) in cut_links {
-                self.net.heal(one, other);
-                self.net.heal(other, one);
+                self.net.heal_link(one, other);
             }
         }
         self.check_liveness().await;
@@ -69,20 +66,6 @@ impl Nemesis {
         }
     }
 
-    /// Builds the reachability graph of the current members over the links that are open. The graph
-    /// needs no public keys, so `|_| None` omits them.
-    fn reachability(&self) -> Reachability {
-        let links = self.plan.linked_pairs().into_iter();
-        let open = links.filter(|(one, other)| self.net.is_open(*one, *other));
-        let configuration = configurations::latest_committed();
-        Reachability::new(&self.plan.layout(), open, |node| configuration.member(node).is_some())
-    }
-
-    /// Returns the connected members, if they form a quorum.
-    pub(crate) fn quorum(&self) -> Option<BTreeSet<u64>> {
-        self.reachability().quorum(&configurations::latest_committed().voters())
-    }
-
     pub(crate) fn recovery_timeout(&self) -> Duration {
         Duration::from_micros(self.plan.settings.patience)
     }
@@ -91,16 +74,12 @@ impl Nemesis {
     /// finished.
     async fn wait_for_members(&self) {
         let timeout = self.recovery_timeout();
-        let deadline = Instant::now() + timeout;
-        while !has_violation() && !self.is_membership_healthy() {
-            if Instant::now() > deadline {
-                let members = configurations::latest_committed().describe_members();
-                let message = format!(
-                    "{timeout:?} after the faults, the membership is incomplete: {members}"
-                );
-                return report_violation(LIVENESS, message);
-            }
-            sleep(POLL_INTERVAL).await;
+        if !wait_until(timeout, POLL_INTERVAL, || self.is_membership_healthy()).await {
+            let members = configurations::latest_committed().describe_members();
+            report!(
+                LIVENESS,
+                "{timeout:?} after the faults, the membership is incomplete: {members}"
+            );
         }
     }
 
@@ -162,21 +141,13 @@ impl Nemesis {
 
     /// Waits until every member's status shows the correct route to every other member.
     async fn check_routes(&self) {
-        let reachability = self.reachability();
-        let timeout = self.recovery_timeout();
-        let (start_micros, deadline) = (now(), Instant::now() + timeout);
-        while !has_violation() {
-            let members = self.members.iter().filter(|member| reachability.contains(member.node));
-            let mismatch =
-                { members }.find_map(|member| self.find_wrong_route(member, &reachability));
-            let Some(mismatch) = mismatch else { break };
-            if Instant::now() > deadline {
-                return report_violation(
-                    ROUTES_CORRECT,
-                    format!("{mismatch}, {timeout:?} after the faults"),
-                );
-            }
-            sleep(POLL_INTERVAL).await;
+        let (reachability, timeout) = (self.reachability(), self.recovery_timeout());
+        let members = || self.members.iter().filter(|member| reachability.contains(member.node));
+        let mismatch = || members().find_map(|member| self.find_wrong_route(member, &reachability));
+        let start_micros = now();
+        wait_until(timeout, POLL_INTERVAL, || mismatch().is_none()).await;
+        if let Some(mismatch) = mismatch() {
+            report!(ROUTES_CORRECT, "{mismatch}, {timeout:?} after the faults");
         }
         trace_note(|| {
             format!("all report their routes correctly after {} us", now() - start_micros)
@@ -227,102 +198,4 @@ impl Nemesis {
 pub(crate) async fn serves_read(member: &Member) -> bool {
     let Some(node) = member.any_node() else { return false };
     with_node!(node, node => node.read_within(member.request_timeout() / 2, |_| ()).await).is_ok()
-}
-
-/// The graph of open links between members, and the set of members that relay.
-pub(crate) struct Reachability {
-    links: BTreeMap<u64, BTreeSet<u64>>,
-    relays: BTreeSet<u64>,
-}
-
-/// The route by which a member should reach another member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
-    Direct,
-    /// Through any of these neighbours, each of which starts a shortest path.
-    Via(BTreeSet<u64>),
-    None,
-}
-
-impl Reachability {
-    /// Builds the graph from the open `links`, keeping only the members for which `is_member` is
-    /// true.
-    pub(crate) fn new(
-        topology: &Topology,
-        links: impl Iterator<Item = (u64, u64)>,
-        is_member: impl Fn(u64) -> bool,
-    ) -> Self {
-        let members = || topology.members.iter().filter(|member| is_member(member.id));
-        let links = links.filter(|(one, other)| is_member(*one) && is_member(*other));
-        let empty = members().map(|member| (member.id, BTreeSet::new()));
-        let mut adjacency: BTreeMap<u64, BTreeSet<u64>> = empty.collect();
-        for (one, other) in links {
-            adjacency.entry(one).or_default().insert(other);
-            adjacency.entry(other).or_default().insert(one);
-        }
-        let relays = members().filter(|member| member.relay).map(|member| member.id);
-        Self { links: adjacency, relays: relays.collect() }
-    }
-
-    /// Returns whether a member is part of the graph.
-    pub(crate) fn contains(&self, node: u64) -> bool {
-        self.links.contains_key(&node)
-    }
-
-    /// Returns the route that `from` should use to reach `to`: a direct link, the first hops of all
-    /// shortest relay paths, or none.
-    pub(crate) fn route(&self, from: u64, to: u64) -> Route {
-        if self.links[&from].contains(&to) {
-            return Route::Direct;
-        }
-        let neighbours = self.links[&from].iter().copied();
-        let distances = neighbours.filter_map(|next| Some((self.distance(next, to, from)?, next)));
-        let distances: Vec<(usize, u64)> = distances.collect();
-        let Some((min_hops, _)) = distances.iter().min() else { return Route::None };
-        Route::Via(
-            distances.iter().filter(|(hops, _)| hops == min_hops).map(|(_, next)| *next).collect(),
-        )
-    }
-
-    /// Returns the number of hops from `from` to `to` on the shortest path that passes only through
-    /// relays and avoids `excluded`.
-    fn distance(&self, from: u64, to: u64, excluded: u64) -> Option<usize> {
-        let mut seen = BTreeSet::from([from, excluded]);
-        let mut queue = VecDeque::from([(from, 0)]);
-        while let Some((node, hops)) = queue.pop_front() {
-            if node == to {
-                return Some(hops);
-            }
-            if self.relays.contains(&node) {
-                let next = self.links[&node].iter().copied().filter(|next| seen.insert(*next));
-                queue.extend(next.map(|next| (next, hops + 1)));
-            }
-        }
-        None
-    }
-
-    /// Returns the largest set of mutually reachable members, if the set contains a majority of
-    /// `voters` and no member outside the set can reach a member inside it. The second condition is
-    /// needed because such an outsider could become the leader of the members that it reaches,
-    /// leaving the others without a leader.
-    pub(crate) fn quorum(&self, voters: &[u64]) -> Option<BTreeSet<u64>> {
-        let members: Vec<u64> = self.links.keys().copied().collect();
-        let reaches = |one: u64, other: u64| one == other || self.route(one, other) != Route::None;
-        // Grow a set greedily from each member.
-        let sets = members.iter().map(|start| {
-            let mut set: BTreeSet<u64> = BTreeSet::from([*start]);
-            for next in &members {
-                if set.iter().all(|other| reaches(*next, *other)) {
-                    set.insert(*next);
-                }
-            }
-            set
-        });
-        let largest = sets.max_by_key(BTreeSet::len)?;
-        let is_disconnected = |one: &u64| largest.iter().all(|other| !reaches(*one, *other));
-        let are_outsiders_disconnected =
-            members.iter().filter(|node| !largest.contains(node)).all(is_disconnected);
-        let voter_count = largest.iter().filter(|node| voters.contains(node)).count();
-        (are_outsiders_disconnected && voter_count > voters.len() / 2).then_some(largest)
-    }
 }

@@ -3,13 +3,14 @@
 //! fail until only a connected majority is left. That majority includes the first sleeper and as
 //! few members of that sleeper's outdated configuration as possible, and must still elect a leader.
 
-use super::recovery::{Reachability, serves_read};
+use super::recovery::serves_read;
 use crate::common::schedule::Mode;
-use crate::node_sim::context::configurations;
+use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::configurations::Configuration;
 use crate::node_sim::context::findings::{
     count_event, has_violation, report_violation, trace_note,
 };
+use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::member::Member;
 use holm_runtime::members::Change;
@@ -109,7 +110,7 @@ impl Nemesis {
         };
         machine.replace_key();
         self.join_by_ticket(machine, invitation).await;
-        wait_until(|| {
+        wait_until(CHANGE_TIMEOUT, POLL_INTERVAL, || {
             is_stable() && configurations::latest_committed().voters().contains(&machine.node)
         })
         .await
@@ -135,7 +136,7 @@ impl Nemesis {
         self.machine(node).begin_leaving();
         let result = contact.change_members(Change::Remove { node }, None).await;
         trace_note(|| format!("removing member {node}: {result:?}"));
-        if wait_until(|| !members().contains(&node)).await {
+        if wait_until(CHANGE_TIMEOUT, POLL_INTERVAL, || !members().contains(&node)).await {
             self.machine(node).power_cut();
         }
     }
@@ -219,8 +220,7 @@ impl Nemesis {
                 && reachability.quorum(&voters).as_ref() == Some(survivors)
             {
                 open = remaining_links().collect();
-                self.net.cut(sleeper, other);
-                self.net.cut(other, sleeper);
+                self.net.cut_link(sleeper, other);
             }
         }
         open
@@ -311,14 +311,4 @@ fn ordered(one: u64, other: u64) -> (u64, u64) {
 /// Returns whether no membership change is in progress.
 fn is_stable() -> bool {
     configurations::latest_committed().is_settled() && configurations::in_force().len() == 1
-}
-
-/// Polls a condition until it holds, the change timeout passes or an invariant is violated. Returns
-/// whether the condition holds.
-async fn wait_until(is_done: impl Fn() -> bool) -> bool {
-    let deadline = Instant::now() + CHANGE_TIMEOUT;
-    while !is_done() && !has_violation() && Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
-    }
-    is_done()
 }

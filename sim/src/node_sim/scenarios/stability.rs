@@ -6,9 +6,9 @@
 //! - After that, neither the transfer nor the links' latency causes an election, and the command is
 //!   committed in about the time that the thinnest link needs to carry it.
 
-use crate::node_sim::checkers::witness::is_witness;
-use crate::node_sim::context::configurations;
-use crate::node_sim::context::findings::{count_event, has_violation, report_violation};
+use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::findings::{count_event, ensure, has_violation, report_violation};
+use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command};
@@ -72,15 +72,11 @@ async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
         Some(plan.priority(voter.node)) == highest
             && voter.status().is_some_and(|status| status.role() == Role::Leader)
     };
-    let deadline = Instant::now() + PREFERENCE_TIMEOUT;
-    while !has_violation() && !voters().any(is_preferred_leader) {
-        if Instant::now() > deadline {
-            let message =
-                format!("no voter with the highest priority leads after {PREFERENCE_TIMEOUT:?}");
-            report_violation("the preferred voter leads", message);
-        }
-        sleep(Duration::from_secs(1)).await;
-    }
+    let is_done = || voters().any(is_preferred_leader);
+    let leads = wait_until(PREFERENCE_TIMEOUT, Duration::from_secs(1), is_done).await;
+    ensure(leads, "the preferred voter leads", || {
+        format!("no voter with the highest priority leads after {PREFERENCE_TIMEOUT:?}")
+    });
 }
 
 fn is_data_voter(node: u64) -> bool {

@@ -11,10 +11,13 @@
 
 use super::clients::{NodeClient, Observations};
 use super::store;
+use crate::node_sim::context::RunState;
 use crate::node_sim::context::cluster::highest_term;
+use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::{count_event, has_violation, now, report_violation};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::database::Files;
+use crate::node_sim::world::host::CLUSTER_NAME;
 use crate::node_sim::world::register::{Command, Register};
 use holm_runtime::store::Store;
 use holm_runtime::topology::{Island, Member, Topology};
@@ -23,7 +26,6 @@ use holm_runtime::{
     Network, Node, ProposeOptions, ReadOptions, ReadResult, Security, StateMachine, Stream,
 };
 use holm_wal::MemoryDisk;
-use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,10 +51,11 @@ pub(crate) struct CompletedCommand {
     pub(crate) applied: Applied<u64>,
 }
 
-std::thread_local! {
-    /// Restored states, with the index of their backup.
-    static RESTORED_STATES: RefCell<Vec<(u64, Register)>> = RefCell::default();
-}
+/// Restored states, with the index of their backup.
+#[derive(Default)]
+struct Restored(Vec<(u64, Register)>);
+
+impl RunState for Restored {}
 
 impl NodeClient {
     /// Backs up a member, then restores the backup twice and checks each restored cluster. The
@@ -69,7 +72,7 @@ impl NodeClient {
         };
         let options = ReadOptions { consistency, timeout: None };
         match with_node!(node, node => take_backup(node, options, operation).await) {
-            Ok(backup) if store::is_enabled() => {
+            Ok(backup) if uses_store() => {
                 self.trace_response(operation, backup.index().0);
                 let clock = WallClock::from_random(self.next_random());
                 restore_store(&backup, restore_env(self.next_random(), clock)).await;
@@ -193,7 +196,7 @@ async fn restore_and_check(
         report_violation(RISING_TERMS, message);
     }
     // Keep the state, which the end of the run compares with the completed commands.
-    RESTORED_STATES.with_borrow_mut(|states| states.push((backup.index().0, state)));
+    Restored::with(|Restored(states)| states.push((backup.index().0, state)));
     if let Some(CompletedCommand { command, key: Some(key), applied }) = earlier_command {
         let options = ProposeOptions { key: Some(key.into()), timeout: None };
         let retry = node.propose_with(command.clone(), options).await;
@@ -220,7 +223,7 @@ async fn restore_and_read<S: StateMachine + Clone>(
     env: Environment,
     state: S,
 ) -> Result<(Node<S>, ReadResult<S>), Box<dyn std::error::Error>> {
-    holm_runtime::restore(backup, "simulated", &[(single_member_config(), env.clone())]).await?;
+    holm_runtime::restore(backup, CLUSTER_NAME, &[(single_member_config(), env.clone())]).await?;
     let node = Node::open_with(single_member_config(), env, state).await?;
     let seen = node.read_with(ReadOptions::default(), S::clone).await?;
     Ok((node, seen))
@@ -252,7 +255,7 @@ pub(crate) fn restore_env(random_value: u64, clock: WallClock) -> Environment {
 /// Checks at the end of a run that each restored state contains exactly the completed commands up
 /// to its backup's index.
 pub(crate) fn check_at_end(observed: &Observations) {
-    for (index, state) in RESTORED_STATES.take() {
+    for (index, state) in Restored::take().0 {
         let completed = observed.completed.borrow();
         for completed in completed.iter().filter(|it| !it.command.was_retried_late()) {
             let Command { client, number, .. } = completed.command;

@@ -5,10 +5,10 @@
 //!   batch or none. (`outcomes` checks this, and that the replies are true and in order.)
 //! - A retry under the batch's idempotency key gets the same replies.
 
-use super::clients::{NodeClient, ensure};
+use super::clients::NodeClient;
 use crate::node_sim::checkers::outcomes::{REPLY_MATCHES, track_batch};
-use crate::node_sim::context::findings::count_event;
-use crate::node_sim::plan::step::{Call, REPETITIONS_MAX};
+use crate::node_sim::context::findings::{count_event, ensure};
+use crate::node_sim::plan::step::{BatchApi, Call, REPETITIONS_MAX};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use std::time::Duration;
@@ -23,19 +23,16 @@ impl NodeClient {
     /// Proposes one batch. `number` is the request's position in the client's schedule.
     pub(crate) async fn propose_batch(&self, number: u64, call: Call) {
         let Some(node) = self.member(call.at).running() else { return };
-        let command = |position| Command {
-            client: self.id(),
-            number: number * REPETITIONS_MAX + position,
-            register: REGISTER,
-            change: Change::Add(position + 1),
-            padding: Vec::new(),
-        };
+        let id = |position| (self.id(), number * REPETITIONS_MAX + position);
+        let command = |position| Command::new(id(position), REGISTER, Change::Add(position + 1));
         let commands: Vec<Command> = (0..call.value).map(command).collect();
-        let key = (call.key % 3 == 1).then(|| format!("batch {} {number}", self.id()).into());
+        let (api, has_key) = call.batch_api();
+        let key = has_key.then(|| format!("batch {} {number}", self.id()).into());
         let options = ProposeOptions { key, timeout: None };
         let operation = self.trace_call(call);
-        let proposal = propose(&node, commands.clone(), call.key, options.clone());
-        match track_batch(node.id(), &commands, proposal).await {
+        let proposal = propose(&node, commands.clone(), api, options.clone());
+        let ids: Vec<_> = commands.iter().map(Command::id).collect();
+        match track_batch(node.id(), &ids, proposal).await {
             Ok(applied) => {
                 count_event("batches");
                 self.trace_response(operation, call.value);
@@ -68,15 +65,14 @@ impl NodeClient {
     }
 }
 
-/// Proposes the commands through the API that `variant` selects.
 async fn propose(
     node: &Node<Register>,
     commands: Vec<Command>,
-    variant: u64,
+    api: BatchApi,
     options: ProposeOptions,
 ) -> Result<Applied<Vec<u64>>, Error> {
-    let leadership = match variant {
-        3 | 4 => timeout(LEAD_TIMEOUT, node.lead()).await.ok().and_then(Result::ok),
+    let leadership = match api {
+        BatchApi::Leadership => timeout(LEAD_TIMEOUT, node.lead()).await.ok().and_then(Result::ok),
         _ => None,
     };
     let session = node.client();
@@ -84,7 +80,7 @@ async fn propose(
         (Some(leadership), true) => leadership.propose_batch_with(commands, options).await,
         (Some(leadership), false) => leadership.propose_batch(commands).await,
         (None, true) => node.propose_batch_with(commands, options).await,
-        (None, false) if variant == 2 => session.propose_batch(commands).await,
+        (None, false) if api == BatchApi::Session => session.propose_batch(commands).await,
         (None, false) => node.propose_batch(commands).await,
     }
 }

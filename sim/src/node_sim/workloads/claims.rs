@@ -10,19 +10,17 @@
 //! - `Claim::keep_alive` returns before another member holds the key.
 //! - Every claim eventually ends.
 
-use super::clients::{NodeClient, check_error, ensure};
+use super::clients::{NodeClient, check_error};
 use crate::common::random::Random;
 use crate::node_sim::checkers::outcomes::track;
-use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
-    action_count, count_event, has_violation, now, report_violation,
+    action_count, count_event, ensure, has_violation, now, report_violation,
 };
-use crate::node_sim::plan::limits;
+use crate::node_sim::context::{RunState, configurations, limits};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
 use holm_runtime::{Node, ProposeOptions};
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -43,17 +41,11 @@ struct Claims {
     held: Vec<(u64, Claim<Register>)>,
 }
 
-std::thread_local! {
-    static CLAIMS: RefCell<Claims> = RefCell::default();
-}
-
-fn with_claims<T>(change: impl FnOnce(&mut Claims) -> T) -> T {
-    CLAIMS.with_borrow_mut(change)
-}
+impl RunState for Claims {}
 
 /// Clears all claims after a run.
 pub(crate) fn clear() {
-    with_claims(|claims| claims.held.clear());
+    Claims::with(|claims| claims.held.clear());
 }
 
 /// Returns a key's name. The first two keys are at the ends of the sort order.
@@ -78,7 +70,7 @@ impl NodeClient {
     ) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
-        with_claims(|claims| claims.keys.insert(key));
+        Claims::with(|claims| claims.keys.insert(key));
         let operation = self.trace_request("claim", key, ttl_millis, member_id);
         let holder = Holder {
             client: self.id(),
@@ -120,7 +112,7 @@ impl Holder {
         count_event("claims granted");
         self.check_granted(&claim);
         // Register the claim, so that other holders can detect overlapping ownership.
-        with_claims(|claims| {
+        Claims::with(|claims| {
             claims.held.retain(|(_, claim)| claim.is_held());
             claims.held.push((self.key, claim.clone()));
         });
@@ -285,7 +277,7 @@ impl Holder {
     /// Reports a violation if another valid claim (exclusive ownership) exists for the same key.
     fn check_sole_owner(&self, claim: &Claim<Register>) {
         let (key, token) = (self.key, claim.token());
-        let other = with_claims(|claims| {
+        let other = Claims::with(|claims| {
             let others =
                 claims.held.iter().filter(|(held, _)| *held == key).map(|(_, claim)| claim);
             let mut others = others.filter(|other| other.token() != token && other.is_held());
@@ -342,8 +334,7 @@ impl Holder {
         // state machine can detect a write with an older token.
         let (client, number, register) =
             (self.client, self.number, FIRST_FENCED_REGISTER + self.key);
-        let change = Change::Fenced(fence.token);
-        let command = Command { client, number, register, change, padding: Vec::new() };
+        let command = Command::new((client, number), register, Change::Fenced(fence.token));
         // Half of the writes also carry an idempotency key.
         let key = self.random.one_in(2).then(|| format!("claim {client} {number}").into());
         let options = ProposeOptions { key, timeout: None };
@@ -374,7 +365,7 @@ pub(crate) async fn check_at_end(members: &[Member]) {
     let newest = configurations::latest_committed();
     let is_member = |member: &&Member| newest.member(member.node).is_some();
     let Some(node) = members.iter().filter(is_member).find_map(Member::running) else { return };
-    for key in with_claims(|claims| claims.keys.clone()) {
+    for key in Claims::with(|claims| claims.keys.clone()) {
         let deadline = Instant::now() + EXPIRY_TIMEOUT;
         while !has_violation() {
             let error = match node.claim(key_bytes(key), Duration::from_millis(100)).await {

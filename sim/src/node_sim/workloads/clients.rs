@@ -8,9 +8,10 @@ use crate::checkers::linearizable::{Handle, History, OperationKind};
 use crate::checkers::reads::ReadMethod;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
+use crate::compat::targets::CLIENTS;
 use crate::node_sim::action::Action;
 use crate::node_sim::checkers::outcomes;
-use crate::node_sim::checkers::witness::is_witness;
+use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
     count_event, has_violation, now, report_violation, trace_event,
@@ -438,13 +439,6 @@ impl NodeClient {
     }
 }
 
-/// Reports a violation of `checker` unless `condition` holds.
-pub(crate) fn ensure(condition: bool, checker: &'static str, message: impl FnOnce() -> String) {
-    if !condition {
-        report_violation(checker, message());
-    }
-}
-
 /// Reports a violation unless the error is one that a member may return to a client under faults.
 pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
     match error {
@@ -455,7 +449,9 @@ pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
         | Error::KeysFull { .. }
         | Error::SessionsFull { .. }
         | Error::SessionExpired
-        | Error::DiskFull => tracing::debug!(client, member, %error, "not answered"),
+        | Error::DiskFull => {
+            tracing::debug!(target: CLIENTS, client, member, %error, "not answered")
+        }
         unexpected => report_violation(
             "expected errors",
             format!("member {member} responded to client {client} with: {unexpected}"),

@@ -54,8 +54,7 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
     }
     for number in (first..first + COMMANDS_MAX).take_while(|_| now() < end) {
         sleep(Duration::from_millis(random.pick(&[5, 50, 200]))).await;
-        let change = Change::Fenced(term);
-        let command = Command { client, number, register: REGISTER, change, padding: Vec::new() };
+        let command = Command::new((client, number), REGISTER, Change::Fenced(term));
         let key = random.one_in(2).then(|| format!("job {client} {number}").into());
         let proposal = async {
             match key {

@@ -7,16 +7,17 @@
 //! - A member reports the secrets that it was given.
 //! - A member that was shut down says so, and accepts no further request.
 
-use super::clients::{NodeClient, ensure};
+use super::clients::NodeClient;
 use super::server_calls::{check_record, check_remote_calls};
 use crate::common::random::Random;
 use crate::node_sim::action::Class;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
-    action_count, count_event, event_count, report_violation,
+    action_count, count_event, ensure, event_count, report_violation,
 };
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::process::SHUTDOWNS;
 use crate::node_sim::world::register::Register;
 use holm_raft_core::MemberRole;
 use holm_runtime::members::{Change, ChangeOptions, Members};
@@ -28,8 +29,6 @@ use std::fmt::Display;
 
 const NAME: &str = "a member describes itself correctly";
 const SHUTDOWN: &str = "a shutdown stops the member";
-/// The coverage event that explains why a member stops with [`Stop::Shutdown`].
-pub(crate) const SHUTDOWNS: &str = "graceful shutdowns";
 
 fn check_equal<T: PartialEq + Display>(member: u64, subject: &str, actual: T, expected: T) {
     ensure(actual == expected, NAME, || {
@@ -86,8 +85,7 @@ impl NodeClient {
         let Some(node) = member.running() else { return };
         let operation = self.trace_call(call);
         let mut random = Random::new(call.value, 61);
-        let added =
-            Secret::generate(&mut |bytes| bytes.fill_with(|| random.next().to_le_bytes()[0]));
+        let added = Secret::generate(&mut |bytes| random.fill(bytes));
         let config = member.founding_config();
         let is_encrypted = matches!(config.security, Security::Sealed { .. });
         let secrets = config.session_secrets.expect("every member has the cluster secret");

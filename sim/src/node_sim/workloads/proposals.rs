@@ -7,9 +7,9 @@
 //! - Each result is true. (`outcomes` checks this.)
 //! - A proposal that has ended no longer counts as pending.
 
-use super::clients::{NodeClient, check_error, ensure};
+use super::clients::{NodeClient, check_error};
 use crate::node_sim::checkers::outcomes::{is_applied, track};
-use crate::node_sim::context::findings::count_event;
+use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::plan::step::{Call, CallKind, REPETITIONS_MAX};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
@@ -66,15 +66,9 @@ impl NodeClient {
                 (CallKind::ProposeOverloaded, _) => Limit::Overload,
                 _ => Limit::Default,
             };
-            let command = Command {
-                client: self.id(),
-                number: number * REPETITIONS_MAX + position,
-                register: REGISTER,
-                change: Change::Mark(
-                    (self.next_random() % (2 * KEY_RANGE)).wrapping_sub(KEY_RANGE),
-                ),
-                padding: Vec::new(),
-            };
+            let key = (self.next_random() % (2 * KEY_RANGE)).wrapping_sub(KEY_RANGE);
+            let id = (self.id(), number * REPETITIONS_MAX + position);
+            let command = Command::new(id, REGISTER, Change::Mark(key));
             let proposal = proposer.map(|proposer| proposer.propose(command, limit));
             tasks.extend(proposal.map(madsim::task::spawn_local));
             sleep(INTERVAL).await;

@@ -5,14 +5,14 @@
 //! - A refused call is never delivered.
 //! - The caller gets the response to its own call.
 
-use super::clients::{NodeClient, ensure};
-use crate::node_sim::context::findings::{count_event, report_violation};
+use super::clients::NodeClient;
+use crate::node_sim::context::RunState;
+use crate::node_sim::context::findings::{count_event, ensure, report_violation};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::register::Register;
 use bytes::Bytes;
 use holm_runtime::Node;
 use holm_runtime::handle::RpcError;
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -20,17 +20,20 @@ use tokio::time::sleep;
 const NAME: &str = "a call is delivered at most once";
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-std::thread_local! {
+#[derive(Default)]
+struct Calls {
     /// The calls that have been delivered or refused, each with that word.
-    static SETTLED: RefCell<BTreeMap<String, &'static str>> = RefCell::default();
+    settled: BTreeMap<String, &'static str>,
     /// Whether relays duplicate frames on insecure links, which have no protection against replays.
-    static MAY_REPEAT: Cell<bool> = const { Cell::new(false) };
+    may_repeat: bool,
 }
+
+impl RunState for Calls {}
 
 /// Records that a call was delivered or refused, and checks that neither has happened before.
 fn settle(request: &str, outcome: &'static str) {
-    let earlier = SETTLED.with_borrow_mut(|settled| settled.insert(request.to_owned(), outcome));
-    if let Some(earlier) = earlier.filter(|_| !MAY_REPEAT.get()) {
+    let earlier = Calls::with(|calls| calls.settled.insert(request.to_owned(), outcome));
+    if let Some(earlier) = earlier.filter(|_| !Calls::with(|calls| calls.may_repeat)) {
         report_violation(NAME, format!("{request} was {earlier}, and then {outcome}"));
     }
 }
@@ -50,7 +53,7 @@ impl NodeClient {
         };
         let operation = self.trace_call(call);
         let settings = &self.plan().settings;
-        MAY_REPEAT.set(settings.sealed == 0 && settings.relays_repeat > 0);
+        Calls::with(|calls| calls.may_repeat = settings.sealed == 0 && settings.relays_repeat > 0);
         recipient.host.spawn(serve(server));
         sleep(Duration::from_millis(1)).await;
         let spawn_call = |position| {

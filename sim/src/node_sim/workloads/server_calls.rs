@@ -4,9 +4,8 @@
 //! - A remote status comes from the member that was asked.
 //! - A record keeps its first value, which only the key that encrypted it can decrypt.
 
-use super::clients::ensure;
-use crate::node_sim::context::findings::count_event;
-use crate::node_sim::plan::limits;
+use crate::node_sim::context::findings::{count_event, ensure};
+use crate::node_sim::context::limits;
 use crate::node_sim::world::register::Register;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Error, Node};

@@ -1,6 +1,6 @@
 //! The workload of the runs whose members replicate the built-in [`Store`], as the binary does.
 //!
-//! The members trace each entry that reaches their store, which feeds a [`Model`]. This module
+//! The members report each entry that reaches their store, which feeds a [`Model`]. This module
 //! sends the writes; `reads` and `pages` compare what readers see.
 //!
 //! Invariants:
@@ -18,25 +18,23 @@ mod write;
 
 pub(super) use reads::check_restored;
 
-use super::clients::{NodeClient, ensure};
+use super::clients::NodeClient;
 use crate::common::random::Random;
 use crate::node_sim::checkers::outcomes::{NO_EFFECT, ProposalError, REPLY_MATCHES};
-use crate::node_sim::context::configurations;
+use crate::node_sim::context::conditions::store_bytes_max;
 use crate::node_sim::context::findings::{
-    count_event, has_violation, report_violation, with_findings,
+    Findings, count_event, ensure, has_violation, report_violation,
 };
+use crate::node_sim::context::{RunState, configurations, limits};
 use crate::node_sim::plan::step::{Call, CallKind};
-use crate::node_sim::plan::{Plan, limits};
 use crate::node_sim::world::member::Member;
 use holm_runtime::rendezvous::Fence;
 use holm_runtime::store::{Command, Put, Store, Transaction};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use model::{Model, Point};
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use tracing::field::{Field, Visit};
 use write::{Quoted, Response, Write};
 
 const SAME_ENTRIES: &str = "state machine safety";
@@ -69,75 +67,20 @@ struct WriteCounts {
     has_idempotency_key: bool,
 }
 
-std::thread_local! {
-    static CHECKER: RefCell<Option<Checker>> = RefCell::default();
-}
-
-/// Decides whether the members of the run on this thread replicate the store.
-pub(crate) fn choose_for_run(plan: &Plan) {
-    CHECKER.set(plan.uses_store().then(Checker::default));
-}
-
-pub(crate) fn is_enabled() -> bool {
-    CHECKER.with_borrow(Option::is_some)
-}
-
-/// Returns a member's limit on the store's size. A third of the runs have limits.
-pub(crate) fn bytes_max(seed: u64, member: u64) -> Option<u64> {
-    let mut random = Random::new(seed, 62);
-    random.one_in(3).then(|| random.pick(&[1_500, 4_000]) + 100 * ((random.below(8) + member) % 8))
-}
-
-fn with_checker<T>(access: impl FnOnce(&mut Checker) -> T) -> T {
-    CHECKER.with_borrow_mut(|checker| access(checker.as_mut().expect("the run uses the store")))
-}
+impl RunState for Checker {}
 
 fn with_model<T>(read: impl FnOnce(&Model) -> T) -> T {
-    with_checker(|checker| read(&checker.model))
+    Checker::with(|checker| read(&checker.model))
 }
 
-/// The fields of a `holm::apply` trace event.
-#[derive(Default)]
-struct AppliedEntry {
-    is_other_cluster: bool,
-    index: u64,
-    time_ms: u64,
-    floor: u64,
-    command: Vec<u8>,
-}
-
-impl Visit for AppliedEntry {
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        match field.name() {
-            "index" => self.index = value,
-            "time_ms" => self.time_ms = value,
-            _ => self.floor = value,
-        }
-    }
-
-    fn record_str(&mut self, _: &Field, cluster: &str) {
-        self.is_other_cluster = cluster != "simulated";
-    }
-
-    fn record_bytes(&mut self, _: &Field, command: &[u8]) {
-        self.command = command.to_vec();
-    }
-
-    fn record_debug(&mut self, _: &Field, _: &dyn std::fmt::Debug) {}
+pub(crate) fn record_epoch(floor: u64) {
+    Checker::with(|checker| checker.model.start_epoch(floor));
 }
 
 /// Passes an entry that a member is about to apply to the model, or compares it with the entry that
 /// another member has applied.
-pub(crate) fn record_entry(event: &tracing::Event<'_>) {
-    if !is_enabled() {
-        return;
-    }
-    let mut entry = AppliedEntry::default();
-    event.record(&mut entry);
-    let AppliedEntry { index, time_ms, floor, .. } = entry;
-    with_checker(|checker| match Write::decode(&entry.command) {
-        _ if entry.is_other_cluster => {}
-        _ if floor > 0 => checker.model.start_epoch(floor),
+pub(crate) fn record_entry(index: u64, time_ms: u64, command: &[u8]) {
+    Checker::with(|checker| match Write::decode(command) {
         Ok(write) if index > checker.model.last_index() => {
             if let Some(write) = &write {
                 checker.update(write, |counts| counts.effects.push((index, time_ms)));
@@ -251,7 +194,7 @@ impl NodeClient {
             return;
         }
         let (operation, mut random) = (self.trace_call(call), generate::random_of(call));
-        with_checker(|checker| checker.requests.0 += 1);
+        Checker::with(|checker| checker.requests.0 += 1);
         // The trace shows the log index of a write or a read, and the revision of a listing.
         let response = match call.kind {
             CallKind::StoreRead => self.read_store(call, &mut random).await,
@@ -270,7 +213,7 @@ impl NodeClient {
             }
         };
         if let Some(response) = response {
-            with_checker(|checker| checker.requests.1 += 1);
+            Checker::with(|checker| checker.requests.1 += 1);
             self.trace_response(operation, response);
         }
     }
@@ -284,7 +227,7 @@ impl NodeClient {
         method: Method,
     ) -> Option<u64> {
         let has_key = method.options.key.is_some();
-        let min_index = with_checker(|checker| {
+        let min_index = Checker::with(|checker| {
             checker.update(write, |counts| {
                 counts.allowed += 1;
                 counts.has_idempotency_key |= has_key;
@@ -315,7 +258,7 @@ impl NodeClient {
                 }
             }
         }
-        with_checker(|checker| {
+        Checker::with(|checker| {
             checker.update(write, |it| it.allowed -= usize::from(!is_uncertain))
         });
         None
@@ -328,7 +271,7 @@ impl NodeClient {
                 count_event("store writes over the limit");
                 let cannot_grow =
                     matches!(write, Write::Command(Command::Delete { .. }) | Write::Renewal(_));
-                let is_limit = bytes_max(self.plan().settings.seed, node) == Some(limit);
+                let is_limit = store_bytes_max(self.plan().settings.seed, node) == Some(limit);
                 ensure(is_limit && bytes + growth > limit && !cannot_grow, SIZE_LIMIT, || {
                     format!("member {member} wrongly rejected {write} with \"{error}\"")
                 });
@@ -347,7 +290,7 @@ impl NodeClient {
 
     /// Returns a member's applied index, if the member limits the store's size.
     async fn applied_if_limited(&self, node: &Node<Store>) -> Option<u64> {
-        bytes_max(self.plan().settings.seed, node.id())?;
+        store_bytes_max(self.plan().settings.seed, node.id())?;
         Some(node.read_local(|_| ()).await.ok()?.index.0)
     }
 
@@ -355,7 +298,7 @@ impl NodeClient {
     /// `indexes`, which include the state in which the member admitted the write.
     fn check_admission(&self, member: u64, write: &Write, indexes: std::ops::Range<u64>) {
         let Write::Command(Command::Put { key, value, expect: None }) = write else { return };
-        let Some(limit) = bytes_max(self.plan().settings.seed, member) else { return };
+        let Some(limit) = store_bytes_max(self.plan().settings.seed, member) else { return };
         let smallest = with_model(|model| {
             let mut earlier_keys = model.keys_at(Point::Index(indexes.end - 1));
             let is_new = earlier_keys.all(|(other, _)| other != key);
@@ -397,7 +340,7 @@ impl NodeClient {
 /// Checks at the end of a run that a key expires in the idle cluster, and that every member then
 /// has the model's state.
 pub(super) async fn check_at_end(members: &[Member]) {
-    with_findings(|findings| findings.operations = with_checker(|checker| checker.requests));
+    Findings::with(|findings| findings.operations = Checker::with(|checker| checker.requests));
     let configuration = configurations::latest_committed();
     let members = members.iter().filter(|member| configuration.member(member.node).is_some());
     let nodes: Vec<Node<Store>> = members.filter_map(Member::running_store).collect();
@@ -415,7 +358,7 @@ async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
     let put = Put { ttl_ms: u64::try_from(PROBE_TTL.as_millis()).ok(), ..Put::default() };
     transaction.change.put.insert(generate::PROBE_KEY.to_owned(), put);
     let (write, started_at) = (Write::Transaction(transaction), Instant::now());
-    with_checker(|checker| checker.update(&write, |counts| counts.allowed += 1));
+    Checker::with(|checker| checker.update(&write, |counts| counts.allowed += 1));
     // A full store rejects the key.
     let Ok(applied) = propose(writer, &write, Method::default()).await else { return };
     let Response::Applied { revision, .. } = applied.reply else { return };

@@ -8,17 +8,15 @@
 //! - After its first rejection or its expiry, a ticket is rejected for every new consumer.
 
 use super::clients::NodeClient;
-use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
     action_count, count_event, has_violation, now, report_violation,
 };
-use crate::node_sim::plan::limits;
+use crate::node_sim::context::{RunState, configurations, limits};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::Register;
 use holm_runtime::session::{TicketError, Tickets};
 use holm_runtime::{Error, Node};
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,11 +37,10 @@ struct Ticket {
     refused: Option<u64>,
 }
 
-type Ledger = BTreeMap<u64, Ticket>;
+#[derive(Default)]
+struct Ledger(BTreeMap<u64, Ticket>);
 
-std::thread_local! {
-    static LEDGER: RefCell<Ledger> = RefCell::default();
-}
+impl RunState for Ledger {}
 
 fn tickets_of(node: &Node<Register>) -> Tickets<Register> {
     node.tickets("visit")
@@ -77,7 +74,7 @@ impl NodeClient {
                         let (presented, consumer, refused) = (BTreeMap::new(), None, None);
                         let record =
                             Ticket { text, requested_at, ttl_millis, presented, consumer, refused };
-                        LEDGER.with_borrow_mut(|ledger| _ = ledger.entry(ticket).or_insert(record));
+                        Ledger::with(|Ledger(ledger)| _ = ledger.entry(ticket).or_insert(record));
                         return;
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
@@ -96,7 +93,7 @@ impl NodeClient {
     /// tries again at a random member. `present_with_retries` checks each response; this function
     /// only counts repeated responses for coverage.
     pub(crate) async fn present(&self, ticket: u64, member_id: u64) {
-        let text = LEDGER.with_borrow(|ledger| Some(Rc::clone(&ledger.get(&ticket)?.text)));
+        let text = Ledger::with(|Ledger(ledger)| Some(Rc::clone(&ledger.get(&ticket)?.text)));
         let Some(text) = text else { return };
         let first = self.present_with_retries(ticket, &text, member_id).await;
         let member_id = self.back_off_and_pick_member().await;
@@ -235,7 +232,7 @@ fn record_refused(ticket: u64, consumer: u64) {
 
 /// Updates the ledger entry of a ticket, if the ticket has been issued.
 fn with_ticket(ticket: u64, change: impl FnOnce(&mut Ticket)) {
-    LEDGER.with_borrow_mut(|ledger| {
+    Ledger::with(|Ledger(ledger)| {
         if let Some(record) = ledger.get_mut(&ticket) {
             change(record);
         }
@@ -248,7 +245,7 @@ pub(crate) async fn check_at_end(members: &[Member]) {
     // Tickets expire by log time (the clock that leaders record in the log), which runs at most 10%
     // fast unless a clock jumps.
     let clock_jumped = action_count("jump") > 0;
-    let violation = LEDGER.with_borrow(|ledger| {
+    let violation = Ledger::with(|Ledger(ledger)| {
         ledger.iter().find_map(|(ticket, record)| {
             let age = record.refused?.saturating_sub(record.requested_at);
             let is_early = record.consumer.is_none() && age * 11 / 10 < record.ttl_millis * 1_000;
@@ -259,7 +256,7 @@ pub(crate) async fn check_at_end(members: &[Member]) {
         Some(message) if !clock_jumped => report_violation("tickets expire on time", message),
         _ => {}
     }
-    let has_tickets = LEDGER.with_borrow(|ledger| !ledger.is_empty());
+    let has_tickets = Ledger::with(|Ledger(ledger)| !ledger.is_empty());
     if has_tickets && !has_violation() {
         check_expiry(members).await;
     }

@@ -6,17 +6,15 @@
 //! - A member that has rejected a revoked token never opens it again.
 //! - After a linearizable read, no member opens a token that was revoked earlier.
 
-use super::clients::{NodeClient, ensure};
+use super::clients::NodeClient;
 use crate::node_sim::context::cluster::leader;
-use crate::node_sim::context::configurations;
-use crate::node_sim::context::findings::{count_event, has_violation, report_violation};
-use crate::node_sim::plan::limits;
+use crate::node_sim::context::findings::{count_event, ensure, has_violation, report_violation};
+use crate::node_sim::context::{RunState, configurations, limits};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::Register;
 use holm_runtime::Node;
 use holm_runtime::session::{KeyState, Opener, SessionError, SessionOptions, Sessions};
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,9 +49,10 @@ struct RevokedSession {
     refused: BTreeSet<(u64, u64)>,
 }
 
-std::thread_local! {
-    static CLIENT_TOKENS: RefCell<BTreeMap<u64, ClientTokens>> = RefCell::default();
-}
+#[derive(Default)]
+struct Tokens(BTreeMap<u64, ClientTokens>);
+
+impl RunState for Tokens {}
 
 /// Returns session options under which keys rotate during a run but sessions never expire.
 fn options() -> SessionOptions {
@@ -74,8 +73,8 @@ impl NodeClient {
         let operation = self.trace_request("browse", 0, 0, member_id);
         // Take the client's tokens out of the shared table, which cannot stay borrowed across
         // `await`.
-        let mut tokens_of_client = CLIENT_TOKENS
-            .with_borrow_mut(|all_tokens| all_tokens.remove(&self.id()).unwrap_or_default());
+        let mut tokens_of_client =
+            Tokens::with(|Tokens(all_tokens)| all_tokens.remove(&self.id()).unwrap_or_default());
         if let Some(member_sessions) = self.sessions_at(member_id).await {
             member_sessions.check_revoked(&mut tokens_of_client.revoked).await;
             tokens_of_client.session = member_sessions
@@ -86,7 +85,7 @@ impl NodeClient {
             operation,
             tokens_of_client.session.as_ref().map_or(0, |session| session.value),
         );
-        CLIENT_TOKENS.with_borrow_mut(|all_tokens| all_tokens.insert(self.id(), tokens_of_client));
+        Tokens::with(|Tokens(all_tokens)| all_tokens.insert(self.id(), tokens_of_client));
     }
 
     /// Revokes the client's sessions, if it has one, and checks at two members that the revoked
@@ -94,8 +93,8 @@ impl NodeClient {
     pub(crate) async fn log_out(&self, member_id: u64) {
         // Take the client's tokens out of the shared table, which cannot stay borrowed across
         // `await`.
-        let mut tokens_of_client = CLIENT_TOKENS
-            .with_borrow_mut(|all_tokens| all_tokens.remove(&self.id()).unwrap_or_default());
+        let mut tokens_of_client =
+            Tokens::with(|Tokens(all_tokens)| all_tokens.remove(&self.id()).unwrap_or_default());
         if let (Some(node), Some(session)) =
             (self.member(member_id).running(), tokens_of_client.session.take())
         {
@@ -128,7 +127,7 @@ impl NodeClient {
                 }
             }
         }
-        CLIENT_TOKENS.with_borrow_mut(|all_tokens| all_tokens.insert(self.id(), tokens_of_client));
+        Tokens::with(|Tokens(all_tokens)| all_tokens.insert(self.id(), tokens_of_client));
     }
 
     /// Rotates the session keys through a member.
@@ -367,7 +366,7 @@ enum LeaderCheck {
 /// Checks at the end of a run that every member opens a token sealed with a new key, as well as
 /// each client's current token.
 pub(crate) async fn check_at_end(members: &[Member]) {
-    let all_tokens = CLIENT_TOKENS.take();
+    let all_tokens = Tokens::take().0;
     if all_tokens.is_empty() {
         return;
     }

@@ -57,8 +57,7 @@ impl NodeClient {
 
 async fn use_version(node: Node<Register>, client: u64, number: u64) {
     let version = u32::try_from(number).unwrap_or(0) % Register::STATE_VERSION + 1;
-    let change = Change::Versioned(version);
-    let command = Command { client, number, register: REGISTER, change, padding: Vec::new() };
+    let command = Command::new((client, number), REGISTER, Change::Versioned(version));
     let result = match track(node.id(), command.id(), node.propose(command)).await {
         Ok(_) => return count_event("commands of later versions"),
         Err(Error::NotUpgraded { .. }) => {

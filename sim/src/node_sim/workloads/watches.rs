@@ -2,9 +2,10 @@
 //! member's changes must make the mirror equal to that member's table, regardless of which members
 //! served earlier updates and of any kills, partitions or installed snapshots in between.
 
-use super::clients::{NodeClient, Observations, ensure};
+use super::clients::{NodeClient, Observations};
 use crate::common::random::Random;
-use crate::node_sim::context::findings::{count_event, has_violation, report_violation};
+use crate::node_sim::context::conditions::uses_store;
+use crate::node_sim::context::findings::{count_event, ensure, has_violation, report_violation};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Latest, Register};
@@ -67,7 +68,7 @@ pub(crate) async fn follow(
     mut random: Random,
 ) {
     let mut mirror = Mirror::default();
-    while !observations.stop.get() && !has_violation() && !super::store::is_enabled() {
+    while !observations.stop.get() && !has_violation() && !uses_store() {
         let index = random.between(0, members.len() as u64 - 1);
         let member = &members[usize::try_from(index).expect("small value")];
         if let Some(node) = member.running() {

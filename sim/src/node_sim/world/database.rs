@@ -6,11 +6,9 @@
 
 use super::register::{Command, Register};
 use crate::common::random::Random;
-use crate::common::schedule::Mode;
+use crate::node_sim::context::conditions::uses_databases;
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::plan::Settings;
 use holm_runtime::{DurableStateMachine, Position, StateHasher, StateMachine, StateResult};
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,19 +16,6 @@ use std::time::Duration;
 
 /// The error with which a load ends its process.
 pub(crate) const CRASH_IN_LOAD: &str = "a simulated crash";
-
-std::thread_local! {
-    static IS_ENABLED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Decides whether the run on this thread keeps its state in databases.
-pub(crate) fn choose_for_run(settings: &Settings) {
-    IS_ENABLED.set(settings.mode() == Mode::Within && Random::new(settings.seed, 40).one_in(3));
-}
-
-pub(crate) fn is_enabled() -> bool {
-    IS_ENABLED.get()
-}
 
 type Receipts = BTreeMap<u32, Vec<u8>>;
 
@@ -65,7 +50,7 @@ impl Files {
     pub(crate) fn open(&self) -> Register {
         let stored = self.lock();
         let connection = || Connection { files: self.clone(), receipts: stored.receipts.clone() };
-        stored.register.clone().connected(is_enabled().then(connection))
+        stored.register.clone().connected(uses_databases().then(connection))
     }
 
     pub(crate) fn wipe(&self) {
@@ -115,7 +100,7 @@ impl DurableStateMachine for Register {
     }
 
     fn commit(&mut self, key: u32, receipt: &[u8]) -> StateResult<()> {
-        crate::node_sim::checkers::outcomes::check_batches(self);
+        self.check_batches();
         self.database().receipts.insert(key, receipt.to_vec());
         if self.database().files.happens(3) {
             self.write_back();

@@ -3,10 +3,12 @@
 //! A [`Host`] runs one process at a time, which faults can kill, pause and restart. Its
 //! [`HostState`] holds the disk, the clock and the entropy source, which outlive each process.
 
-use super::network::Net;
+use super::network::{Net, Power};
 use crate::common::random::Random;
+use crate::node_sim::context::findings::now;
 use crate::node_sim::plan::Place;
-use holm_runtime::{Clock, Entropy, Environment};
+use holm_runtime::topology::Topology;
+use holm_runtime::{Clock, Config, Entropy, Environment, KeyRing, Listen, Secret, Security, Start};
 use holm_wal::{Runner, SimDisk};
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::JoinHandle;
@@ -37,13 +39,31 @@ pub(crate) struct HostState<H> {
     handle: Mutex<Option<H>>,
 }
 
+/// A fault of a machine's process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProcessFault {
+    Pause,
+    /// Unsynced writes are partly or completely lost, and peers are not notified.
+    PowerCut,
+    /// Unsynced writes survive, and the machine closes its connections.
+    Kill,
+}
+
+/// What a machine does after its process has ended by itself.
+pub(crate) enum Exit {
+    RestartAfter(Duration),
+    StayOff,
+}
+
 impl<H: Clone> Host<H> {
-    /// Creates a machine that runs `main` now and after each [`restart`](Self::restart).
-    pub(crate) fn start<F: Future + 'static>(
+    /// Creates a machine that runs `process` like a service manager: now, after each
+    /// [`restart`](Self::restart), and whenever its [`Exit`] says so.
+    pub(crate) fn start<F: Future<Output = Exit> + 'static>(
         name: String,
         state: Arc<HostState<H>>,
-        main: impl Fn() -> F + Send + Sync + 'static,
+        process: impl Fn() -> F + Clone + Send + Sync + 'static,
     ) -> Self {
+        let main = move || supervise(process.clone());
         let machine = Handle::current().create_node().name(&name).init(main).build();
         crate::common::active_member::name_machine(machine.id(), name);
         Self { state, machine, is_reserved: Cell::default() }
@@ -62,37 +82,30 @@ impl<H: Clone> Host<H> {
         self.is_reserved.set(false);
     }
 
-    /// Kills the process. Its unsynced writes survive, and the machine closes its connections.
-    pub(crate) fn kill(&self) {
-        self.stop_process();
-        self.state.net.kill(self.state.id);
-        self.state.disk().kill();
-    }
-
-    /// Cuts the power. Unsynced writes are partly or completely lost, and peers are not notified.
-    pub(crate) fn power_cut(&self) {
-        self.stop_process();
-        self.state.net.power_cut(self.state.id);
-        self.state.disk().power_cut();
-    }
-
-    fn stop_process(&self) {
+    pub(crate) fn inject(&self, fault: ProcessFault) {
+        let (power, crash_disk): (_, fn(&SimDisk)) = match fault {
+            ProcessFault::Pause => return Handle::current().pause(self.machine.id()),
+            ProcessFault::PowerCut => (Power::Off, SimDisk::power_cut),
+            ProcessFault::Kill => (Power::On, SimDisk::kill),
+        };
         Handle::current().kill(self.machine.id());
         self.state.set_handle(None);
+        self.state.net.end_process(self.state.id, power);
+        crash_disk(&self.state.disk());
+    }
+
+    /// Resumes or restarts the process after a fault.
+    pub(crate) fn recover(&self, fault: ProcessFault) {
+        match fault {
+            ProcessFault::Pause => Handle::current().resume(self.machine.id()),
+            ProcessFault::PowerCut | ProcessFault::Kill => self.restart(),
+        }
     }
 
     /// Powers the machine on and starts a new process.
     pub(crate) fn restart(&self) {
         self.state.net.power_on(self.state.id);
         Handle::current().restart(self.machine.id());
-    }
-
-    pub(crate) fn pause(&self) {
-        Handle::current().pause(self.machine.id());
-    }
-
-    pub(crate) fn resume(&self) {
-        Handle::current().resume(self.machine.id());
     }
 
     /// Spawns a task in the current process, so that the task is paused and killed with it.
@@ -162,8 +175,42 @@ impl<H: Clone> HostState<H> {
         self.handle.lock().expect("lock is not poisoned").clone()
     }
 
-    pub(crate) fn set_handle(&self, handle: Option<H>) {
+    /// Offers a handle to clients until `stopped` completes.
+    pub(crate) async fn publish<T>(&self, handle: H, stopped: impl Future<Output = T>) -> T {
+        self.set_handle(Some(handle));
+        let stop = stopped.await;
+        self.set_handle(None);
+        stop
+    }
+
+    fn set_handle(&self, handle: Option<H>) {
         *self.handle.lock().expect("lock is not poisoned") = handle;
+    }
+}
+
+async fn supervise<F: Future<Output = Exit>>(process: impl Fn() -> F) {
+    while let Exit::RestartAfter(delay) = process().await {
+        sleep(delay).await;
+    }
+}
+
+/// Ends a run's processes. Otherwise the runtime would leak their waiting tasks, which costs
+/// megabytes for each seed of a sweep.
+pub(crate) async fn switch_off<'a, H: Clone + 'a>(hosts: impl IntoIterator<Item = &'a Host<H>>) {
+    hosts.into_iter().for_each(|host| host.inject(ProcessFault::Kill));
+    // madsim drops the tasks of killed machines only when it next polls them.
+    sleep(Duration::from_millis(1)).await;
+}
+
+pub(crate) const CLUSTER_NAME: &str = "simulated";
+
+/// Returns the configuration of machine `id` with default settings and insecure links.
+pub(super) fn base_config(id: u64, topology: &Topology, secret: &Secret, start: Start) -> Config {
+    Config {
+        listen: topology.member(id).and_then(|member| member.address.clone()).map(Listen::Address),
+        start,
+        session_secrets: Some(KeyRing::from_secret(secret.clone())),
+        ..Config::new(CLUSTER_NAME, id, topology.clone(), Security::Insecure)
     }
 }
 
@@ -224,7 +271,7 @@ impl SkewedClock {
     /// Advances the stored reading to the current simulated time, then applies `change`, so that a
     /// new rate affects only the future.
     fn change(&self, change: impl FnOnce(&mut ClockState)) {
-        let now = crate::node_sim::context::findings::now();
+        let now = now();
         let mut state = self.0.lock().expect("lock is not poisoned");
         *state = ClockState { base_reading: state.reading_at(now), base_time: now, ..*state };
         change(&mut state);
@@ -242,10 +289,6 @@ impl ClockState {
 impl Clock for SkewedClock {
     /// Returns the clock's reading in milliseconds.
     fn now(&self) -> u64 {
-        self.0
-            .lock()
-            .expect("lock is not poisoned")
-            .reading_at(crate::node_sim::context::findings::now())
-            / 1_000
+        self.0.lock().expect("lock is not poisoned").reading_at(now()) / 1_000
     }
 }

@@ -1,19 +1,17 @@
 //! The simulated machines of `check_node` and of the courier simulation. A service sees one
 //! [`Machine`]; clients and the [`FaultInjector`] see all [`Machines`].
 
-use super::host::{Host, HostState};
+use super::host::{Exit, Host, HostState, ProcessFault, base_config};
 use super::network::{LinkSecurity, Net, RelayFaults};
-use crate::check::Sweep;
 use crate::checkers::describe::list;
 use crate::common::random::Random;
 use crate::common::schedule::Class;
-use crate::node_sim::context::findings::{has_violation, now, report_violation, trace_note};
-use crate::node_sim::plan::{Place, Quality, address};
-use holm_runtime::topology::Topology;
-use holm_runtime::{
-    Config, Environment, KeyRing, Listen, Node, OpenError, Secret, Security, Start, StateMachine,
-    Stop,
+use crate::node_sim::context::findings::{
+    has_violation, now, report, report_violation, trace_note,
 };
+use crate::node_sim::plan::{Place, Quality};
+use holm_runtime::topology::Topology;
+use holm_runtime::{Config, Environment, Node, OpenError, Secret, Start, StateMachine, Stop};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -138,34 +136,24 @@ impl<H: Clone + Send + 'static> Machines<H> {
         }
     }
 
-    /// Creates the simulated network and one machine for each member of the sweep's topology, and
+    /// Creates the simulated network and one machine for each member of the topology, and
     /// starts the service on each machine.
     pub(crate) fn start<S>(
         seed: u64,
-        sweep: &Sweep,
+        topology: &Topology,
         name_suffix: String,
         service: impl Fn(Machine) -> S + Clone + Send + Sync + 'static,
     ) -> Self
     where
         S: Future<Output = Result<H, ServiceError>> + Send + 'static,
     {
-        let topology = sweep.topology.clone().unwrap_or_else(|| {
-            Topology::from_addresses((1..=sweep.overrides.members.unwrap_or(3)).map(address))
-        });
-        // All links have the default quality, and relays (members that forward frames) are
-        // reliable.
-        let faults = RelayFaults { lose: 0, repeat: 0, hold: 0, alter: 0 };
+        let faults = RelayFaults::default();
         let quality = |_, _| Quality::PLAIN;
-        let net = Net::new(&topology, quality, (LinkSecurity::Insecure, faults), seed);
+        let net = Net::new(topology, quality, (LinkSecurity::Insecure, faults), seed);
         let mut random = Random::new(seed, 6);
-        let secret = Secret::generate(&mut |bytes: &mut [u8]| {
-            bytes.fill_with(|| random.next().to_le_bytes()[0]);
-        });
+        let secret = Secret::generate(&mut |bytes| random.fill(bytes));
         let launcher = |id: u64| {
             let place =
-                // All machines share one island (network zone), accept connections and relay
-                // frames. Each clock has the exact rate (in millionths), and its own offset `ahead`
-                // in milliseconds.
                 Place { island: 1, listens: 1, relays: 1, rate: 1_000_000, ahead: id * 100 };
             Arc::new(Launcher {
                 host: HostState::new(seed, id, &net, &place, DISK_JOB_MICROS),
@@ -196,35 +184,24 @@ impl<H: Clone + Send + 'static> Machines<H> {
         &self.0.hosts[usize::try_from(id - 1).expect("small value")]
     }
 
-    pub(crate) fn switch_off(&self) {
-        self.0.hosts.iter().for_each(Host::kill);
+    pub(crate) fn hosts(&self) -> &[Host<H>] {
+        &self.0.hosts
     }
 }
 
-/// The main task of a machine: starts the service and publishes its handle, retrying if the start
-/// fails.
-async fn serve<H: Clone, S>(launcher: Arc<Launcher<H>>, service: impl Fn(Machine) -> S)
+/// Starts the service once, and publishes its handle.
+async fn serve<H: Clone, S>(launcher: Arc<Launcher<H>>, service: impl Fn(Machine) -> S) -> Exit
 where
     S: Future<Output = Result<H, ServiceError>>,
 {
-    loop {
-        match service(launcher.machine()).await {
-            Ok(handle) => {
-                launcher.host.set_handle(Some(handle));
-                // Keep the machine alive for the tasks that the service has spawned.
-                return std::future::pending().await;
-            }
-            // `Machine::open` has marked this failure as an expected result of a power cut.
-            Err(_) if launcher.formed.needs_restart.swap(false, Ordering::Relaxed) => {}
-            Err(error) => {
-                report_violation(
-                    "service",
-                    format!("the service failed to start on machine {}: {error}", launcher.host.id),
-                );
-            }
-        }
-        sleep(Duration::from_millis(100)).await;
+    let id = launcher.host.id;
+    match service(launcher.machine()).await {
+        Ok(handle) => launcher.host.publish(handle, std::future::pending::<()>()).await,
+        // `Machine::open` has marked this failure as an expected result of a power cut.
+        Err(_) if launcher.formed.needs_restart.swap(false, Ordering::Relaxed) => {}
+        Err(error) => report!("service", "the service failed to start on machine {id}: {error}"),
     }
+    Exit::RestartAfter(Duration::from_millis(100))
 }
 
 impl<H: Clone> Launcher<H> {
@@ -233,13 +210,8 @@ impl<H: Clone> Launcher<H> {
     fn machine(&self) -> Machine {
         let is_formed = self.formed.is_formed.load(Ordering::Relaxed);
         let id = self.host.id;
-        let member = self.topology.member(id).expect("the machine is in the topology");
-        let config = Config {
-            listen: member.address.clone().map(Listen::Address),
-            start: if is_formed { Start::Join } else { Start::Bootstrap },
-            session_secrets: Some(KeyRing::from_secret(self.secret.clone())),
-            ..Config::new("simulated", id, self.topology.clone(), Security::Insecure)
-        };
+        let start = if is_formed { Start::Join } else { Start::Bootstrap };
+        let config = base_config(id, &self.topology, &self.secret, start);
         Machine { id, config, edges: self.host.env(), state: Arc::clone(&self.formed) }
     }
 }
@@ -248,18 +220,12 @@ impl<H: Clone> Launcher<H> {
 const CLASSES: [Class; 3] = [Class::Link, Class::Process, Class::Clock];
 
 /// Injects random link, process and clock faults into a set of machines, one fault at a time.
+#[derive(Clone)]
 pub(crate) struct FaultInjector<H> {
     machines: Machines<H>,
     classes: Vec<Class>,
     /// The time at which fault injection ends, in simulated microseconds.
     end_micros: u64,
-}
-
-impl<H> Clone for FaultInjector<H> {
-    fn clone(&self) -> Self {
-        let Self { machines, classes, end_micros } = self;
-        Self { machines: machines.clone(), classes: classes.clone(), end_micros: *end_micros }
-    }
 }
 
 impl<H: Clone + Send + 'static> FaultInjector<H> {
@@ -300,14 +266,6 @@ impl<H: Clone + Send + 'static> FaultInjector<H> {
     }
 }
 
-/// A fault of a machine's process.
-#[derive(Clone, Copy)]
-pub(crate) enum ProcessFault {
-    Pause,
-    PowerCut,
-    Kill,
-}
-
 impl<H: Clone + Send + 'static> Machines<H> {
     fn name(&self, machine: u64) -> String {
         format!("machine {machine}{}", self.0.name_suffix)
@@ -328,11 +286,9 @@ impl<H: Clone + Send + 'static> Machines<H> {
         trace_note(|| {
             format!("{} is cut off from {} for {duration:?}", self.name(machine), list(others))
         });
-        let both_directions = |other: &u64| [(machine, *other), (*other, machine)];
-        let links: Vec<(u64, u64)> = others.iter().flat_map(both_directions).collect();
-        links.iter().for_each(|(from, to)| self.0.net.cut(*from, *to));
+        others.iter().for_each(|other| self.0.net.cut_link(machine, *other));
         sleep(duration).await;
-        links.iter().for_each(|(from, to)| self.0.net.heal(*from, *to));
+        others.iter().for_each(|other| self.0.net.heal_link(machine, *other));
     }
 
     /// Disrupts the process of a machine that the caller has reserved. After `duration`, brings the
@@ -343,16 +299,15 @@ impl<H: Clone + Send + 'static> Machines<H> {
         duration: Duration,
         fault: ProcessFault,
     ) {
-        type Operation<H> = fn(&Host<H>);
-        let (description, begin, end): (_, Operation<H>, Operation<H>) = match fault {
-            ProcessFault::Pause => ("is paused", Host::pause, Host::resume),
-            ProcessFault::PowerCut => ("loses power", Host::power_cut, Host::restart),
-            ProcessFault::Kill => ("has its process killed", Host::kill, Host::restart),
+        let description = match fault {
+            ProcessFault::Pause => "is paused",
+            ProcessFault::PowerCut => "loses power",
+            ProcessFault::Kill => "has its process killed",
         };
         trace_note(|| format!("{} {description} for {duration:?}", self.name(machine)));
-        begin(self.host(machine));
+        self.host(machine).inject(fault);
         sleep(duration).await;
-        end(self.host(machine));
+        self.host(machine).recover(fault);
         self.host(machine).release();
     }
 }

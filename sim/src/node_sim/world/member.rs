@@ -2,26 +2,25 @@
 //! outlive the successive processes that run on it.
 
 use super::any_node::AnyNode;
-use super::database;
 use super::database::Files;
-use super::host::{Host, HostState};
-use super::network::Net;
+use super::host::{Host, HostState, ProcessFault, base_config};
+use super::network::{Net, proxy};
 use super::process::{Invitation, serve};
 use super::register::Register;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::node_sim::checkers::witness;
-use crate::node_sim::checkers::witness::is_witness;
+use crate::node_sim::checkers::promises;
 use crate::node_sim::context::cluster::record_down;
+use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::plan::{Plan, Settings, address, limits};
-use crate::node_sim::workloads::store;
+use crate::node_sim::context::{configurations, limits};
+use crate::node_sim::plan::{Plan, Settings};
 use holm_runtime::members::{NewMember, StorageKind};
 use holm_runtime::store::Store;
 use holm_runtime::topology::Topology;
 use holm_runtime::{
-    Config, Environment, KeyPair, KeyRing, Listen, Node, NodeBuilder, OpenError, PublicKey, Role,
-    Secret, Security, Start, StateMachine, Status,
+    Config, Environment, KeyPair, KeyRing, Node, NodeBuilder, OpenError, PublicKey, Role, Secret,
+    Security, Start, StateMachine, Status,
 };
 use holm_wal::{MemoryDisk, SimDisk};
 use std::cell::Cell;
@@ -29,7 +28,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// The simulated machine of a member, as seen by clients and the nemesis.
 pub(crate) struct Member {
@@ -84,16 +82,8 @@ impl Member {
     /// Creates the machines of all members, with a seeded cluster secret and a key pair each.
     /// Starts a node on each founding member (a member of the initial configuration).
     pub(crate) fn create_all(plan: &Arc<Plan>, net: &Net) -> Vec<Self> {
-        database::choose_for_run(&plan.settings);
-        limits::choose_for_run(plan);
-        store::choose_for_run(plan);
-        witness::choose_for_run(plan.witness());
         let mut random = Random::new(plan.settings.seed, 6);
-        let mut fill = |bytes: &mut [u8]| {
-            for part in bytes.chunks_mut(8) {
-                part.copy_from_slice(&random.next().to_le_bytes()[..part.len()]);
-            }
-        };
+        let mut fill = |bytes: &mut [u8]| random.fill_words(bytes);
         let ids = 1..=plan.settings.members;
         let secret = Secret::generate(&mut fill);
         let key_pairs: BTreeMap<u64, KeyPair> =
@@ -178,29 +168,31 @@ impl Member {
         }
     }
 
-    /// Kills the member's process. Its unsynced writes survive, and its machine closes the
-    /// connections.
-    pub(crate) fn kill(&self) {
-        self.host.kill();
-        record_down(self.node, "process killed");
-        self.forget_if_in_memory();
-    }
-
-    /// Cuts the machine's power. Unsynced writes are partly or completely lost, and peers are not
-    /// notified.
-    pub(crate) fn power_cut(&self) {
-        self.host.power_cut();
-        record_down(self.node, "power cut");
-        self.forget_if_in_memory();
-    }
-
-    /// Resets the identity of an in-memory member, which loses its log when its process ends and
-    /// must be readmitted.
-    fn forget_if_in_memory(&self) {
+    /// Injects a fault into the process. An in-memory member loses its log when its process ends.
+    pub(crate) fn inject(&self, fault: ProcessFault) {
+        self.host.inject(fault);
+        match fault {
+            ProcessFault::Pause => return,
+            ProcessFault::PowerCut => record_down(self.node, "power cut"),
+            ProcessFault::Kill => record_down(self.node, "process killed"),
+        }
         if self.is_in_memory() {
             count_event("members in memory that restarted");
             self.reset_identity();
         }
+    }
+
+    pub(crate) fn kill(&self) {
+        self.inject(ProcessFault::Kill);
+    }
+
+    pub(crate) fn power_cut(&self) {
+        self.inject(ProcessFault::PowerCut);
+    }
+
+    /// Returns whether the member is running and has a configuration.
+    pub(crate) fn is_formed(&self) -> bool {
+        self.status().is_some_and(|status| status.formed)
     }
 
     /// Returns whether the member's log is in memory.
@@ -217,8 +209,8 @@ impl Member {
         self.state.is_leaving.store(false, Ordering::Relaxed);
         self.state.incarnation.store(0, Ordering::Relaxed);
         self.state.durable_index.store(0, Ordering::Relaxed);
-        crate::node_sim::context::configurations::forget(self.node);
-        crate::node_sim::checkers::promises::forget(self.node);
+        configurations::forget(self.node);
+        promises::forget(self.node);
     }
 
     /// Returns whether `node` belongs to the member's current process and has not stopped.
@@ -247,6 +239,24 @@ impl Member {
         self.reset_identity();
     }
 
+    /// Generates a new key pair for the machine, so that no other member recognizes it.
+    pub(crate) fn replace_key(&self) {
+        let mut random = self.state.host.random();
+        let pair = KeyPair::generate(&mut |bytes| random.fill(bytes));
+        *self.state.new_key_pair.lock().expect("lock is not poisoned") = Some(pair);
+    }
+
+    /// Returns the member's current public key, or `None` if links are unencrypted.
+    pub(crate) fn key(&self) -> Option<PublicKey> {
+        // The topology in a join configuration lists only this member.
+        self.state.join_config().topology.members[0].key
+    }
+
+    /// Replaces the topology file that the machine reads at its next start.
+    pub(crate) fn write_topology(&self, topology: Topology) {
+        *self.state.joined_topology.lock().expect("lock is not poisoned") = Some(topology);
+    }
+
     /// Sets or clears the invitation with which the machine joins at its next start.
     pub(crate) fn set_invitation(&self, invitation: Option<Invitation>) {
         *self.state.invitation.lock().expect("lock is not poisoned") = invitation;
@@ -265,14 +275,9 @@ impl Member {
     /// Returns the configuration and environment of a second machine that claims to be this member,
     /// but has its own storage and key.
     pub(crate) fn impostor(&self) -> (Config, Environment) {
-        let next_random = || self.state.host.random().next();
         let mut config = self.state.join_config();
         if let Security::Sealed { pair, .. } = &mut config.security {
-            *pair = KeyPair::generate(&mut |bytes: &mut [u8]| {
-                bytes.chunks_mut(8).for_each(|part| {
-                    part.copy_from_slice(&next_random().to_le_bytes()[..part.len()]);
-                });
-            });
+            *pair = KeyPair::generate(&mut |bytes| self.state.host.random().fill_words(bytes));
             // The topology in a join configuration lists only this member.
             config.topology.members[0].key = Some(pair.public());
         }
@@ -362,8 +367,6 @@ impl Shared {
         };
         let ticks = |value: u64| u32::try_from(value).expect("bounded by the settings");
         limits::lower_config(Config {
-            listen: (place.listens == 1).then(|| Listen::Address(address(node))),
-            start,
             // The plan gives the tick on the member's own skewed clock, but timers run in simulated
             // time.
             tick: Duration::from_micros(place.to_simulated_micros(settings.tick)),
@@ -374,8 +377,8 @@ impl Shared {
             snapshot_entries: settings.snapshot_entries,
             snapshot_chunk_bytes: settings.snapshot_chunk_bytes,
             request_timeout: Duration::from_micros(settings.request_timeout),
-            session_secrets: Some(KeyRing::from_secret(self.secret.clone())),
-            ..Config::new("simulated", node, topology.clone(), self.security(node))
+            security: self.security(node),
+            ..base_config(node, topology, &self.secret, start)
         })
     }
 }
@@ -387,11 +390,7 @@ impl MemberState {
             StorageKind::Disk => self.host.env(),
             StorageKind::Memory => self.host.env_with_disk(Arc::new(MemoryDisk::new())),
         };
-        crate::node_sim::world::network::proxy::configure(
-            env,
-            self.shared.plan.settings.seed,
-            self.node,
-        )
+        proxy::configure(env, self.shared.plan.settings.seed, self.node)
     }
 
     /// Returns the configuration with which the machine joins: its topology contains only the
@@ -408,11 +407,11 @@ impl MemberState {
 
     /// Opens the member's node with the run's state machine.
     pub(crate) async fn open(&self, env: Environment) -> Result<AnyNode, OpenError> {
-        if !store::is_enabled() {
+        if !uses_store() {
             let open = |builder: NodeBuilder<Register>| builder.open(self.database.open());
             return self.open_with(env, open).await.map(AnyNode::Registers);
         }
-        let bytes_max = store::bytes_max(self.shared.plan.settings.seed, self.node);
+        let bytes_max = store_bytes_max(self.shared.plan.settings.seed, self.node);
         let open = |builder| {
             bytes_max.into_iter().fold(builder, NodeBuilder::store_bytes_max).open(Store::default())
         };
@@ -453,35 +452,6 @@ impl MemberState {
         }
     }
 
-    /// Waits before the next start attempt, like a service manager's restart delay.
-    pub(crate) async fn restart_delay(&self) {
-        let millis = self.host.random().between(50, 500);
-        sleep(Duration::from_millis(millis)).await;
-    }
-}
-
-impl Member {
-    /// Generates a new key pair for the machine, so that no other member recognizes it.
-    pub(crate) fn replace_key(&self) {
-        let mut random = self.state.host.random();
-        let pair =
-            KeyPair::generate(&mut |bytes| bytes.fill_with(|| random.next().to_le_bytes()[0]));
-        *self.state.new_key_pair.lock().expect("lock is not poisoned") = Some(pair);
-    }
-
-    /// Returns the member's current public key, or `None` if links are unencrypted.
-    pub(crate) fn key(&self) -> Option<PublicKey> {
-        // The topology in a join configuration lists only this member.
-        self.state.join_config().topology.members[0].key
-    }
-
-    /// Replaces the topology file that the machine reads at its next start.
-    pub(crate) fn write_topology(&self, topology: Topology) {
-        *self.state.joined_topology.lock().expect("lock is not poisoned") = Some(topology);
-    }
-}
-
-impl MemberState {
     /// Puts the machine's replacement key pair, if it has one, into a configuration.
     fn use_new_key(&self, config: &mut Config) {
         let new_pair = self.new_key_pair.lock().expect("lock is not poisoned").clone();

@@ -251,7 +251,7 @@ struct Host {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Power {
+pub(crate) enum Power {
     On,
     Off,
 }
@@ -333,25 +333,14 @@ impl NetworkState {
 }
 
 impl Net {
-    /// Handles a killed process: its machine closes all of its connections.
-    pub(crate) fn kill(&self, host: u64) {
-        let now = Instant::now();
+    /// Ends a machine's process. Only a machine that keeps its power closes its connections.
+    pub(crate) fn end_process(&self, host: u64, power: Power) {
         let mut state = self.state();
-        state.close_all(host, now);
-        let waiting =
-            state.hosts.get_mut(&host).expect("the host is a member").end_process(Power::On);
-        // Dropping the unaccepted streams takes the lock, so release the lock first.
-        drop(state);
-        drop(waiting);
-        self.0.relays.forget(host);
-    }
-
-    /// Handles a power cut: the machine's connections vanish without notice to its peers.
-    pub(crate) fn power_cut(&self, host: u64) {
-        let mut state = self.state();
-        state.abandon_all(host);
-        let waiting =
-            state.hosts.get_mut(&host).expect("the host is a member").end_process(Power::Off);
+        match power {
+            Power::On => state.close_all(host, Instant::now()),
+            Power::Off => state.abandon_all(host),
+        }
+        let waiting = state.hosts.get_mut(&host).expect("the host is a member").end_process(power);
         // Dropping the unaccepted streams takes the lock, so release the lock first.
         drop(state);
         drop(waiting);
@@ -445,6 +434,17 @@ impl Net {
         let max_delay_micros = u64::try_from((now - since).min(max_delay).as_micros()).unwrap_or(0);
         let time = now + Duration::from_micros(state.random.below(max_delay_micros + 1));
         state.delay(from, to, time);
+    }
+
+    /// Cuts both directions between two members.
+    pub(crate) fn cut_link(&self, one: u64, other: u64) {
+        self.cut(one, other);
+        self.cut(other, one);
+    }
+
+    pub(crate) fn heal_link(&self, one: u64, other: u64) {
+        self.heal(one, other);
+        self.heal(other, one);
     }
 
     /// Returns whether both directions between two members are open.
@@ -634,14 +634,14 @@ mod tests {
     fn kill_notifies_peer_power_cut_does_not() {
         with_network(|net| async move {
             let (mut dialler, _two, listener) = connect_pair(&net).await;
-            net.kill(2);
+            net.end_process(2, Power::On);
             assert_eq!(
                 read_byte(&mut dialler).await.expect("the peer is notified").expect("an end"),
                 0
             );
             drop((listener, dialler));
             let (mut dialler, _two, _listener) = connect_pair(&net).await;
-            net.power_cut(2);
+            net.end_process(2, Power::Off);
             assert!(read_byte(&mut dialler).await.is_none(), "the peer is not notified");
             write_byte(&mut dialler).await.expect("the peer is not notified");
             net.power_on(2);

@@ -1,101 +1,81 @@
-//! The main task of a member's machine. [`serve`] starts the node and restarts it like a service
-//! manager. It checks the state that each start recovers, and the reason for each stop.
+//! One process of a member. [`serve`] runs the node, and checks the state that each start recovers, and the reason for each stop.
 //!
 //! A machine with an invitation first joins the cluster with its one-time ticket, retrying until it
 //! is admitted or the ticket is withdrawn.
 
 use super::any_node::with_node;
 use super::database::CRASH_IN_LOAD;
+use super::host::Exit;
 use super::member::MemberState;
+use crate::compat::targets::PROCESS;
 use crate::node_sim::checkers::{committed_log, promises};
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
-    count_event, event_count, now, report_violation, trace_note,
+    count_event, event_count, now, report, report_violation, trace_note,
 };
-use crate::node_sim::workloads::operations::SHUTDOWNS;
 use holm_runtime::join::{JoinError, JoinTicket, join};
 use holm_runtime::members::StorageKind;
-use holm_runtime::{Environment, OpenError, Role, Stop};
+use holm_runtime::{Environment, OpenError, Role, Status, Stop};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Starts the member's node, and restarts it whenever it stops. Returns when the member has been
-/// removed from the cluster, or when the node has stopped because of a deliberately corrupted disk.
-pub(crate) async fn serve(state: Arc<MemberState>) {
-    // At the start of the run, only the members of the initial configuration (the founders) run.
-    // Any other machine stays off until an operator adds it.
+/// Joins the cluster if necessary, and runs the member's node until it stops.
+pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
+    // A machine that is no founder stays off until an operator adds it.
     if !state.is_founder.load(Ordering::Relaxed) && now() == 0 {
-        return;
+        return Exit::StayOff;
     }
-    loop {
-        let env = state.env();
-        if !try_join(&state, &env).await {
-            state.restart_delay().await;
-            continue;
-        }
-        match state.open(env).await {
-            Ok(node) => {
-                let status = node.status().borrow().clone();
-                // A member that is repairing a corrupt log may lack entries that it acknowledged.
-                if status.role() == Role::Repairing {
-                    count_event("starts with a log to repair");
-                } else {
-                    state.check_durable(status.last);
-                }
-                if state.storage == StorageKind::Disk {
-                    committed_log::check_disk(&status, &state.host.disk());
-                }
-                // The recovered term must cover every vote and acknowledgement sent before the
-                // restart.
-                promises::check_restart(state.node, status.term);
-                if state.storage == StorageKind::Memory {
-                    configurations::record_start(state.node, status.incarnation.0);
-                }
-                state.incarnation.store(status.incarnation.0, Ordering::Relaxed);
-                state.host.set_handle(Some(node.clone()));
-                let stop = with_node!(node, node => node.stopped().await);
-                state.host.set_handle(None);
-                record_down(state.node, &format!("stopped: {stop}"));
-                // The process has ended, so its pending disk jobs end too.
-                state.host.disk().kill();
-                if state.after_stop(&stop) == AfterStop::Off {
-                    return;
-                }
-            }
-            Err(error) => state.check_open_error(&error),
-        }
-        state.restart_delay().await;
+    let env = state.env();
+    if !try_join(&state, &env).await {
+        return state.restart_later();
     }
+    let Ok(node) = state.open(env).await.inspect_err(|error| state.check_open_error(error)) else {
+        return state.restart_later();
+    };
+    let status = node.status().borrow().clone();
+    state.check_start(&status);
+    state.incarnation.store(status.incarnation.0, Ordering::Relaxed);
+    let stop = with_node!(node, inner => state.host.publish(node.clone(), inner.stopped()).await);
+    record_down(state.node, &format!("stopped: {stop}"));
+    // The process has ended, so its pending disk jobs end too.
+    state.host.disk().kill();
+    state.after_stop(&stop)
 }
 
-/// The service manager's decision after a node has stopped.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum AfterStop {
-    Restart,
-    Off,
-}
+/// The coverage event that explains why a member stops with [`Stop::Shutdown`].
+pub(crate) const SHUTDOWNS: &str = "graceful shutdowns";
 
 /// The names of the checkers in this module.
 const NAME: &str = "no member stops by itself";
 pub(crate) const DURABLE: &str = "durability of acknowledgements";
 
 impl MemberState {
-    /// Checks that a restarted member's log, which ends at `last`, contains everything that the
-    /// member had acknowledged (Raft paper, figure 2).
-    fn check_durable(&self, last: u64) {
-        let (node, acknowledged) = (self.node, self.durable_index.load(Ordering::Relaxed));
-        if last < acknowledged {
-            let message =
-                format!("member {node} acknowledged {acknowledged}, but its log ends at {last}");
-            report_violation(DURABLE, message);
+    fn restart_later(&self) -> Exit {
+        Exit::RestartAfter(Duration::from_millis(self.host.random().between(50, 500)))
+    }
+
+    /// Checks that a start has recovered everything that the member had acknowledged (Raft paper,
+    /// figure 2), unless the member is repairing a corrupt log.
+    fn check_start(&self, status: &Status) {
+        let (node, last, durable) =
+            (self.node, status.last, self.durable_index.load(Ordering::Relaxed));
+        if status.role() == Role::Repairing {
+            count_event("starts with a log to repair");
+        } else if last < durable {
+            report!(DURABLE, "member {node} acknowledged {durable}, but its log ends at {last}");
         }
+        match self.storage {
+            StorageKind::Disk => committed_log::check_disk(status, &self.host.disk()),
+            StorageKind::Memory => configurations::record_start(node, status.incarnation.0),
+        }
+        promises::check_restart(node, status.term);
     }
 
     /// Reports a violation unless an injected fault or a removal explains why the node stopped, and
     /// decides whether to restart it.
-    fn after_stop(&self, stop: &Stop) -> AfterStop {
+    fn after_stop(&self, stop: &Stop) -> Exit {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         match stop {
             Stop::Disk(reason) if reason.contains("has lost data that it acknowledged") => {
@@ -106,19 +86,19 @@ impl MemberState {
             // restart.
             Stop::Disk(_) if is_set(&self.is_suspect) => {
                 count_event("members that a damaged disk stopped");
-                return AfterStop::Off;
+                return Exit::StayOff;
             }
             Stop::Disk(_) if is_set(&self.has_disk_errors) => {
                 count_event("members that a failed sync stopped");
             }
             Stop::Removed(_) if is_set(&self.is_leaving) => {
                 count_event("members that left");
-                return AfterStop::Off;
+                return Exit::StayOff;
             }
             Stop::Shutdown if event_count(SHUTDOWNS) > 0 => {}
             other => report_violation(NAME, format!("member {} stopped: {other}", self.node)),
         }
-        AfterStop::Restart
+        self.restart_later()
     }
 
     /// Reports a violation unless an injected disk fault explains why the node failed to open.
@@ -129,7 +109,7 @@ impl MemberState {
         if !is_expected && !error.to_string().contains(CRASH_IN_LOAD) {
             report_violation(NAME, format!("member {} can't be started: {error}", self.node));
         }
-        tracing::info!(node = self.node, %error, "not opened");
+        tracing::info!(target: PROCESS, node = self.node, %error, "not opened");
     }
 }
 

@@ -6,12 +6,12 @@
 use super::database::Connection;
 use crate::checkers::linearizable::OperationKind;
 use crate::node_sim::checkers::outcomes;
+use crate::node_sim::checkers::outcomes::CommandId;
 use crate::node_sim::context::findings::{count_event, report_violation};
-use crate::node_sim::plan::limits;
+use crate::node_sim::context::{RunState, limits};
 use holm_runtime::{Applied, Index, Position, StateMachine, Table};
 use serde::{Deserialize, Serialize};
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A map of integer registers that checks state machine safety, exactly-once execution, fencing and
@@ -85,18 +85,24 @@ impl Change {
 const NAME: &str = "state machine safety";
 const VERSIONS: &str = "versions rise once and in order";
 
-std::thread_local! {
-    /// The hash that the first replica computed after each number of commands.
-    static HASHES: RefCell<BTreeMap<u64, u64>> = RefCell::default();
-    /// The client and sequence number of each command that was retried after its key had expired.
-    static LATE_RETRIES: RefCell<BTreeSet<(u64, u64)>> = RefCell::default();
-}
+/// The hash that the first replica computed after each number of commands.
+#[derive(Default)]
+struct Hashes(BTreeMap<u64, u64>);
+
+impl RunState for Hashes {}
 
 impl Command {
-    /// Returns whether the command was retried after its idempotency key had expired, in which case
-    /// the reply names the index of the retry.
+    /// Returns a command without padding.
+    pub(crate) const fn new((client, number): CommandId, register: u64, change: Change) -> Self {
+        Self { client, number, register, change, padding: Vec::new() }
+    }
+
+    pub(crate) const fn id(&self) -> CommandId {
+        (self.client, self.number)
+    }
+
     pub(crate) fn was_retried_late(&self) -> bool {
-        LATE_RETRIES.with_borrow(|late| late.contains(&(self.client, self.number)))
+        outcomes::was_retried_late(self.id())
     }
 }
 
@@ -108,6 +114,10 @@ impl Register {
     /// Returns whether the client's command with this sequence number has been applied.
     pub(crate) fn has_applied(&self, client: u64, number: u64) -> bool {
         self.commands.contains_key(&(client, number))
+    }
+
+    pub(super) fn check_batches(&self) {
+        outcomes::check_batches(|id| self.commands.contains_key(&id));
     }
 
     /// Returns the table of each client's latest command, without the expired entries.
@@ -146,7 +156,7 @@ impl Register {
     /// commands.
     fn check_hash(&self) {
         let Self { applied, hash, .. } = self;
-        let expected = HASHES.with_borrow_mut(|hashes| *hashes.entry(*applied).or_insert(*hash));
+        let expected = Hashes::with(|Hashes(hashes)| *hashes.entry(*applied).or_insert(*hash));
         if expected != *hash {
             report_violation(
                 NAME,
@@ -171,11 +181,9 @@ impl StateMachine for Register {
             // Holm guarantees nothing for a retry after the retention.
             if self.now >= *applied_at + limits::retention() {
                 count_event("retries after the retention");
-                LATE_RETRIES.with_borrow_mut(|late| late.insert((command.client, command.number)));
-                outcomes::record_applied(
-                    command.id(),
-                    Applied { reply: *reply, index: self.index },
-                );
+                outcomes::record_late_retry(command.id());
+                let applied = Applied { reply: *reply, index: self.index };
+                outcomes::record_applied(command.id(), applied);
                 return *reply;
             }
             let Command { client, number, .. } = command;
@@ -257,7 +265,7 @@ impl StateMachine for Register {
     /// Expires the table's entries up to the new log time, and checks that exactly the entries
     /// within their TTL remain.
     fn advance(&mut self, position: Position) {
-        outcomes::check_batches(self);
+        self.check_batches();
         let is_live = |row: &holm_runtime::TableEntry<'_, u64, Latest>| {
             row.value.is_some_and(|(_, applied_at)| position.time < *applied_at + LATEST_TTL)
         };

@@ -22,6 +22,7 @@ use super::frozen::uncompressed_bytes;
 use super::{Replica, ReplicaError};
 use crate::state::envelope::Envelope;
 use bytes::{Buf, Bytes};
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term, bug};
 use holm_state::machine::StateMachine;
 use std::io::{self, Write};
@@ -148,9 +149,7 @@ impl<S: StateMachine> Replica<S> {
         }
         #[allow(unused_mut, reason = "an injected bug modifies it")]
         let mut floor = index.0;
-        if cfg!(madsim) {
-            tracing::trace!(target: "holm::apply", cluster = self.system.name(), floor);
-        }
+        probe::emit(|| Probe::EpochStarted { cluster: self.system.name(), floor: index });
         bug!(RevisionsNotRaised => floor = 0);
         if !self.is_stored(index) {
             match self.transaction()? {

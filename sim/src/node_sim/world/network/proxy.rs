@@ -8,8 +8,7 @@
 //! - The dial succeeds exactly if the proxy opens a tunnel. No error contains the password.
 
 use crate::common::random::Random;
-use crate::node_sim::context::findings::count_event;
-use crate::node_sim::workloads::clients::ensure;
+use crate::node_sim::context::findings::{count_event, ensure};
 use holm_runtime::{BoxFuture, Environment, Listener, Network, Stream};
 use holm_transport::{Proxy, RelayedFrame};
 use std::collections::BTreeSet;

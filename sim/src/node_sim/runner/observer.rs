@@ -1,0 +1,64 @@
+//! Routes the members' [`Probe`]s to the checkers, the coverage counters and the trace.
+
+use super::log_line::current_member;
+use crate::node_sim::checkers::{committed_log, promises, relay_sessions, witness};
+use crate::node_sim::context::conditions::uses_store;
+use crate::node_sim::context::findings::count_event;
+use crate::node_sim::context::{cluster, configurations};
+use crate::node_sim::workloads::backups::RESTORED_NODE_ID;
+use crate::node_sim::workloads::store;
+use crate::node_sim::world::host::CLUSTER_NAME;
+use holm_raft_core::MemberId;
+use holm_raft_core::probe::Probe;
+
+pub(super) fn observe(probe: Probe<'_>) {
+    match probe {
+        // Ignore the separate clusters that backups are restored into.
+        Probe::Iteration { member: MemberId { node, .. }, .. }
+        | Probe::Synced { node, .. }
+        | Probe::Committed { node, .. }
+            if node.0 == RESTORED_NODE_ID => {}
+        Probe::Applying { cluster, .. } | Probe::EpochStarted { cluster, .. }
+            if cluster != CLUSTER_NAME || !uses_store() => {}
+        Probe::Sent(message) => {
+            witness::check_sent(message);
+            promises::check_message(message);
+            cluster::record_sent(message);
+        }
+        Probe::Received(message) => cluster::record_received(message),
+        Probe::Iteration { member, status, applied, newest } => {
+            configurations::record_latest(member.node.0, newest);
+            configurations::record_commit(member.node.0, status.committed.0);
+            promises::check_iteration(member.node.0, status.term.0, status.durable.0);
+            cluster::record_iteration(member, status, applied);
+        }
+        Probe::Synced { node, last } => promises::record_synced(node.0, last.0),
+        Probe::Committed { node, entry } => committed_log::record(node.0, entry),
+        Probe::Applying { index, time, command, .. } => {
+            store::record_entry(index.0, time.0, command)
+        }
+        Probe::EpochStarted { floor, .. } => store::record_epoch(floor.0),
+        Probe::SnapshotTaken => count_event("snapshots taken"),
+        Probe::SnapshotInstalled => count_event("snapshots installed"),
+        Probe::RepairOffered => witness::check_repair_offer(current_member()),
+        Probe::Readmitting => count_event("members in memory let in again"),
+        Probe::WitnessMessage(message) => witness::check_received(message),
+        Probe::WitnessControl(bytes) => witness::check_control(bytes),
+        Probe::PeerReached { peer, boot } => {
+            relay_sessions::record_reachable(current_member(), peer.0, boot);
+        }
+        Probe::RouteChanged => count_event("ways changed"),
+        Probe::RelaySessionEstablished { is_renewal } => {
+            count_event("sessions through others");
+            if is_renewal {
+                count_event("sessions renewed");
+            }
+        }
+        Probe::PayloadEncrypted { peer, boot } => {
+            relay_sessions::check_encrypted(current_member(), peer.0, boot);
+        }
+        Probe::FrameAccepted { source, boot, exchange, number } => {
+            relay_sessions::check_accepted(current_member(), (source.0, boot), (exchange, number));
+        }
+    }
+}
