@@ -362,9 +362,9 @@ pub struct Failed {
 }
 
 impl Failed {
-    /// Shrinks a failing script (a schedule with its clients' commands) and reports the result. If
-    /// the failure does not reproduce on `subject`, the state machine under test, reports the
-    /// original script and notes the nondeterminism.
+    /// Shrinks a failing script and reports the result. If the failure does not reproduce on
+    /// `subject`, the state machine under test, reports the original script and notes the
+    /// nondeterminism.
     fn shrink_and_report<M: StateMachine>(
         script: Script,
         original: Violation,
@@ -389,9 +389,9 @@ impl Failed {
         }
     }
 
-    /// Builds the failure report for a script (a schedule with its clients' commands), without
-    /// shrinking the script. If `HOLM_VIEW` is set, runs the script again with tracing, and writes
-    /// the trace as an HTML page to the file that the variable names.
+    /// Builds the failure report for a script, without shrinking the script. If `HOLM_VIEW` is set,
+    /// runs the script again with tracing, and writes the trace as an HTML page to the file that
+    /// the variable names.
     fn new<M: StateMachine>(
         script: &Script,
         violation: Violation,

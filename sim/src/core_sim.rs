@@ -191,7 +191,6 @@ impl Simulation {
     /// Creates a run of `plan` at time 0, with all members stopped. `guests` creates replicas of
     /// the application's state machine, if the run tests one.
     fn new(plan: Plan, tracing: Tracing, guests: Option<Arc<dyn GuestFactory>>) -> Self {
-        // 3 distinguishes the members' random streams from other uses of the seed.
         let mut streams = RandomStreams::new(&plan, 3, plan.islands.len());
         let members: Vec<Member> = (0..plan.islands.len())
             .map(|member_idx| {
@@ -330,7 +329,7 @@ impl Simulation {
             SimEvent::Deliver(slot) => self.deliver(slot, event),
             SimEvent::DiskJobDone(slot) => {
                 let member_idx = self.jobs.get(slot).member_idx;
-                // `paused` counts the active pause faults. Defer the job until the member resumes.
+                // Defer the job until the member resumes.
                 if self.members[member_idx].paused > 0 {
                     self.backlogs[member_idx].push(event);
                     return;
@@ -355,8 +354,8 @@ impl Simulation {
     }
 
     /// Runs the final checks and builds the run's outcome. The clients' history must be
-    /// linearizable, log time (the timestamps in the entries) must not have run too fast, and at
-    /// least two entries must have been committed.
+    /// linearizable, log time must not have run too fast, and at least two entries must have been
+    /// committed.
     fn finish(mut self) -> Outcome {
         if self.violation.is_none()
             && let Err(violation) = self.checkers.history.check()

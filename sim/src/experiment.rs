@@ -31,7 +31,7 @@ mod units;
 
 pub use report::{Report, Summary};
 
-use crate::Violation;
+use crate::common::violation::Violation;
 use crate::protocol::Protocol;
 use holm_runtime::topology::FileError;
 use indicatif::{ProgressBar, ProgressStyle};

@@ -6,6 +6,10 @@
 //! [plan](plan::Plan). After the last fault the cluster must recover in bounded time, and no
 //! invariant may be violated at any point.
 //!
+//! An *island* is a group of members with the same dialling rules. The *founders* are the members
+//! of the first configuration, and the *nemesis* injects the faults. Holm's glossary has the other
+//! terms.
+//!
 //! Any build can generate, parse and format plans. Running a plan requires `--cfg madsim`.
 
 pub mod action;

@@ -24,8 +24,9 @@ mod holm;
 
 pub use self::holm::Holm;
 
+use crate::common::schedule::shrink::Shrunk;
+use crate::common::violation::Violation;
 use crate::core_sim::plan::Plan;
-use crate::{Shrunk, Violation};
 use black_box::Cluster;
 use std::fmt;
 use std::ops::Range;

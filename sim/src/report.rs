@@ -63,8 +63,6 @@ impl Coverage {
         if self.world == World::Node {
             return BTreeSet::new();
         }
-        // `taken` counts received messages by role and kind; `became` counts transitions by old and
-        // new role.
         let reached = |table: &[Vec<u64>], row: usize, column: usize| {
             table.get(row).and_then(|row| row.get(column)).is_some_and(|count| *count > 0)
         };

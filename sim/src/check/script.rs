@@ -34,10 +34,9 @@ pub(crate) struct Script {
 const FIRST_COMMAND_ID: u64 = 1 << 40;
 
 impl Script {
-    /// Generates the script (schedule and commands) of a seed. Each scheduled write becomes an
-    /// `AddTo` action, which is only a placeholder for an application command: its unique `value`
-    /// identifies the command. The commands themselves are generated and recorded when the script
-    /// runs.
+    /// Generates the script of a seed. Each scheduled write becomes an `AddTo` action, which is
+    /// only a placeholder for an application command: its unique `value` identifies the command.
+    /// The commands themselves are generated and recorded when the script runs.
     pub(super) fn generate(seed: u64, overrides: &Overrides) -> Self {
         let mut plan = Plan::generate_with(seed, Mode::Within, overrides);
         // Identifiers count up from a base that depends on the seed (random stream 5).

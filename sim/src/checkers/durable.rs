@@ -183,7 +183,7 @@ pub fn check_reopen(me: MemberId, first: &Opened, second: &Opened) -> Check {
 /// Fails if the entry is not durable, because a restart could leave the member's state ahead of its
 /// log.
 pub fn check_apply(me: MemberId, index: Index, log: &LogModel) -> Check {
-    // `acked` is the log's durable state. Entries up to its `start` are covered by a snapshot.
+    // Entries up to its `start` are covered by a snapshot.
     let durable_index = log.acked.last.index.max(log.acked.start.index);
     ensure((index <= durable_index).into(), APPLIED, || {
         format!(
@@ -212,8 +212,7 @@ pub fn check_outgoing(message: &Message, log: &LogModel) -> Check {
         // An acknowledgement from an earlier term is exempt: the log may since have dropped entries
         // that were durable then.
         Body::Appended { matched } if message.term >= log.hard_state.term => {
-            // `acked` is the log's durable state. Entries up to its `start` are covered by a
-            // snapshot.
+            // Entries up to its `start` are covered by a snapshot.
             let acked = &log.acked;
             let is_term_durable = acked.hard_state.term >= message.term;
             let is_index_durable = acked.last.index >= matched || acked.start.index >= matched;

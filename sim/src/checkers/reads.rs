@@ -246,7 +246,7 @@ impl Rounds {
 }
 
 /// Checks the guarantees behind leader leases. Tracks leader contact, leadership transfers, and
-/// lease promises (the times for which followers promise not to join an election).
+/// lease promises.
 #[derive(Debug, Default)]
 pub struct Leases {
     /// The leaders that have sent `TimeoutNow`, with their terms.

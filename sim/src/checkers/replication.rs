@@ -172,8 +172,8 @@ impl Committed {
         Ok(())
     }
 
-    /// Checks that the log time (the timestamp) of the latest committed entry is at most `millis`,
-    /// the total time that can have passed on the leaders' clocks.
+    /// Checks that the log time of the latest committed entry is at most `millis`, the total time
+    /// that can have passed on the leaders' clocks.
     ///
     /// # Errors
     /// Fails if log time has advanced further.
@@ -183,8 +183,8 @@ impl Committed {
         })
     }
 
-    /// Records the log time (the timestamp) of the next committed entry, and checks that log time
-    /// does not decrease.
+    /// Records the log time of the next committed entry, and checks that log time does not
+    /// decrease.
     fn advance_log_time(&mut self, entry: Option<&Entry>) -> Check {
         let Some(entry) = entry else { return Ok(()) };
         let (id, previous_time) = (entry.id, std::mem::replace(&mut self.time, entry.time));

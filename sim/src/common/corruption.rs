@@ -31,7 +31,7 @@ pub(crate) fn corrupt_newest_segment(disk: &SimDisk, random: &mut Random) {
 }
 
 /// Applies one random kind of corruption to the newest log segment. Fails if the segment or the
-/// commit hint (the file `committed`, which records the log's progress) is missing.
+/// commit hint is missing.
 fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
     let files = disk.attach();
     files.open("committed")?;

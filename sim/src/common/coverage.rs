@@ -43,26 +43,24 @@ pub struct Coverage {
 impl Coverage {
     /// Counts a scheduled action that took effect.
     pub(crate) fn count_action(&mut self, keyword: &'static str) {
-        if let Some(count) = self.happened.get_mut(keyword) {
-            *count += 1;
-        } else {
-            self.happened.insert(keyword.to_owned(), 1);
-        }
+        increment(&mut self.happened, keyword);
     }
 
     pub(crate) fn count_event(&mut self, name: &'static str) {
-        match self.others.get_mut(name) {
-            Some(count) => *count += 1,
-            None => _ = self.others.insert(name.to_owned(), 1),
-        }
+        increment(&mut self.others, name);
     }
 
     pub(crate) fn count_message(&mut self, role: &str, kind: &str) {
-        increment(&mut self.taken, (index_of(ROLES, role), KINDS.len()), index_of(KINDS, kind));
+        add_count(&mut self.taken, (index_of(ROLES, role), KINDS.len()), index_of(KINDS, kind), 1);
     }
 
     pub(crate) fn count_transition(&mut self, before: &str, after: &str) {
-        increment(&mut self.became, (index_of(ROLES, before), ROLES.len()), index_of(ROLES, after));
+        add_count(
+            &mut self.became,
+            (index_of(ROLES, before), ROLES.len()),
+            index_of(ROLES, after),
+            1,
+        );
     }
 
     /// Parses coverage from its JSON form.
@@ -76,8 +74,6 @@ impl Coverage {
 }
 
 impl AddAssign<&Self> for Coverage {
-    /// Adds all counters of `other`: actions (`happened`), other events, received messages
-    /// (`taken`) and role transitions (`became`).
     fn add_assign(&mut self, other: &Self) {
         for (keyword, count) in &other.happened {
             *self.happened.entry(keyword.clone()).or_default() += count;
@@ -102,10 +98,6 @@ pub(crate) fn index_of(names: &[&str], name: &str) -> usize {
     names.iter().position(|entry| *entry == name).expect("the name is listed")
 }
 
-fn increment(table: &mut Vec<Vec<u64>>, row: (usize, usize), column: usize) {
-    add_count(table, row, column, 1);
-}
-
 /// Adds `count` to a cell of a table with one row per role, growing the table as needed.
 fn add_count(table: &mut Vec<Vec<u64>>, (row, width): (usize, usize), column: usize, count: u64) {
     if table.len() <= row {
@@ -115,4 +107,11 @@ fn add_count(table: &mut Vec<Vec<u64>>, (row, width): (usize, usize), column: us
         table[row].resize(width, 0);
     }
     table[row][column] += count;
+}
+
+fn increment(counts: &mut BTreeMap<String, u64>, name: &str) {
+    match counts.get_mut(name) {
+        Some(count) => *count += 1,
+        None => _ = counts.insert(name.to_owned(), 1),
+    }
 }

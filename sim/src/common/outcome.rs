@@ -67,9 +67,11 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Returns the name of the failed checker if its failure is expected because the disks of a
-    /// majority failed. With lost or irreparable disks, nothing can be committed. With disks that
-    /// ignore syncs, a power cut loses acknowledged writes and votes.
+    /// Returns the name of the failed checker if `mode` explains the failure, and otherwise `None`.
+    ///
+    /// Only [`Mode::BeyondDisks`] explains any failure. Liveness may fail there, because a majority
+    /// of the disks is lost. If the disks also ignored syncs, a power cut loses acknowledged writes
+    /// and votes, so the checkers that rely on durability may fail too.
     #[must_use]
     pub fn expected_violation(&self, mode: Mode) -> Option<&'static str> {
         let checker = self.violation.as_ref()?.checker;

@@ -35,8 +35,7 @@ pub(super) struct Clients {
     requests_by_member: Vec<Vec<(RequestNumber, u64, u64)>>,
     /// The simulated time at which a request last completed.
     pub(super) last_completed_at: u64,
-    /// The clients of the guest (the application's state machine under test), if the run has a
-    /// guest.
+    /// The clients of the guest, if the run has a guest.
     guest_clients: Option<Box<dyn GuestClients>>,
 }
 
@@ -119,8 +118,8 @@ impl Simulation {
     }
 
     /// Starts the next queued request of `client`, unless the client has one in flight, and records
-    /// the request in the linearizability history. If the run has a guest (an application's state
-    /// machine under test), each write also carries a command for the guest.
+    /// the request in the linearizability history. If the run has a guest, each write also carries
+    /// a command for the guest.
     fn send_next(&mut self, client: u64) {
         let clients = &mut self.clients;
         let Some(state) = clients.clients.get_mut(&client) else { return };
@@ -459,9 +458,8 @@ impl Simulation {
         }
     }
 
-    /// Reports a completed request to the clients of the guest (the application's state machine
-    /// under test), if the run has a guest. The clients check the reply to a write, or the state
-    /// that a read observed.
+    /// Reports a completed request to the clients of the guest, if the run has a guest. The clients
+    /// check the reply to a write, or the state that a read observed.
     fn notify_guest_client(&mut self, client: u64, current: &InFlightRequest) -> Check {
         let Some(guest_clients) = &mut self.clients.guest_clients else { return Ok(()) };
         let _scope = active_member::leave();

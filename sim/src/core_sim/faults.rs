@@ -117,7 +117,6 @@ impl Simulation {
             // Cuts the power `cuts` times, each time within `operations` disk operations.
             Action::LightsOut { member, operations, cuts } => {
                 let seed = self.streams.stream(index_of_member(member), self.now).next();
-                // 4 selects an independent random stream for the timing of the cuts.
                 let random = Random::new(seed, 4);
                 self.members[index_of_member(member)].cut_power_within(
                     operations,
@@ -268,7 +267,6 @@ impl Simulation {
                 self.restart(member_idx);
             }
             Action::Rate { member, .. } => {
-                // 1,000 thousandths is the normal rate.
                 self.members[index_of_member(member)].clock.set_rate(self.now, 1_000);
             }
             other => self.change_links(action_idx, &other, Phase::End),
@@ -381,7 +379,7 @@ impl Simulation {
     /// Cuts a member's power. Counts a coverage event if the cut interrupts a log write that
     /// contains both a new term and entries.
     pub(super) fn cut_power(&mut self, member_idx: usize) {
-        if self.members[member_idx].shadow.has_mixed_write_in_flight() {
+        if self.members[member_idx].log_model.has_mixed_write_in_flight() {
             self.coverage.count_event("power cut in a mixed batch");
         }
         self.members[member_idx].power_cut();
@@ -403,13 +401,13 @@ impl Simulation {
     }
 
     /// Replaces the member's disk with an empty one, so that the member returns as a new
-    /// incarnation (a new identity with the same node id). Keeps the model of the old log
-    /// (`shadow`), because the checker for commit quorums still counts that log's acknowledgements.
+    /// incarnation. Keeps the model of the old log, because the checker for commit quorums still
+    /// counts that log's acknowledgements.
     pub(super) fn wipe_disk(&mut self, member_idx: usize) {
         let seed = self.streams.stream(member_idx, self.now).next();
         let settings = self.plan.settings.clone();
         let member = &self.members[member_idx];
-        self.lost_disks.push((member.me, member.shadow.clone()));
+        self.lost_disks.push((member.me, member.log_model.clone()));
         self.members[member_idx].wipe(&settings, seed);
         self.members[member_idx].stalls = 0;
         let node = member_idx as u64 + 1;

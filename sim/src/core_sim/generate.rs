@@ -49,7 +49,6 @@ impl Plan {
 
     /// Generates the plan for `seed`, with `overrides` replacing some of the random choices.
     pub(crate) fn generate_with(seed: u64, mode: Mode, overrides: &Overrides) -> Self {
-        // The second argument of `Random::new` selects an independent stream of the same seed.
         let mut random = Random::new(seed, 1);
         let random = &mut random;
         let mut settings = sample_settings(seed, random);
@@ -58,16 +57,14 @@ impl Plan {
             settings.set_mode(mode);
             settings.drift = 0;
         }
-        // `emphasis` is the combination of faults on which this run focuses.
-        let emphasis = Focus::sample(&mut settings, random);
+        let focus = Focus::sample(&mut settings, random);
         overrides.apply(&mut settings, random);
-        // `islands` holds, for each member, the number of the network that the member is on.
         let (islands, links) = match &overrides.topology {
             Some(fixed) => {
                 fixed.apply(&mut settings, random);
                 fixed.sample_links(random)
             }
-            None if emphasis.is_undisturbed(&settings) => {
+            None if focus.is_undisturbed(&settings) => {
                 topology::one_island(settings.members, random)
             }
             None => topology::sample(settings.members, settings.voters, random),
@@ -78,11 +75,11 @@ impl Plan {
         if mode == Mode::Within && Random::new(seed, 11).one_in(3) {
             settings.set_variation(Variation::Settings);
         }
-        let mut actions = sample_faults(&settings, &islands, emphasis, random);
-        actions.extend(emphasis.scenarios(&settings, random));
-        actions.extend(sample_operator_actions(&settings, emphasis, random));
-        actions.extend(sample_client_requests(&settings, emphasis, random));
-        if mode == Mode::Within && !emphasis.is_undisturbed(&settings) {
+        let mut actions = sample_faults(&settings, &islands, focus, random);
+        actions.extend(focus.scenarios(&settings, random));
+        actions.extend(sample_operator_actions(&settings, focus, random));
+        actions.extend(sample_client_requests(&settings, focus, random));
+        if mode == Mode::Within && !focus.is_undisturbed(&settings) {
             let run = (seed, settings.voters, settings.faults_end);
             let isolate = |member, lasting| Action::Isolate { member, lasting };
             let kill = |member, lasting| Action::Kill { member, lasting };
@@ -199,16 +196,16 @@ fn sample_settings(seed: u64, random: &mut Random) -> Settings {
 }
 
 /// Enables a random subset of the fault kinds, and schedules faults of each enabled kind at random
-/// times (in microseconds) in the safety phase, the part of a run with faults. `emphasis` makes
-/// some kinds frequent.
+/// times (in microseconds) in the safety phase, the part of a run with faults. `focus` makes some
+/// kinds frequent.
 fn sample_faults(
     settings: &Settings,
     islands: &[u64],
-    emphasis: Focus,
+    focus: Focus,
     random: &mut Random,
 ) -> Vec<(u64, Action)> {
     let mut actions = Vec::new();
-    let is_fault_free = random.one_in(16) || emphasis.is_undisturbed(settings);
+    let is_fault_free = random.one_in(16) || focus.is_undisturbed(settings);
     let classes = [Class::Link, Class::Process, Class::Disk, Class::Clock];
     for class in classes {
         // Runs whose clocks exceed the drift bound get only faults that can break leases.
@@ -219,7 +216,7 @@ fn sample_faults(
             let is_enabled = is_class_enabled && random.below(100) < 45;
             // Clock drift and isolated leaders are the faults that can break leases.
             let threatens_leases = exceeds_drift && ["rate", "isolate-leader"].contains(word);
-            let is_frequent = emphasis.is_frequent(word);
+            let is_frequent = focus.is_frequent(word);
             if !is_enabled && !threatens_leases && !is_frequent {
                 continue;
             }
@@ -282,31 +279,29 @@ fn make_effective(fault: Action, settings: &Settings) -> Action {
             let timeout = settings.election_ticks * settings.tick;
             Action::IsolateLeader { lasting: timeout + duration % (4 * timeout) }
         }
-        Action::Part { a, b, lasting: duration } if a == b => {
-            Action::Isolate { member: a, lasting: duration }
-        }
-        Action::HalfOpen { a, b, lasting: duration } if a == b => {
-            Action::Isolate { member: a, lasting: duration }
-        }
-        Action::Flap { a, b, lasting: duration, .. } if a == b => {
-            Action::Isolate { member: a, lasting: duration }
+        Action::Part { a, b, lasting }
+        | Action::HalfOpen { a, b, lasting }
+        | Action::Flap { a, b, lasting, .. }
+            if a == b =>
+        {
+            Action::Isolate { member: a, lasting }
         }
         other => other,
     }
 }
 
 /// Enables a random subset of the operator actions, and schedules them at random times (in
-/// microseconds) before the faults end. `emphasis` makes some actions frequent.
+/// microseconds) before the faults end. `focus` makes some actions frequent.
 fn sample_operator_actions(
     settings: &Settings,
-    emphasis: Focus,
+    focus: Focus,
     random: &mut Random,
 ) -> Vec<(u64, Action)> {
     let mut actions = Vec::new();
-    let is_class_enabled = random.below(100) < 60 && !emphasis.is_undisturbed(settings);
+    let is_class_enabled = random.below(100) < 60 && !focus.is_undisturbed(settings);
     let kinds = Action::KEYWORDS.iter().filter(|(_, kind_class, _)| *kind_class == Class::Operator);
     for (word, ..) in kinds {
-        let is_frequent = emphasis.is_frequent(word);
+        let is_frequent = focus.is_frequent(word);
         if !is_frequent && (!is_class_enabled || random.below(100) >= 50) {
             continue;
         }
@@ -336,29 +331,28 @@ fn sample_operator_actions(
 const BURST: u64 = 10;
 
 /// Generates the client workload: the number of clients, the mix of writes, reads and lease reads,
-/// and the time of each request in microseconds. `emphasis` is the combination of faults on which
-/// the run focuses.
+/// and the time of each request in microseconds.
 fn sample_client_requests(
     settings: &Settings,
-    emphasis: Focus,
+    focus: Focus,
     random: &mut Random,
 ) -> Vec<(u64, Action)> {
     let mut actions = Vec::new();
     // Runs whose clocks exceed the drift bound send many lease reads, to provoke stale ones.
     let exceeds_drift = settings.mode() == Mode::BeyondDrift;
     let sampled = random.pick(&[10, 40, 70]);
-    let read_percent = if exceeds_drift || emphasis == Focus::Leases { 60 } else { sampled };
+    let read_percent = if exceeds_drift || focus == Focus::Leases { 60 } else { sampled };
     let sampled = random.pick(&[0, 50, 100]);
-    let lease_percent = if exceeds_drift || emphasis == Focus::Leases { 100 } else { sampled };
+    let lease_percent = if exceeds_drift || focus == Focus::Leases { 100 } else { sampled };
     // Sometimes use many clients: each client has only one request in flight, so only many clients
     // can pile up writes at a leader without a quorum. Skip this if replication is so slow that the
     // clients would only retry.
     let is_fast = settings.append_entries_max * settings.inflight_appends_max >= 24;
     let has_many_clients =
-        !exceeds_drift && is_fast && random.one_in(if emphasis.has_partitions() { 1 } else { 3 });
+        !exceeds_drift && is_fast && random.one_in(if focus.has_partitions() { 1 } else { 3 });
     let mut value = 0;
     // With at least one client per member, some client always reaches an isolated member.
-    let client_count = match emphasis {
+    let client_count = match focus {
         _ if exceeds_drift => settings.members,
         Focus::PageCache => 12,
         Focus::FewCommands | Focus::LateEntries => 2,
@@ -368,11 +362,9 @@ fn sample_client_requests(
     };
     for client in 1..=client_count {
         // `gap` is the typical interval between two requests of this client.
-        let gap = match emphasis {
+        let gap = match focus {
             _ if exceeds_drift => 20_000,
-            _ if has_many_clients
-                || matches!(emphasis, Focus::StaleMinority | Focus::LateEntries) =>
-            {
+            _ if has_many_clients || matches!(focus, Focus::StaleMinority | Focus::LateEntries) => {
                 200_000
             }
             Focus::FewCommands => 500_000,
@@ -383,7 +375,7 @@ fn sample_client_requests(
         // A client sends to its home member, unless the client roams among random members.
         let home = 1 + client % settings.members;
         let roams = !exceeds_drift && random.one_in(4);
-        let operations_max = match emphasis {
+        let operations_max = match focus {
             Focus::LateEntries => 24,
             _ if has_many_clients => 12,
             _ => 56,
@@ -417,7 +409,7 @@ fn sample_client_requests(
             };
             actions.push((time, op));
             time += random.between(gap / 4, gap * 2);
-            if number.is_multiple_of(BURST) && !exceeds_drift && emphasis != Focus::LateEntries {
+            if number.is_multiple_of(BURST) && !exceeds_drift && focus != Focus::LateEntries {
                 time += random.between(idle_micros / 2, idle_micros * 3 / 2);
             }
         }

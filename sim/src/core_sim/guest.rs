@@ -24,7 +24,7 @@ pub(crate) trait Guest: Send {
     fn as_any(&self) -> &dyn Any;
 }
 
-/// Creates a run's guests (replicas of the application's state machine) and their clients.
+/// Creates a run's guests and their clients.
 pub(crate) trait GuestFactory: Send + Sync {
     /// Restores a replica of the application's state machine from `snapshot`, or creates one with
     /// the initial state if `snapshot` is `None`.
@@ -33,8 +33,7 @@ pub(crate) trait GuestFactory: Send + Sync {
     fn clients(&self) -> Box<dyn GuestClients>;
 }
 
-/// The clients of the guest (the application's state machine) in one run. Each client has one
-/// request in flight at a time.
+/// The clients of the guest in one run. Each client has one request in flight at a time.
 pub(crate) trait GuestClients: Send {
     /// Generates the encoded command for the application's state machine. A client appends that
     /// command to `carrier`, a command for the simulator's built-in state machine.
@@ -58,7 +57,7 @@ pub(crate) struct GuestApplied {
 }
 
 /// A member's applied state: the simulator's built-in state machine and, if the run has one, the
-/// guest (the application's state machine under test).
+/// guest.
 pub(super) struct GuestState {
     pub(super) machine: Machine,
     guest: Option<Box<dyn Guest>>,
@@ -80,9 +79,9 @@ impl GuestState {
         Ok(Self { machine: Machine::default(), guest })
     }
 
-    /// Applies a log entry to the built-in state machine and to the guest (the application's state
-    /// machine under test), if any. The guest does not see duplicate commands. A no-op entry only
-    /// advances the guest to the entry's index and timestamp.
+    /// Applies a log entry to the built-in state machine and to the guest, if any. The guest does
+    /// not see duplicate commands. A no-op entry only advances the guest to the entry's index and
+    /// timestamp.
     ///
     /// Returns the command and its result, or `None` if the entry is not a command or is older than
     /// its client's latest command.
@@ -112,8 +111,8 @@ impl GuestState {
         Ok(Some((command, Applied { reply, guest })))
     }
 
-    /// Encodes the built-in state machine and the guest (the application's state machine), if any,
-    /// as one snapshot. `salt` varies the padding: equal states with equal `salt` have equal bytes.
+    /// Encodes the built-in state machine and the guest, if any, as one snapshot. `salt` varies the
+    /// padding: equal states with equal `salt` have equal bytes.
     pub(super) fn snapshot(&self, salt: u64) -> Result<Bytes, Violation> {
         let builtin = self.machine.snapshot(salt);
         let Some(guest) = self.guest_snapshot()? else { return Ok(builtin) };
@@ -124,20 +123,19 @@ impl GuestState {
         Ok(bytes.into())
     }
 
-    /// Returns the encoded state of the guest (the application's state machine), if the run has
-    /// one.
+    /// Returns the encoded state of the guest, if the run has one.
     pub(super) fn guest_snapshot(&self) -> Result<Option<Bytes>, Violation> {
         self.guest.as_ref().map(|guest| guest.snapshot()).transpose()
     }
 
-    /// Returns the guest (the application's state machine), if the run has one.
+    /// Returns the guest, if the run has one.
     pub(super) fn as_guest(&self) -> Option<&dyn Guest> {
         self.guest.as_deref()
     }
 
-    /// Restores the state from the snapshot `bytes`. If the run has a guest (an application's state
-    /// machine under test), the snapshot holds a length, the built-in state of that length, and the
-    /// guest's state. The restored guest must encode to the same bytes again.
+    /// Restores the state from the snapshot `bytes`. If the run has a guest, the snapshot holds a
+    /// length, the built-in state of that length, and the guest's state. The restored guest must
+    /// encode to the same bytes again.
     pub(super) fn restore(
         guests: Option<&dyn GuestFactory>,
         bytes: &[u8],

@@ -260,7 +260,7 @@ impl Simulation {
     }
 
     /// Runs the checkers on the changes in a member's state since its previous iteration.
-    /// `member.shadow` is the checkers' model of the member's log.
+    /// `member.log_model` is the checkers' model of the member's log.
     fn check_member(&mut self, member_idx: usize) -> Check {
         let member = &self.members[member_idx];
         let Some(running) = &member.running else { return Ok(()) };
@@ -278,9 +278,9 @@ impl Simulation {
         let member = &self.members[member_idx];
         replication::check_transition(me, &before, &after)?;
         // If the disk is full, an installed snapshot may not have replaced the log yet.
-        if member.shadow.last().index >= after.start.index {
+        if member.log_model.last().index >= after.start.index {
             let committed = (before.committed.next(), after.committed);
-            self.checkers.committed.record_commit(committed, after.term, &member.shadow)?;
+            self.checkers.committed.record_commit(committed, after.term, &member.log_model)?;
         }
         if before.role != after.role {
             self.coverage.count_transition(before.role, after.role);
@@ -309,15 +309,20 @@ impl Simulation {
             if !running.raft.configuration().is_voter(me) {
                 self.coverage.count_event("led without a vote");
             }
-            election::check_new_leader(after.term, me, &member.shadow, &self.checkers.committed)?;
+            election::check_new_leader(
+                after.term,
+                me,
+                &member.log_model,
+                &self.checkers.committed,
+            )?;
         } else if after.committed > before.committed {
-            // Checks the commit under one configuration, against the checkers' models (`shadow`) of
-            // all logs. Lost disks count too, because their acknowledgements were valid when sent.
+            // Checks the commit under one configuration, against the checkers' models of all logs.
+            // Lost disks count too, because their acknowledgements were valid when sent.
             let commits = |configuration| {
-                let (term, index, log) = (after.term, after.committed, &member.shadow);
+                let (term, index, log) = (after.term, after.committed, &member.log_model);
                 let commit = Commit { me, term, index, log, configuration };
-                let logs = self.members.iter().map(|member| (member.me, &member.shadow));
-                let lost = self.lost_disks.iter().map(|(member, shadow)| (*member, shadow));
+                let logs = self.members.iter().map(|member| (member.me, &member.log_model));
+                let lost = self.lost_disks.iter().map(|(member, log_model)| (*member, log_model));
                 replication::check_commit(&commit, logs.chain(lost))
             };
             let with_latest = commits(running.raft.configuration());
@@ -332,8 +337,7 @@ impl Simulation {
     }
 
     /// Records the member's current state in the trace. Also records the first index of each term
-    /// in the member's log (read from `shadow`, the checkers' model of that log), if those have
-    /// changed.
+    /// in the member's log, if those have changed.
     pub(super) fn trace_state(&mut self, member_idx: usize) {
         let member = &self.members[member_idx];
         let (Some(summary), Some(running)) = (self.summaries[member_idx], &member.running) else {
@@ -341,7 +345,7 @@ impl Simulation {
         };
         let (me, applied) = (member.me, running.applied);
         if self.trace.is_recording() {
-            let terms: Vec<_> = member.shadow.terms().iter().map(|(i, t)| (i.0, t.0)).collect();
+            let terms: Vec<_> = member.log_model.terms().iter().map(|(i, t)| (i.0, t.0)).collect();
             if terms != self.traced_terms[member_idx] {
                 self.traced_terms[member_idx].clone_from(&terms);
                 self.trace.record(self.now, || TraceEvent::Log { node: me.node.0, terms });
@@ -387,14 +391,16 @@ impl Simulation {
                 let summary =
                     self.members[member_idx].running.as_ref().map(|r| r.raft.status_summary());
                 self.summaries[member_idx] = summary;
-                // Report the recovered commit index to the checker of committed entries. `shadow`
-                // is the checkers' model of the member's log.
+                // Report the recovered commit index to the checker of committed entries.
                 let committed = summary.map_or(Index(0), |summary| summary.committed);
-                let first = self.members[member_idx].shadow.start.index.next();
+                let first = self.members[member_idx].log_model.start.index.next();
                 let term = summary.map(|summary| summary.term).unwrap_or_default();
                 let member = &self.members[member_idx];
-                let commits =
-                    self.checkers.committed.record_commit((first, committed), term, &member.shadow);
+                let commits = self.checkers.committed.record_commit(
+                    (first, committed),
+                    term,
+                    &member.log_model,
+                );
                 self.trace_state(member_idx);
                 match commits {
                     Ok(()) => {
@@ -458,7 +464,7 @@ impl Simulation {
             // Keep the log for the quorum checker, because commits that counted this member's
             // acknowledgements were correct.
             self.lost_disks
-                .push((self.members[member_idx].me, self.members[member_idx].shadow.clone()));
+                .push((self.members[member_idx].me, self.members[member_idx].log_model.clone()));
             match self.repair_log(member_idx) {
                 Ok(name) => self.coverage.count_event(name),
                 Err(StopReason::Violation(violation)) => return self.record_violation(violation),

@@ -64,9 +64,8 @@ impl Simulation {
             self.start(member_idx);
         }
         let count = self.members.len();
-        // Do not probe with writes if the run has a guest (an application's state machine under
-        // test), because all commands for the guest must come from the schedule. Simplified runs
-        // always probe with writes.
+        // Do not probe with writes if the run has a guest, because all commands for the guest must
+        // come from the schedule. Simplified runs always probe with writes.
         let probe_writes = self.guests.is_none() || self.plan.settings.is_simplified();
         let rounds = if self.plan.settings.is_wide_area() { 1 } else { PROBE_ROUNDS };
         for member_idx in (1..=rounds).flat_map(|_| 0..count) {

@@ -42,7 +42,7 @@ pub(super) struct Member {
     jobs: Arc<Mutex<Vec<Job>>>,
     pub(super) running: Option<Box<Running>>,
     /// The checkers' model of this member's log.
-    pub(super) shadow: LogModel,
+    pub(super) log_model: LogModel,
     /// Whether the disk may be corrupt. The member counts as unavailable until a restart has
     /// verified the disk.
     pub(super) may_be_corrupt: bool,
@@ -124,7 +124,7 @@ pub(super) struct Effects {
     pub(super) responses: Vec<(RequestNumber, ClientResponse)>,
     /// Applied commands, each with its reply.
     pub(super) applied: Vec<(Command, u64)>,
-    /// The commands applied to the guest (the application's state machine under test).
+    /// The commands applied to the guest.
     pub(super) guests: Vec<GuestApplied>,
     /// Applied configurations.
     pub(super) configurations: Vec<(Index, Configuration)>,
@@ -209,7 +209,7 @@ impl Member {
             disk: SimDisk::new(seed, queueing_runner(&jobs)),
             jobs,
             running: None,
-            shadow: LogModel::default(),
+            log_model: LogModel::default(),
             may_be_corrupt: false,
             was_corrupted: false,
             must_salvage: false,
@@ -239,8 +239,8 @@ impl Member {
         Wal::create(self.disk.attach(), options(settings), identity).expect("an empty disk");
     }
 
-    /// Replaces the member's disk with an empty one. The member returns as a new incarnation (a new
-    /// identity with the same node id), which is not in the cluster's configuration.
+    /// Replaces the member's disk with an empty one. The member returns as a new incarnation, which
+    /// is not in the cluster's configuration.
     pub(super) fn wipe(&mut self, settings: &Settings, seed: u64) {
         self.drop_process();
         self.disk.power_cut();
@@ -248,7 +248,7 @@ impl Member {
         raft::bug!(raft::WipedDiskVotesAgain => self.me.incarnation.0 -= 1);
         self.disk = SimDisk::new(seed, queueing_runner(&self.jobs));
         // Reset the checkers' model of the log, and all records of corruption and power loss.
-        self.shadow = LogModel::default();
+        self.log_model = LogModel::default();
         (self.may_be_corrupt, self.failed_repairs, self.proven_after) = (false, 0, 0);
         (self.lost_power, self.must_salvage, self.is_salvaged) = (false, false, false);
         self.format(settings);
@@ -369,7 +369,7 @@ impl Member {
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
         let Some(running) = &mut self.running else { return Ok(()) };
-        let result = running.run_iteration(&mut self.shadow, effects, checkers);
+        let result = running.run_iteration(&mut self.log_model, effects, checkers);
         self.check_power_cut_trigger();
         result
     }

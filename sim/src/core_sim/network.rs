@@ -390,7 +390,7 @@ pub(crate) fn replaces(message: &Message, last: EntryId) -> bool {
 impl Simulation {
     /// Runs the checkers on a message that the member `from` sends, and passes the message to the
     /// simulated network. Schedules the delivery of the message and of any duplicate, or traces the
-    /// loss. A member's `shadow` is the checkers' model of its log.
+    /// loss.
     pub(super) fn send(&mut self, from: usize, message: Message) {
         self.checkers.up_to_date.record_request(&message);
         // Check a pre-vote against the voter's log only if inputs are not batched (`turn` is 0).
@@ -398,7 +398,7 @@ impl Simulation {
         if self.plan.settings.turn == 0
             && matches!(message.body, Body::PreVoted(_))
             && let Err(violation) =
-                self.checkers.up_to_date.check_vote(&message, &self.members[from].shadow)
+                self.checkers.up_to_date.check_vote(&message, &self.members[from].log_model)
         {
             self.record_violation(violation);
         }
@@ -426,8 +426,8 @@ impl Simulation {
             && matches!(message.body, Body::TimeoutNow)
             && message.to == self.members[to].me
         {
-            let transferee = (message.to, &self.members[to].shadow);
-            let log = &self.members[from].shadow;
+            let transferee = (message.to, &self.members[to].log_model);
+            let log = &self.members[from].log_model;
             if let Err(violation) = election::check_transfer(message.from, log, transferee) {
                 self.record_violation(violation);
             }
@@ -443,7 +443,6 @@ impl Simulation {
         let kind = message.body.name();
         match sent {
             SendOutcome::Lost(loss) => {
-                let reason = loss.name();
                 self.report_unsent(from, &message, loss);
                 let (from, to) = nodes;
                 self.trace.record(self.now, || TraceEvent::Lost {
@@ -451,7 +450,7 @@ impl Simulation {
                     kind,
                     from,
                     to,
-                    why: reason,
+                    why: loss.name(),
                 });
             }
             SendOutcome::Arrives { arrives_at, duplicate_at } => {
@@ -511,9 +510,9 @@ impl Simulation {
         });
     }
 
-    /// Checks that `message` respects its sender's lease promises (the times for which the sender
-    /// has promised not to join an election). For a new leader's first heartbeat, also checks that
-    /// all earlier leases have expired. Skipped if clocks may exceed the drift bound.
+    /// Checks that `message` respects its sender's lease promises. For a new leader's first
+    /// heartbeat, also checks that all earlier leases have expired. Skipped if clocks may exceed
+    /// the drift bound.
     fn check_leases(&mut self, message: &Message) -> Check {
         if self.plan.settings.mode() == Mode::BeyondDrift {
             return Ok(());

@@ -151,10 +151,9 @@ impl Simulation {
         let main = self.main_component();
         (0..self.members.len()).any(|member_idx| {
             let member = &self.members[member_idx];
-            // `shadow` is the checkers' model of the log. An intact log is not empty, and has no
-            // entries lost to corruption.
-            let is_intact = !member.may_be_corrupt && member.shadow.acked.last != EntryId::ZERO;
-            let is_intact = is_intact && member.shadow.lost == EntryId::ZERO;
+            // An intact log is not empty, and has no entries lost to corruption.
+            let is_intact = !member.may_be_corrupt && member.log_model.acked.last != EntryId::ZERO;
+            let is_intact = is_intact && member.log_model.lost == EntryId::ZERO;
             member.me == id
                 && is_intact
                 && self.component[member_idx] == main
@@ -190,7 +189,7 @@ impl Simulation {
     /// in a member's log or in a message in transit.
     fn configurations_in_force(&self) -> Vec<Configuration> {
         let (configuration_index, applied) = &self.configuration;
-        let logs = self.members.iter().map(|member| &member.shadow);
+        let logs = self.members.iter().map(|member| &member.log_model);
         let logged = logs.flat_map(|log| log.entries(configuration_index.next(), log.last().index));
         // Simplified runs ignore configurations in transit.
         let includes_in_transit = !self.plan.settings.is_simplified();
@@ -232,9 +231,9 @@ impl Simulation {
     }
 
     /// Returns the next membership change for replacing a member that lost its disk. Such a member
-    /// returns as a new incarnation (a new identity with the same node id), which is first added as
-    /// a learner and then promoted. Also returns the step's label in the coverage table, where the
-    /// new incarnation is called a "stranger".
+    /// returns as a new incarnation, which is first added as a learner and then promoted. Also
+    /// returns the step's label in the coverage table, where the new incarnation is called a
+    /// "stranger".
     fn next_replacement_step(&self, configuration: &Configuration) -> Option<(Step, &'static str)> {
         let configured =
             |member_idx: &usize| configuration.member(self.members[*member_idx].me.node);
@@ -307,8 +306,8 @@ impl Simulation {
     }
 
     /// Repairs the member's corrupt log with entries from the other running members. Each member
-    /// with an intact disk offers its log (`shadow`, the checkers' model of that log). The leader
-    /// also offers its commit index, as proof that the entries are committed.
+    /// with an intact disk offers its log. The leader also offers its commit index, as proof that
+    /// the entries are committed.
     fn repair_from_others(&mut self, member_idx: usize) -> Result<(), StopReason> {
         let leader = self.leader();
         let (before, rest) = self.members.split_at_mut(member_idx);
@@ -320,7 +319,7 @@ impl Simulation {
                 let is_leader = leader.is_some_and(|leader| leader as u64 + 1 == member.me.node.0);
                 let running = member.running.as_ref().filter(|_| is_leader);
                 let committed = running.map(|running| running.raft.status_summary().committed);
-                super::member::RepairOffer { log: &member.shadow, committed }
+                super::member::RepairOffer { log: &member.log_model, committed }
             })
             .collect();
         let repaired = corrupt.repair(&offers);

@@ -16,7 +16,6 @@ use super::action::Action;
 use super::plan::{Link, Plan, Settings};
 pub use crate::common::schedule::TextError;
 use crate::common::schedule::{check_members, parse_lines, parse_values, push_action};
-use std::fmt::Write;
 
 /// The current version of the schedule format. It changes whenever the simulator would run an
 /// existing schedule differently.
@@ -36,13 +35,13 @@ impl Plan {
         let mut out = format!("holm-schedule {}\n", self.settings.version());
         out.push_str(&Settings { seed, ..self.settings.clone() }.text());
         for (member, island) in (1..).zip(&self.islands) {
-            writeln!(out, "island member={member} is={island}").expect("a string");
+            out += &format!("island member={member} is={island}\n");
         }
         for Link { from, to, low, high } in &self.links {
-            writeln!(out, "link from={from} to={to} low={low} high={high}").expect("a string");
+            out += &format!("link from={from} to={to} low={low} high={high}\n");
         }
         for (time, action) in &self.happenings {
-            writeln!(out, "at {time} {}", format_action(action)).expect("a string");
+            out += &format!("at {time} {}\n", format_action(action));
         }
         out
     }
@@ -74,7 +73,7 @@ impl Plan {
     fn parse_line(&mut self, words: &[&str]) -> Result<(), String> {
         match *words {
             ["set", ref rest @ ..] => self.settings.set(rest),
-            // `island member=M is=N` puts member M on island (network) N.
+            // `island member=M is=N` puts member M on island N.
             ["island", ref rest @ ..] => {
                 let [member, island] = parse_values(rest, ["member", "is"])?;
                 let next = self.islands.len() as u64 + 1;

@@ -9,8 +9,8 @@ use crate::common::schedule::Site;
 use holm_runtime::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 
-/// Returns a full mesh with random latencies, as each member's island (network) number and the
-/// links. All members are on island 1.
+/// Returns a full mesh with random latencies, as each member's island number and the links. All
+/// members are on island 1.
 pub(crate) fn one_island(members: u64, random: &mut Random) -> (Vec<u64>, Vec<Link>) {
     let islands = vec![1; usize::try_from(members).expect("a few")];
     let pairs: Vec<(u64, u64)> =
@@ -86,7 +86,7 @@ pub(super) fn two_sites(members: u64, witness: u64, random: &mut Random) -> (Vec
 }
 
 /// Creates a link for each of `pairs`, with a random latency range in microseconds. Links between
-/// different islands (networks) tend to be slower.
+/// different islands tend to be slower.
 fn sample_latencies(pairs: &[(u64, u64)], islands: &[u64], random: &mut Random) -> Vec<Link> {
     let links = pairs.iter().map(|&(from, to)| {
         let crosses_islands = island_of(islands, from) != island_of(islands, to);
@@ -132,7 +132,6 @@ impl FixedTopology {
                 return Err(FileError::new("id", problem, "number them from 1 on"));
             };
             let island = topology.islands.iter().position(|island| island.name == member.island);
-            // An island is a group of members on one network. Islands are numbered from 1.
             let island = island.map_or(1, |index| index as u64 + 1);
             let site = if member.is_witness() { Site::Witness } else { Site::Data(island) };
             islands.push(site.island());

@@ -95,7 +95,7 @@ impl Simulation {
         let leader = &self.members[from];
         let Some(running) = &leader.running else { return Ok(()) };
         let holds = |id: MemberId| {
-            let own = (id == leader.me).then_some(&leader.shadow.acked.last.index);
+            let own = (id == leader.me).then_some(&leader.log_model.acked.last.index);
             id == message.to || own.or(history.acknowledged.get(&(*term, id))) >= Some(&last.index)
         };
         let configuration = running.raft.configuration();
@@ -119,10 +119,11 @@ impl Simulation {
         let Some(status) = raft.witness_status() else { return Ok(()) };
         if status.is_redundant {
             let (leader, committed) = (&self.members[member_idx], self.checkers.committed.last());
-            let committed = leader.shadow.entry(committed).map_or(leader.shadow.start, |e| e.id);
+            let committed =
+                leader.log_model.entry(committed).map_or(leader.log_model.start, |e| e.id);
             let required = history.last_sent.max(committed);
             let holds_required = |id: MemberId| {
-                let logs = self.members.iter().map(|member| (member.me, &member.shadow));
+                let logs = self.members.iter().map(|member| (member.me, &member.log_model));
                 let mut logs = logs.chain(self.lost_disks.iter().map(|(id, log)| (*id, log)));
                 id != status.member
                     && logs.any(|(owner, log)| owner == id && log.acked.last >= required)
@@ -185,16 +186,16 @@ impl Simulation {
         let Some(history) = &self.witness else { return false };
         let witness = &self.members[history.member_idx];
         let is_up_to_date = |id: MemberId, log: &LogModel| {
-            id.node != witness.me.node && log.last() >= witness.shadow.last_acknowledged()
+            id.node != witness.me.node && log.last() >= witness.log_model.last_acknowledged()
         };
         let has_candidate = self.members.iter().any(|member| {
             let running = member.running.as_ref();
             running.is_some_and(|running| running.raft.configuration().is_voter(member.me))
                 && self.is_available(member.me)
-                && is_up_to_date(member.me, &member.shadow)
+                && is_up_to_date(member.me, &member.log_model)
         });
         let kept_down = self.kept_down.iter().filter(|_| !history.has_lost_site);
-        let kept_down = kept_down.map(|idx| (self.members[*idx].me, &self.members[*idx].shadow));
+        let kept_down = kept_down.map(|idx| (self.members[*idx].me, &self.members[*idx].log_model));
         let gone = kept_down.chain(self.lost_disks.iter().map(|(id, log)| (*id, log)));
         let holders: Vec<_> = gone.filter(|(id, log)| is_up_to_date(*id, log)).collect();
         let holds = |id| id == witness.me || holders.iter().any(|(holder, _)| *holder == id);

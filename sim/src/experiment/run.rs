@@ -1,12 +1,13 @@
 //! Runs one seed of a scenario, and extracts the measurements.
 
 use super::scenario::{Fault, FaultKind, Names, Scenario};
+use crate::Random;
 use crate::common::outcome::catch_panic;
+use crate::common::violation::Violation;
 use crate::core_sim::action::Action;
 use crate::protocol::Protocol;
 use crate::protocol::black_box::Cluster;
 use crate::protocol::black_box::observer::Observer;
-use crate::{Random, Violation};
 use std::collections::BTreeSet;
 
 /// The interval at which a fault that is due checks for a leader, in microseconds.

@@ -5,7 +5,9 @@ use crate::checkers::Violation;
 use crate::common::outcome::{Tracing, catch_panic};
 use crate::common::random::Random;
 use crate::node_sim::context;
-use crate::node_sim::context::findings::{has_violation, now, record_check, report_violation};
+use crate::node_sim::context::findings::{
+    has_violation, now, record_check, report, report_violation,
+};
 use crate::node_sim::plan::address;
 use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::machines::{FaultInjector, Machine, Machines, ServiceError};
@@ -130,13 +132,13 @@ async fn run_scenario<H, S, T>(
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(message))) => report_violation("client", message),
             Ok(Err(error)) => {
-                report_violation("client", format!("the clients did not finish: {error}"))
+                report!("client", "the clients did not finish: {error}")
             }
             Err(_) => {
-                let message = format!(
+                report!(
+                    "liveness",
                     "the clients have not finished {RECOVERY_TIMEOUT:?} after the last fault"
                 );
-                report_violation("liveness", message);
             }
         }
     }

@@ -11,6 +11,7 @@ mod operators;
 
 use crate::common::random::Random;
 use crate::node_sim::action::{Action, Class};
+use crate::node_sim::context::cluster;
 use crate::node_sim::context::findings::{count_action, has_violation, trace_event};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::Step;
@@ -45,16 +46,9 @@ impl Nemesis {
         members: Rc<Vec<Member>>,
         started: Instant,
     ) -> Self {
-        let random = Random::new(plan.settings.seed, 7);
-        Self {
-            plan,
-            net,
-            members,
-            started,
-            stay_cut_links: Rc::default(),
-            random: Rc::new(RefCell::new(random)),
-            is_operating: Rc::default(),
-        }
+        let random = Rc::new(RefCell::new(Random::new(plan.settings.seed, 7)));
+        let (stay_cut_links, is_operating) = Default::default();
+        Self { plan, net, members, started, stay_cut_links, random, is_operating }
     }
 
     /// Executes the plan's scheduled actions, except client requests, each in its own task. Returns
@@ -94,8 +88,16 @@ impl Nemesis {
 
     /// Returns the member that an action targets.
     fn target(&self, planned: &Planned) -> Option<&Member> {
-        let node = planned.action.field("member")?;
-        self.members.iter().find(|member| member.node == node)
+        self.member(planned.action.field("member")?)
+    }
+
+    pub(crate) fn member(&self, node: u64) -> Option<&Member> {
+        self.members.iter().find(|it| it.node == node)
+    }
+
+    /// Returns the leader with the highest term.
+    pub(crate) fn leader(&self) -> Option<&Member> {
+        self.member(cluster::leader()?)
     }
 
     /// Picks a random item, or returns `None` if there is none.

@@ -60,7 +60,6 @@ impl Bug {
     fn wrapper(self, counter: &Arc<AtomicU64>) -> impl FnOnce(&mut dyn FnMut()) + Send + use<> {
         let counter = Arc::clone(counter);
         move |run: &mut dyn FnMut()| {
-            // The second result of `with_mutation` is the execution count.
             let reached = match self {
                 Self::Transport(bug) => holm_transport::with_mutation(Some(bug), run).1,
                 Self::Node(bug) => holm_runtime::with_mutation(Some(bug), run).1,

@@ -164,9 +164,8 @@ impl Plan {
         self.happenings.iter().filter_map(|(_, action)| action.field("client")).collect()
     }
 
-    /// Builds the plan's [`Topology`]: the members, their islands (network zones), and the `closed`
-    /// pairs of islands, for which the first cannot dial the second. `key` returns each member's
-    /// public key, if it has one.
+    /// Builds the plan's [`Topology`]: the members, their islands, and the closed pairs of islands.
+    /// `key` returns each member's public key, if it has one.
     #[must_use]
     pub fn topology(&self, key: impl Fn(u64) -> Option<PublicKey>) -> Topology {
         let name = |island: u64| format!("island {island}");
@@ -204,8 +203,7 @@ impl Plan {
         members.find(|(_, place)| Site::of_island(place.island) == Site::Witness).map(|(id, _)| id)
     }
 
-    /// Returns whether a member keeps its log in memory, which the last `in_memory` members of the
-    /// initial configuration (the founders) do.
+    /// Returns whether a member keeps its log in memory, which the last `in_memory` founders do.
     #[must_use]
     pub const fn is_in_memory(&self, member: u64) -> bool {
         let founders = self.founders();
@@ -246,7 +244,6 @@ impl Schedule for Plan {
     const CALM: &'static [&'static str] =
         &["relays_lose", "relays_repeat", "relays_hold", "relays_alter", "sealed", "in_memory"];
 
-    /// Returns the scheduled actions with their times in microseconds.
     fn happenings(&mut self) -> &mut Vec<(u64, Action)> {
         &mut self.happenings
     }
@@ -259,30 +256,23 @@ impl Schedule for Plan {
         self.settings.members
     }
 
-    /// Returns a copy of the plan for a smaller cluster, without the members whose ids exceed
-    /// `members`. Returns `None` if that plan is invalid.
     fn without_members_above(&self, members: u64) -> Option<Self> {
         let mut plan = self.clone();
         plan.settings.members = members;
-        // `voters` is the number of founders (the members of the initial configuration). The
-        // founders that keep their logs in memory must remain a minority.
+        // The founders that keep their logs in memory must remain a minority.
         plan.settings.voters = plan.settings.voters.min(members);
         let minority = plan.founders().saturating_sub(1) / 2;
         plan.settings.in_memory = plan.settings.in_memory.min(minority);
-        // Drop the removed members' topology and clock entries (`places`), the latency and loss
-        // settings of their links (`qualities`), and the scheduled actions that involve them.
         plan.places.truncate(usize::try_from(members).unwrap_or(usize::MAX));
         plan.qualities.retain(|link| link.from <= members && link.to <= members);
         plan.happenings.retain(|(_, action)| !action.involves_member_above(members));
         plan.validate().is_ok().then_some(plan)
     }
 
-    /// Returns the action's duration in microseconds, if the action has one.
     fn lasting(action: &Action) -> Option<u64> {
         action.duration()
     }
 
-    /// Returns a copy of the action with its duration field set to `duration` microseconds.
     fn shortened(action: &Action, duration: u64) -> Action {
         action.with("lasting", duration)
     }

@@ -149,7 +149,7 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     old_cluster::prepare(&plan, &members).await;
     wait_until_formed(&plan, &members).await;
     trace_event(|| TraceEvent::Phase { phase: "safety" });
-    let observations = Observations::new();
+    let observations = Rc::new(Observations::default());
     let started = Instant::now();
     let clients = NodeClient::all(&plan, &members, &observations, started);
     let spawn = |client: NodeClient| (client.id(), spawn_local(client.run()));
@@ -160,7 +160,6 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
         spawn_local(watches::follow(Rc::clone(&members), Rc::clone(&observations), random));
     }
     let recovery_timeout = Duration::from_micros(settings.patience);
-    // The nemesis injects the plan's faults and operator actions.
     let nemesis = Nemesis::new(plan, net, Rc::clone(&members), started);
     spawn_local(nemesis.clone().readmit_members());
     nemesis.run().await;
@@ -244,7 +243,6 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     if is_selected(4, 0) {
         idle_expiry::check(members).await;
     }
-    // Drop the handles of the claims (exclusive key ownerships) that clients still hold.
     claims::clear();
     if plan.witness().is_some() {
         nemesis.fail_sites_in_turn().await;
@@ -252,13 +250,12 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     if is_selected(if plan.witness().is_some() { 2 } else { 4 }, 1) {
         divergence::check(members, plan.settings.seed).await;
     } else if plan.witness().is_none() {
-        // Replace members while some voters (the sleepers) are switched off.
         nemesis.run_sleeper_scenario().await;
     }
 }
 
-/// Writes the header line of the trace: the format version, the simulator (`world`), the seed, each
-/// member's island (network zone), the links, and the end of the fault phase.
+/// Writes the header line of the trace: the format version, the simulator, the seed, each member's
+/// island, the links, and the end of the fault phase.
 fn trace_header(plan: &Plan) {
     trace_event(|| TraceEvent::Holm {
         version: VERSION,
@@ -305,12 +302,12 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
     // The store's workload has compared the members' stores with its model.
     for member in members.iter().filter(|member| has_state(member.node) && !uses_store()) {
         let Some(node) = member.running() else {
-            return report_violation("liveness", format!("member {} is not running", member.node));
+            return report!("liveness", "member {} is not running", member.node);
         };
         let caught_up = node.read(|_| ()).await.is_ok();
         let state = node.read_local(|register| register.clone()).await;
         let (true, Ok(ReadResult { value: state, .. })) = (caught_up, state) else {
-            return report_violation("liveness", format!("member {} serves no read", member.node));
+            return report!("liveness", "member {} serves no read", member.node);
         };
         // Expect all acknowledged commands, plus any number of the commands whose outcome is
         // unknown.
@@ -325,11 +322,11 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
         for (register, sum) in observations.expected_sums() {
             let actual = state.value(register);
             if actual != sum {
-                let message = format!(
+                report!(
+                    "exactly once",
                     "member {} has a sum of {actual} in key {register}, not {sum}",
                     member.node
                 );
-                report_violation("exactly once", message);
             }
         }
         // `lost` counts the frames that the member discarded, by reason.

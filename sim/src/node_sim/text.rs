@@ -13,7 +13,6 @@
 use crate::common::schedule::{TextError, check_members, parse_lines, parse_values, push_action};
 use crate::node_sim::plan::step::Step;
 use crate::node_sim::plan::{Directed, Place, Plan, Quality, Settings};
-use std::fmt::Write;
 
 /// The first word of a schedule file for the node simulator.
 pub const NAME: &str = "holm-node-schedule";
@@ -23,33 +22,29 @@ pub const VERSION: u64 = 1;
 
 impl Plan {
     /// Formats the plan as a schedule file: the settings, then one line for each member, each pair
-    /// of islands (network zones) that cannot dial, each link quality, and each scheduled action.
+    /// of islands that cannot dial, each link quality, and each scheduled action.
     #[must_use]
     pub fn text(&self) -> String {
         let mut out = format!("{NAME} {VERSION}\n{}", self.settings.text());
         for (number, place) in (1..).zip(&self.places) {
             let Place { island, listens, relays, rate, ahead } = place;
-            writeln!(
-                out,
+            out += &format!(
                 "member number={number} island={island} listens={listens} relays={relays} \
-                 rate={rate} ahead={ahead}"
-            )
-            .expect("writing to a String cannot fail");
+                 rate={rate} ahead={ahead}\n"
+            );
         }
         for (from, to) in &self.closed {
-            writeln!(out, "closed from={from} to={to}").expect("writing to a String cannot fail");
+            out += &format!("closed from={from} to={to}\n");
         }
         for Directed { from, to, quality } in &self.qualities {
             let Quality { latency, jitter, slow, lost, bandwidth, window, .. } = quality;
-            writeln!(
-                out,
+            out += &format!(
                 "link from={from} to={to} latency={latency} jitter={jitter} slow={slow} \
-                 lost={lost} bandwidth={bandwidth} window={window}"
-            )
-            .expect("writing to a String cannot fail");
+                 lost={lost} bandwidth={bandwidth} window={window}\n"
+            );
         }
         for (time, step) in self.steps() {
-            writeln!(out, "at {time} {}", step.text()).expect("writing to a String cannot fail");
+            out += &format!("at {time} {}\n", step.text());
         }
         out
     }
@@ -79,7 +74,6 @@ impl Plan {
         match *words {
             ["set", ref rest @ ..] => self.settings.set(rest),
             ["member", ref rest @ ..] => {
-                // `rate` is the clock's rate, and `ahead` is its offset in milliseconds.
                 let keys = ["number", "island", "listens", "relays", "rate", "ahead"];
                 let [number, island, listens, relays, rate, ahead] = parse_values(rest, keys)?;
                 let next = self.places.len() as u64 + 1;
@@ -101,7 +95,7 @@ impl Plan {
                 Ok(())
             }
             ["closed", ref rest @ ..] => {
-                // Members of the island (network zone) `from` cannot dial those of `to`.
+                // Members of the island `from` cannot dial those of `to`.
                 let [from, to] = parse_values(rest, ["from", "to"])?;
                 self.closed.push((from, to));
                 Ok(())

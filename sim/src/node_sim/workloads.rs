@@ -59,7 +59,7 @@ impl NodeClient {
         }
     }
 
-    /// Performs a call. `number` is the request's position in the client's schedule.
+    /// Performs a call.
     async fn perform_call(&self, number: u64, call: Call) {
         match call.kind {
             CallKind::Propose => self.propose_once(number, call).await,

@@ -9,13 +9,14 @@ pub(crate) use faults::generate;
 use super::{Effect, Output, Protocol, Setup};
 use crate::checkers::describe::seconds;
 use crate::common::active_member;
-use crate::common::outcome::catch_panic;
+use crate::common::coverage::Coverage;
+use crate::common::outcome::{Outcome, catch_panic};
+use crate::common::violation::Violation;
 use crate::core_sim::action::Action;
 use crate::core_sim::network::{HEADER_BYTES, Network, SendOutcome, index_of_member};
 use crate::core_sim::plan::{Plan, Variation};
 use crate::core_sim::random::RandomStreams;
 use crate::trace::Trace;
-use crate::{Coverage, Outcome, Violation};
 use observer::Observer;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -100,7 +101,6 @@ impl<P: Protocol> Cluster<P> {
         let mut cluster = Self {
             witness,
             now: 0,
-            // 3 distinguishes the members' random streams from other uses of the seed.
             streams: RandomStreams::new(&plan, 3, count),
             queue: BTreeMap::new(),
             scheduled: 0,

@@ -50,8 +50,8 @@ pub(super) enum Focus {
 }
 
 impl Focus {
-    /// Samples a focus (the combination of faults that a run makes frequent), and adjusts
-    /// `settings` to that focus. Runs that exceed the clock drift bound get no focus.
+    /// Samples a focus, and adjusts `settings` to that focus. Runs that exceed the clock drift
+    /// bound get no focus.
     pub(super) fn sample(settings: &mut Settings, random: &mut Random) -> Self {
         if settings.mode() == Mode::BeyondDrift {
             return Self::None;

@@ -109,8 +109,8 @@ impl Member {
         }
     }
 
-    /// Compares the recovered log with the checkers' model of the log (`shadow`), then replaces the
-    /// model with the recovered log. A `chain` is the hash of all entries up to an index.
+    /// Compares the recovered log with the checkers' model of the log, then replaces the model with
+    /// the recovered log. A `chain` is the hash of all entries up to an index.
     fn check_recovered(
         &mut self,
         wal: &Wal,
@@ -122,10 +122,10 @@ impl Member {
         let start = recovered.start.id;
         let mut recovered_log = LogModel::default();
         // `lost` is the log's last entry before a corruption, and carries over to the new model.
-        recovered_log.lost = self.shadow.lost;
+        recovered_log.lost = self.log_model.lost;
         // Find the hash at the log's start in the old model or else in the committed history. After
         // a salvage (a rebuild of a corrupt log), use only the committed history.
-        let own_chain = self.shadow.chain(start.index).filter(|_| !self.is_salvaged);
+        let own_chain = self.log_model.chain(start.index).filter(|_| !self.is_salvaged);
         let chain = own_chain.or_else(|| checkers.committed.chain(start.index));
         let chain = chain.unwrap_or_default();
         recovered_log.restore(start, chain, recovered.hard_state);
@@ -150,13 +150,13 @@ impl Member {
         // A salvaged log may have lost acknowledged entries, and a corrupt log may end anywhere, so
         // each skips the corresponding check.
         if !self.is_salvaged {
-            durable::check_recovery(self.me, &self.shadow, &recovered_log)?;
+            durable::check_recovery(self.me, &self.log_model, &recovered_log)?;
         }
         if !self.may_be_corrupt {
             let crash = if self.lost_power { Crash::PowerCut } else { Crash::Kill };
             durable::check_recovered_was_written(
                 self.me,
-                &self.shadow,
+                &self.log_model,
                 &recovered_log,
                 (crash, tail),
             )?;
@@ -169,7 +169,7 @@ impl Member {
             let chain = checkers.committed.chain(last.index).unwrap_or_default();
             recovered_log.replace_with_snapshot(last, chain);
         }
-        self.shadow = recovered_log;
+        self.log_model = recovered_log;
         Ok(())
     }
 
@@ -217,14 +217,13 @@ impl Member {
         };
         // Discard the disk jobs of the stopped process.
         self.jobs.lock().expect("the lock is not poisoned").clear();
-        // Update `shadow`, the checkers' model of the log, if that model lacks the snapshot's last
-        // entry.
-        let last = self.shadow.entry(start.id.index).map(|entry| entry.id);
-        if discarded && start.id.index > self.shadow.start.index && last != Some(start.id) {
+        // Update the log model if that model lacks the snapshot's last entry.
+        let last = self.log_model.entry(start.id.index).map(|entry| entry.id);
+        if discarded && start.id.index > self.log_model.start.index && last != Some(start.id) {
             // Entries that conflict with the snapshot are discarded (Raft paper, §7).
             let chain = checkers.committed.chain(start.id.index).unwrap_or_default();
-            self.shadow.restore(start.id, chain, self.shadow.hard_state);
-            self.shadow.finish_restore();
+            self.log_model.restore(start.id, chain, self.log_model.hard_state);
+            self.log_model.finish_restore();
         }
         Ok(discarded)
     }
@@ -321,8 +320,7 @@ impl MemberSettings {
     /// require.
     pub(super) fn sample(&mut self, plan: &Settings, node: NodeId, seed: u64) {
         self.settings = plan.clone();
-        // A lease promise is the time for which a follower refuses to vote after a heartbeat. If
-        // settings vary per member, one member in six does not exchange these promises. Such a
+        // If settings vary per member, one member in six does not exchange these promises. Such a
         // member keeps the plan's settings, because its leases are safe only with the minimum
         // election timeout.
         self.exchanges_promises = plan.variation() >= Variation::Settings
@@ -362,9 +360,8 @@ impl MemberSettings {
         }
     }
 
-    /// Lowers the recorded lease promise (the time for which the member refuses to vote after a
-    /// heartbeat) to the current process's value, once any promise from before the restart has
-    /// expired.
+    /// Lowers the recorded lease promise to the current process's value, once any promise from
+    /// before the restart has expired.
     pub(super) fn tick(&mut self, raft: &Raft) {
         if self.exchanges_promises && !raft.keeps_earlier_promise() {
             self.recorded_millis = raft.promise_millis();
@@ -425,13 +422,12 @@ impl Member {
         // The last entry that the member knows of: the last lost entry or, without a loss, the last
         // kept entry.
         let last = salvage.lost().unwrap_or(salvage.kept());
-        let (hard_state, acked) = (salvage.hard_state(), self.shadow.acked);
+        let (hard_state, acked) = (salvage.hard_state(), self.log_model.acked);
         let knows_acked_state = hard_state == acked.hard_state && last >= acked.last;
         // Skip the check if an earlier salvage has already changed the log, or if a write was in
-        // flight, which may or may not have become durable. `shadow` is the checkers' model of the
-        // log.
+        // flight, which may or may not have become durable.
         ensure(
-            (knows_acked_state || self.is_salvaged || !self.shadow.is_durable()).into(),
+            (knows_acked_state || self.is_salvaged || !self.log_model.is_durable()).into(),
             CHECKER,
             || {
                 format!(
@@ -441,7 +437,7 @@ impl Member {
                 )
             },
         )?;
-        self.shadow.lost = salvage.lost().unwrap_or(EntryId::ZERO);
+        self.log_model.lost = salvage.lost().unwrap_or(EntryId::ZERO);
         self.is_salvaged = true;
         salvage.apply().map_err(|error| StopReason::from_disk_error(&error))
     }

@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex};
 /// drives.
 pub(in crate::core_sim) struct Running {
     me: MemberId,
-    /// A witness runs no state machine. Its `shadow` has the original commands, so that the
+    /// A witness runs no state machine. Its `log_model` has the original commands, so that the
     /// checkers can compare its log with the other logs.
     is_witness: bool,
     pub(in crate::core_sim) raft: Raft,
@@ -105,7 +105,7 @@ fn stop_reason(error: &Error) -> StopReason {
 
 impl Running {
     /// Creates the process from its recovered components. Restores the built-in state machine and
-    /// the guest (the application's state machine under test), if any, from the newest snapshot.
+    /// the guest, if any, from the newest snapshot.
     pub(super) fn new(
         parts: RunningParts,
         settings: &Settings,
@@ -185,7 +185,7 @@ impl Running {
     /// left, starts a sync, and takes a snapshot if one is due.
     pub(super) fn run_iteration(
         &mut self,
-        shadow: &mut LogModel,
+        log_model: &mut LogModel,
         effects: &mut Effects,
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
@@ -195,29 +195,28 @@ impl Running {
         let completions =
             std::mem::take(&mut *self.completions.lock().expect("the lock is not poisoned"));
         for completion in completions {
-            self.handle_completion(completion, shadow)?;
+            self.handle_completion(completion, log_model)?;
         }
         self.wal.check().map_err(|error| stop_reason(&error))?;
         loop {
-            self.release_durable(shadow, effects)?;
+            self.release_durable(log_model, effects)?;
             let ready = self.raft.has_ready().then(|| self.raft.ready());
             let Some(ready) = ready.filter(|ready| !ready.is_empty()) else { break };
-            self.process_ready(ready, shadow, effects, checkers)?;
+            self.process_ready(ready, log_model, effects, checkers)?;
         }
         // Simplified runs start a sync only in `process_ready`.
         if !self.is_simplified() {
             self.sync();
         }
-        // Tell `shadow`, the checkers' model of the log, which entries the core has not written
-        // yet.
+        // Tell the log model which entries the core has not written yet.
         let last = self.raft.status_summary().last.index;
-        if shadow.has_unwritten_entries() || self.raft.unwritten(last).is_some() {
+        if log_model.has_unwritten_entries() || self.raft.unwritten(last).is_some() {
             let is_unwritten = |index: &Index| self.raft.unwritten(*index).is_some();
             let first = (1..=last.0).rev().map(Index).take_while(is_unwritten).last();
             // Without an unwritten entry, `u64::MAX` makes the range empty.
             let waiting = (first.map_or(u64::MAX, |first| first.0)..=last.0).map(Index);
             let entries = waiting.filter_map(|index| self.raft.unwritten(index).cloned());
-            shadow.set_unwritten_entries(entries.map(|entry| self.original(entry, checkers)));
+            log_model.set_unwritten_entries(entries.map(|entry| self.original(entry, checkers)));
         }
         self.snapshot_if_due(checkers)
     }
@@ -232,28 +231,28 @@ impl Running {
     fn process_ready(
         &mut self,
         ready: Ready,
-        shadow: &mut LogModel,
+        log_model: &mut LogModel,
         effects: &mut Effects,
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
         if let Some(persist) = ready.persist {
-            self.persist(persist, shadow, effects, checkers)?;
+            self.persist(persist, log_model, effects, checkers)?;
         }
         self.store_chunks(ready.chunks);
         for outbound in ready.send {
-            let mut message = self.build_message(outbound, shadow)?;
+            let mut message = self.build_message(outbound, log_model)?;
             if self.raft.configuration().is_witness(message.to) {
                 witness::check_standby(&self.raft, &message)?;
                 if let Body::Append { entries, .. } = &mut message.body {
                     entries.iter_mut().for_each(|entry| checkers.matching.remove_command(entry));
                 }
             }
-            durable::check_outgoing(&message, shadow)?;
+            durable::check_outgoing(&message, log_model)?;
             effects.messages.push(message);
         }
         if let Some(range) = ready.committed {
             for index in range.start().0..=range.end().0 {
-                self.apply(Index(index), shadow, effects, checkers)?;
+                self.apply(Index(index), log_model, effects, checkers)?;
             }
         }
         let outcomes = ready.proposals.into_iter();
@@ -302,16 +301,15 @@ impl Running {
         self.disk.run(job, self.completion_callback(Completion::Sync));
     }
 
-    /// Runs the checkers on one write of the Raft core, and appends the write to the log and to
-    /// `shadow`, the checkers' model of the log. The write's messages (`persist.then`) are held
-    /// until the write is durable.
+    /// Runs the checkers on one write of the Raft core, and appends the write to the log and to the
+    /// log model. The write's messages (`persist.then`) are held until the write is durable.
     ///
     /// If the disk is full, returns the write to the core. In a simplified run, a full disk stops
     /// the process instead.
     fn persist(
         &mut self,
         mut persist: Persist,
-        shadow: &mut LogModel,
+        log_model: &mut LogModel,
         effects: &mut Effects,
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
@@ -320,12 +318,12 @@ impl Running {
             effects.coverage_events.push("two truncations in a write");
         }
         if let Some(meta) = persist.snapshot.take() {
-            self.install(&meta, shadow, effects, checkers)?;
+            self.install(&meta, log_model, effects, checkers)?;
         }
         let summary = self.raft.status_summary();
-        checkers.committed.check_truncation(&persist, shadow)?;
+        checkers.committed.check_truncation(&persist, log_model)?;
         for message in &persist.then {
-            checkers.up_to_date.check_vote(message, shadow)?;
+            checkers.up_to_date.check_vote(message, log_model)?;
         }
         // A write with a new term or vote may date from before this member became leader.
         if summary.role == "leader" && persist.hard_state.is_none() {
@@ -333,7 +331,7 @@ impl Running {
             let is_configuration = |entry: &&Entry| entry.kind == EntryKind::Configuration;
             for entry in persist.entries.iter().filter(is_configuration) {
                 let previous = self.raft.configuration_at(entry.id.index.prev());
-                membership::check_append(&summary, shadow, previous, entry)?;
+                membership::check_append(&summary, log_model, previous, entry)?;
                 checkers.rounds.record_replaced_configuration((self.me, summary.term), previous.1);
             }
         }
@@ -354,7 +352,7 @@ impl Running {
                 return Ok(());
             }
             Err(error) => {
-                shadow.record_failed_write(&persist, chain_at);
+                log_model.record_failed_write(&persist, chain_at);
                 return Err(stop_reason(&error));
             }
         };
@@ -362,8 +360,8 @@ impl Running {
         self.writes = number.0;
         self.wrote_mixed |= persist.hard_state.is_some() && !persist.entries.is_empty();
         self.batches += u64::from(!persist.entries.is_empty() || persist.hard_state.is_some());
-        shadow.write(&persist, chain_at);
-        checkers.matching.record_write(&persist, shadow)?;
+        log_model.write(&persist, chain_at);
+        checkers.matching.record_write(&persist, log_model)?;
         self.held_messages.push_back((number, persist.then));
         Ok(())
     }
@@ -372,7 +370,7 @@ impl Running {
     /// to the core.
     fn release_durable(
         &mut self,
-        shadow: &LogModel,
+        log_model: &LogModel,
         effects: &mut Effects,
     ) -> Result<(), StopReason> {
         let durable = self.wal.durable();
@@ -382,7 +380,7 @@ impl Running {
         self.acknowledged = durable;
         while self.held_messages.front().is_some_and(|(write, _)| *write <= durable) {
             for message in self.held_messages.pop_front().into_iter().flat_map(|(_, then)| then) {
-                durable::check_outgoing(&message, shadow)?;
+                durable::check_outgoing(&message, log_model)?;
                 effects.messages.push(message);
             }
         }
@@ -395,12 +393,12 @@ impl Running {
     fn build_message(
         &mut self,
         outbound: Outbound,
-        shadow: &LogModel,
+        log_model: &LogModel,
     ) -> Result<Message, StopReason> {
         let (to, term, body) = match outbound {
             Outbound::Message(message) => return Ok(message),
             Outbound::Entries { to, term, prev, last, commit } => {
-                let entries = self.entries(prev.index.next(), last.index, shadow)?;
+                let entries = self.entries(prev.index.next(), last.index, log_model)?;
                 let last_read = entries.last().map_or(prev, |entry| entry.id);
                 ensure((last_read == last).into(), "entries match their ids", || {
                     format!(
@@ -419,41 +417,45 @@ impl Running {
     }
 
     /// Returns the entries `from..=to` for replication. As in the production driver, recent entries
-    /// come from memory (here from `shadow`, the checkers' model of the log), and older ones are
-    /// read from the log.
-    fn entries(&self, from: Index, to: Index, shadow: &LogModel) -> Result<Vec<Entry>, StopReason> {
+    /// come from memory, and older ones are read from the log.
+    fn entries(
+        &self,
+        from: Index,
+        to: Index,
+        log_model: &LogModel,
+    ) -> Result<Vec<Entry>, StopReason> {
         // On a full disk, the newest entries exist only in the Raft core's memory.
         if self.raft.unwritten(to).is_some() {
-            let entry = |index| self.raft.unwritten(index).or_else(|| shadow.entry(index)).cloned();
+            let entry =
+                |index| self.raft.unwritten(index).or_else(|| log_model.entry(index)).cloned();
             return Ok((from.0..=to.0).map(Index).filter_map(entry).collect());
         }
-        if from.0 + self.recent_entries > shadow.last().index.0 || from > to {
-            return Ok(shadow.entries(from, to).cloned().collect());
+        if from.0 + self.recent_entries > log_model.last().index.0 || from > to {
+            return Ok(log_model.entries(from, to).cloned().collect());
         }
         // `u64::MAX`: no limit on the size of the entries.
         self.wal.entries(from..=to, u64::MAX).map_err(|error| stop_reason(&error))
     }
 
-    /// Applies the committed entry at `index` to the built-in state machine and to the guest (the
-    /// application's state machine under test), if any. Runs the checkers for applied entries.
-    /// `shadow` is the checkers' model of the log.
+    /// Applies the committed entry at `index` to the built-in state machine and to the guest, if
+    /// any. Runs the checkers for applied entries.
     fn apply(
         &mut self,
         index: Index,
-        shadow: &LogModel,
+        log_model: &LogModel,
         effects: &mut Effects,
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
         ensure((index == self.applied.next()).into(), "applied in order", || {
             format!("member {} gets entry {index} after entry {}", self.me.node, self.applied)
         })?;
-        durable::check_apply(self.me, index, shadow)?;
+        durable::check_apply(self.me, index, log_model)?;
         let entry = self.wal.entry(index).map_err(|error| stop_reason(&error))?;
         let entry = self.original(entry, checkers);
         self.applied = index;
         self.chain = self.chain.extended_by(&entry);
         let term = self.raft.status_summary().term;
-        checkers.committed.record_commit((index, index), term, shadow)?;
+        checkers.committed.record_commit((index, index), term, log_model)?;
         StateMachineSafety::check_applied(self.me, index, self.chain, &checkers.committed)?;
         if self.is_witness {
             return Ok(());
@@ -492,7 +494,7 @@ impl Running {
     fn handle_completion(
         &mut self,
         completion: Completion,
-        shadow: &mut LogModel,
+        log_model: &mut LogModel,
     ) -> Result<(), StopReason> {
         let disk_error = |error: io::Error| StopReason::Disk(error.to_string());
         match completion {
@@ -507,7 +509,7 @@ impl Running {
                     // Count only syncs that made a new batch durable.
                     self.syncs += u64::from(self.batches > self.batches_synced);
                     self.batches_synced = self.batches;
-                    shadow.acknowledge(self.syncing);
+                    log_model.acknowledge(self.syncing);
                 }
             }
             Completion::Chunks(result) => {
@@ -538,19 +540,17 @@ impl Running {
 }
 
 impl Running {
-    /// Restores the built-in state machine and the guest (the application's state machine under
-    /// test), if any, from the snapshot received from the leader. Runs the checkers on the restored
-    /// state.
+    /// Restores the built-in state machine and the guest, if any, from the snapshot received from
+    /// the leader. Runs the checkers on the restored state.
     fn install(
         &mut self,
         meta: &SnapshotMeta,
-        shadow: &LogModel,
+        log_model: &LogModel,
         effects: &mut Effects,
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
-        // Count a rare case: the snapshot arrives while a longer log (`shadow`, the checkers'
-        // model) has unsynced writes.
-        if shadow.last().index > meta.last.index && !shadow.is_durable() {
+        // Count a rare case: the snapshot arrives while a longer log has unsynced writes.
+        if log_model.last().index > meta.last.index && !log_model.is_durable() {
             effects.coverage_events.push("snapshot over a longer write");
         }
         // Run the job that completes the received snapshot at once, without a simulated delay.

@@ -8,7 +8,7 @@
 
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::is_witness;
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::disk_image::{copy_files, restore_files};
 use holm_raft_core::{Entry, EntryId, Index};
 use holm_runtime::Status;
@@ -82,5 +82,5 @@ fn check(member: u64, verb: &str, (index, term): (u64, u64), checksum: Option<u3
         return;
     };
     let subject = format!("member {member} {verb} entry {index} of term {term}");
-    report_violation(NAME, format!("{subject}, but member {} committed {other}", first.member));
+    report!(NAME, "{subject}, but member {} committed {other}", first.member);
 }

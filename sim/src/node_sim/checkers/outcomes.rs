@@ -6,7 +6,7 @@
 //! - A state has all commands of a batch or none.
 
 use crate::node_sim::context::RunState;
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, report, report_violation};
 use holm_runtime::rendezvous::ClaimError;
 use holm_runtime::{Applied, Error};
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,12 +87,12 @@ pub(crate) fn check_result(
             let expected = expected.map_or("no member has applied it".to_owned(), |applied| {
                 format!("the state machine returned {}", describe(applied))
             });
-            let message = format!(
+            report!(
+                REPLY_MATCHES,
                 "member {member} answered command {number} of client {client} with {}, but \
                  {expected}",
                 describe(actual)
             );
-            report_violation(REPLY_MATCHES, message);
         }
         (Err(error), Some(_)) if error.is_uncertain() => count_event("effects despite a timeout"),
         (Err(error), None) if error.is_uncertain() => {}
@@ -177,11 +177,11 @@ pub(crate) fn describe(applied: &Applied<u64>) -> String {
 impl Outcomes {
     fn check_no_effect(&self, id @ (client, number): CommandId) {
         if let (Some(failure), Some(applied)) = (self.failed.get(&id), self.applied.get(&id)) {
-            let message = format!(
+            report!(
+                NO_EFFECT,
                 "command {number} of client {client} was applied at index {}, although {failure}",
                 applied.index
             );
-            report_violation(NO_EFFECT, message);
         }
     }
 }

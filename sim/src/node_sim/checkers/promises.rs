@@ -3,7 +3,7 @@
 //! disk (figure 2). A restart must therefore find at least the term of every such message.
 
 use crate::node_sim::context::RunState;
-use crate::node_sim::context::findings::{ensure, report_violation};
+use crate::node_sim::context::findings::{ensure, report, report_violation};
 use holm_raft_core::{Ballot, Body, Message};
 use std::collections::BTreeMap;
 
@@ -72,10 +72,10 @@ pub(crate) fn check_iteration(node: u64, term: u64, mut durable: u64) {
         (acknowledged_term == term && matched > durable).then_some(matched)
     });
     if let Some(matched) = premature {
-        let message = format!(
+        report!(
+            DURABLE,
             "member {node} acknowledges index {matched}, but its durable log ends at {durable}"
         );
-        report_violation(DURABLE, message);
     }
 }
 

@@ -4,7 +4,7 @@
 //! earlier *boot*).
 
 use crate::node_sim::context::RunState;
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, report, report_violation};
 use std::collections::{BTreeMap, BTreeSet};
 
 const NO_REPLAY: &str = "frames are accepted once";
@@ -23,7 +23,7 @@ struct SessionLog {
 impl RunState for SessionLog {}
 
 /// Checks that a relayed frame that `member` decrypted is not a duplicate, and does not come from a
-/// superseded boot (an earlier process) of its source.
+/// superseded boot of its source.
 pub(crate) fn check_accepted(member: u64, (source, boot_id): (u64, u64), frame: (u64, u64)) {
     let (exchange, number) = frame;
     let (is_duplicate, superseded) = SessionLog::with(|sessions| {
@@ -32,10 +32,7 @@ pub(crate) fn check_accepted(member: u64, (source, boot_id): (u64, u64), frame: 
     });
     count_event("relayed frames taken");
     if is_duplicate {
-        report_violation(
-            NO_REPLAY,
-            format!("member {member} accepts frame {number} of member {source} again"),
-        );
+        report!(NO_REPLAY, "member {member} accepts frame {number} of member {source} again");
     }
     if superseded {
         let message =
@@ -44,7 +41,7 @@ pub(crate) fn check_accepted(member: u64, (source, boot_id): (u64, u64), frame: 
     }
 }
 
-/// Checks that a member encrypts no payload for a superseded boot (an earlier process) of its peer.
+/// Checks that a member encrypts no payload for a superseded boot of its peer.
 pub(crate) fn check_encrypted(member: u64, peer: u64, boot_id: u64) {
     if SessionLog::with(|sessions| sessions.superseded.contains(&(member, peer, boot_id))) {
         let message =
@@ -53,8 +50,8 @@ pub(crate) fn check_encrypted(member: u64, peer: u64, boot_id: u64) {
     }
 }
 
-/// Records the boot id (which identifies one process) under which a member now reaches a peer, and
-/// marks the peer's previous boot id as superseded.
+/// Records the boot id under which a member now reaches a peer, and marks the peer's previous boot
+/// id as superseded.
 pub(crate) fn record_reachable(member: u64, peer: u64, boot_id: u64) {
     SessionLog::with(|sessions| {
         let previous = sessions.current_boots.insert((member, peer), boot_id);

@@ -22,8 +22,8 @@ struct ClusterState {
     syncs: BTreeMap<u64, u64>,
     term_waiters: TermWaiters,
     sent: u64,
-    /// The messages in flight, keyed by [`message_key`]. Each has the index of its `Sent` line in the
-    /// trace, and its number.
+    /// The messages in flight, keyed by [`message_key`]. Each has the index of its `Sent` line in
+    /// the trace, and its number.
     in_flight: BTreeMap<String, VecDeque<(usize, u64)>>,
 }
 
@@ -62,7 +62,8 @@ pub(crate) fn record_received(message: &Message) {
     trace_event(|| TraceEvent::Delivered { id });
 }
 
-/// Records a member's state after a driver iteration, checks election safety, and traces any change.
+/// Records a member's state after a driver iteration, checks election safety, and traces any
+/// change.
 pub(crate) fn record_iteration(member: MemberId, status: &StatusSummary, applied: Index) {
     let node = member.node.0;
     let state = State {

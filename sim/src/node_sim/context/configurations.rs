@@ -7,7 +7,7 @@
 //! thesis, §4.2.1, and chapter 11 for members that lose their state).
 
 use super::RunState;
-use super::findings::{report_violation, trace_event};
+use super::findings::{report, trace_event};
 use crate::checkers::describe;
 use crate::trace::TraceEvent;
 use holm_raft_core as raft;
@@ -194,15 +194,12 @@ impl RunState for Incarnations {}
 /// Records the start of an in-memory member, and reports a violation if it reuses an incarnation.
 pub(crate) fn record_start(node: u64, incarnation: u64) {
     if !Incarnations::with(|incarnations| incarnations.started.insert((node, incarnation))) {
-        let message =
-            format!("member {node} has lost its log, but restarts as the same incarnation");
-        report_violation(NAME, message);
+        report!(NAME, "member {node} has lost its log, but restarts as the same incarnation");
     }
 }
 
-/// Reports a violation if an incarnation (a member's identity, which changes when the member loses
-/// its log) is a voter in the first configuration that contains it. The cluster's first
-/// configuration is exempt. Records all `members` as seen, for later calls.
+/// Reports a violation if an incarnation is a voter in the first configuration that contains it.
+/// The cluster's first configuration is exempt. Records all `members` as seen, for later calls.
 fn check_configuration(members: &[ConfiguredMember]) {
     let new_voter = Incarnations::with(|incarnations| {
         let is_founding = incarnations.configured.is_empty();
@@ -219,9 +216,6 @@ fn check_configuration(members: &[ConfiguredMember]) {
         new_voter
     });
     if let Some(ConfiguredMember { node, incarnation, .. }) = new_voter {
-        report_violation(
-            NAME,
-            format!("new incarnation {incarnation:016x} of member {node} is a voter"),
-        );
+        report!(NAME, "new incarnation {incarnation:016x} of member {node} is a voter");
     }
 }

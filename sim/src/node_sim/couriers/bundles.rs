@@ -39,9 +39,9 @@ pub(super) struct ExportedBundle {
 }
 
 impl ExportedBundle {
-    /// Exports a bundle (a set of files for the other cluster), and checks that it contains only
-    /// keys that may be shared. A one-way courier gets no acknowledgements, so for such a courier
-    /// this also checks that an incremental bundle starts at the revision of the last full bundle.
+    /// Exports a bundle, and checks that it contains only keys that may be shared. A one-way
+    /// courier gets no acknowledgements, so for such a courier this also checks that an incremental
+    /// bundle starts at the revision of the last full bundle.
     pub(super) async fn export(
         side: &Side,
         extent: Extent,
@@ -63,7 +63,7 @@ impl ExportedBundle {
             // Record the full export in the sender's log.
             side.step(Step::Packed(bundle.manifest.clone())).await?.expect("the courier exists");
             side.model().last_full_revision = revision;
-        } else if side.terms.one_way {
+        } else if side.policy.one_way {
             let last_full_revision = side.model().last_full_revision;
             ensure(since == last_full_revision, rules::ONE_WAY, || {
                 format!("the bundle starts at revision {since}, not {last_full_revision}")
@@ -72,11 +72,10 @@ impl ExportedBundle {
         Ok(bundle)
     }
 
-    /// Builds and encrypts a bundle (a set of files for the other cluster) from the current state
-    /// of the cluster `side`. If that cluster uses checkpoints, which let the receiver detect a
-    /// rollback, first records one in the cluster's log.
+    /// Builds and encrypts a bundle from the current state of the cluster `side`. If that cluster
+    /// uses checkpoints, which let the receiver detect a rollback, first records one in the
+    /// cluster's log.
     async fn build(side: &Side, extent: Extent, random: &mut Random) -> Result<Self, Violation> {
-        // The epoch is a number that changes with each recovery or restore of the cluster.
         let epoch = side.model().epoch;
         let contents =
             side.model().store.contents(COURIER_NAME, epoch).expect("checked after each entry");
@@ -108,7 +107,6 @@ impl ExportedBundle {
     /// Returns a truncated, forged, incomplete or altered copy of the bundle's files, and a list of
     /// phrases. Importing the copy must fail with an error that contains one of the phrases.
     pub(super) fn corrupted(&self, random: &mut Random) -> (InMemory, &'static [&'static str]) {
-        // Field 0 of `InMemory` maps file names to contents.
         let mut files = self.files.clone();
         let name = random.pick(&self.files.0.keys().collect::<Vec<_>>());
         let file = files.0.get_mut(name).expect("the name was picked from the files");
@@ -175,10 +173,9 @@ impl From<BundleError> for ImportError {
     }
 }
 
-/// Imports an intact bundle (an export of the cluster `from`) into the cluster `side`, and checks
-/// the result and `side`'s replica of the sender's keys. The power fails before the chunk with the
-/// number `power_cut_at`. The outer error is a violated invariant; the inner error is a
-/// permitted failure of the import.
+/// Imports an intact bundle into the cluster `side`, and checks the result and `side`'s replica of
+/// the sender's keys. The power fails before the chunk with the number `power_cut_at`. The outer
+/// error is a violated invariant; the inner error is a permitted failure of the import.
 ///
 /// The checks depend on which of the sender's histories the replica and the bundle come from. A
 /// rollback starts a new history with the same origin (a fork). A restore, a recovery or a re-added
@@ -230,7 +227,7 @@ pub(super) async fn import(
             count_event("bundles refused for a gap");
             // A gap is possible only if the courier is one-way, or if either cluster has changed
             // its history. Otherwise the receiver still holds everything that it has acknowledged.
-            let may_have_gap = side.terms.one_way || side.model().history > 1 || is_other_history;
+            let may_have_gap = side.policy.one_way || side.model().history > 1 || is_other_history;
             ensure(may_have_gap, rules::LOSS_RECOVERY, message)?;
         }
         Err(ImportError::Refused(
@@ -250,11 +247,8 @@ pub(super) async fn import(
         Err(_) => ensure(false, rules::LOSS_RECOVERY, message)?,
     }
     // Whatever the result, the replica never moves back within a history, or to an earlier history.
-    ensure(
-        is_other_history || after.revision >= before.revision,
-        rules::MONOTONIC_REPLICA,
-        message,
-    )?;
+    let is_monotonic = is_other_history || after.revision >= before.revision;
+    ensure(is_monotonic, rules::MONOTONIC_REPLICA, message)?;
     ensure(after.history() >= before.history(), rules::NEWER_HISTORY_WINS, message)?;
     if result.is_ok() && side.has_checkpoints {
         check_import_time(bundle, (from, side)).await?;
@@ -357,8 +351,8 @@ async fn deliver(
     power_cut_at: Option<u64>,
 ) -> Result<Result<ImportStatus, ImportError>, Violation> {
     let before = side.model().store.clone();
-    // Proposes one chunk (`delivery`) as a log entry. `Take` and `TakeChecked` are the import
-    // commands without and with the sender's checkpoints, which reveal a rollback of the sender.
+    // Proposes one chunk as a log entry. `Take` and `TakeChecked` are the import commands without
+    // and with the sender's checkpoints, which reveal a rollback of the sender.
     let propose = |delivery: holm_runtime::store::remote::Delivery, checkpoints| async move {
         if power_cut_at.is_some_and(|chunk| delivery.number >= chunk) {
             return Err(ImportError::PowerCut);
@@ -399,14 +393,8 @@ async fn deliver(
         Some(error) => Err(error.into()),
         None => bundles[0].import_checked(&key_pair, new_origin, propose).await,
     };
-    let message = || {
-        format!(
-            "the import of {} into {} {}",
-            bundle.shared_keys,
-            side.name,
-            messages::import(&result)
-        )
-    };
+    let (keys, name) = (&bundle.shared_keys, side.name);
+    let message = || format!("the import of {keys} into {name} {}", messages::import(&result));
     trace_note(message);
     match &result {
         Err(ImportError::Violated(violation)) => return Err(violation.clone()),

@@ -4,26 +4,11 @@ use super::bundles::ImportError;
 use crate::checkers::describe;
 use holm_runtime::courier::{CourierError, ImportStatus, Outcome, StepReply};
 use holm_runtime::store::remote::RemoteReply;
-use holm_runtime::store::{Changed, RenewalReply, Reply};
-use std::time::Duration;
+use holm_runtime::store::{Changed, Reply};
 
 /// Lists keys in backticks.
 pub(super) fn keys(keys: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     describe::list(keys.into_iter().map(|key| describe::bytes(key.as_ref().as_bytes())))
-}
-
-/// Describes the log time at which a key expires.
-pub(super) fn expiry(time: Option<Duration>) -> String {
-    describe::or_else(time.map(|time| format!("an expiry at {time:?}")), "no TTL")
-}
-
-pub(super) fn renewal(reply: &RenewalReply) -> String {
-    match reply {
-        RenewalReply::Renewed { revision } => format!("renewed at revision {revision}"),
-        RenewalReply::Conflict { revision } => format!("in conflict with revision {revision}"),
-        RenewalReply::Permanent => "permanent".to_owned(),
-        _ => "missing".to_owned(),
-    }
 }
 
 /// Describes the other cluster's response to a request.

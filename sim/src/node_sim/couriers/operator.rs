@@ -166,11 +166,11 @@ async fn reuse_request_number(side: &Side, random: &mut Random) -> Check {
     Ok(())
 }
 
-/// Exports a new bundle (a set of files) from one cluster, and imports it into the other without
-/// faults, with `--reset` so that the receiver may switch to a new history of the sender. Reacts to
-/// a refusal as an operator would: forces the import if the bundle may be older than the receiver's
-/// replica, and sends a full bundle instead of an incremental one if changes are missing (`Gap`) or
-/// the sender was rolled back (`Forked`).
+/// Exports a new bundle from one cluster, and imports it into the other without faults, with
+/// `--reset` so that the receiver may switch to a new history of the sender. Reacts to a refusal as
+/// an operator would: forces the import if the bundle may be older than the receiver's replica, and
+/// sends a full bundle instead of an incremental one if changes are missing (`Gap`) or the sender
+/// was rolled back (`Forked`).
 async fn deliver_reliably(from: &Side, to: &Side, random: &mut Random) -> Check {
     let mut result = Ok(());
     for extent in [Extent::Incremental, Extent::Full] {

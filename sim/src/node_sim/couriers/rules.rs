@@ -70,6 +70,7 @@ pub(super) struct ClusterModel {
     histories: BTreeMap<u8, HistoryStart>,
     /// Request order is checked only for revisions after this one.
     ordered_after: u64,
+    /// Changes with each recovery or restore.
     pub(super) epoch: u64,
     /// The revision of the last full bundle that was exported in the current history.
     pub(super) last_full_revision: u64,
@@ -152,7 +153,7 @@ impl KeysAtRevision {
     }
 
     /// Returns the number of the history that these keys come from, which is the one-byte value of
-    /// `HISTORY_KEY`. A cluster starts a new history after a restore or a rollback, for example.
+    /// `HISTORY_KEY`.
     pub(super) fn history(&self) -> Option<u8> {
         self.rows.get(HISTORY_KEY).map(|(_, value)| value[0])
     }
@@ -206,9 +207,9 @@ impl ClusterModel {
     /// Records that the cluster continues from `store`, which may be older than its previous state,
     /// as after a restore or a rollback. The model calls each such continuation a history.
     ///
-    /// Checks that the revision has risen if the cluster has a new `epoch` (a number that changes
-    /// with each recovery or restore), unless the cause is a rollback. Also reloads the requests in
-    /// `store` that still await a response from the other cluster.
+    /// Checks that the revision has risen if the cluster has a new `epoch`, unless the cause is a
+    /// rollback. Also reloads the requests in `store` that still await a response from the other
+    /// cluster.
     pub(super) fn start_history(&mut self, epoch: u64, store: Store, cause: HistoryCause) -> Check {
         let (before, after) = (self.store.revision(), store.revision());
         let is_new_epoch = epoch != self.epoch && cause != HistoryCause::Rollback;
@@ -330,11 +331,8 @@ impl ClusterModel {
                     expected_value[0], self.history
                 )
             };
-            ensure(
-                store.get(HISTORY_KEY).is_some_and(|item| item.value == expected_value),
-                EXPECTS,
-                message,
-            )?;
+            let is_met = store.get(HISTORY_KEY).is_some_and(|item| item.value == expected_value);
+            ensure(is_met, EXPECTS, message)?;
         }
         Ok(())
     }
@@ -362,15 +360,12 @@ pub(super) fn check_converged(side: &Side, other: &Side) -> Check {
         // An import without checkpoints keeps no answered requests.
         let listed = local.courier().request(*number).map(|request| request.keys().0);
         let is_listed = listed == side.has_checkpoints.then(|| vec![key.as_str()]);
-        ensure(
-            is_listed && local.courier().request_numbers().contains(number),
-            REQUEST_LIST,
-            || {
-                let listing =
-                    listed.as_ref().map(|keys| format!("with the keys {}", messages::keys(keys)));
-                format!("{} is listed {}", request(), describe::or_else(listing, "nowhere"))
-            },
-        )?;
+        let is_numbered = local.courier().request_numbers().contains(number);
+        ensure(is_listed && is_numbered, REQUEST_LIST, || {
+            let listing =
+                listed.as_ref().map(|keys| format!("with the keys {}", messages::keys(keys)));
+            format!("{} is listed {}", request(), describe::or_else(listing, "nowhere"))
+        })?;
         ensure(effects.is_some() == key.starts_with(VALID_PREFIX), ONCE_IN_ORDER, message)?;
         let is_correct = match &outcome {
             Outcome::Answered(RemoteReply::Written { key: response_key, reply, .. })

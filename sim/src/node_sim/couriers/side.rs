@@ -36,9 +36,9 @@ pub(super) struct Side {
     pub(super) name: &'static str,
     pub(super) machines: Machines<Node<Store>>,
     pub(super) key: RefCell<KeyPair>,
-    /// The other cluster's current public key, which overrides the one in `terms`.
+    /// The other cluster's current public key, which overrides the one in `policy`.
     pub(super) remote_key: Cell<PublicKey>,
-    pub(super) terms: Policy,
+    pub(super) policy: Policy,
     model: RefCell<ClusterModel>,
     /// Whether this cluster uses checkpoints in bundles.
     pub(super) has_checkpoints: bool,
@@ -82,21 +82,14 @@ impl Side {
                 machine.config.snapshot_entries = snapshot_entries;
                 Ok(with_small_segments(machine).open(Store::default()).await?)
             };
+            let remote_key = key(3 - number).public();
             let accepts = if one_way { Vec::new() } else { vec!["in/".into()] };
             Self {
                 name,
                 machines: Machines::start(random.next(), &topology, format!(" of {name}"), service),
                 key: RefCell::new(key(number)),
-                remote_key: Cell::new(key(3 - number).public()),
-                // The courier's policy: the other cluster's public key (`3 - number` swaps 1 and
-                // 2), and the key prefixes that this cluster exports (`gives`) and accepts writes
-                // to.
-                terms: Policy {
-                    key: key(3 - number).public(),
-                    gives: vec!["out/".into()],
-                    accepts,
-                    one_way,
-                },
+                remote_key: Cell::new(remote_key),
+                policy: Policy { key: remote_key, gives: vec!["out/".into()], accepts, one_way },
                 model: RefCell::default(),
                 has_checkpoints: settings.has_checkpoints(number.into()),
                 can_roll_back: settings.can_roll_back(),
@@ -140,8 +133,7 @@ impl Side {
         format!("{} (voters: {})", self.name, describe::list(self.members.borrow().iter()))
     }
 
-    /// Adds the courier (this cluster's configuration for exchanging files with the other cluster),
-    /// and starts a history with a new origin in the model.
+    /// Adds the courier, and starts a history with a new origin in the model.
     pub(super) async fn set_up(&self, random: &mut Random) -> Check {
         self.add_courier(random).await;
         self.start_history(HistoryCause::NewOrigin).await
@@ -156,9 +148,8 @@ impl Side {
         let options =
             ProposeOptions { key: Some(self.unique_suffix().into()), timeout: Some(timeout) };
         loop {
-            match request(self.machines.any().await.with_request_timeout(timeout), options.clone())
-                .await
-            {
+            let node = self.machines.any().await.with_request_timeout(timeout);
+            match request(node, options.clone()).await {
                 Ok(response) => return response,
                 Err(_) => sleep(PAUSE).await,
             }
@@ -174,34 +165,35 @@ impl Side {
         self.retry_until_ok(async |node, _| node.read(Store::clone).await).await
     }
 
+    /// Checks the current state against the model, which then adopts it.
+    pub(super) async fn check_state(&self) -> Check {
+        let store = self.read().await;
+        self.model().advance(store)
+    }
+
     async fn propose(&self, step: remote::Step) -> Result<StepReply, CourierError> {
         self.retry_until_ok(async |node, options| node.courier(&step, options).await).await.reply
     }
 
-    /// Proposes a courier command (`step`), such as the import of a chunk, and checks the resulting
-    /// state against the model. The outer error is a violated invariant; the inner result is the
+    /// Proposes a courier command, such as the import of a chunk, and checks the resulting state
+    /// against the model. The outer error is a violated invariant; the inner result is the
     /// command's reply.
     pub(super) async fn step(
         &self,
         step: remote::Step,
     ) -> Result<Result<StepReply, CourierError>, Violation> {
         let reply = self.propose(step).await;
-        let store = self.read().await;
-        self.model().advance(store).map(|()| reply)
+        self.check_state().await.map(|()| reply)
     }
 
     /// Applies a key-value change, and checks the resulting state against the model.
     async fn change(&self, change: Change) -> Check {
         self.retry_until_ok(async |node, options| node.change_keys(&change, options).await).await;
-        let store = self.read().await;
-        self.model().advance(store)
+        self.check_state().await
     }
 
-    /// Adds the courier: this cluster's configuration for exchanging files with the other cluster.
-    /// `terms` is the policy for sharing keys, and `drawn` is a random part of the courier's
-    /// identity.
     async fn add_courier(&self, random: &mut Random) {
-        let terms = Policy { key: self.remote_key.get(), ..self.terms.clone() };
+        let terms = Policy { key: self.remote_key.get(), ..self.policy.clone() };
         // A restored courier may have a former key of the other cluster.
         let (name, drawn) = (COURIER_NAME.into(), random.next());
         self.propose(Step::Add { name, terms, drawn, replace: true })
@@ -235,7 +227,7 @@ impl Side {
         model.last_full_revision = 0;
         model.replaced_keys.push(old_key);
         let (after, policy) = (model.courier_state(), model.courier().policy());
-        let is_kept = after == before && *policy == Policy { key, ..self.terms.clone() };
+        let is_kept = after == before && *policy == Policy { key, ..self.policy.clone() };
         ensure(is_kept, rules::KEY_REPLACEMENT, || {
             let part = [
                 (before.0 != after.0, "replica"),
@@ -304,13 +296,9 @@ impl Side {
             }
         };
         let reply = self.propose_request(&key, &request).await.expect("the key is new");
-        self.request.replace(Some(AcceptedRequest {
-            key: key.clone(),
-            request,
-            reply: reply.clone(),
-        }));
-        let store = self.read().await;
-        self.model().advance(store)?;
+        let accepted = AcceptedRequest { key: key.clone(), request, reply: reply.clone() };
+        self.request.replace(Some(accepted));
+        self.check_state().await?;
         let message =
             format!("the request of {} for `{key}` {}", self.name, messages::step(&reply));
         trace_note(|| message.clone());
@@ -319,8 +307,8 @@ impl Side {
             _ => count_event("requests refused one way"),
         }
         // A request must be refused if and only if data flows only one way between the clusters.
-        ensure(reply.is_err() == self.terms.one_way, rules::ONE_WAY, || {
-            let kind = if self.terms.one_way { "one-way" } else { "two-way" };
+        ensure(reply.is_err() == self.policy.one_way, rules::ONE_WAY, || {
+            let kind = if self.policy.one_way { "one-way" } else { "two-way" };
             format!("{message}, although the courier is {kind}")
         })
     }
@@ -410,7 +398,6 @@ impl Side {
         key: &str,
         request: &Request,
     ) -> Option<Result<StepReply, CourierError>> {
-        // The epoch is a number that changes with each recovery or restore of this cluster.
         let (name, epoch, request) = (COURIER_NAME.into(), self.model().epoch, request.clone());
         let (step, key) = (Step::Request { name, epoch, request }, Some(key.to_owned().into()));
         self.retry_until_ok(async |node, options| {
@@ -470,7 +457,6 @@ impl Side {
     /// rollback. Writes the history's number to a shared key, so that the other cluster's replica
     /// shows which history it comes from.
     async fn start_history(&self, cause: HistoryCause) -> Check {
-        // The epoch is a number that changes with each recovery or restore of this cluster.
         let (epoch, store) =
             (self.retry_until_ok(async |node, _| node.epoch().await).await, self.read().await);
         self.model().start_history(epoch, store, cause)?;
@@ -510,13 +496,9 @@ impl Side {
             let files = copy_files(&self.machines.host(*id).state.disk());
             (*id, files.expect("the disk has no faults"))
         };
-        let (disks, last_full_revision) =
-            (members.iter().map(files).collect(), self.model().last_full_revision);
-        self.image.replace(Some(DiskImage {
-            disks,
-            last_full_revision,
-            request: self.request.borrow().clone(),
-        }));
+        let (disks, request) = (members.iter().map(files).collect(), self.request.borrow().clone());
+        let last_full_revision = self.model().last_full_revision;
+        self.image.replace(Some(DiskImage { disks, last_full_revision, request }));
         self.start(members);
         // Write the history key right after the image. A rollback to the image also writes this key
         // first, which gives it the same revision with a different value. Conditional requests must

@@ -8,7 +8,7 @@
 use super::{Nemesis, Planned};
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, trace_note};
-use crate::node_sim::context::{cluster, wait_until};
+use crate::node_sim::context::wait_until;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_runtime::handle::NodeInternals;
@@ -56,7 +56,7 @@ impl Nemesis {
             }
             member.host.restart();
         }
-        member.fail_syncs(0);
+        member.end_disk_errors();
         member.disk_busy.set(false);
         member.host.release();
         planned.record_end();
@@ -68,8 +68,7 @@ impl Nemesis {
         // An isolated leader has been replaced by then.
         sleep(Duration::from_millis(350)).await;
         for _ in 0..count.div_ceil(BURST) {
-            if let Some(leader) = self.members.iter().find(|it| Some(it.node) == cluster::leader())
-            {
+            if let Some(leader) = self.leader() {
                 (0..BURST).for_each(|_| propose_once(leader));
             }
             sleep(POLL_INTERVAL).await;

@@ -8,8 +8,8 @@ use crate::common::corruption::{Corruption, corrupt_newest_segment, older_files}
 use crate::common::schedule::Mode;
 use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::sync_count;
-use crate::node_sim::context::findings::{count_event, report_violation};
-use crate::node_sim::context::{cluster, configurations, wait_until};
+use crate::node_sim::context::findings::{count_event, report};
+use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
@@ -26,14 +26,13 @@ const SYNCS_UNTIL_PROVEN: u64 = 6;
 const DISK_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout for a repair that must succeed, even while other faults occur.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
-/// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Nemesis {
     /// Executes a fault that loses acknowledged writes, and brings the member back by repair or
-    /// with a new disk. Skips the fault if the member is down or has no configuration yet
-    /// (`formed`), is affected by another fault, has no disk, or is needed for a quorum. Runs that
-    /// deliberately exceed the fault model (`is_beyond_disks`) ignore the quorum condition.
+    /// with a new disk. Skips the fault if the member is down or has no configuration yet, is
+    /// affected by another fault, has no disk, or is needed for a quorum. Runs that deliberately
+    /// exceed the fault model ignore the quorum condition.
     pub(super) async fn inject_data_loss(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
         let is_idle = !member.host.is_reserved() && !member.disk_busy.get();
@@ -86,8 +85,7 @@ impl Nemesis {
 
     /// Returns whether the cluster has no witness, or its leader reports redundancy.
     pub(crate) fn is_redundant(&self) -> bool {
-        let leader = || self.members.iter().find(|member| Some(member.node) == cluster::leader());
-        let status = || Some(with_node!(leader()?.any_node()?, node => node.witness()));
+        let status = || Some(with_node!(self.leader()?.any_node()?, node => node.witness()));
         self.plan.witness().is_none()
             || status().is_some_and(|status| status.is_none_or(|it| it.redundant == Some(true)))
     }
@@ -127,10 +125,7 @@ impl Nemesis {
         corrupt_newest_segment(&member.disk(), &mut self.random.borrow_mut());
         let is_repaired = self.start_and_repair(member, REPAIR_TIMEOUT).await;
         if !is_repaired && configurations::latest_committed().member(member.node).is_some() {
-            report_violation(
-                "liveness",
-                format!("member {} does not repair its corrupt log", member.node),
-            );
+            report!("liveness", "member {} does not repair its corrupt log", member.node);
         }
     }
 

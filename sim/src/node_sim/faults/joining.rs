@@ -5,7 +5,7 @@
 use super::{Nemesis, Planned};
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations::Configuration;
-use crate::node_sim::context::findings::{count_event, report_violation, trace_note};
+use crate::node_sim::context::findings::{count_event, report, report_violation, trace_note};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
@@ -26,14 +26,13 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
 const WIDE_AREA_FACTOR: u32 = 10;
 /// The time for which the second machine tries to reuse a ticket.
 const REUSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Nemesis {
     /// Reserves a machine for joining, if it is in no configuration and no fault affects it.
     fn reserve_non_member(&self, node: u64) -> Option<&Member> {
         let contains_node = |configuration: &Configuration| configuration.member(node).is_some();
-        let member = self.members.iter().find(|member| member.node == node)?;
+        let member = self.member(node)?;
         let is_outside = !configurations::in_force().iter().any(contains_node);
         (is_outside && member.host.try_reserve()).then_some(member)
     }
@@ -135,10 +134,7 @@ impl Nemesis {
         match result {
             Ok(()) => {
                 let node = member.node;
-                report_violation(
-                    "a ticket admits once",
-                    format!("two machines joined as member {node}"),
-                );
+                report!("a ticket admits once", "two machines joined as member {node}");
             }
             Err(JoinError::Refused { .. }) => count_event("tickets tried a second time"),
             Err(other) => trace_note(|| format!("the second machine got no response: {other}")),

@@ -5,7 +5,7 @@ use crate::node_sim::action::Action;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::configurations;
-use crate::node_sim::context::findings::count_event;
+use crate::node_sim::context::findings::{count_action, count_event};
 use crate::node_sim::plan::Quality;
 use crate::node_sim::world::network::ConnectionFailure;
 use std::collections::BTreeSet;
@@ -26,7 +26,6 @@ impl Nemesis {
                 self.cut(planned, &self.links_of(|node| node == leader)).await;
             }
             Action::IslandOff { island, .. } => {
-                // An island is a network zone. `places` holds the island of each member.
                 let is_on_island = |node: u64| {
                     let index = usize::try_from(node - 1).expect("small value");
                     self.plan.places[index].island == island
@@ -167,7 +166,7 @@ impl Nemesis {
             self.net.heal_link(one, other);
         }
         if !cut.is_empty() {
-            crate::node_sim::context::findings::count_action("stay-cut");
+            count_action("stay-cut");
             count_event("links left cut");
         }
         cut

@@ -7,6 +7,7 @@ use crate::node_sim::context::findings::count_event;
 use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
+use holm_wal::SimDisk;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -96,10 +97,9 @@ impl Nemesis {
     }
 
     /// Executes a disk fault that loses no acknowledged writes. Skips the fault if the member is
-    /// down or has no configuration yet (`formed`), has no disk, or already has a disk fault.
+    /// down or has no configuration yet, has no disk, or already has a disk fault.
     pub(super) async fn inject_disk_fault(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
-        // `replace(true)` reserves the disk, and returns whether another fault had reserved it.
         if !member.is_formed() || member.is_in_memory() || member.disk_busy.replace(true) {
             return;
         }
@@ -115,23 +115,9 @@ impl Nemesis {
                 planned.sleep_for_duration().await;
                 member.disk().set_capacity(u64::MAX);
             }
-            Action::FailRead { .. } => {
-                member.fail_reads(1);
-                planned.sleep_for_duration().await;
-                // Disarm the disk, but tolerate a stop until the member has had time to react.
-                // `member.fail_reads(0)` then ends that tolerance.
-                member.disk().fail_reads(0);
-                sleep(DETECTION_TIME).await;
-                member.fail_reads(0);
-            }
+            Action::FailRead { .. } => fail_once(planned, member, SimDisk::fail_reads).await,
             Action::FailSync { .. } | Action::FailSyncAndCut { .. } => {
-                member.fail_syncs(1);
-                planned.sleep_for_duration().await;
-                // Disarm the disk, but tolerate a stop until the member has had time to react.
-                // `member.fail_syncs(0)` then ends that tolerance.
-                member.disk().fail_syncs(0);
-                sleep(DETECTION_TIME).await;
-                member.fail_syncs(0);
+                fail_once(planned, member, SimDisk::fail_syncs).await;
                 let cuts_power = matches!(planned.action, Action::FailSyncAndCut { .. });
                 if cuts_power && member.host.try_reserve() {
                     count_event("power cuts after a failed sync");
@@ -154,7 +140,6 @@ impl Nemesis {
             Action::Rate { permille, .. } => {
                 member.host.state.clock.set_rate(permille);
                 planned.sleep_for_duration().await;
-                // 1,000 thousandths is the normal rate.
                 member.host.state.clock.set_rate(1_000);
                 planned.record_end();
             }
@@ -198,4 +183,14 @@ impl Nemesis {
             member.record_durable(&leader);
         });
     }
+}
+
+/// Makes one disk operation fail within the action's duration. `fail` sets the number of failures.
+async fn fail_once(planned: &Planned, member: &Member, fail: fn(&SimDisk, u32)) {
+    member.expect_disk_errors();
+    fail(&member.disk(), 1);
+    planned.sleep_for_duration().await;
+    fail(&member.disk(), 0);
+    sleep(DETECTION_TIME).await;
+    member.end_disk_errors();
 }

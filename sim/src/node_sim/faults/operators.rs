@@ -9,7 +9,7 @@ use crate::node_sim::context::configurations;
 use crate::node_sim::context::configurations::{Configuration, ConfiguredMember};
 use crate::node_sim::context::findings::{count_event, has_violation, trace_note};
 use crate::node_sim::world::any_node::AnyNode;
-use crate::node_sim::world::member::Member;
+use crate::node_sim::world::member::{Member, configured};
 use holm_raft_core::MemberRole;
 use holm_runtime::members::{Change, MembershipError, Promotion};
 use holm_runtime::{Error, Role};
@@ -66,7 +66,7 @@ impl Nemesis {
             return;
         }
         let leaving = match change {
-            Change::Remove { node } => self.members.iter().find(|member| member.node == node),
+            Change::Remove { node } => self.member(node),
             _ => None,
         };
         // `begin_leaving` marks the member as being removed, and returns false if an earlier
@@ -98,9 +98,7 @@ impl Nemesis {
 
     /// Returns the node of a random running member of the cluster.
     pub(crate) fn any_node(&self) -> Option<AnyNode> {
-        let configuration = configurations::latest_committed();
-        let is_member = |member: &&Member| configuration.member(member.node).is_some();
-        self.pick(self.members.iter().filter(is_member).filter_map(Member::any_node))
+        self.pick(configured(&self.members).filter_map(Member::any_node))
     }
 
     /// Returns whether every configuration that may be in force would still have three voters and a
@@ -139,7 +137,7 @@ impl Nemesis {
     /// Returns whether a configured member still has everything that it acknowledged: it is the
     /// same incarnation, and its disk is not suspect.
     fn is_healthy(&self, configured: &ConfiguredMember) -> bool {
-        let member = self.members.iter().find(|member| member.node == configured.node);
+        let member = self.member(configured.node);
         member.is_some_and(|member| {
             member.incarnation() == configured.incarnation && !member.is_suspect()
         })
@@ -183,8 +181,6 @@ impl Nemesis {
                 {
                     continue;
                 }
-                // `replace(true)` claims the operator, unless another operator action is in
-                // progress.
                 let Some(node) = self.any_node().filter(|_| !self.is_operating.replace(true))
                 else {
                     continue;

@@ -85,7 +85,6 @@ impl Plan {
     fn vary_membership(&mut self, random: &mut Random) {
         let member_count = self.settings.members;
         if member_count > 3 && !random.one_in(3) {
-            // `voters` is the number of founders; 0 means all members.
             self.settings.voters = random.between(3, member_count - 1);
             if self.validate().is_err() {
                 self.settings.voters = 0;
@@ -106,7 +105,6 @@ fn random_settings(seed: u64, random: &mut Random) -> Settings {
     Settings {
         seed,
         members: random.pick(&[3, 3, 4, 4, 5, 5, 6]),
-        // 1 means that links are encrypted.
         sealed: u64::from(!random.one_in(5)),
         relays_lose,
         relays_repeat,
@@ -134,8 +132,6 @@ fn random_clock(mode: Mode, member: u64, random: &mut Random) -> (u64, u64) {
 /// run.
 fn random_qualities(links: &[(u64, u64)], random: &mut Random) -> Vec<Directed> {
     let base_latency = random.pick(&[100, 500, 3_000]);
-    // Times are in microseconds. `slow`, `lost` and `garbled` are the probabilities of a latency
-    // spike, a lost packet and a flipped bit, in millionths. `window` is in bytes.
     let mut quality = || Quality {
         latency: random.between(base_latency / 2, base_latency * 2),
         jitter: random.pick(&[base_latency / 10, base_latency, base_latency * 4]),
@@ -290,10 +286,8 @@ fn random_action(keyword: &str, plan: &Plan, links: &[(u64, u64)], random: &mut 
             _ => random.between(1, members),
         })
     });
-    match action {
-        Some(Ok(action)) => action,
-        _ => unreachable!("the keyword is known"),
-    }
+    let Ok(action) = action.expect("the keyword is known");
+    action
 }
 
 /// The keywords of the actions that add a member.
@@ -319,7 +313,6 @@ fn random_requests(plan: &Plan, mode: Mode, random: &mut Random) -> Vec<(u64, Ac
             if time >= faults_end {
                 break;
             }
-            // `at` is the member that receives the request, and `key` is the register.
             let at = if is_beyond_drift { client } else { random.between(1, members) };
             let key = random.below(keys);
             let value = random.between(1, 99);
@@ -387,7 +380,6 @@ fn tickets(plan: &Plan, random: &mut Random) -> Actions {
     let end = plan.settings.faults_end;
     let mut actions = Actions::new();
     for ticket in 1..=random.between(2, 8) {
-        // `millis` is the ticket's TTL, and `at` is the member that receives the request.
         let time = random.below(end * 3 / 4);
         let at = random.between(1, plan.settings.members);
         let millis = random.pick(&[1_000, 1_000, 2_000, 60_000]);
@@ -409,8 +401,8 @@ fn tickets(plan: &Plan, random: &mut Random) -> Actions {
 /// The clients that claim keys.
 const CLAIMANTS: std::ops::RangeInclusive<u64> = 20..=22;
 
-/// Generates consecutive claims (exclusive ownership of a key, with a TTL) for each claimant, on
-/// only one or two keys so that the claimants compete. Times are in microseconds.
+/// Generates consecutive claims for each claimant, on only one or two keys so that the claimants
+/// compete. Times are in microseconds.
 fn claims(plan: &Plan, random: &mut Random) -> Actions {
     let end = plan.settings.faults_end;
     let keys = random.between(1, 2).min(plan.settings.keys);
@@ -419,8 +411,6 @@ fn claims(plan: &Plan, random: &mut Random) -> Actions {
         let mut time = random.below(500_000);
         while time < end {
             let key = random.below(keys);
-            // `millis` is the TTL, `at` the claiming member, and `duration` the time to hold the
-            // key.
             let millis = random.pick(&[100, 200, 400, 1_000]);
             let at = random.between(1, plan.settings.members);
             let duration = random.between(100_000, 1_500_000);
@@ -437,7 +427,7 @@ const USERS: std::ops::RangeInclusive<u64> = 30..=32;
 const KEY_ROTATOR: u64 = 33;
 
 /// Generates the requests of the session token workload, with their times in microseconds: session
-/// updates (`Browse`), logouts and key rotations. `at` is the member that receives a request.
+/// updates (`Browse`), logouts and key rotations.
 fn sessions(plan: &Plan, random: &mut Random) -> Actions {
     let end = plan.settings.faults_end;
     let members = plan.settings.members;

@@ -60,8 +60,7 @@ impl Shape {
     }
 
     /// Generates a valid topology of this shape. Returns each member's place, which includes its
-    /// island (its network zone), and the pairs of islands for which the first cannot dial the
-    /// second.
+    /// island, and the closed pairs of islands.
     pub(crate) fn generate(self, members: usize, random: &mut Random) -> (Vec<Place>, Closed) {
         loop {
             let (places, closed) = self.layout(members, random).places();
@@ -83,9 +82,8 @@ impl Shape {
         }
     }
 
-    /// Assigns `members` members to islands (network zones), and chooses the `closed` pairs of
-    /// islands, for which the first cannot dial the second. A random graph may be disconnected, so
-    /// the caller must validate the result.
+    /// Assigns `members` members to islands, and chooses the closed pairs of islands. A random
+    /// graph may be disconnected, so the caller must validate the result.
     fn layout(self, members: usize, random: &mut Random) -> Layout {
         let indexes: Vec<usize> = (0..members).collect();
         let pairs =
@@ -140,9 +138,7 @@ impl Shape {
 }
 
 impl Layout {
-    /// Converts the layout to a plan's form: one `Place` per member, with an exact clock, and the
-    /// pairs of islands (network zones) for which the first cannot dial the second. Renumbers the
-    /// islands from 1, and omits pairs with an empty island.
+    /// Renumbers the islands from 1, and omits pairs with an empty island.
     fn places(self) -> (Vec<Place>, Closed) {
         let number = |island: usize| u64::try_from(island).expect("small value") + 1;
         let place = |(index, island): (usize, &usize)| Place {

@@ -3,7 +3,7 @@
 //!
 //! Invariant: no proposal is lost, so none ends with an unknown outcome.
 
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
@@ -52,10 +52,7 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     let ((), lost) = tokio::join!(biased; operator, first_lost_proposal(&node, &is_done));
     if let Some(number) = lost.filter(|_| node.status_now().term == term) {
         let id = member.id;
-        report_violation(
-            NAME,
-            format!("proposal {number} at member {id} timed out during its move"),
-        );
+        report!(NAME, "proposal {number} at member {id} timed out during its move");
     }
 }
 

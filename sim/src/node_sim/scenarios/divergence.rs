@@ -13,7 +13,7 @@ use crate::node_sim::context::conditions::uses_databases;
 use crate::node_sim::context::findings::{Findings, count_event, report_violation};
 use crate::node_sim::context::{RunState, configurations, wait_until};
 use crate::node_sim::disk_image::{copy_files, restore_files};
-use crate::node_sim::world::member::Member;
+use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use bytes::Bytes;
 use holm_runtime::{MemberStatus, Role};
@@ -41,8 +41,7 @@ type Verdict = Option<Result<&'static str, String>>;
 /// and without databases.
 pub(crate) async fn check(members: &[Member], seed: u64) {
     let configuration = configurations::latest_committed();
-    let mut members: Vec<_> =
-        members.iter().filter(|member| configuration.member(member.node).is_some()).collect();
+    let mut members: Vec<_> = configured(members).collect();
     if uses_databases() || members.len() < 3 || members.iter().any(|member| member.is_in_memory()) {
         return;
     }

@@ -4,7 +4,7 @@
 //! Invariant: the entry never expires before its TTL, and does expire once the leaders' tenures add
 //! up to well over the TTL.
 
-use crate::node_sim::context::findings::{count_event, has_violation, now, report_violation};
+use crate::node_sim::context::findings::{count_event, has_violation, now, report};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, LATEST_TTL, Register};
 use holm_runtime::{Node, Role};
@@ -40,10 +40,7 @@ pub(crate) async fn check(members: &[Member]) {
             // A clock runs at most 10% fast.
             let age = Duration::from_micros(now() - write_time);
             if age * 11 / 10 < LATEST_TTL {
-                report_violation(
-                    NAME,
-                    format!("an entry with a TTL of {LATEST_TTL:?} expired after {age:?}"),
-                );
+                report!(NAME, "an entry with a TTL of {LATEST_TTL:?} expired after {age:?}");
             }
             return count_event("TTLs that spanned leaders");
         }
@@ -56,10 +53,7 @@ pub(crate) async fn check(members: &[Member]) {
         member.host.restart();
     }
     let total_tenure = TENURE * TENURES_MAX;
-    report_violation(
-        NAME,
-        format!("an entry with a TTL of {LATEST_TTL:?} outlived {total_tenure:?} of leadership"),
-    );
+    report!(NAME, "an entry with a TTL of {LATEST_TTL:?} outlived {total_tenure:?} of leadership");
 }
 
 /// Waits about ten seconds for a leader that can serve a read. Returns `None` on timeout, or if an

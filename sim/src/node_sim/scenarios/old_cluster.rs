@@ -4,7 +4,7 @@
 
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::workloads::backups::{WallClock, restore_env, single_member_config};
 use crate::node_sim::world::database::Files;
@@ -41,7 +41,7 @@ pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
     match result {
         Ok(()) => count_event("clusters with an old log"),
         Err(error) => {
-            report_violation("backup matches its index", format!("no old cluster: {error}"))
+            report!("backup matches its index", "no old cluster: {error}")
         }
     }
     founders.iter().for_each(|founder| founder.host.restart());

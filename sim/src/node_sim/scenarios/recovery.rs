@@ -5,9 +5,7 @@
 use crate::checkers::describe;
 use crate::node_sim::checkers::reachability::{Reachability, Route};
 use crate::node_sim::context::conditions::is_witness;
-use crate::node_sim::context::findings::{
-    has_violation, now, report, report_violation, trace_note,
-};
+use crate::node_sim::context::findings::{has_violation, now, report, trace_note};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::any_node::with_node;
@@ -17,7 +15,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const LIVENESS: &str = "liveness";
@@ -57,10 +54,7 @@ impl Nemesis {
             for (reason, checker) in [("older_copy", DURABLE), ("runs_twice", NO_DUPLICATE_PROCESS)]
             {
                 if refused.contains_key(reason) {
-                    report_violation(
-                        checker,
-                        format!("member {} refused another: {reason}", member.node),
-                    );
+                    report!(checker, "member {} refused another: {reason}", member.node);
                 }
             }
         }
@@ -94,13 +88,13 @@ impl Nemesis {
             while !has_violation() && !served {
                 served = serves_read(member).await;
                 if Instant::now() > deadline {
-                    let message = format!(
+                    return report!(
+                        LIVENESS,
                         "member {} serves no read {timeout:?} after the faults, although {} are \
                          connected",
                         member.node,
                         describe::members(&quorum)
                     );
-                    return report_violation(LIVENESS, message);
                 }
                 sleep(if served { Duration::ZERO } else { POLL_INTERVAL }).await;
             }
@@ -112,10 +106,7 @@ impl Nemesis {
             target.take_if(|_| Instant::now() + timeout / 10 < deadline);
             let Some(laggard) = self.find_laggard(&quorum, &mut target) else { break };
             if Instant::now() > deadline {
-                return report_violation(
-                    LIVENESS,
-                    format!("{laggard} {timeout:?} after the faults"),
-                );
+                return report!(LIVENESS, "{laggard} {timeout:?} after the faults");
             }
             sleep(POLL_INTERVAL).await;
         }

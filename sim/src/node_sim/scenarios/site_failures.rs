@@ -1,21 +1,20 @@
 //! The scenario that ends a run with a witness.
 //!
-//! Invariant: once the faults have ended, the cluster becomes redundant. From the moment that the leader
-//! reports redundancy, the loss of any one island stops no writes and loses none.
+//! Invariant: once the faults have ended, the cluster becomes redundant. From the moment that the
+//! leader reports redundancy, the loss of any one island stops no writes and loses none.
 
 use crate::checkers::describe;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::checkers::witness::MARKERS;
 use crate::node_sim::context::findings::{
-    Findings, action_count, count_event, event_count, has_violation, report, report_violation,
-    trace_note,
+    Findings, action_count, count_event, event_count, has_violation, report, trace_note,
 };
 use crate::node_sim::context::{RunState, cluster, configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::plan::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
-use holm_runtime::{Node, ProposeOptions, Role};
+use holm_runtime::{ProposeOptions, Role};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,12 +28,6 @@ const WRITES_PER_FAILURE: usize = 12;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Nemesis {
-    /// Returns the node of the leader with the highest term.
-    fn leader_node(&self) -> Option<Node<Register>> {
-        let leader = cluster::leader()?;
-        self.members.iter().find(|member| member.node == leader)?.running()
-    }
-
     /// Waits until the cluster is redundant, and reports a liveness violation on timeout.
     pub(crate) async fn wait_for_redundancy(&self) {
         let timeout = self.recovery_timeout();
@@ -69,7 +62,7 @@ impl Nemesis {
 
     /// Makes one attempt to write through the leader. Returns whether the write has completed.
     async fn write(&self, number: u64) -> bool {
-        let Some(node) = self.leader_node() else { return false };
+        let Some(node) = self.leader().and_then(Member::running) else { return false };
         let (change, padding) = (Change::Put(number), MARKERS[0].to_vec());
         let command = Command { client: CLIENT, number, register: 0, change, padding };
         let options = ProposeOptions { key: None, timeout: None };
@@ -103,15 +96,13 @@ impl Nemesis {
         let find_lost = move |state: &Register| {
             numbers.iter().copied().find(|number| !state.has_applied(CLIENT, *number))
         };
-        if let Some(node) = self.leader_node()
+        if let Some(node) = self.leader().and_then(Member::running)
             && let Ok(Some(number)) = node.read(find_lost).await
         {
             let (leader, site) = (node.id(), describe::members(&site));
-            report_violation(
+            report!(
                 REDUNDANCY,
-                format!(
-                    "member {leader} lacks the acknowledged write {number} after the loss of {site}"
-                ),
+                "member {leader} lacks the acknowledged write {number} after the loss of {site}"
             );
         }
         count_event("sites lost while redundant");

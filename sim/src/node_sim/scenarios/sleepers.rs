@@ -7,9 +7,7 @@ use super::recovery::serves_read;
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::configurations::Configuration;
-use crate::node_sim::context::findings::{
-    count_event, has_violation, report_violation, trace_note,
-};
+use crate::node_sim::context::findings::{count_event, has_violation, report, trace_note};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::member::Member;
@@ -21,7 +19,6 @@ use tokio::time::{Instant, sleep};
 
 /// The time for which operators wait for a membership change to complete.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 type Nodes = BTreeSet<u64>;
@@ -89,8 +86,8 @@ impl Nemesis {
         Some(Sleeper { node: *node, last_configuration })
     }
 
-    /// Lets a machine with a new key pair join with a one-time ticket, while the `sleepers` (voters
-    /// that are switched off) are absent. Returns whether the machine has become a voter.
+    /// Lets a machine with a new key pair join with a one-time ticket, while the `sleepers` are
+    /// absent. Returns whether the machine has become a voter.
     async fn add_machine(&self, sleepers: &[Sleeper]) -> bool {
         let awake = awake(sleepers);
         let addresses = |machine: &Member| machine.addresses(|other| awake.contains(&other));
@@ -117,8 +114,8 @@ impl Nemesis {
     }
 
     /// Removes a running member that the quorum does not need, and switches it off. Prefers a
-    /// member from the last configuration of the first sleeper (a voter that is switched off), so
-    /// that the sleeper knows fewer members when it returns.
+    /// member from the last configuration of the first sleeper, so that the sleeper knows fewer
+    /// members when it returns.
     async fn remove_member(&self, sleepers: &[Sleeper]) {
         let awake = awake(sleepers);
         // At least three voters must remain, with a connected quorum both without and with the
@@ -204,9 +201,8 @@ impl Nemesis {
         }
     }
 
-    /// In half of the runs, cuts as many links of `sleeper` (the voter that missed the membership
-    /// changes) as possible without disconnecting the `survivors`, so that the sleeper depends on
-    /// relays. Returns the links that stay open.
+    /// In half of the runs, cuts as many links of `sleeper` as possible without disconnecting the
+    /// `survivors`, so that the sleeper depends on relays. Returns the links that stay open.
     fn cut_links(&self, sleeper: u64, survivors: &Nodes) -> Vec<(u64, u64)> {
         let (topology, voters) = (self.plan.layout(), configurations::latest_committed().voters());
         let mut open = self.plan.linked_pairs();
@@ -226,8 +222,8 @@ impl Nemesis {
         open
     }
 
-    /// Returns a connected majority that includes `sleeper` (a voter that missed membership
-    /// changes) and as few members of the sleeper's outdated configuration as possible.
+    /// Returns a connected majority that includes `sleeper` and as few members of the sleeper's
+    /// outdated configuration as possible.
     fn least_known_majority(&self, sleeper: &Sleeper) -> Option<Nodes> {
         let (members, voters) = (members(), configurations::latest_committed().voters());
         // Enumerate all subsets as bit masks, in which bit `n - 1` stands for member `n`.
@@ -251,12 +247,12 @@ impl Nemesis {
         for node in survivors {
             while !has_violation() && !serves_read(self.machine(*node)).await {
                 if Instant::now() > deadline {
-                    let message = format!(
+                    return report!(
+                        "liveness",
                         "member {node} serves no read {timeout:?} after sleepers returned; \
                          {} are a connected majority",
                         crate::checkers::describe::members(survivors)
                     );
-                    return report_violation("liveness", message);
                 }
                 sleep(10 * POLL_INTERVAL).await;
             }
@@ -270,8 +266,8 @@ impl Nemesis {
         reachability.quorum(voters).as_ref() == Some(nodes)
     }
 
-    /// Builds a topology for the current members and their public keys, without the islands
-    /// (network zones) that no longer have a member. Returns `None` if that topology is invalid.
+    /// Builds a topology for the current members and their public keys, without the islands that no
+    /// longer have a member. Returns `None` if that topology is invalid.
     fn current_topology(&self) -> Option<Topology> {
         let mut topology = self.plan.topology(|node| self.machine(node).key());
         let members = members();
@@ -286,7 +282,7 @@ impl Nemesis {
     }
 
     fn machine(&self, node: u64) -> &Member {
-        self.members.iter().find(|member| member.node == node).expect("the member is in the plan")
+        self.member(node).expect("the member is in the plan")
     }
 }
 

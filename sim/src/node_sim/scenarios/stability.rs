@@ -7,7 +7,9 @@
 //!   committed in about the time that the thinnest link needs to carry it.
 
 use crate::node_sim::context::conditions::is_witness;
-use crate::node_sim::context::findings::{count_event, ensure, has_violation, report_violation};
+use crate::node_sim::context::findings::{
+    count_event, ensure, has_violation, report, report_violation,
+};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::world::member::Member;
@@ -46,20 +48,14 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     let (result, id) = (leader.propose(command).await, leader.id());
     let (duration, limit) = (started_at.elapsed(), commit_time_max(plan));
     if let Err(error) = result {
-        report_violation(NAME, format!("a large command failed at member {id}: {error}"));
+        report!(NAME, "a large command failed at member {id}: {error}");
     } else if duration > limit {
-        report_violation(
-            NAME,
-            format!("a large command took {duration:?} at member {id}, more than {limit:?}"),
-        );
+        report!(NAME, "a large command took {duration:?} at member {id}, more than {limit:?}");
     }
     sleep(IDLE_TIME).await;
     let last_term = leader.status_now().term;
     if last_term != term && !has_violation() {
-        report_violation(
-            NAME,
-            format!("the term of member {id} rose from {term} to {last_term} without a fault"),
-        );
+        report!(NAME, "the term of member {id} rose from {term} to {last_term} without a fault");
     }
     count_event("large commands on slow links");
 }

@@ -14,7 +14,7 @@ use super::store;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::cluster::highest_term;
 use crate::node_sim::context::conditions::uses_store;
-use crate::node_sim::context::findings::{count_event, has_violation, now, report_violation};
+use crate::node_sim::context::findings::{count_event, has_violation, now, report};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::host::CLUSTER_NAME;
@@ -63,7 +63,6 @@ impl NodeClient {
     pub(crate) async fn back_up(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.any_node() else { return };
-        // A backup has no key or value, so the trace shows 0 for both.
         let operation = self.trace_request("back-up", 0, 0, member_id);
         let consistency = if self.next_random().is_multiple_of(2) {
             Consistency::Local
@@ -117,8 +116,7 @@ async fn take_backup<S: StateMachine>(
         Ok(backup) => format!("the file has index {}", backup.index()),
         Err(error) => error.to_string(),
     };
-    let message = format!("member {} wrote a backup at index {index}, but {problem}", node.id());
-    report_violation(BACKUP_STATE, message);
+    report!(BACKUP_STATE, "member {} wrote a backup at index {index}, but {problem}", node.id());
     Err(holm_runtime::Error::Write(problem))
 }
 
@@ -133,7 +131,7 @@ async fn restore_store(backup: &Backup, env: Environment) {
     };
     if let Err(problem) = result {
         let index = backup.index();
-        report_violation(BACKUP_STATE, format!("after restoring index {index}, {problem}"));
+        report!(BACKUP_STATE, "after restoring index {index}, {problem}");
     }
 }
 
@@ -152,12 +150,8 @@ impl Observations {
         };
         let candidates: Vec<&CompletedCommand> =
             completed_commands.iter().filter(is_candidate).collect();
-        // `max(1)` avoids a division by zero; without candidates, `get` returns `None`.
-        let count = u64::try_from(candidates.len()).expect("small value").max(1);
-        candidates
-            .get(usize::try_from(random_value % count).expect("small value"))
-            .copied()
-            .cloned()
+        let position = random_value.checked_rem(candidates.len() as u64)?;
+        Some(candidates[usize::try_from(position).expect("small value")].clone())
     }
 }
 
@@ -174,26 +168,22 @@ async fn restore_and_check(
         match restore_and_read(backup, env, Files::default().open()).await {
             Ok(restored) => restored,
             Err(error) => {
-                report_violation(
-                    BACKUP_STATE,
-                    format!("restoring, opening or reading the backup failed: {error}"),
-                );
+                report!(BACKUP_STATE, "restoring, opening or reading the backup failed: {error}");
                 return (highest_term, highest_index);
             }
         };
     for (label, number) in [("index", index.0), ("revision", state.latest().revision())] {
         // Numbers must stay below 2⁵³, so that a double, as in JavaScript, holds them exactly.
         if number <= highest_index || number >= 1 << 53 {
-            report_violation(
+            report!(
                 UNIQUE_INDEXES,
-                format!("a restored cluster has {label} {number}, after index {highest_index}"),
+                "a restored cluster has {label} {number}, after index {highest_index}"
             );
         }
     }
     let term = node.lead().await.map_or(0, |leadership| leadership.term());
     if term <= highest_term || term >= 1 << 53 {
-        let message = format!("a restored cluster has term {term}, after term {highest_term}");
-        report_violation(RISING_TERMS, message);
+        report!(RISING_TERMS, "a restored cluster has term {term}, after term {highest_term}");
     }
     // Keep the state, which the end of the run compares with the completed commands.
     Restored::with(|Restored(states)| states.push((backup.index().0, state)));
@@ -207,9 +197,9 @@ async fn restore_and_check(
                 |it: holm_runtime::Applied<u64>| format!("{} from entry {}", it.reply, it.index);
             let (retry, first) =
                 (retry.map_or_else(|it| format!("`{it}`"), describe), describe(applied));
-            report_violation(
+            report!(
                 BACKUP_IDEMPOTENCY,
-                format!("after a restore, a retry returns {retry} instead of {first}"),
+                "after a restore, a retry returns {retry} instead of {first}"
             );
         }
     }
@@ -261,11 +251,11 @@ pub(crate) fn check_at_end(observed: &Observations) {
             let Command { client, number, .. } = completed.command;
             let command_index = completed.applied.index.0;
             if state.has_applied(client, number) != (command_index <= index) && !has_violation() {
-                let message = format!(
+                report!(
+                    BACKUP_STATE,
                     "command {number} of client {client} is entry {command_index}, which does not match the \
                      backup at {index}"
                 );
-                report_violation(BACKUP_STATE, message);
             }
         }
     }

@@ -20,7 +20,7 @@ const REGISTER: u64 = 996;
 const LEAD_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl NodeClient {
-    /// Proposes one batch. `number` is the request's position in the client's schedule.
+    /// Proposes one batch.
     pub(crate) async fn propose_batch(&self, number: u64, call: Call) {
         let Some(node) = self.member(call.at).running() else { return };
         let id = |position| (self.id(), number * REPETITIONS_MAX + position);

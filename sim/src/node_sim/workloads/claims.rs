@@ -14,10 +14,10 @@ use super::clients::{NodeClient, check_error};
 use crate::common::random::Random;
 use crate::node_sim::checkers::outcomes::track;
 use crate::node_sim::context::findings::{
-    action_count, count_event, ensure, has_violation, now, report_violation,
+    action_count, count_event, ensure, has_violation, now, report,
 };
-use crate::node_sim::context::{RunState, configurations, limits};
-use crate::node_sim::world::member::Member;
+use crate::node_sim::context::{RunState, limits};
+use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
 use holm_runtime::{Node, ProposeOptions};
@@ -58,9 +58,8 @@ fn key_bytes(key: u64) -> Vec<u8> {
 }
 
 impl NodeClient {
-    /// Makes a member claim a key (acquire exclusive ownership) with a TTL of `ttl_millis`, and
-    /// hold the key for `duration` microseconds. `number` is the request's position in the client's
-    /// schedule.
+    /// Makes a member claim a key with a TTL of `ttl_millis`, and hold the key for `duration`
+    /// microseconds.
     pub(crate) async fn claim(
         &self,
         number: u64,
@@ -103,10 +102,9 @@ struct Holder {
 }
 
 impl Holder {
-    /// Acquires a claim (exclusive ownership of the key for a TTL), and works as the owner until
-    /// the deadline or until the claim is lost. Then either releases the claim, or lets it expire
-    /// and proposes a late command with its fencing token. Finally uses the claim once more, if
-    /// another holder has the key.
+    /// Acquires a claim, and works as the owner until the deadline or until the claim is lost. Then
+    /// either releases the claim, or lets it expire and proposes a late command with its fencing
+    /// token. Finally uses the claim once more, if another holder has the key.
     async fn run(mut self) {
         let Some(claim) = self.acquire().await else { return };
         count_event("claims granted");
@@ -168,11 +166,11 @@ impl Holder {
         match claim.renew().await {
             Ok(()) => {
                 let (member, key, token) = (self.member, self.key, claim.token());
-                let message = format!(
+                report!(
+                    FENCING,
                     "member {member} renewed claim {token} on key {key}, although claim \
                      {successor} had replaced it"
                 );
-                report_violation(FENCING, message);
             }
             Err(ClaimError::Lost) => count_event("late renewals refused"),
             Err(error) => self.check_error(error),
@@ -201,16 +199,12 @@ impl Holder {
         });
         // The claim may have expired already, but an earlier one can't return.
         if let Some(holder) = self.node.holder(claim.key()) {
-            ensure(
-                holder.token > token || (holder.token, holder.member) == (token, member),
-                ONE_OWNER,
-                || {
-                    let (other, other_token) = (holder.member, holder.token);
-                    format!(
-                        "member {member} has claim {token}, but names {other} with {other_token}"
-                    )
-                },
-            );
+            let is_current =
+                holder.token > token || (holder.token, holder.member) == (token, member);
+            ensure(is_current, ONE_OWNER, || {
+                let (other, other_token) = (holder.member, holder.token);
+                format!("member {member} has claim {token}, but names {other} with {other_token}")
+            });
         }
     }
 
@@ -257,10 +251,9 @@ impl Holder {
         match error {
             ClaimError::Node(error) => check_error(self.client, self.member, &error),
             ClaimError::Full { .. } if limits::is_lowered("claims_max") => {}
-            other => report_violation(
-                "expected errors",
-                format!("a claim at member {} failed: {other}", self.member),
-            ),
+            other => {
+                report!("expected errors", "a claim at member {} failed: {other}", self.member)
+            }
         }
     }
 
@@ -274,7 +267,7 @@ impl Holder {
         true
     }
 
-    /// Reports a violation if another valid claim (exclusive ownership) exists for the same key.
+    /// Reports a violation if another valid claim exists for the same key.
     fn check_sole_owner(&self, claim: &Claim<Register>) {
         let (key, token) = (self.key, claim.token());
         let other = Claims::with(|claims| {
@@ -286,12 +279,12 @@ impl Holder {
         // A clock jump on the leader ends other members' claims early, so overlaps are then
         // tolerated.
         if let Some((member, other_token)) = other.filter(|_| action_count("jump") == 0) {
-            let message = format!(
+            report!(
+                ONE_OWNER,
                 "member {} serves key {key} with claim {token}, and member {member} with \
                  claim {other_token}",
                 self.member
             );
-            report_violation(ONE_OWNER, message);
         }
     }
 
@@ -316,8 +309,7 @@ impl Holder {
             Ok(()) => {
                 count_event("claims released");
                 if self.run_fenced(&fence, None).await.is_some() {
-                    let message = format!("claim {} had an effect after its release", fence.token);
-                    report_violation(FENCING, message);
+                    report!(FENCING, "claim {} had an effect after its release", fence.token);
                 }
             }
             Err(error) => self.check_error(error),
@@ -325,9 +317,9 @@ impl Holder {
     }
 
     /// Proposes a write under the fencing token in `fence`. The cluster must reject the write with
-    /// `ClaimError::Lost` if the token's claim (exclusive ownership of a key) has ended. Returns
-    /// the write's log index if the write is known to have been applied. A write without an
-    /// idempotency key goes through `claim`, if there is one.
+    /// `ClaimError::Lost` if the token's claim has ended. Returns the write's log index if the
+    /// write is known to have been applied. A write without an idempotency key goes through
+    /// `claim`, if there is one.
     async fn run_fenced(&mut self, fence: &Fence, claim: Option<&Claim<Register>>) -> Option<u64> {
         self.number += 1;
         // Each claimed key has its own register. The write stores the token there, so that the
@@ -359,12 +351,10 @@ impl Holder {
 /// The maximum time for which an abandoned claim may block a key.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Checks at the end of a run that abandoned claims (exclusive ownership of a key for a TTL)
-/// expire: every key that clients have used must become claimable within `EXPIRY_TIMEOUT`.
+/// Checks at the end of a run that abandoned claims expire: every key that clients have used must
+/// become claimable within `EXPIRY_TIMEOUT`.
 pub(crate) async fn check_at_end(members: &[Member]) {
-    let newest = configurations::latest_committed();
-    let is_member = |member: &&Member| newest.member(member.node).is_some();
-    let Some(node) = members.iter().filter(is_member).find_map(Member::running) else { return };
+    let Some(node) = configured(members).find_map(Member::running) else { return };
     for key in Claims::with(|claims| claims.keys.clone()) {
         let deadline = Instant::now() + EXPIRY_TIMEOUT;
         while !has_violation() {
@@ -377,12 +367,10 @@ pub(crate) async fn check_at_end(members: &[Member]) {
                 Err(error) => error,
             };
             if Instant::now() > deadline {
-                report_violation(
+                report!(
                     CLAIMS_EXPIRE,
-                    format!(
-                        "no one holds key {key}, but member {} can't claim it: {error}",
-                        node.id()
-                    ),
+                    "no one holds key {key}, but member {} can't claim it: {error}",
+                    node.id()
                 );
             }
             sleep(Duration::from_millis(50)).await;

@@ -13,15 +13,13 @@ use crate::node_sim::action::Action;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations;
-use crate::node_sim::context::findings::{
-    count_event, has_violation, now, report_violation, trace_event,
-};
+use crate::node_sim::context::findings::{count_event, has_violation, now, report, trace_event};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::{Call, Step};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use crate::trace::TraceEvent as Line;
-use holm_runtime::{Error, Index, ProposeOptions};
+use holm_runtime::{Applied, Error, Index, ProposeOptions};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -29,6 +27,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The histories and counters that all clients of a run share.
+#[derive(Default)]
 pub(crate) struct Observations {
     /// The operations that must be linearizable in every mode.
     pub(crate) history: RefCell<History>,
@@ -71,6 +70,7 @@ struct PendingOperation {
 }
 
 /// A scheduled request, and the member that receives the first attempt.
+#[derive(Clone, Copy)]
 pub(super) struct Request {
     keyword: &'static str,
     key: u64,
@@ -87,20 +87,11 @@ impl From<&Action> for Request {
 }
 
 impl Observations {
-    pub(crate) fn new() -> Rc<Self> {
-        Rc::new(Self {
-            history: RefCell::default(),
-            history_with_leases: RefCell::default(),
-            added: RefCell::default(),
-            uncertain: Cell::new(0),
-            completed: RefCell::default(),
-            operations: Cell::new(0),
-            stop: Cell::new(false),
-        })
-    }
-
-    fn record_completed(&self, completed: CompletedCommand) {
-        self.completed.borrow_mut().push(completed);
+    fn record_completed(&self, command: Command, key: Option<String>, applied: Applied<u64>) {
+        if let Change::Add(value) = command.change {
+            *self.added.borrow_mut().entry(command.register).or_default() += value;
+        }
+        self.completed.borrow_mut().push(CompletedCommand { command, key, applied });
     }
 
     /// Returns the number of commands that got a response.
@@ -204,7 +195,6 @@ impl NodeClient {
     ) -> u64 {
         let op = self.observations.operations.get() + 1;
         self.observations.operations.set(op);
-        // 0 is the number of the first attempt.
         self.record_request(op, &Request { keyword, key, value, member_id }, 0);
         op
     }
@@ -242,21 +232,7 @@ impl NodeClient {
                 match node.propose_with(command.clone(), options).await {
                     Ok(applied) => {
                         self.end_operation(operation, member.node, applied.reply);
-                        self.observations.record_completed(CompletedCommand {
-                            command,
-                            key: Some(key),
-                            applied,
-                        });
-                        // Sum up the acknowledged increments, for the exactly-once check at the
-                        // end.
-                        if let Change::Add(value) = change {
-                            *self
-                                .observations
-                                .added
-                                .borrow_mut()
-                                .entry(request.key)
-                                .or_default() += value;
-                        }
+                        self.observations.record_completed(command, Some(key), applied);
                         return;
                     }
                     Err(error) => self.check_error(member.node, &error),
@@ -313,11 +289,7 @@ impl NodeClient {
             Ok(applied) => {
                 count_event("commands in sessions");
                 self.end_operation(operation, member, applied.reply);
-                self.observations.record_completed(CompletedCommand {
-                    command,
-                    key: None,
-                    applied,
-                });
+                self.observations.record_completed(command, None, applied);
                 Some((member, client))
             }
             Err(error) => {
@@ -340,11 +312,11 @@ impl NodeClient {
         match node.read_from(Index(min_index), Register::applied).await {
             Ok(result) if result.index.0 < min_index => {
                 let (client, member, index) = (self.id, member.node, result.index);
-                let message = format!(
+                report!(
+                    "reads from an index",
                     "client {client} reads from index {min_index}, but member {member} serves the \
                      state at index {index}"
                 );
-                report_violation("reads from an index", message);
             }
             Ok(result) => {
                 count_event("reads from an index");
@@ -398,17 +370,8 @@ impl NodeClient {
     /// Records an attempt of the operation numbered `op` in the trace. `attempt` is 0 for the first
     /// attempt, and counts the retries.
     fn record_request(&self, op: u64, request: &Request, attempt: u64) {
-        let client = self.id;
-        let Request { keyword, key, value, member_id } = *request;
-        trace_event(|| Line::Asks {
-            op,
-            client,
-            what: keyword,
-            key,
-            value,
-            at: member_id,
-            again: attempt,
-        });
+        let (client, Request { keyword: what, key, value, member_id: at }) = (self.id, *request);
+        trace_event(|| Line::Asks { op, client, what, key, value, at, again: attempt });
     }
 
     /// Records the response to an operation in the trace and in the histories.
@@ -452,9 +415,9 @@ pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
         | Error::DiskFull => {
             tracing::debug!(target: CLIENTS, client, member, %error, "not answered")
         }
-        unexpected => report_violation(
+        unexpected => report!(
             "expected errors",
-            format!("member {member} responded to client {client} with: {unexpected}"),
+            "member {member} responded to client {client} with: {unexpected}"
         ),
     }
 }

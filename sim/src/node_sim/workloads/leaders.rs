@@ -10,7 +10,7 @@ use super::clients::{NodeClient, check_error};
 use crate::common::random::Random;
 use crate::node_sim::checkers::outcomes::track;
 use crate::node_sim::context::cluster::first_index_of;
-use crate::node_sim::context::findings::{count_event, now, report_violation};
+use crate::node_sim::context::findings::{count_event, now, report};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Error, Node, ProposeOptions, ReadResult};
 use std::time::Duration;
@@ -27,8 +27,7 @@ const COMMANDS_MAX: u64 = 1_000;
 const ENDED_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl NodeClient {
-    /// Runs a job on a member for `duration` microseconds. `number` is the request's position in
-    /// the client's schedule.
+    /// Runs a job on a member for `duration` microseconds.
     pub(crate) async fn lead(&self, number: u64, member_id: u64, duration: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
@@ -50,7 +49,7 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
     let Ok(ReadResult { index: applied, .. }) = node.read_local(|_| ()).await else { return };
     if term_start.is_some_and(|start| applied.0 < start) {
         let message = format!("member {} leads term {term} at index {applied}", node.id());
-        return report_violation(NAME, format!("{message}, before the term's first entry"));
+        return report!(NAME, "{message}, before the term's first entry");
     }
     for number in (first..first + COMMANDS_MAX).take_while(|_| now() < end) {
         sleep(Duration::from_millis(random.pick(&[5, 50, 200]))).await;
@@ -69,7 +68,7 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
             Err(Error::NotLeader { .. }) => {
                 count_event("commands of deposed leaders refused");
                 if timeout(ENDED_TIMEOUT, leadership.ended()).await.is_err() {
-                    report_violation(NAME, format!("the leadership of term {term} never ended"));
+                    report!(NAME, "the leadership of term {term} never ended");
                 }
                 return;
             }

@@ -12,9 +12,7 @@ use super::server_calls::{check_record, check_remote_calls};
 use crate::common::random::Random;
 use crate::node_sim::action::Class;
 use crate::node_sim::context::configurations;
-use crate::node_sim::context::findings::{
-    action_count, count_event, ensure, event_count, report_violation,
-};
+use crate::node_sim::context::findings::{action_count, count_event, ensure, event_count, report};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::process::SHUTDOWNS;
@@ -187,7 +185,7 @@ async fn check_shutdown<S: StateMachine>(node: &Node<S>) {
     });
     match node.read_local(|_| ()).await {
         Err(Error::Stopped { .. }) => {}
-        Err(error) => report_violation(SHUTDOWN, format!("member {id} responds with \"{error}\"")),
-        Ok(_) => report_violation(SHUTDOWN, format!("member {id} serves a read after stopping")),
+        Err(error) => report!(SHUTDOWN, "member {id} responds with \"{error}\""),
+        Ok(_) => report!(SHUTDOWN, "member {id} serves a read after stopping"),
     }
 }

@@ -44,7 +44,7 @@ enum Limit {
 
 impl NodeClient {
     /// Makes a burst of proposals, and waits for all of them. Without a session, every second one
-    /// goes to another member. `number` is the request's position in the client's schedule.
+    /// goes to another member.
     pub(crate) async fn propose_many(&self, number: u64, call: Call) {
         let operation = self.trace_call(call);
         let session = self.member(call.at).running().map(|node| Arc::new(node.client()));

@@ -7,7 +7,7 @@
 
 use super::clients::NodeClient;
 use crate::node_sim::context::RunState;
-use crate::node_sim::context::findings::{count_event, ensure, report_violation};
+use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::register::Register;
 use bytes::Bytes;
@@ -34,7 +34,7 @@ impl RunState for Calls {}
 fn settle(request: &str, outcome: &'static str) {
     let earlier = Calls::with(|calls| calls.settled.insert(request.to_owned(), outcome));
     if let Some(earlier) = earlier.filter(|_| !Calls::with(|calls| calls.may_repeat)) {
-        report_violation(NAME, format!("{request} was {earlier}, and then {outcome}"));
+        report!(NAME, "{request} was {earlier}, and then {outcome}");
     }
 }
 
@@ -44,7 +44,6 @@ fn response(request: &str, from: u64, to: u64) -> String {
 
 impl NodeClient {
     /// Starts a new server on one member, and sends it overlapping calls from another member.
-    /// `number` is the request's position in the client's schedule.
     pub(crate) async fn call_member(&self, number: u64, call: Call) {
         let recipient = self.member_after(call.at, call.key);
         let (Some(node), Some(server)) = (self.member(call.at).running(), recipient.running())

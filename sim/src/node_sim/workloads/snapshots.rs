@@ -5,7 +5,7 @@
 //! request. After a complete compaction, it includes every command that any client saw completed.
 
 use super::clients::NodeClient;
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::world::any_node::with_node;
 use std::time::Duration;
 
@@ -25,11 +25,11 @@ impl NodeClient {
                 count_event("snapshots on request");
                 let needed = if report.complete { applied.max(completed) } else { applied };
                 if report.index < needed {
-                    let message = format!(
+                    report!(
+                        SNAPSHOT_IS_CURRENT,
                         "the snapshot of member {member_id} ends at entry {}, before {needed}",
                         report.index
                     );
-                    report_violation(SNAPSHOT_IS_CURRENT, message);
                 }
             }
             Ok(Err(error)) => self.check_error(member.node, &error),

@@ -23,11 +23,11 @@ use crate::common::random::Random;
 use crate::node_sim::checkers::outcomes::{NO_EFFECT, ProposalError, REPLY_MATCHES};
 use crate::node_sim::context::conditions::store_bytes_max;
 use crate::node_sim::context::findings::{
-    Findings, count_event, ensure, has_violation, report_violation,
+    Findings, count_event, ensure, has_violation, report, report_violation,
 };
-use crate::node_sim::context::{RunState, configurations, limits};
+use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::plan::step::{Call, CallKind};
-use crate::node_sim::world::member::Member;
+use crate::node_sim::world::member::{Member, configured};
 use holm_runtime::rendezvous::Fence;
 use holm_runtime::store::{Command, Put, Store, Transaction};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
@@ -88,7 +88,7 @@ pub(crate) fn record_entry(index: u64, time_ms: u64, command: &[u8]) {
             checker.model.apply(index, time_ms, write);
         }
         Ok(write) => checker.check_repeated_entry(index, time_ms, write.as_ref()),
-        Err(error) => report_violation(SAME_ENTRIES, format!("entry {index} is corrupt: {error}")),
+        Err(error) => report!(SAME_ENTRIES, "entry {index} is corrupt: {error}"),
     });
 }
 
@@ -143,7 +143,7 @@ fn check_reply(member: u64, write: &Write, applied: &Applied<Response>, min_inde
         });
     if let Some(problem) = problem {
         let message = format!("member {member} answered {write} with \"{reply}\" at index {index}");
-        report_violation(REPLY_MATCHES, format!("{message}, but {problem}"));
+        report!(REPLY_MATCHES, "{message}, but {problem}");
     }
 }
 
@@ -188,7 +188,7 @@ async fn propose(
 }
 
 impl NodeClient {
-    /// Performs a request to the store. `number` is its position in the client's schedule.
+    /// Performs a request to the store.
     pub(crate) async fn use_store(&self, number: u64, call: Call) {
         if self.member(call.at).running_store().is_none() {
             return;
@@ -341,9 +341,7 @@ impl NodeClient {
 /// has the model's state.
 pub(super) async fn check_at_end(members: &[Member]) {
     Findings::with(|findings| findings.operations = Checker::with(|checker| checker.requests));
-    let configuration = configurations::latest_committed();
-    let members = members.iter().filter(|member| configuration.member(member.node).is_some());
-    let nodes: Vec<Node<Store>> = members.filter_map(Member::running_store).collect();
+    let nodes: Vec<Node<Store>> = configured(members).filter_map(Member::running_store).collect();
     if let (Some(writer), Some(watcher)) = (nodes.first(), nodes.last()) {
         check_idle_expiry(writer, watcher).await;
     }
@@ -375,8 +373,5 @@ async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
         Err(_) => "still has",
     };
     let member = node.id();
-    report_violation(
-        EXPIRY,
-        format!("member {member} {state} {key} after {age:?} of {PROBE_TTL:?}"),
-    );
+    report!(EXPIRY, "member {member} {state} {key} after {age:?} of {PROBE_TTL:?}");
 }

@@ -9,11 +9,11 @@
 
 use super::clients::NodeClient;
 use crate::node_sim::context::findings::{
-    action_count, count_event, has_violation, now, report_violation,
+    action_count, count_event, has_violation, now, report, report_violation,
 };
-use crate::node_sim::context::{RunState, configurations, limits};
+use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::plan::step::Call;
-use crate::node_sim::world::member::Member;
+use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::Register;
 use holm_runtime::session::{TicketError, Tickets};
 use holm_runtime::{Error, Node};
@@ -69,7 +69,6 @@ impl NodeClient {
                         count_event("tickets made");
                         // In the trace, 1 means success.
                         self.trace_response(operation, 1);
-                        // `reveal` returns the secret text that clients will present.
                         let text = issued.reveal().as_str().into();
                         let (presented, consumer, refused) = (BTreeMap::new(), None, None);
                         let record =
@@ -79,9 +78,10 @@ impl NodeClient {
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
                     Err(TicketError::Full { .. }) if limits::is_lowered("tickets_max") => return,
-                    Err(other) => report_violation(
+                    Err(other) => report!(
                         "expected errors",
-                        format!("member {} issues no ticket: {other}", member.node),
+                        "member {} issues no ticket: {other}",
+                        member.node
                     ),
                 }
             }
@@ -130,9 +130,10 @@ impl NodeClient {
                         return Some(TicketResponse::Refused);
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
-                    Err(other) => report_violation(
+                    Err(other) => report!(
                         "expected errors",
-                        format!("member {} rejects a ticket: {other}", member.node),
+                        "member {} rejects a ticket: {other}",
+                        member.node
                     ),
                 }
             }
@@ -144,7 +145,6 @@ impl NodeClient {
 
 impl NodeClient {
     /// Issues a ticket for a purpose of its own, and withdraws it while another member consumes it.
-    /// `number` is the request's position in the client's schedule.
     pub(crate) async fn withdraw(&self, number: u64, call: Call) {
         let other = self.member_after(call.at, call.key).running();
         let (Some(node), Some(other)) = (self.member(call.at).running(), other) else { return };
@@ -157,10 +157,10 @@ impl NodeClient {
                 let (issuer, other) = (node.id(), other.id());
                 let ticket =
                     format!("a ticket that member {issuer} issued and member {other} checks");
-                report_violation(NAME, format!("{ticket} {problem}"));
+                report!(NAME, "{ticket} {problem}");
             }
             Err(TicketError::Node(error)) => self.check_error(node.id(), &error),
-            Err(other) => report_violation("expected errors", format!("no withdrawal: {other}")),
+            Err(other) => report!("expected errors", "no withdrawal: {other}"),
         }
     }
 }
@@ -203,17 +203,11 @@ fn record_consumed(ticket: u64, consumer: u64, payload: &[u8]) {
         let first = *record.consumer.get_or_insert(consumer);
         let presented_at = record.presented.get(&consumer).copied().unwrap_or(0);
         if payload != ticket.to_le_bytes() {
-            report_violation(
-                NAME,
-                format!("client {consumer} gets the wrong payload for ticket {ticket}"),
-            );
+            report!(NAME, "client {consumer} gets the wrong payload for ticket {ticket}");
         } else if first != consumer {
-            let message =
-                format!("ticket {ticket} was consumed by client {first}, and by {consumer}");
-            report_violation(NAME, message);
+            report!(NAME, "ticket {ticket} was consumed by client {first}, and by {consumer}");
         } else if record.refused.is_some_and(|refused| refused < presented_at) {
-            let message = format!("client {consumer} consumed ticket {ticket} after a refusal");
-            report_violation(NAME, message);
+            report!(NAME, "client {consumer} consumed ticket {ticket} after a refusal");
         }
     });
 }
@@ -224,8 +218,7 @@ fn record_refused(ticket: u64, consumer: u64) {
     with_ticket(ticket, |record| {
         record.refused.get_or_insert_with(now);
         if record.consumer == Some(consumer) {
-            let message = format!("client {consumer} consumed ticket {ticket}, but is now refused");
-            report_violation(NAME, message);
+            report!(NAME, "client {consumer} consumed ticket {ticket}, but is now refused");
         }
     });
 }
@@ -242,8 +235,7 @@ fn with_ticket(ticket: u64, change: impl FnOnce(&mut Ticket)) {
 /// Checks at the end of a run that no unused ticket was rejected before its TTL, and that tickets
 /// do expire.
 pub(crate) async fn check_at_end(members: &[Member]) {
-    // Tickets expire by log time (the clock that leaders record in the log), which runs at most 10%
-    // fast unless a clock jumps.
+    // Tickets expire by log time, which runs at most 10% fast unless a clock jumps.
     let clock_jumped = action_count("jump") > 0;
     let violation = Ledger::with(|Ledger(ledger)| {
         ledger.iter().find_map(|(ticket, record)| {
@@ -270,9 +262,7 @@ const EXPIRY_WAIT: Duration = Duration::from_secs(2);
 /// Issues a ticket, waits until it has expired, and checks that it is rejected. Gives no verdict if
 /// the term changed in between.
 async fn check_expiry(members: &[Member]) {
-    let configuration = configurations::latest_committed();
-    let is_member = |member: &&Member| configuration.member(member.node).is_some();
-    let mut nodes = members.iter().filter(is_member).filter_map(Member::running);
+    let mut nodes = configured(members).filter_map(Member::running);
     let Some(node) = nodes.next() else { return };
     let term = |node: &Node<Register>| node.status().borrow().term;
     let initial_term = term(&node);
@@ -290,11 +280,11 @@ async fn check_expiry(members: &[Member]) {
         other => {
             let result =
                 other.map_or_else(|it| format!("fails with `{it}`"), |_| "is valid".into());
-            let message = format!(
+            report!(
+                "tickets expire on time",
                 "after {EXPIRY_WAIT:?}, a ticket with a TTL of {SHORT_TTL:?} {result} at member {}",
                 other_node.id()
             );
-            report_violation("tickets expire on time", message);
         }
     }
 }

@@ -1,5 +1,6 @@
-//! The session token workload: one member seals a session into a token, and other members open,
-//! update and reseal it while the keys rotate. Occasionally a client's sessions are revoked.
+//! The session token workload: one member *seals* (encrypts) a session into a token, and other
+//! members *open* (decrypt and validate), update and reseal it while the keys rotate. Occasionally
+//! a client's sessions are revoked.
 //!
 //! Invariants:
 //! - A member that can reach a leader never rejects a valid session.
@@ -8,10 +9,12 @@
 
 use super::clients::NodeClient;
 use crate::node_sim::context::cluster::leader;
-use crate::node_sim::context::findings::{count_event, ensure, has_violation, report_violation};
-use crate::node_sim::context::{RunState, configurations, limits};
+use crate::node_sim::context::findings::{
+    count_event, ensure, has_violation, report, report_violation,
+};
+use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::plan::step::Call;
-use crate::node_sim::world::member::Member;
+use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::Register;
 use holm_runtime::Node;
 use holm_runtime::session::{KeyState, Opener, SessionError, SessionOptions, Sessions};
@@ -69,65 +72,50 @@ impl NodeClient {
     /// Presents the client's revoked tokens at a member, then has the member update the client's
     /// session or start a new one.
     pub(crate) async fn update_session(&self, member_id: u64) {
-        // The request has no key or value, so the trace shows 0 for both.
         let operation = self.trace_request("browse", 0, 0, member_id);
-        // Take the client's tokens out of the shared table, which cannot stay borrowed across
-        // `await`.
-        let mut tokens_of_client =
-            Tokens::with(|Tokens(all_tokens)| all_tokens.remove(&self.id()).unwrap_or_default());
+        let mut tokens = self.take_tokens();
         if let Some(member_sessions) = self.sessions_at(member_id).await {
-            member_sessions.check_revoked(&mut tokens_of_client.revoked).await;
-            tokens_of_client.session = member_sessions
-                .update(&self.subject(&tokens_of_client), tokens_of_client.session.take())
-                .await;
+            member_sessions.check_revoked(&mut tokens.revoked).await;
+            tokens.session =
+                member_sessions.update(&self.subject(&tokens), tokens.session.take()).await;
         }
-        self.trace_response(
-            operation,
-            tokens_of_client.session.as_ref().map_or(0, |session| session.value),
-        );
-        Tokens::with(|Tokens(all_tokens)| all_tokens.insert(self.id(), tokens_of_client));
+        self.trace_response(operation, tokens.session.as_ref().map_or(0, |session| session.value));
+        Tokens::with(|Tokens(all_tokens)| all_tokens.insert(self.id(), tokens));
     }
 
     /// Revokes the client's sessions, if it has one, and checks at two members that the revoked
     /// tokens are rejected.
     pub(crate) async fn log_out(&self, member_id: u64) {
-        // Take the client's tokens out of the shared table, which cannot stay borrowed across
-        // `await`.
-        let mut tokens_of_client =
-            Tokens::with(|Tokens(all_tokens)| all_tokens.remove(&self.id()).unwrap_or_default());
+        let mut tokens = self.take_tokens();
         if let (Some(node), Some(session)) =
-            (self.member(member_id).running(), tokens_of_client.session.take())
+            (self.member(member_id).running(), tokens.session.take())
         {
             let operation = self.trace_request("log-out", 0, session.value, member_id);
-            let result = node.revoke_sessions(&self.subject(&tokens_of_client)).await;
+            let result = node.revoke_sessions(&self.subject(&tokens)).await;
             let revoked = result.is_ok();
             if let Err(error) = result {
                 self.check_session_error(member_id, &error);
                 // The revocation may still take effect and cover tokens that are sealed later, so
-                // switch to a new subject (the user name by which sessions are revoked).
-                tokens_of_client.generation += 1;
+                // switch to a new subject.
+                tokens.generation += 1;
             }
             let refused = BTreeSet::new();
-            tokens_of_client.revoked.push(RevokedSession {
-                session,
-                is_acknowledged: revoked,
-                refused,
-            });
+            tokens.revoked.push(RevokedSession { session, is_acknowledged: revoked, refused });
             // Keep only the newest revoked tokens.
-            let excess = tokens_of_client.revoked.len().saturating_sub(REVOKED_MAX);
-            tokens_of_client.revoked.drain(..excess);
+            let excess = tokens.revoked.len().saturating_sub(REVOKED_MAX);
+            tokens.revoked.drain(..excess);
             self.trace_response(operation, u64::from(revoked));
             if revoked {
                 count_event("sessions revoked");
                 let other = self.back_off_and_pick_member().await;
                 for member_id in [member_id, other] {
                     if let Some(member_sessions) = self.sessions_at(member_id).await {
-                        member_sessions.check_revoked(&mut tokens_of_client.revoked).await;
+                        member_sessions.check_revoked(&mut tokens.revoked).await;
                     }
                 }
             }
         }
-        Tokens::with(|Tokens(all_tokens)| all_tokens.insert(self.id(), tokens_of_client));
+        Tokens::with(|Tokens(all_tokens)| all_tokens.insert(self.id(), tokens));
     }
 
     /// Rotates the session keys through a member.
@@ -165,18 +153,22 @@ impl NodeClient {
         });
     }
 
+    /// Takes the client's tokens out of the context, which can't stay borrowed across `await`.
+    fn take_tokens(&self) -> ClientTokens {
+        Tokens::with(|Tokens(all_tokens)| all_tokens.remove(&self.id()).unwrap_or_default())
+    }
+
     /// Returns the subject of the client's tokens: the user name by which sessions are revoked.
-    fn subject(&self, tokens_of_client: &ClientTokens) -> Vec<u8> {
-        format!("client {} as {}", self.id(), tokens_of_client.generation).into_bytes()
+    fn subject(&self, tokens: &ClientTokens) -> Vec<u8> {
+        format!("client {} as {}", self.id(), tokens.generation).into_bytes()
     }
 
     fn check_session_error(&self, member: u64, error: &SessionError) {
         match error {
             SessionError::Node(error) => self.check_error(member, error),
-            other => report_violation(
-                "expected errors",
-                format!("a session request at member {member} failed: {other}"),
-            ),
+            other => {
+                report!("expected errors", "a session request at member {member} failed: {other}")
+            }
         }
     }
 
@@ -211,9 +203,9 @@ enum OpenResult {
 }
 
 impl MemberSessions<'_> {
-    /// Opens (decrypts) the session's token, checks the counter in the token, and seals a new token
-    /// with the counter incremented. Starts a new session with the counter 1 if there is none.
-    /// `subject` is the user name by which sessions are revoked. Returns the session to use next.
+    /// Opens the session's token, checks the counter in the token, and seals a new token with the
+    /// counter incremented. Starts a new session with the counter 1 if there is none. Returns the
+    /// session to use next.
     async fn update(&self, subject: &[u8], session: Option<Session>) -> Option<Session> {
         let Some(session) = session else {
             // The linearizable read ensures that this member has applied all earlier revocations.
@@ -227,16 +219,16 @@ impl MemberSessions<'_> {
             }
             OpenResult::Inconclusive => Some(session),
             OpenResult::Opened(other) => {
-                let message = format!(
+                report!(
+                    VALID_ACCEPTED,
                     "member {} opens a session with {other} instead of {}",
-                    self.member.node, session.value
+                    self.member.node,
+                    session.value
                 );
-                report_violation(VALID_ACCEPTED, message);
                 None
             }
             OpenResult::Refused => {
-                let message = format!("member {} refuses a valid session", self.member.node);
-                report_violation(VALID_ACCEPTED, message);
+                report!(VALID_ACCEPTED, "member {} refuses a valid session", self.member.node);
                 None
             }
         }
@@ -270,15 +262,10 @@ impl MemberSessions<'_> {
             format!("member {member} has revoked key {key}, but does not list it as revoked")
         });
         let result = self.present(&resealed, LeaderCheck::IfUnknown).await;
-        ensure(
-            matches!(result, OpenResult::Opened(7) | OpenResult::Inconclusive),
-            VALID_ACCEPTED,
-            || {
-                format!(
-                    "member {member} refuses a token that it resealed before revoking key {key}"
-                )
-            },
-        );
+        let is_valid = matches!(result, OpenResult::Opened(7) | OpenResult::Inconclusive);
+        ensure(is_valid, VALID_ACCEPTED, || {
+            format!("member {member} refuses a token that it resealed before revoking key {key}")
+        });
         Ok(Some(token))
     }
 
@@ -331,10 +318,7 @@ impl MemberSessions<'_> {
             let result = self.present(&session.token, LeaderCheck::IfUnknown).await;
             let opens = opens_locally || matches!(result, OpenResult::Opened(_));
             if opens && refused.contains(&member_id) {
-                report_violation(
-                    MONOTONIC,
-                    format!("member {} opens a token that it has refused", member_id.0),
-                );
+                report!(MONOTONIC, "member {} opens a token that it has refused", member_id.0);
             }
             // A member catches up with a leader before it rejects a token, so the rejection must be
             // final.
@@ -344,10 +328,7 @@ impl MemberSessions<'_> {
             }
             let result = self.present(&session.token, LeaderCheck::Always).await;
             if *is_acknowledged && matches!(result, OpenResult::Opened(_)) {
-                report_violation(
-                    REVOKED_REFUSED,
-                    format!("member {} opens a revoked token", member_id.0),
-                );
+                report!(REVOKED_REFUSED, "member {} opens a revoked token", member_id.0);
             }
             if has_violation() {
                 return;
@@ -363,22 +344,16 @@ enum LeaderCheck {
     Always,
 }
 
-/// Checks at the end of a run that every member opens a token sealed with a new key, as well as
-/// each client's current token.
+/// Checks at the end of a run that every member accepts a token that is encrypted with a new
+/// session key, and each client's current token.
 pub(crate) async fn check_at_end(members: &[Member]) {
     let all_tokens = Tokens::take().0;
     if all_tokens.is_empty() {
         return;
     }
-    let configuration = configurations::latest_committed();
-    let current_members: Vec<&Member> =
-        members.iter().filter(|member| configuration.member(member.node).is_some()).collect();
-    let leader_id = leader();
-    let Some(leader_member) = current_members.iter().find(|member| Some(member.node) == leader_id)
-    else {
-        return;
-    };
-    let Some(node) = leader_member.running() else { return };
+    let current_members: Vec<&Member> = configured(members).collect();
+    let leader_member = current_members.iter().find(|member| Some(member.node) == leader());
+    let Some(node) = leader_member.and_then(|member| member.running()) else { return };
     // Rotate the session keys at the leader, then seal a token with the arbitrary value 0.
     let (Ok(sessions), Ok(_)) =
         (node.sessions(options()).await, node.session_keys().rotate().await)
@@ -386,8 +361,7 @@ pub(crate) async fn check_at_end(members: &[Member]) {
         return;
     };
     let Ok(token) = sessions.sealer().seal(&0_u64) else { return };
-    let current_sessions =
-        all_tokens.into_values().filter_map(|tokens_of_client| tokens_of_client.session);
+    let current_sessions = all_tokens.into_values().filter_map(|tokens| tokens.session);
     let tokens: Vec<(String, u64)> = [(token, 0)]
         .into_iter()
         .chain(current_sessions.map(|session| (session.token, session.value)))

@@ -23,7 +23,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl NodeClient {
     /// Proposes a command that needs some version, and raises the version if the command is
-    /// refused. `number` is the request's position in the client's schedule.
+    /// refused.
     pub(crate) async fn use_new_version(&self, number: u64, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };

@@ -5,7 +5,9 @@
 use super::clients::{NodeClient, Observations};
 use crate::common::random::Random;
 use crate::node_sim::context::conditions::uses_store;
-use crate::node_sim::context::findings::{count_event, ensure, has_violation, report_violation};
+use crate::node_sim::context::findings::{
+    count_event, ensure, has_violation, report, report_violation,
+};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Latest, Register};
@@ -135,10 +137,10 @@ impl Mirror {
                 let current = node.read_local(|register| register.latest().revision()).await;
                 let is_newer = current.is_ok_and(|current| current.value > revision);
                 if is_newer && timeout(READY_TIMEOUT, watch.next()).await.is_err() {
-                    let message = format!(
+                    report!(
+                        WATCH_WAKES,
                         "member {member_id} has changes since {revision}, but its watch did not fire"
                     );
-                    report_violation(WATCH_WAKES, message);
                 }
                 self.confirm(node, member_id, acknowledged).await;
             }
@@ -190,10 +192,10 @@ impl Mirror {
         }
         if self.commands != commands {
             let old_revision = self.revision;
-            let message = format!(
+            report!(
+                MIRROR_MATCHES,
                 "the changes of member {member_id} since {old_revision} do not yield its state at {revision}"
             );
-            report_violation(MIRROR_MATCHES, message);
         }
         self.revision = revision;
     }

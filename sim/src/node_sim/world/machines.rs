@@ -6,9 +6,7 @@ use super::network::{LinkSecurity, Net, RelayFaults};
 use crate::checkers::describe::list;
 use crate::common::random::Random;
 use crate::common::schedule::Class;
-use crate::node_sim::context::findings::{
-    has_violation, now, report, report_violation, trace_note,
-};
+use crate::node_sim::context::findings::{has_violation, now, report, trace_note};
 use crate::node_sim::plan::{Place, Quality};
 use holm_runtime::topology::Topology;
 use holm_runtime::{Config, Environment, Node, OpenError, Secret, Start, StateMachine, Stop};
@@ -54,7 +52,6 @@ impl Machine {
     /// Fails like [`Node::open_with`]. Return the error from the service: the simulator restarts
     /// the service if the error is an expected result of a power cut, and fails the seed otherwise.
     pub async fn open<M: StateMachine>(self, state: M) -> Result<Node<M>, OpenError> {
-        // `edges` is the machine's environment: its disk, clock, entropy and network.
         let result = Node::open_with(self.config, self.edges, state).await;
         match &result {
             Ok(node) => {
@@ -63,10 +60,7 @@ impl Machine {
                 tokio::spawn(async move {
                     let stop = node.stopped().await;
                     if !matches!(stop, Stop::Shutdown) {
-                        report_violation(
-                            "no member stops by itself",
-                            format!("machine {id}: {stop}"),
-                        );
+                        report!("no member stops by itself", "machine {id}: {stop}");
                     }
                 });
             }
@@ -205,8 +199,8 @@ where
 }
 
 impl<H: Clone> Launcher<H> {
-    /// Builds the configuration and environment (`edges`) for the next start of the service. The
-    /// node bootstraps the cluster, unless its storage already belongs to the cluster.
+    /// Builds the configuration and environment for the next start of the service. The node
+    /// bootstraps the cluster, unless its storage already belongs to the cluster.
     fn machine(&self) -> Machine {
         let is_formed = self.formed.is_formed.load(Ordering::Relaxed);
         let id = self.host.id;

@@ -80,7 +80,7 @@ pub(crate) struct MemberState {
 
 impl Member {
     /// Creates the machines of all members, with a seeded cluster secret and a key pair each.
-    /// Starts a node on each founding member (a member of the initial configuration).
+    /// Starts a node on each founding member.
     pub(crate) fn create_all(plan: &Arc<Plan>, net: &Net) -> Vec<Self> {
         let mut random = Random::new(plan.settings.seed, 6);
         let mut fill = |bytes: &mut [u8]| random.fill_words(bytes);
@@ -200,9 +200,8 @@ impl Member {
         self.state.storage == StorageKind::Memory
     }
 
-    /// Forgets the member's incarnation (the identity of its log; 0 means none), its configuration,
-    /// and the votes and acknowledgements that it has sent, after it has lost its log. The member
-    /// will join instead of bootstrapping.
+    /// Forgets the member's incarnation, its configuration, and the votes and acknowledgements that
+    /// it has sent, after it has lost its log. The member will join instead of bootstrapping.
     fn reset_identity(&self) {
         self.state.database.wipe();
         self.state.is_founder.store(false, Ordering::Relaxed);
@@ -327,21 +326,13 @@ impl Member {
         self.state.is_suspect.load(Ordering::Relaxed)
     }
 
-    /// Tolerates stops and failed starts, until a call of `fail_syncs(0)`.
+    /// Tolerates stops and failed starts, until a call of `end_disk_errors`.
     pub(crate) fn expect_disk_errors(&self) {
         self.state.has_disk_errors.store(true, Ordering::Relaxed);
     }
 
-    /// Makes the next `count` reads of the member's disk fail.
-    pub(crate) fn fail_reads(&self, count: u32) {
-        self.state.has_disk_errors.store(count > 0, Ordering::Relaxed);
-        self.disk().fail_reads(count);
-    }
-
-    /// Makes the next `count` syncs of the member's disk fail.
-    pub(crate) fn fail_syncs(&self, count: u32) {
-        self.state.has_disk_errors.store(count > 0, Ordering::Relaxed);
-        self.disk().fail_syncs(count);
+    pub(crate) fn end_disk_errors(&self) {
+        self.state.has_disk_errors.store(false, Ordering::Relaxed);
     }
 }
 
@@ -394,7 +385,7 @@ impl MemberState {
     }
 
     /// Returns the configuration with which the machine joins: its topology contains only the
-    /// machine itself, with its current key, and its island (network zone).
+    /// machine itself, with its current key, and its island.
     pub(crate) fn join_config(&self) -> Config {
         let mut config = self.shared.config(self.node, Start::Join);
         config.topology.members.retain(|member| member.id == self.node);
@@ -419,8 +410,7 @@ impl MemberState {
     }
 
     /// Opens the member's node with its current keys and topology, and with settings that
-    /// `vary_settings` may randomize. A member of the initial configuration (a founder) tries to
-    /// bootstrap first; all other members join.
+    /// `vary_settings` may randomize. A founder tries to bootstrap first; all other members join.
     async fn open_with<S: StateMachine, F: Future<Output = Result<Node<S>, OpenError>>>(
         &self,
         env: Environment,
@@ -486,4 +476,10 @@ pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl
     config.segment_bytes += random.pick(&[512, 1_024, 4_096]);
     config.snapshot_entries *= random.pick(&[1, 3]);
     config.snapshot_chunk_bytes *= random.pick(&[1, 3]);
+}
+
+/// Returns those of `members` that are in the latest committed configuration.
+pub(crate) fn configured(members: &[Member]) -> impl Iterator<Item = &Member> {
+    let configuration = configurations::latest_committed();
+    members.iter().filter(move |member| configuration.member(member.node).is_some())
 }

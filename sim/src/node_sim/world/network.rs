@@ -378,7 +378,6 @@ impl Link {
     }
 
     /// Samples the latency of the next transmission, including jitter and any retransmissions.
-    /// `slow` and `lost` are the probabilities of a latency spike and of a packet loss.
     fn latency(&self, random: &mut Random) -> Duration {
         let Quality { latency, jitter, slow, lost, .. } = self.quality;
         let mut micros = latency + random.below(jitter + 1);

@@ -1,4 +1,5 @@
-//! One process of a member. [`serve`] runs the node, and checks the state that each start recovers, and the reason for each stop.
+//! One process of a member. [`serve`] runs the node, and checks the state that each start recovers,
+//! and the reason for each stop.
 //!
 //! A machine with an invitation first joins the cluster with its one-time ticket, retrying until it
 //! is admitted or the ticket is withdrawn.
@@ -79,7 +80,7 @@ impl MemberState {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         match stop {
             Stop::Disk(reason) if reason.contains("has lost data that it acknowledged") => {
-                report_violation(DURABLE, format!("member {}: {reason}", self.node));
+                report!(DURABLE, "member {}: {reason}", self.node);
             }
             Stop::Disk(reason) if reason.contains(CRASH_IN_LOAD) => {}
             // `is_suspect`: a fault has corrupted the disk, and that fault's task handles the
@@ -96,7 +97,7 @@ impl MemberState {
                 return Exit::StayOff;
             }
             Stop::Shutdown if event_count(SHUTDOWNS) > 0 => {}
-            other => report_violation(NAME, format!("member {} stopped: {other}", self.node)),
+            other => report!(NAME, "member {} stopped: {other}", self.node),
         }
         self.restart_later()
     }
@@ -107,7 +108,7 @@ impl MemberState {
         let is_disk_full = matches!(error, OpenError::Log(holm_wal::Error::Full { .. }));
         let is_expected = is_set(&self.has_disk_errors) || is_set(&self.is_suspect) || is_disk_full;
         if !is_expected && !error.to_string().contains(CRASH_IN_LOAD) {
-            report_violation(NAME, format!("member {} can't be started: {error}", self.node));
+            report!(NAME, "member {} can't be started: {error}", self.node);
         }
         tracing::info!(target: PROCESS, node = self.node, %error, "not opened");
     }
@@ -125,9 +126,8 @@ pub(crate) struct Invitation {
 /// The timeout of one join attempt.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Makes one join attempt if the machine has an invitation (a one-time ticket and addresses to
-/// dial). Returns whether the machine may start its node, because it has no invitation or has been
-/// admitted.
+/// Makes one join attempt if the machine has an invitation. Returns whether the machine may start
+/// its node, because it has no invitation or has been admitted.
 pub(crate) async fn try_join(state: &MemberState, env: &Environment) -> bool {
     let invitation = state.invitation.lock().expect("lock is not poisoned").clone();
     let Some(Invitation { ticket, addresses, issued_at_index }) = invitation else { return true };

@@ -7,7 +7,7 @@ use super::database::Connection;
 use crate::checkers::linearizable::OperationKind;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::outcomes::CommandId;
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::context::{RunState, limits};
 use holm_runtime::{Applied, Index, Position, StateMachine, Table};
 use serde::{Deserialize, Serialize};
@@ -158,9 +158,9 @@ impl Register {
         let Self { applied, hash, .. } = self;
         let expected = Hashes::with(|Hashes(hashes)| *hashes.entry(*applied).or_insert(*hash));
         if expected != *hash {
-            report_violation(
+            report!(
                 NAME,
-                format!("the state after {applied} commands differs from that of another replica"),
+                "the state after {applied} commands differs from that of another replica"
             );
         }
     }
@@ -187,10 +187,7 @@ impl StateMachine for Register {
                 return *reply;
             }
             let Command { client, number, .. } = command;
-            report_violation(
-                "exactly once",
-                format!("command {number} of client {client} is applied again"),
-            );
+            report!("exactly once", "command {number} of client {client} is applied again");
         }
         let value = self.values.entry(command.register).or_default();
         let (reply, operand) = match command.change {
@@ -198,18 +195,17 @@ impl StateMachine for Register {
             // A fenced write stores its fencing token, so the register holds the highest token so
             // far.
             Change::Fenced(token) if token < *value => {
-                let message = format!(
+                report!(
+                    "stale fencing tokens are rejected",
                     "client {} writes with token {token} after token {value}",
                     command.client
                 );
-                report_violation("stale fencing tokens are rejected", message);
                 (0, token)
             }
             Change::Fenced(token) => (std::mem::replace(value, token), token),
             Change::Versioned(needed) => {
                 if needed > self.version {
-                    let message = format!("version {} applies a command of {needed}", self.version);
-                    report_violation(VERSIONS, message);
+                    report!(VERSIONS, "version {} applies a command of {needed}", self.version);
                 }
                 (std::mem::replace(value, needed.into()), needed.into())
             }
@@ -245,7 +241,7 @@ impl StateMachine for Register {
     fn on_upgrade(&mut self, version: u32) {
         let previous = std::mem::replace(&mut self.version, version);
         if version != previous + 1 {
-            report_violation(VERSIONS, format!("version {previous} is upgraded to {version}"));
+            report!(VERSIONS, "version {previous} is upgraded to {version}");
         }
     }
 
@@ -273,13 +269,11 @@ impl StateMachine for Register {
         (self.now, self.index) = (position.time, position.index);
         self.latest.expire(position.time);
         if self.latest.len() != live_count {
-            report_violation(
+            report!(
                 "nothing expires early or late",
-                format!(
-                    "{} keys remain at entry {}, but {live_count} are within their TTL",
-                    self.latest.len(),
-                    position.index
-                ),
+                "{} keys remain at entry {}, but {live_count} are within their TTL",
+                self.latest.len(),
+                position.index
             );
         }
     }

@@ -2,13 +2,14 @@
 
 use super::{Cluster, Event, RESTART_MICROS};
 use crate::common::random::Random;
+use crate::common::schedule::Mode;
+use crate::common::violation::Violation;
 use crate::core_sim::action::{Action, Class};
 use crate::core_sim::faults::{Phase, affected_links, apply_link_fault};
 use crate::core_sim::network::{Network, index_of_member};
 use crate::core_sim::plan::{Plan, Settings, Variation};
 use crate::core_sim::{Overrides, topology};
 use crate::protocol::Protocol;
-use crate::{Mode, Violation};
 
 /// The maximum number of repetitions of one action.
 const REPEATS_MAX: u64 = 1_000;

@@ -1,7 +1,7 @@
 //! Checks and measures what the members of any protocol show to the outside: commits and leaders.
 
-use crate::Violation;
 use crate::checkers::describe;
+use crate::common::violation::Violation;
 use std::collections::BTreeMap;
 
 /// A proposed command. Times are in microseconds.

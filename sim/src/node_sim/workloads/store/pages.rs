@@ -11,7 +11,7 @@ use super::reads::{Row, compare};
 use super::write::Quoted;
 use super::{generate, with_model};
 use crate::common::random::Random;
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::plan::step::{Call, CallKind};
 use crate::node_sim::workloads::clients::NodeClient;
 use holm_raft_core::limit;
@@ -53,7 +53,7 @@ impl NodeClient {
                 if let Err(problem) = with_model(|model| reader.advance(&store, model)) {
                     let (member, revision) = (node.id(), store.revision());
                     let page = format!("the page of member {member} at revision {revision}");
-                    report_violation(NAME, format!("in {page} for {position}, {problem}"));
+                    report!(NAME, "in {page} for {position}, {problem}");
                 }
             }
             if reader.is_complete() {

@@ -10,7 +10,7 @@ use super::model::{Model, Point, Version};
 use super::write::Quoted;
 use super::{generate, with_model};
 use crate::common::random::Random;
-use crate::node_sim::context::findings::{count_event, ensure, report_violation};
+use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::limits;
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::workloads::clients::NodeClient;
@@ -148,7 +148,7 @@ fn check_read(member: u64, read: &ReadResult<Store>, min_index: u64, key: &str) 
         format!("member {member} served a read at index {index}, which lacks entry {min_index}")
     });
     if let Err(difference) = with_model(|model| compare_state(store, model, index.0, key)) {
-        report_violation(NAME, format!("on member {member} at index {index}, {difference}"));
+        report!(NAME, "on member {member} at index {index}, {difference}");
     }
 }
 
@@ -192,10 +192,7 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
     let read = match node.read_with(ReadOptions::default(), Store::clone).await {
         Ok(read) => read,
         Err(error) => {
-            return report_violation(
-                "liveness",
-                format!("member {member} serves no read: {error}"),
-            );
+            return report!("liveness", "member {member} serves no read: {error}");
         }
     };
     check_read(member, &read, committed, "");
@@ -204,7 +201,7 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
     if with_model(Model::last_index) <= read.index.0 {
         let expected = [live_rows(&read.value).len() as u64, read.value.bytes()];
         if let Err(difference) = compare("the usage", [usage.keys, usage.bytes], expected) {
-            report_violation(NAME, format!("on member {member}, {difference}"));
+            report!(NAME, "on member {member}, {difference}");
         }
     }
 }

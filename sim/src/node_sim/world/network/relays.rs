@@ -4,7 +4,7 @@
 //! sequence.
 
 use crate::common::random::Random;
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, report};
 use holm_runtime::RelayedFrame;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -195,14 +195,14 @@ impl RelayState {
         let (from, source, to) = (frame.from().0, frame.source().0, frame.destination().0);
         let description = format!("a frame from member {source} to member {to}");
         if source == relay {
-            report_violation(NAME, format!("{description} came back to {relay} from {from}"));
+            report!(NAME, "{description} came back to {relay} from {from}");
         }
         let hops =
             self.paths.entry(frame_id(frame)).or_insert_with(|| FramePath::Known(Vec::new()));
         let FramePath::Known(hops) = hops else { return };
         // Only one copy of the frame exists, so its last hop shows where it came from.
         if hops.last() == Some(&Hop { from: relay, relay: from }) {
-            report_violation(NAME, format!("{description} went from {relay} to {from} and back"));
+            report!(NAME, "{description} went from {relay} to {from} and back");
         }
         // A frame may travel in a loop while links change, but no member may send it more often
         // than it received it.
@@ -210,10 +210,7 @@ impl RelayState {
         let received = hops.iter().filter(|hop| hop.relay == from).count().max(1);
         let sent = hops.iter().filter(|hop| hop.from == from).count();
         if sent >= received {
-            report_violation(
-                NAME,
-                format!("{description} was forwarded {} times by {from}", sent + 1),
-            );
+            report!(NAME, "{description} was forwarded {} times by {from}", sent + 1);
         }
         hops.push(Hop { from, relay });
     }
