@@ -27,24 +27,24 @@ const CRATES: [(&str, &[&str]); 13] = [
     ("xtask", &[]),
 ];
 
-/// The modules of a crate, from top to bottom. A layer may import only from the layers below it.
-const LAYERS: [(&str, &[&str]); 1] = [(
-    "node/runtime/src/",
-    &[
-        "testing",
-        "fuzzing",
-        "services",
-        "rendezvous",
-        "session",
-        "handle",
-        "driver",
-        "storage",
-        "state",
-        "config",
-        "cluster",
-        "picture",
-    ],
-)];
+/// The modules in a directory, from top to bottom. A layer may import only from the layers below.
+const LAYERS: [(&str, &str); 3] = [
+    (
+        "node/runtime/src/",
+        "testing fuzzing services rendezvous session handle driver storage state config cluster \
+         picture",
+    ),
+    (
+        "sim/src/",
+        "main cli fuzz report experiment node_sim restarts check protocol core_sim view checkers \
+         common trace",
+    ),
+    (
+        "sim/src/node_sim/",
+        "mutations couriers check runner scenarios faults workloads world checkers context \
+         disk_image courier_plan text plan action",
+    ),
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
@@ -241,13 +241,12 @@ fn generic_node_does_not_name_the_store() {
 }
 
 /// The imports of files in `directory` from a higher layer.
-fn upward_imports(
-    files: &BTreeMap<String, String>,
-    directory: &str,
-    layers: &[&str],
-) -> Vec<String> {
+fn upward_imports(files: &BTreeMap<String, String>, directory: &str, layers: &str) -> Vec<String> {
+    let layers: Vec<&str> = layers.split(' ').collect();
+    let parent = format!("crate::{}", directory.split_once("src/").unwrap().1.replace('/', "::"));
     let depth = |layer: &str| layers.iter().position(|known| *known == layer);
-    let exported = exported(&files[&format!("{directory}lib.rs")], layers);
+    let exported =
+        exported(files.get(&format!("{directory}lib.rs")).map_or("", |lib| lib), &layers);
     let mut violations = Vec::new();
     for (name, text) in files.iter().filter(|(name, _)| !name.contains("/tests")) {
         let Some(path) = name.strip_prefix(directory) else { continue };
@@ -260,13 +259,12 @@ fn upward_imports(
             continue;
         };
         let code = shipped(text);
-        for (at, path) in code.match_indices("crate::") {
-            let item = first_name(&code[at + path.len()..]);
+        for item in code.split(&parent).skip(1).flat_map(first_names) {
             let layer = exported.get(item).copied().unwrap_or(item);
             // Any layer re-exports the aliases of its own items from `compat`.
             if layer != "compat" && depth(layer).is_none_or(|depth| depth < own) {
                 violations
-                    .push(format!("{name} imports crate::{item}, which is in no layer below"));
+                    .push(format!("{name} imports {parent}{item}, which is in no layer below"));
             }
         }
         if code.contains(&"super::".repeat(modules.len())) {
@@ -275,6 +273,14 @@ fn upward_imports(
         }
     }
     violations
+}
+
+/// The first name of a path, or of each path in a group such as `{a, b::c}`.
+fn first_names(path: &str) -> Vec<&str> {
+    let Some((group, _)) = path.strip_prefix('{').and_then(|rest| rest.split_once('}')) else {
+        return vec![first_name(path)];
+    };
+    group.split_whitespace().map(first_name).collect()
 }
 
 fn first_name(path: &str) -> &str {

@@ -3,6 +3,7 @@
 
 pub(crate) mod shrink;
 
+use super::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -79,7 +80,7 @@ impl Site {
 
 /// Returns whether the ordinary plan of this seed has a witness, as one in eight does.
 pub(crate) const fn has_witness(seed: u64) -> bool {
-    crate::core_sim::random::Random::new(seed, 17).one_in(8)
+    Random::new(seed, 17).one_in(8)
 }
 
 /// The keys of an action whose values are member numbers.
@@ -103,8 +104,8 @@ macro_rules! actions {
 
         impl Action {
             /// The keywords of all actions, each with its class and keys.
-            pub const KEYWORDS: &[(&str, $crate::common::schedule::Class, &[&str])] =
-                &[$(($word, $crate::common::schedule::Class::$class, &[$(stringify!($field)),*]),)*];
+            pub const KEYWORDS: &[(&str, $crate::Class, &[&str])] =
+                &[$(($word, $crate::Class::$class, &[$(stringify!($field)),*]),)*];
 
             /// Returns the keyword that names this action in a schedule.
             #[must_use]
@@ -114,8 +115,8 @@ macro_rules! actions {
 
             /// Returns the class of this action.
             #[must_use]
-            pub const fn class(&self) -> $crate::common::schedule::Class {
-                match self { $(Self::$name { .. } => $crate::common::schedule::Class::$class,)* }
+            pub const fn class(&self) -> $crate::Class {
+                match self { $(Self::$name { .. } => $crate::Class::$class,)* }
             }
 
             /// Returns the keys of this action with their values.

@@ -239,8 +239,7 @@ fn sample_faults(
 }
 
 /// Samples the value of the fault parameter named `key`. `lasting` (the fault's duration) and
-/// `period` are in microseconds.  Any
-/// key that is not listed names a member.
+/// `period` are in microseconds. Any key that is not listed names a member.
 fn sample_field(key: &str, settings: &Settings, islands: &[u64], random: &mut Random) -> u64 {
     match key {
         "lasting" if settings.mode() == Mode::BeyondDrift => random.between(300_000, 2_000_000),

@@ -260,7 +260,6 @@ impl Simulation {
     }
 
     /// Runs the checkers on the changes in a member's state since its previous iteration.
-    /// `member.log_model` is the checkers' model of the member's log.
     fn check_member(&mut self, member_idx: usize) -> Check {
         let member = &self.members[member_idx];
         let Some(running) = &member.running else { return Ok(()) };

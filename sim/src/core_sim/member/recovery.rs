@@ -320,7 +320,7 @@ impl MemberSettings {
     /// require.
     pub(super) fn sample(&mut self, plan: &Settings, node: NodeId, seed: u64) {
         self.settings = plan.clone();
-        // If settings vary per member, one member in six does not exchange these promises. Such a
+        // If settings vary per member, one member in six does not exchange lease promises. Such a
         // member keeps the plan's settings, because its leases are safe only with the minimum
         // election timeout.
         self.exchanges_promises = plan.variation() >= Variation::Settings
