@@ -153,10 +153,8 @@ impl Mirror {
         let revision = self.revision;
         let query =
             move |register: &Register| (register.applied(), Update::since(register, revision));
-        #[allow(unused_mut, reason = "a mutation assigns to it")]
-        let mut options = ReadOptions::default();
-        bug!(holm_runtime::NoConfirmation => options.consistency = holm_runtime::Consistency::Local);
-        let Ok(ReadResult { value: (applied, update), .. }) = node.read_with(options, query).await
+        let Ok(ReadResult { value: (applied, update), .. }) =
+            node.read_with(confirmation(), query).await
         else {
             return;
         };
@@ -199,4 +197,13 @@ impl Mirror {
         }
         self.revision = revision;
     }
+}
+
+/// Returns the options of the read that confirms a quiet watch.
+fn confirmation() -> ReadOptions {
+    bug!(holm_runtime::NoConfirmation => return ReadOptions {
+        consistency: holm_runtime::Consistency::Local,
+        timeout: None,
+    });
+    ReadOptions::default()
 }
