@@ -175,7 +175,12 @@ impl Lab {
         let map = init(program, topology, &directory)?;
         network.create_backbone()?;
         network.build(&map, quality)?;
-        let members = Members::start(program, &directory, (&map, &network), &mut guard)?;
+        let mut members = Members::new(program, &directory, &map, &network);
+        for member in &map.members {
+            // The clients' default endpoint. Each namespace has a loopback of its own.
+            let flags = ["--bootstrap", "--http", "127.0.0.1:7680"];
+            guard.register(members.serve(member.id, &flags)?)?;
+        }
         Ok(Self { members, network, map, _guard: guard })
     }
 

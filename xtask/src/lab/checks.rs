@@ -2,16 +2,12 @@
 //! any file can be used.
 
 use super::map::{Cut, Map, Route};
-use super::members::{MemberView, Members};
+use super::members::{MemberView, Members, poll_until};
 use super::network::Network;
 use crate::output;
 use std::collections::{BTreeMap, BTreeSet};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// The timeout for a condition that must eventually hold.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
-const INTERVAL: Duration = Duration::from_millis(100);
 /// The number of increments on each member in a step.
 const INCREMENTS: u64 = 5;
 
@@ -33,9 +29,9 @@ impl<'a> Checks<'a> {
     /// turn.
     pub(super) fn run(&mut self) -> Result<(), String> {
         let no_cut = Cut::new();
-        self.report_convergence("the topology as it is", &no_cut, &self.all_members())?;
+        self.report_convergence("the topology as it is", &no_cut, &self.members.ids())?;
         self.check_firewall()?;
-        self.check_counter(&self.all_members())?;
+        self.check_counter(&self.members.ids())?;
         let pairs: Vec<_> = self.map.pairs().filter(|(from, to)| from < to).collect();
         for (one, other) in pairs {
             let cut = both_ways([(one, other)]);
@@ -129,8 +125,8 @@ impl<'a> Checks<'a> {
     /// prints the status of one member that uses a relay, and restores the links.
     fn check_rerouting(&mut self, step: &str, cut: &Cut) -> Result<(), String> {
         self.network.cut(self.map, cut)?;
-        self.report_convergence(step, cut, &self.all_members())?;
-        self.check_counter(&self.all_members())?;
+        self.report_convergence(step, cut, &self.members.ids())?;
+        self.check_counter(&self.members.ids())?;
         let relayed =
             self.map.routes(cut).into_iter().find(|(_, route)| matches!(route, Route::Via(_)));
         if let Some(((from, _), _)) = relayed {
@@ -149,7 +145,7 @@ impl<'a> Checks<'a> {
         let cut = both_ways(self.map.pairs().filter(|(from, _)| *from == island));
         let isolated: Vec<u64> = self.map.members_on(island).map(|member| member.id).collect();
         let rest: Vec<u64> =
-            self.all_members().into_iter().filter(|id| !isolated.contains(id)).collect();
+            self.members.ids().into_iter().filter(|id| !isolated.contains(id)).collect();
         let routes = self.map.routes(&cut);
         let is_among_rest = |(from, to): &(u64, u64)| rest.contains(from) && rest.contains(to);
         let is_connected = routes
@@ -174,12 +170,8 @@ impl<'a> Checks<'a> {
     fn heal(&mut self) -> Result<(), String> {
         let no_cut = Cut::new();
         self.network.cut(self.map, &no_cut)?;
-        self.report_convergence("all links restored", &no_cut, &self.all_members())?;
-        self.check_counter(&self.all_members())
-    }
-
-    fn all_members(&self) -> Vec<u64> {
-        self.map.members.iter().map(|member| member.id).collect()
+        self.report_convergence("all links restored", &no_cut, &self.members.ids())?;
+        self.check_counter(&self.members.ids())
     }
 }
 
@@ -233,18 +225,6 @@ pub(super) fn wait_for_convergence(
 
 pub(super) fn both_ways(pairs: impl IntoIterator<Item = (usize, usize)>) -> Cut {
     pairs.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]).collect()
-}
-
-/// Polls until `poll` returns a result, or [`SETTLE_TIMEOUT`] has passed.
-fn poll_until<T>(mut poll: impl FnMut() -> Option<T>) -> Option<T> {
-    let start = Instant::now();
-    loop {
-        let found = poll();
-        if found.is_some() || start.elapsed() > SETTLE_TIMEOUT {
-            return found;
-        }
-        sleep(INTERVAL);
-    }
 }
 
 /// Describes each pair of members without a direct link, with the route that its status reports.

@@ -1,7 +1,6 @@
-//! The lab's members: [`Members`] runs a real `holm` process in each member's namespace, and the
-//! same binary as a client. HTTP is served on the loopback of each namespace.
+//! The launcher of all labs and experiments: [`Members`] runs a process in each member's namespace,
+//! and the same binary as a client.
 
-use super::guard::Guard;
 use super::map::Map;
 use super::network::Network;
 use serde_json::Value;
@@ -9,15 +8,21 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
 /// How many lines of each log are shown after a failure.
 const LOG_LINES: usize = 15;
+/// How many members' logs are shown after a failure. An experiment may have dozens of learners.
+const LOGS_MAX: usize = 9;
+/// The timeout of any condition that must eventually hold.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct Members {
     program: PathBuf,
     directory: PathBuf,
-    /// By id: the namespace, and the process, which ends when its standard input closes.
-    processes: BTreeMap<u64, (String, Child)>,
+    namespaces: BTreeMap<u64, String>,
+    processes: BTreeMap<u64, Child>,
 }
 
 /// The status of a member.
@@ -29,30 +34,39 @@ pub(super) struct MemberView {
 }
 
 impl Members {
-    /// Starts all members with the files that `holm init` wrote to the folder.
-    pub(super) fn start(
-        program: &Path,
-        directory: &Path,
-        (map, network): (&Map, &Network),
-        guard: &mut Guard,
-    ) -> Result<Self, String> {
-        let mut members = Self {
-            program: program.into(),
-            directory: directory.into(),
-            processes: BTreeMap::new(),
-        };
-        for member in &map.members {
-            let namespace = network.member(member.id);
-            let log = File::create(members.log(member.id)).map_err(|e| format!("a log: {e}"))?;
-            let mut command =
-                members.holm(&namespace, &["serve", "--bootstrap", "--stop-with-stdin"]);
-            command.arg("--config").arg(members.file(member.id, "holm.toml"));
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
-            let child = command.spawn().map_err(|error| format!("{command:?}: {error}"))?;
-            guard.register(child.id())?;
-            members.processes.insert(member.id, (namespace, child));
+    /// Prepares to run `program` on the machines of `map`, with the files in `directory`.
+    pub(super) fn new(program: &Path, directory: &Path, map: &Map, network: &Network) -> Self {
+        let namespaces = map.members.iter().map(|it| (it.id, network.member(it.id))).collect();
+        let (program, directory) = (program.into(), directory.into());
+        Self { program, directory, namespaces, processes: BTreeMap::new() }
+    }
+
+    /// Starts `holm serve` with the files from `holm init` or `holm join`. Returns the process id.
+    pub(super) fn serve(&mut self, id: u64, flags: &[&str]) -> Result<u32, String> {
+        let mut command = self.command(id, &["serve", "--stop-with-stdin", "--config"]);
+        command.arg(self.directory(id).join("holm.toml")).args(flags).stdin(Stdio::piped());
+        self.spawn(id, command)
+    }
+
+    /// Starts `command` as the process of member `id`, and returns the process id.
+    pub(super) fn spawn(&mut self, id: u64, mut command: Command) -> Result<u32, String> {
+        let log = File::options().create(true).append(true).open(self.log(id));
+        command.stdout(Stdio::null()).stderr(log.map_err(|error| format!("a log: {error}"))?);
+        let process = command.spawn().map_err(|error| format!("{command:?}: {error}"))?;
+        self.processes.insert(id, process);
+        Ok(self.processes[&id].id())
+    }
+
+    pub(super) fn kill(&mut self, id: u64) {
+        if let Some(mut process) = self.processes.remove(&id) {
+            // Both calls fail only if the process has already ended.
+            let _ = (process.kill(), process.wait());
         }
-        Ok(members)
+    }
+
+    /// The ids of the running members.
+    pub(super) fn ids(&self) -> Vec<u64> {
+        self.processes.keys().copied().collect()
     }
 
     /// A member's status; `None` if the member does not respond.
@@ -92,47 +106,54 @@ impl Members {
 
     /// Runs a `holm` client command against member `id`, and returns its output.
     pub(super) fn run_client(&self, id: u64, arguments: &[&str]) -> Result<String, String> {
-        let (namespace, _) = &self.processes[&id];
-        stdout_of(self.holm(namespace, arguments))
+        stdout_of(self.command(id, arguments))
             .map_err(|reason| format!("member {id}: holm {}: {reason}", arguments.join(" ")))
     }
 
-    /// The last lines of each member's log.
+    /// The last lines of the logs of the members with the lowest ids.
     pub(super) fn logs(&self) -> String {
-        self.processes.keys().map(|id| log_tail(*id, &self.log(*id))).collect()
+        let tail = |id: &u64| {
+            let log = std::fs::read_to_string(self.log(*id)).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            let tail = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+            format!("--- member {id}\n{tail}\n")
+        };
+        self.namespaces.keys().take(LOGS_MAX).map(tail).collect()
     }
 
-    /// Builds a command that runs `holm` in a network namespace.
-    fn holm(&self, namespace: &str, arguments: &[&str]) -> Command {
-        let mut command = in_namespace(namespace, &self.program);
-        command.args(arguments);
-        // Each namespace has a loopback of its own.
-        if arguments[0] == "serve" {
-            command.env("HOLM_HTTP", "127.0.0.1:7680");
+    /// Builds a command that runs the program in a member's namespace, without the caller's
+    /// `HOLM_…` settings other than the log level.
+    pub(super) fn command(&self, id: u64, arguments: &[&str]) -> Command {
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.namespaces[&id]]).arg(&self.program).args(arguments);
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with("HOLM_") && name != "HOLM_LOG" {
+                command.env_remove(name);
+            }
         }
         command
     }
 
-    fn log(&self, id: u64) -> PathBuf {
-        self.file(id, "log")
+    pub(super) fn directory(&self, id: u64) -> PathBuf {
+        self.directory.join(format!("node{id}"))
     }
 
-    fn file(&self, id: u64, name: &str) -> PathBuf {
-        self.directory.join(format!("node{id}")).join(name)
+    fn log(&self, id: u64) -> PathBuf {
+        self.directory(id).with_extension("log")
     }
 }
 
-/// Builds a command that runs `program` in a network namespace, without the caller's `HOLM_…`
-/// settings other than the log level.
-pub(super) fn in_namespace(namespace: &str, program: &Path) -> Command {
-    let mut command = Command::new("ip");
-    command.args(["netns", "exec", namespace]).arg(program);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("HOLM_") && name != "HOLM_LOG" {
-            command.env_remove(name);
+/// Polls until `poll` returns a result, or [`TIMEOUT`] has passed.
+pub(super) fn poll_until<T>(mut poll: impl FnMut() -> Option<T>) -> Option<T> {
+    let start = Instant::now();
+    loop {
+        let found = poll();
+        if found.is_some() || start.elapsed() > TIMEOUT {
+            return found;
         }
+        // Poll less often during a long wait, with a precision of 1 %.
+        std::thread::sleep(POLL_INTERVAL.max(start.elapsed() / 100));
     }
-    command
 }
 
 /// Runs `command`, and returns its standard output, or its standard error if it fails.
@@ -143,11 +164,4 @@ pub(super) fn stdout_of(mut command: Command) -> Result<String, String> {
         return Err(String::from_utf8_lossy(&stderr).trim().to_owned());
     }
     Ok(String::from_utf8_lossy(&stdout).into_owned())
-}
-
-/// Returns the last lines of the log of member `id`, under a heading.
-pub(super) fn log_tail(id: u64, file: &Path) -> String {
-    let log = std::fs::read_to_string(file).unwrap_or_default();
-    let lines: Vec<&str> = log.lines().collect();
-    format!("--- member {id}\n{}\n", lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"))
 }

@@ -4,23 +4,17 @@
 use super::forwarder::{DEVICE, Forwarder, Shape};
 use super::http::Connection;
 use crate::lab::map::{Cut, Map, Member};
-use crate::lab::members::{in_namespace, log_tail, stdout_of};
+use crate::lab::members::{Members, TIMEOUT, poll_until, stdout_of};
 use crate::lab::network::{Network, Quality};
 use crate::output;
 use serde_json::{Value, json};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 const HTTP_PORT: u16 = 7680;
-/// The timeout of any request, and of any condition that must eventually hold.
-const TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The kernel's limits for TCP buffers. The default maximum of 4 MiB for sending is only half of
 /// the bandwidth-delay product of 100 Mbit/s and 600 ms.
 const TCP_BUFFERS: &str = "cd /proc/sys/net/ipv4 && echo 4096 131072 33554432 > tcp_rmem \
@@ -57,7 +51,7 @@ pub(super) struct Cluster<'a> {
     system: System<'a>,
     directory: PathBuf,
     founders: u64,
-    processes: BTreeMap<u64, Child>,
+    pub(super) members: Members,
 }
 
 /// A member's view of the election. etcd's ids are unrelated to those of the machines.
@@ -143,8 +137,10 @@ impl<'a> Cluster<'a> {
         std::fs::create_dir_all(&directory)
             .and_then(|()| std::fs::write(&file, topology(&testbed.machines[..founders])))
             .map_err(|error| format!("{}: {error}", file.display()))?;
-        let (founders, processes) = (founders as u64, BTreeMap::new());
-        let mut cluster = Self { testbed, system, directory, founders, processes };
+        let program = if let System::Holm(program) = system { program } else { "etcd".as_ref() };
+        let members = Members::new(program, &directory, &testbed.map, &testbed.network.borrow());
+        let founders = founders as u64;
+        let mut cluster = Self { testbed, system, directory, founders, members };
         if let System::Holm(program) = system {
             crate::lab::init(program, &file, &cluster.directory)?;
             (1..=founders).try_for_each(|id| cluster.disable_authentication(id))?;
@@ -158,11 +154,11 @@ impl<'a> Cluster<'a> {
     pub(super) fn join(&mut self, id: u64, inviter: u64, parameters: &str) -> Result<(), String> {
         let invite = format!("POST /v1/members/invite?node={id}{parameters}");
         let invitation = self.request(inviter, &invite, b"")?;
-        let (member, mut command) = (self.testbed.member(id), self.command(id));
-        command.args(["join", "--ticket", invitation["ticket"].as_str().unwrap_or_default()]);
+        let (member, mut command) = (self.testbed.member(id), self.members.command(id, &["join"]));
+        command.args(["--ticket", invitation["ticket"].as_str().unwrap_or_default()]);
         command.args(["--member", &self.testbed.address(inviter).to_string()]);
-        command.args(["--island", &member.island]).arg("--dir").arg(self.member_directory(id));
-        command.arg("--secret-file").arg(self.member_directory(1).join("secrets"));
+        command.args(["--island", &member.island]).arg("--dir").arg(self.members.directory(id));
+        command.arg("--secret-file").arg(self.members.directory(1).join("secrets"));
         if let Some(address) = member.listen_address()? {
             command.args(["--address", &address.to_string()]);
         }
@@ -171,20 +167,8 @@ impl<'a> Cluster<'a> {
         self.restart(id)
     }
 
-    pub(super) fn kill(&mut self, id: u64) {
-        if let Some(mut process) = self.processes.remove(&id) {
-            // Both calls fail only if the process has already ended.
-            let _ = (process.kill(), process.wait());
-        }
-    }
-
     pub(super) fn restart(&mut self, id: u64) -> Result<(), String> {
         self.spawn(id, &[])
-    }
-
-    /// The ids of the running members.
-    pub(super) fn ids(&self) -> Vec<u64> {
-        self.processes.keys().copied().collect()
     }
 
     pub(super) fn connect(&self, id: u64) -> Result<Connection, String> {
@@ -216,13 +200,13 @@ impl<'a> Cluster<'a> {
 
     /// Returns the highest term among the running members.
     pub(super) fn term(&self) -> u64 {
-        self.processes.keys().filter_map(|id| Some(self.view(*id)?.term)).max().unwrap_or(0)
+        self.members.ids().into_iter().filter_map(|id| Some(self.view(id)?.term)).max().unwrap_or(0)
     }
 
     /// Waits until all running members follow one of them, and returns that member.
     pub(super) fn leader(&self) -> Result<u64, String> {
         self.wait_for("a leader", || {
-            let views = self.processes.keys().map(|id| Some((*id, self.view(*id)?)));
+            let views = self.members.ids().into_iter().map(|id| Some((id, self.view(id)?)));
             let views: Vec<_> = views.collect::<Option<_>>()?;
             let (id, leader) = views.iter().find(|(_, it)| it.leader_id == Some(it.own_id))?;
             views.iter().all(|(_, view)| view.leader_id == leader.leader_id).then_some(*id)
@@ -252,83 +236,50 @@ impl<'a> Cluster<'a> {
         self.request(id, "POST /v3/kv/range", body.as_bytes()).is_ok_and(|it| it["count"] == "1")
     }
 
-    /// Polls until `poll` returns a result. The error of a timeout includes the founders' logs.
+    /// Polls until `poll` returns a result. The error of a timeout includes the members' logs.
     pub(super) fn wait_for<T>(
         &self,
         what: &str,
-        mut poll: impl FnMut() -> Option<T>,
+        poll: impl FnMut() -> Option<T>,
     ) -> Result<T, String> {
-        let start = Instant::now();
-        while start.elapsed() < TIMEOUT {
-            if let Some(result) = poll() {
-                return Ok(result);
-            }
-            // Poll less often during a long wait, with a precision of 1 %.
-            std::thread::sleep(POLL_INTERVAL.max(start.elapsed() / 100));
-        }
-        Err(format!("waited {TIMEOUT:?} for {what}\n{}", self.logs()))
-    }
-
-    /// Returns the last lines of the founders' logs.
-    pub(super) fn logs(&self) -> String {
-        (1..=self.founders).map(|id| log_tail(id, &self.log(id))).collect()
+        let error = || format!("waited {TIMEOUT:?} for {what}\n{}", self.members.logs());
+        poll_until(poll).ok_or_else(error)
     }
 
     /// Starts the member `id`. `holm_flags` don't apply to etcd.
     fn spawn(&mut self, id: u64, holm_flags: &[&str]) -> Result<(), String> {
-        let (mut command, directory) = (self.command(id), self.member_directory(id));
         let http = format!("{}:{HTTP_PORT}", self.testbed.address(id));
         if let System::Holm(_) = self.system {
-            command.args(["serve", "--http", &http]).args(holm_flags);
             // All clients share one address.
-            command.args(["--http-connections-per-address-max", "1024"]);
-            command.arg("--config").arg(directory.join("holm.toml"));
-        } else {
-            let peer = |id| format!("http://{}:2380", self.testbed.address(id));
-            let peers: Vec<_> =
-                (1..=self.founders).map(|id| format!("{id}={}", peer(id))).collect();
-            command.args(["--name", &id.to_string(), "--initial-cluster", &peers.join(",")]);
-            for flag in ["--listen-peer-urls", "--initial-advertise-peer-urls"] {
-                command.args([flag, &peer(id)]);
-            }
-            for flag in ["--listen-client-urls", "--advertise-client-urls"] {
-                command.args([flag, &format!("http://{http}")]);
-            }
-            command.arg("--data-dir").arg(directory);
+            let flags = ["--http", &http, "--http-connections-per-address-max", "1024"];
+            return self.members.serve(id, &[&flags, holm_flags].concat()).map(drop);
         }
-        let log = File::options().create(true).append(true).open(self.log(id));
-        command.stdout(Stdio::null()).stderr(log.map_err(|error| format!("a log: {error}"))?);
-        let process = command.spawn().map_err(|error| format!("{command:?}: {error}"))?;
-        self.processes.insert(id, process);
-        Ok(())
+        let mut command = self.members.command(id, &["--name", &id.to_string()]);
+        let peer = |id| format!("http://{}:2380", self.testbed.address(id));
+        let peers: Vec<_> = (1..=self.founders).map(|id| format!("{id}={}", peer(id))).collect();
+        command.args(["--initial-cluster", &peers.join(",")]);
+        for flag in ["--listen-peer-urls", "--initial-advertise-peer-urls"] {
+            command.args([flag, &peer(id)]);
+        }
+        for flag in ["--listen-client-urls", "--advertise-client-urls"] {
+            command.args([flag, &format!("http://{http}")]);
+        }
+        command.arg("--data-dir").arg(self.members.directory(id));
+        self.members.spawn(id, command).map(drop)
     }
 
     /// Lets the member serve HTTP to the other namespaces of the lab without tokens.
     fn disable_authentication(&self, id: u64) -> Result<(), String> {
-        let file = self.member_directory(id).join("holm.toml");
+        let file = self.members.directory(id).join("holm.toml");
         std::fs::read_to_string(&file)
             .and_then(|text| std::fs::write(&file, format!("auth = \"off\"\n{text}")))
             .map_err(|error| format!("{}: {error}", file.display()))
-    }
-
-    fn command(&self, id: u64) -> Command {
-        let program =
-            if let System::Holm(program) = self.system { program } else { "etcd".as_ref() };
-        in_namespace(&self.testbed.network.borrow().member(id), program)
-    }
-
-    fn member_directory(&self, id: u64) -> PathBuf {
-        self.directory.join(format!("node{id}"))
-    }
-
-    fn log(&self, id: u64) -> PathBuf {
-        self.directory.join(format!("{id}.log"))
     }
 }
 
 impl Drop for Cluster<'_> {
     fn drop(&mut self) {
-        self.ids().into_iter().for_each(|id| self.kill(id));
+        self.members.ids().into_iter().for_each(|id| self.members.kill(id));
         // The guard deletes whatever remains.
         let _ = std::fs::remove_dir_all(&self.directory);
     }

@@ -145,10 +145,10 @@ fn failovers(
         cluster.leader()?;
         sleep(settle_time);
         let (victim, start) = (cluster.leader()?, Instant::now());
-        cluster.kill(victim);
+        cluster.members.kill(victim);
         let is_leader =
             |id: &u64| cluster.view(*id).is_some_and(|it| it.leader_id == Some(it.own_id));
-        let successor = || cluster.ids().into_iter().find(is_leader);
+        let successor = || cluster.members.ids().into_iter().find(is_leader);
         cluster.wait_for("a new leader", successor)?;
         elected.push(start.elapsed().as_secs_f64());
         cluster.wait_for("a write", || cluster.put(successor()?, "next", VALUE_BYTES).ok())?;
@@ -170,7 +170,7 @@ fn thin(setup: &Setup<'_>, system: System<'_>, machines: &[Machine]) -> Figures 
     let (leader, term, start) = (cluster.leader()?, cluster.term(), Instant::now());
     let response = cluster.put(leader, "huge", MEGABYTE as usize);
     // A write may commit after its request has timed out.
-    let is_applied = || cluster.ids().into_iter().any(|id| cluster.has_key(id, "huge"));
+    let is_applied = || cluster.members.ids().into_iter().any(|id| cluster.has_key(id, "huge"));
     let (responded_after, transfer) = (start.elapsed(), SECOND * MEGABYTE / THIN.bytes_per_second);
     let is_committed =
         response.is_ok() || cluster.wait_for("the value", || is_applied().then_some(())).is_ok();

@@ -115,7 +115,10 @@ impl Trials<'_> {
         }
         let resumed_at = later.map(|write| write.acknowledged_at).min();
         if survivor.is_some() && resumed_at.is_none() {
-            return Err(format!("no write within {RESUME_TIMEOUT:?}\n{}", self.cluster.logs()));
+            return Err(format!(
+                "no write within {RESUME_TIMEOUT:?}\n{}",
+                self.cluster.members.logs()
+            ));
         }
         self.acknowledged.extend(writes.into_iter().map(|write| write.key));
         match fault {
@@ -165,7 +168,9 @@ impl Trials<'_> {
                 if failed_at.is_none() && start.elapsed() >= MARGIN {
                     match fault {
                         Fault::Cut(cut) => testbed.cut(cut)?,
-                        Fault::Kill(site) => sites[*site].iter().for_each(|id| cluster.kill(*id)),
+                        Fault::Kill(site) => {
+                            sites[*site].iter().for_each(|id| cluster.members.kill(*id))
+                        }
                     }
                     failed_at = Some(Instant::now());
                 } else if failed_at.is_some_and(is_done) {
