@@ -9,16 +9,18 @@ pub use crate::compat::cluster::*;
 use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint};
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::{Island, Member, Topology};
+use holm_runtime::config::Start;
 use holm_server::setup::{ListenAddresses, Setup};
 pub use proxy::{Proxy, ProxyMode};
 #[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -75,19 +77,10 @@ pub enum ClusterError {
     },
 }
 
-/// Whether a member process is started with `--bootstrap`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Launch {
-    Bootstrap,
-    Restart,
-}
-
 #[derive(Debug)]
 struct MemberProcess {
     id: u64,
     http: Endpoint,
-    config: PathBuf,
-    log: PathBuf,
     child: Option<Child>,
 }
 
@@ -130,12 +123,24 @@ impl Cluster {
         plan: Plan,
         timeout: Duration,
     ) -> Result<Self, ClusterError> {
+        let mut cluster = Self::create(program, plan)?;
+        for id in cluster.ids().collect::<Vec<_>>() {
+            cluster.launch(id, Command::new(program), Start::Bootstrap)?;
+        }
+        cluster.leader(timeout).await?;
+        Ok(cluster)
+    }
+
+    /// Writes the files of the members of `plan`, without starting any process.
+    ///
+    /// # Errors
+    /// If a system call fails.
+    pub fn create(program: &Path, plan: Plan) -> Result<Self, ClusterError> {
         let mut builder = tempfile::Builder::new();
         #[cfg(unix)]
         builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
         let directory = builder.prefix("holm-").tempdir();
         let directory = directory.map_err(system_error("can't create a temporary directory"))?;
-        let members = plan.topology.members.len();
         let http_ports = free_http_ports(&plan).map_err(system_error("there are no free ports"))?;
         // Generate the shared secret and the members' keys for a cluster named `local`.
         let setup = Setup::generate("local", plan.topology);
@@ -157,16 +162,15 @@ impl Cluster {
             directory,
         };
         for id in ids {
-            let http = Endpoint::parse(&http(id)).expect("an address and a port");
-            let config = Setup::config_path(cluster.directory(), id);
-            let log = cluster.directory().join(format!("node{id}.log"));
-            cluster.members.push(MemberProcess { id, http, config, log, child: None });
+            cluster.register(id, Endpoint::parse(&http(id)).expect("an address and a port"));
         }
-        for position in 0..members {
-            cluster.launch(position, Launch::Bootstrap)?;
-        }
-        cluster.leader(timeout).await?;
         Ok(cluster)
+    }
+
+    /// Adds a stopped member with a new id, whose files the caller puts into the subdirectory
+    /// `nodeID`, for example with `holm join`.
+    pub fn register(&mut self, id: u64, http: Endpoint) {
+        self.members.push(MemberProcess { id, http, child: None });
     }
 
     /// Returns the temporary directory that holds all files of the cluster.
@@ -223,9 +227,13 @@ impl Cluster {
     /// # Panics
     /// If there is no such member, or the member is running.
     pub fn restart(&mut self, id: u64) -> Result<(), ClusterError> {
-        let position = self.position_of(id);
-        assert!(self.members[position].child.is_none(), "member {id} is running");
-        self.launch(position, Launch::Restart)
+        self.launch(id, Command::new(&self.program), Start::Join)
+    }
+
+    /// Returns the path of the file that receives the log output of member `id`.
+    #[must_use]
+    pub fn log_of(&self, id: u64) -> PathBuf {
+        self.directory().join(format!("node{id}.log"))
     }
 
     /// Returns the path of the secrets file of member `id`.
@@ -331,8 +339,7 @@ impl Cluster {
 
     /// Returns the end of the log output of member `id`, for error messages.
     fn log_tail(&self, id: u64) -> String {
-        let path = &self.members[self.position_of(id)].log;
-        let bytes = fs::read(path).unwrap_or_default();
+        let bytes = fs::read(self.log_of(id)).unwrap_or_default();
         let tail = &bytes[bytes.len().saturating_sub(LOG_TAIL_BYTES)..];
         format!("\n--- the end of member {id}'s log:\n{}", String::from_utf8_lossy(tail))
     }
@@ -341,14 +348,25 @@ impl Cluster {
         self.ids().map(|id| self.log_tail(id)).collect()
     }
 
-    /// Starts the process of the member at `position`, with standard error appended to the member's
-    /// log file.
-    fn launch(&mut self, position: usize, launch: Launch) -> Result<(), ClusterError> {
-        let process = &mut self.members[position];
-        let log = File::options().create(true).append(true).open(&process.log);
+    /// Starts member `id` by appending `serve` and its flags to `command`, which runs `holm` or a
+    /// wrapper of it. Standard error is appended to the member's log file.
+    ///
+    /// # Errors
+    /// If the process can't be started.
+    ///
+    /// # Panics
+    /// If there is no such member, or the member is running.
+    pub fn launch(
+        &mut self,
+        id: u64,
+        mut command: Command,
+        start: Start,
+    ) -> Result<(), ClusterError> {
+        let position = self.position_of(id);
+        assert!(self.members[position].child.is_none(), "member {id} is running");
+        let log = File::options().create(true).append(true).open(self.log_of(id));
         let log = log.map_err(system_error("a log can't be opened"))?;
-        let mut command = Command::new(&self.program);
-        command.arg("serve").arg("--config").arg(&process.config);
+        command.arg("serve").arg("--config").arg(Setup::config_path(self.directory(), id));
         // The member stops when this pipe closes, so the member can't outlive the current process.
         command.arg("--stop-with-stdin").stdin(Stdio::piped());
         command.stdout(Stdio::null()).stderr(log);
@@ -359,11 +377,11 @@ impl Cluster {
         #[cfg(windows)]
         std::os::windows::process::CommandExt::creation_flags(&mut command, NEW_PROCESS_GROUP);
         clear_holm_env(&mut command);
-        if launch == Launch::Bootstrap {
+        if start == Start::Bootstrap {
             command.arg("--bootstrap");
         }
-        let child = command.spawn();
-        process.child = Some(child.map_err(system_error("a member can't be started"))?);
+        let child = command.spawn().map_err(system_error("a member can't be started"))?;
+        self.members[position].child = Some(child);
         Ok(())
     }
 }
@@ -433,6 +451,10 @@ const FIRST_PORT: u16 = 10_000;
 const SPAN_MIN: u16 = 1_000;
 /// The maximum number of random ports to try.
 const TRIES_MAX: usize = 10_000;
+/// The ports that `free_ports` has returned most recently. Such a port is free while its member is
+/// not running, and must not be given to another cluster of this process.
+static RECENT_PORTS: Mutex<VecDeque<u16>> = Mutex::new(VecDeque::new());
+const RECENT_PORTS_MAX: usize = SPAN_MIN as usize / 2;
 
 /// Returns `count` distinct loopback ports that are currently free.
 ///
@@ -444,13 +466,16 @@ const TRIES_MAX: usize = 10_000;
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     let end = ephemeral_start().max(FIRST_PORT + SPAN_MIN);
     let mut ports = BTreeSet::new();
+    let mut recent = RECENT_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     for _ in 0..TRIES_MAX {
         if ports.len() == count {
             break;
         }
         let port = FIRST_PORT + random()? % (end - FIRST_PORT);
-        if !ports.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+        if !recent.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
             ports.insert(port);
+            recent.push_front(port);
+            recent.truncate(RECENT_PORTS_MAX);
         }
     }
     if ports.len() < count {
@@ -544,7 +569,12 @@ impl Cluster {
         }
     }
 
-    fn child(&self, id: u64) -> &Child {
+    /// Returns the process of member `id`.
+    ///
+    /// # Panics
+    /// If there is no such member, or it does not run.
+    #[must_use]
+    pub fn child(&self, id: u64) -> &Child {
         let child = self.members[self.position_of(id)].child.as_ref();
         child.unwrap_or_else(|| panic!("member {id} does not run"))
     }
@@ -612,8 +642,8 @@ mod tests {
 
     #[test]
     fn free_ports_are_distinct_and_in_range() {
-        let ports = free_ports(6).expect("six ports are free");
-        assert_eq!(ports.iter().collect::<BTreeSet<_>>().len(), 6);
+        let ports: Vec<_> = (0..100).flat_map(|_| free_ports(5).expect("free ports")).collect();
+        assert_eq!(ports.iter().collect::<BTreeSet<_>>().len(), 500);
         assert!(ports.iter().all(|port| *port >= FIRST_PORT));
     }
 }
