@@ -31,6 +31,8 @@ struct State {
 struct Faults {
     /// The pairs of hosts that cannot reach each other, in both orders.
     cuts: BTreeSet<(u64, u64)>,
+    /// The cuts that also close connections.
+    resets: BTreeSet<(u64, u64)>,
     kills: BTreeMap<u64, u64>,
 }
 
@@ -80,9 +82,15 @@ impl MemoryNetwork {
         self.faults.send_modify(|faults| faults.cuts.extend([(one, other), (other, one)]));
     }
 
+    /// Like [`cut`](Self::cut), but also closes the connections, so the hosts notice at once.
+    pub fn reset(&self, one: u64, other: u64) {
+        self.cut(one, other);
+        self.faults.send_modify(|faults| faults.resets.extend([(one, other), (other, one)]));
+    }
+
     /// Ends all cuts.
     pub fn heal(&self) {
-        self.faults.send_modify(|faults| faults.cuts.clear());
+        self.faults.send_modify(|faults| (faults.cuts, faults.resets) = Default::default());
     }
 
     /// Shapes the existing and future connections that `host` dials.
@@ -134,6 +142,7 @@ impl Interface {
         tokio::select! {
             biased;
             () = self.network.wait_for(|faults| faults.is_killed(me) || faults.is_killed(peer)) => {}
+            () = self.network.wait_for(|faults| faults.resets.contains(&(me.host, peer.host))) => {}
             _ = async { tokio::join!(outbound, inbound) } => {}
         }
     }

@@ -7,9 +7,12 @@ mod applying;
 mod bank;
 mod batches;
 mod calls;
+mod catch_up;
 mod claims;
 mod clients;
 mod configuration;
+#[cfg(feature = "server")]
+mod corruption;
 mod databases;
 mod disaster_recovery;
 mod disk_faults;
@@ -27,6 +30,8 @@ mod new_epoch;
 #[cfg(feature = "server")]
 mod points;
 mod poison_entry;
+mod quorum;
+mod relays;
 mod repair;
 #[cfg(feature = "server")]
 mod session_cookie;
