@@ -1,19 +1,15 @@
 //! A headless Chromium that opens a member's web page. The test controls Chromium with the DevTools
 //! protocol: null-terminated JSON messages over two pipes.
 
-use crate::polling::WAIT_TIMEOUT;
+use crate::support::{Process, poll};
 use serde_json::{Value, json};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// The delay between two evaluations of a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 pub(crate) struct Browser {
-    process: Child,
+    _process: Process,
     to: File,
     from: BufReader<File>,
     last_id: u64,
@@ -61,7 +57,8 @@ impl Browser {
         let to = File::options().write(true).open(to).unwrap();
         let from = BufReader::new(File::open(from).unwrap());
         let (last_id, session, errors) = (0, None, Vec::new());
-        let mut browser = Self { process, to, from, last_id, session, errors, _dir: dir };
+        let mut browser =
+            Self { _process: Process(process), to, from, last_id, session, errors, _dir: dir };
         let target = browser.call("Target.createTarget", &json!({ "url": "about:blank" }));
         let attach = json!({ "targetId": target["targetId"], "flatten": true });
         let attached = browser.call("Target.attachToTarget", &attach);
@@ -105,19 +102,13 @@ impl Browser {
     }
 
     /// Waits until a JavaScript expression is true. The page may navigate meanwhile.
+    #[track_caller]
     pub(crate) fn wait_until(&mut self, expression: &str) {
-        let start = Instant::now();
-        while self.evaluate(&format!("Boolean({expression})")) != true {
-            if start.elapsed() > WAIT_TIMEOUT {
-                let page_text = self.evaluate("document.body.innerText");
-                panic!(
-                    "never {expression}\n{:#?}\n{}",
-                    self.errors,
-                    page_text.as_str().unwrap_or("")
-                );
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let observe = || {
+            let is_true = self.evaluate(&format!("Boolean({expression})")) == true;
+            (is_true, expression, self.errors.clone(), self.evaluate("document.body.innerText"))
+        };
+        poll(observe, |(is_true, ..)| *is_true);
     }
 
     /// Returns the text content of the first element that matches a CSS selector.
@@ -159,13 +150,5 @@ impl Browser {
     /// Returns the JavaScript exceptions thrown so far.
     pub(crate) fn errors(&self) -> &[String] {
         &self.errors
-    }
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        let _ = fs::remove_dir_all(self._dir.path());
     }
 }

@@ -4,8 +4,10 @@
 //!
 //! Colours and progress bars appear only on terminals, and `NO_COLOR` disables colours.
 
-use holm::server::cluster::{Cluster, free_ports};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use crate::support::{
+    Outcome, Process, Run, TestCluster, assert_contains, free_address, holm, poll,
+};
+use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -13,32 +15,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_holm");
-/// The timeout for an event that must eventually happen.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-
-fn command(args: &[&str]) -> Command {
-    let mut command = Command::new(PROGRAM);
-    for (name, _) in std::env::vars_os() {
-        // The caller's settings are not meant for these commands.
-        if name.to_str().is_some_and(|name| name.starts_with("HOLM_")) {
-            command.env_remove(name);
-        }
-    }
-    command.args(args).env("COLUMNS", "100").stdin(Stdio::null());
-    command
-}
-
-fn run(args: &[&str]) -> Output {
-    command(args).output().expect("it ran")
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8(bytes.to_vec()).expect("text")
-}
+use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
 fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/cli").join(name)
@@ -67,29 +45,28 @@ fn commands(help: &str) -> Vec<String> {
     lines.filter_map(|line| Some(line.split_whitespace().next()?.to_owned())).collect()
 }
 
+/// The path and help text of a command.
+type Help = (Vec<String>, String);
+
+/// The help of every command, including the two hidden aliases.
+static HELP: LazyLock<Vec<Help>> = LazyLock::new(|| {
+    let alias = |name: &str| vec!["courier".into(), name.into()];
+    [Vec::new(), alias("pack"), alias("take")].into_iter().flat_map(collect_help).collect()
+});
+
 /// Recursively collects the help texts of the command at `path` and all its subcommands.
-fn collect_help(path: &[String], found: &mut Vec<(Vec<String>, String)>) {
-    let args: Vec<&str> = path.iter().map(String::as_str).chain(["--help"]).collect();
-    let output = run(&args);
-    assert!(output.status.success() && output.stderr.is_empty(), "{args:?}");
-    let help = text(&output.stdout);
-    let inner = commands(&help);
-    found.push((path.to_vec(), help));
-    for command in inner {
-        collect_help(&[path, &[command]].concat(), found);
-    }
+fn collect_help(path: Vec<String>) -> Vec<Help> {
+    let help = holm("").args(&path).arg("--help").ok_without_warning();
+    let inner = commands(&help).into_iter().map(|command| [&path[..], &[command]].concat());
+    inner.flat_map(collect_help).chain([(path.clone(), help)]).collect()
 }
 
 #[test]
 fn help_matches_golden_and_has_examples() {
-    let mut found = Vec::new();
-    collect_help(&[], &mut found);
-    for hidden in ["pack", "take"] {
-        collect_help(&["courier".into(), hidden.into()], &mut found);
-    }
+    let found = &*HELP;
     assert!(found.len() > 15, "{found:?}");
     let mut names = BTreeSet::new();
-    for (path, help) in &found {
+    for (path, help) in found {
         let name = if path.is_empty() { "holm".to_owned() } else { path.join("-") };
         compare(&format!("help/{name}.txt"), help);
         names.insert(format!("{name}.txt"));
@@ -112,44 +89,45 @@ fn help_matches_golden_and_has_examples() {
 
 #[test]
 fn version_flag_prints_version_and_commit() {
-    let printed = text(&run(&["--version"]).stdout);
+    let printed = holm("--version").ok_without_warning();
     let rest = printed.strip_prefix(concat!("holm ", env!("CARGO_PKG_VERSION"))).expect(&printed);
     let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(".git").exists();
     assert!(rest.starts_with(" (") || (rest == "\n" && !is_checkout), "{printed}");
 }
 
+/// Runs the command for `line`, checks its exit code and hint, and returns its transcript.
+fn transcribe(line: &str, command: &mut Command, expected: i32) -> String {
+    // On a busy machine, a short timeout can expire before the connection is refused.
+    let has_timed_out = |error: &str| error.contains(" within ") && !error.contains("refused");
+    let Outcome { code, stderr, .. } = poll(|| command.run(), |it| !has_timed_out(&it.stderr));
+    assert_eq!(code, expected, "{line}: {stderr}");
+    if expected == 1 {
+        let lines = stderr.lines().filter(|line| line.starts_with("holm: ")).count();
+        assert_eq!(lines, 1, "{line}: {stderr}");
+        assert!(stderr.contains([';', '?']), "{line} has no hint: {stderr}");
+    }
+    format!("$ holm {line}\n{stderr}= {expected}\n\n")
+}
+
 #[test]
 fn exit_codes_and_errors_match_golden() {
     let dir = tempfile::tempdir().expect("a folder");
-    let config = dir.path().join("holm.toml");
-    fs::write(&config, "cluster = \"a\"\n").expect("written");
-    let config = config.to_str().expect("text");
-    let cases: [(&[&str], i32); 10] = [
-        (&["--version"], 0),
-        (&["completions", "bash"], 0),
-        (&["token", "new", "--name", "a", "--role", "read"], 0),
-        (&["counter", "get", "n", "--endpoint", "127.0.0.1:1", "--timeout", "50ms"], 1),
-        (&["status", "--endpoint", "https://127.0.0.1:1", "--timeout", "50ms"], 1),
-        (&["kv", "get", "k", "--token-file", "nowhere"], 1),
-        (&["serve", "--config", config], 2),
-        (&["serve", "--config", "nowhere.toml"], 2),
-        (&["counter", "add", "n", "much"], 2),
-        (&["nothing"], 2),
+    fs::write(dir.path().join("holm.toml"), "cluster = \"a\"\n").expect("written");
+    let cases = [
+        ("--version", 0),
+        ("completions bash", 0),
+        ("token new --name a --role read", 0),
+        ("counter get n --endpoint 127.0.0.1:1 --timeout 50ms", 1),
+        ("status --endpoint https://127.0.0.1:1 --timeout 50ms", 1),
+        ("kv get k --token-file nowhere", 1),
+        ("serve --config holm.toml", 2),
+        ("serve --config nowhere.toml", 2),
+        ("counter add n much", 2),
+        ("nothing", 2),
     ];
-    let mut transcript = String::new();
-    for (args, expected) in cases {
-        let output = run(args);
-        assert_eq!(output.status.code(), Some(expected), "{args:?}: {}", text(&output.stderr));
-        let error = text(&output.stderr).replace(config, "holm.toml");
-        let args = args.join(" ").replace(config, "holm.toml");
-        transcript += &format!("$ holm {args}\n{error}= {expected}\n\n");
-        if expected == 1 {
-            let lines = error.lines().filter(|line| line.starts_with("holm: ")).count();
-            assert_eq!(lines, 1, "{args}: {error}");
-            assert!(error.contains(';') || error.contains('?'), "{args} has no hint: {error}");
-        }
-    }
-    compare("exit-codes.txt", &transcript);
+    let transcripts =
+        cases.map(|(line, code)| transcribe(line, holm(line).current_dir(&dir), code));
+    compare("exit-codes.txt", &transcripts.concat());
 }
 
 /// Replaces each JSON value with the name of its type.
@@ -254,130 +232,95 @@ const FAILURES: [(&str, i32); 70] = [
 fn every_command_fails_with_code_and_hint() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port().to_string();
-    let mut all = Vec::new();
-    collect_help(&[], &mut all);
-    let leaves = all.iter().filter(|(_, help)| commands(help).is_empty());
-    let mut untried: BTreeSet<String> = leaves.map(|(path, _)| path.join(" ")).collect();
-    let run_line = |line: &str| {
+    let leaves = || HELP.iter().filter(|(_, help)| commands(help).is_empty());
+    for name in leaves().map(|(path, _)| path.join(" ")) {
+        assert!(FAILURES.iter().any(|(line, _)| line.starts_with(&name)), "no failure of {name}");
+    }
+    let transcripts = FAILURES.map(|(line, code)| {
         let temp_dir = tempfile::tempdir().expect("a folder");
         let dir = temp_dir.path().to_str().expect("text");
         fs::write(temp_dir.path().join("sound.toml"), VALID_CONFIG).expect("written");
         fs::write(temp_dir.path().join("there"), "an unrelated document").expect("written");
         let word =
-            |word: &str| word.replace("DIR", dir).replace("PORT", &port).replace("TICKET", TICKET);
-        let args: Vec<String> = line.split(' ').map(word).collect();
-        let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        let mut command = command(&args);
+            |word: &str| word.replace("PORT", &port).replace("TICKET", TICKET).replace("DIR", dir);
+        let mut command = holm("");
+        command.args(line.split(' ').map(word));
         command.env("HOLM_ENDPOINT", "127.0.0.1:1").env("HOLM_LOG", "error");
-        let output = command.output().expect("it ran");
-        (output.status.code(), text(&output.stderr).replace(dir, "DIR").replace(&port, "PORT"))
-    };
-    // Run the commands in parallel, because many retry until their timeout.
-    let outputs = std::thread::scope(|scope| {
-        let running = FAILURES.map(|(line, _)| {
-            scope.spawn({
-                let run_line = &run_line;
-                move || run_line(line)
-            })
-        });
-        running.map(|one| one.join().expect("it ran"))
-    });
-    let mut transcript = String::new();
-    for ((line, expected), (code, error)) in FAILURES.into_iter().zip(outputs) {
-        untried.retain(|leaf| !line.starts_with(leaf.as_str()));
-        assert_eq!(code, Some(expected), "{line}: {error}");
-        transcript += &format!("$ holm {line}\n{error}= {expected}\n\n");
-        if expected == 1 {
-            let lines = error.lines().filter(|line| line.starts_with("holm: ")).count();
-            assert_eq!(lines, 1, "{line}: {error}");
-            assert!(error.contains(';') || error.contains('?'), "{line} has no hint: {error}");
+        // Client commands retry until their timeout.
+        let (_, help) = leaves().find(|(path, _)| line.starts_with(&path.join(" "))).unwrap();
+        if help.contains("--timeout") && !line.contains("--timeout") {
+            command.arg("--timeout=25ms");
         }
-    }
-    assert!(untried.is_empty(), "no failure of {untried:?} is tried");
-    compare("failures.txt", &transcript);
+        transcribe(line, &mut command, code).replace(dir, "DIR").replace(&port, "PORT")
+    });
+    compare("failures.txt", &transcripts.concat());
 }
 
-/// Runs a command and returns its JSON output, after comparing the output's shape with a golden
-/// file.
-fn json(name: &str, endpoint: &str, args: &[&str]) -> serde_json::Value {
-    let more = ["-o", "json", "--endpoint", endpoint, "--timeout", "30s"];
-    let output = run(&[args, &more].concat());
-    assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
-    assert_eq!(text(&output.stderr), "", "{args:?}");
-    let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    if !name.is_empty() {
-        compare(&format!("json/{name}.json"), &format!("{:#}\n", shape(&json)));
-    }
-    json
+/// Runs a command against member 1, and returns its JSON output.
+fn json(cluster: &TestCluster, line: &str) -> serde_json::Value {
+    cluster.holm(1, line).args(["-o", "json"]).ok_without_warning().parse().expect("JSON")
 }
 
-#[tokio::test]
-async fn membership_json_output_is_stable() {
-    // A leadership transfer is aborted after two election timeouts, which must suffice on a busy
-    // machine.
-    let settings = "election_timeout_ms = 1000";
-    let cluster = Cluster::start(Path::new(PROGRAM), 2, settings, WAIT_TIMEOUT).await;
-    let mut cluster = cluster.expect("a cluster");
-    let leader = cluster.leader(WAIT_TIMEOUT).await.expect("a leader is elected");
-    let endpoint = cluster.endpoint(leader).to_string();
-    let (leader, other) = (leader.to_string(), (3 - leader).to_string());
-    let views = json("", &endpoint, &["status", "--cluster"]);
+/// Compares the shape of a command's JSON output with the golden file `name`.
+fn compare_json(cluster: &TestCluster, name: &str, line: &str) {
+    compare(&format!("json/{name}.json"), &format!("{:#}\n", shape(&json(cluster, line))));
+}
+
+#[test]
+fn membership_json_output_is_stable() {
+    let cluster = TestCluster::new(2, "").bootstrap_with_stable_leader();
+    let views = json(&cluster, "status --cluster");
     for (view, member) in [(&views[0], 1), (&views[1], 2)] {
         assert_eq!((&view["member"], &view["status"]["node"]), (&member.into(), &member.into()));
     }
-    let pair = holm::config::KeyPair::generate(&mut |bytes| bytes.fill(7)).public().to_string();
-    let new = ["--incarnation", "3fa2c1d05b7e9148", "--address", "127.0.0.1:1", "--key", &pair];
-    let add = [&["members", "add", "9", "--learner"][..], &new].concat();
-    json("members-add", &endpoint, &add);
-    json("members-update", &endpoint, &["members", "update", "9", "--weight", "3"]);
-    json("members-remove", &endpoint, &["members", "remove", "9"]);
-    json("members-demote", &endpoint, &["members", "demote", &other]);
-    json("members-promote", &endpoint, &["members", "promote", &other]);
-    json("transfer", &endpoint, &["transfer", "--to", &other]);
-    json("transfer", &endpoint, &["transfer", "--to", &leader]);
-    let replacement_args = ["--incarnation", "3fa2c1d05b7e9148", "--force"];
-    let replace = [&["members", "replace", &other][..], &replacement_args].concat();
-    json("members-replace", &endpoint, &replace);
+    let key = holm::config::KeyPair::random().public();
+    let new = format!("--incarnation 3fa2c1d05b7e9148 --address {} --key {key}", free_address());
+    for (name, line) in [
+        ("members-add", &*format!("members add 9 --learner {new}")),
+        ("members-update", "members update 9 --weight 3"),
+        ("members-remove", "members remove 9"),
+        ("members-demote", "members demote 2"),
+        ("members-promote", "members promote 2"),
+        ("transfer", "transfer --to 2"),
+        ("transfer", "transfer --to 1"),
+        ("members-replace", "members replace 2 --incarnation 3fa2c1d05b7e9148 --force"),
+    ] {
+        compare_json(&cluster, name, line);
+    }
 }
 
-#[tokio::test]
-async fn machine_readable_output_is_stable() {
-    let cluster = Cluster::start(Path::new(PROGRAM), 1, "", WAIT_TIMEOUT).await.expect("a cluster");
-    let endpoint = cluster.endpoints()[0].to_string();
-    json("status", &endpoint, &["status"]);
-    json("status-cluster", &endpoint, &["status", "--cluster"]);
-    json("members-list", &endpoint, &["members", "list"]);
-    json("members-invite", &endpoint, &["members", "invite"]);
-    json("rendezvous-where", &endpoint, &["rendezvous", "where", "k"]);
-    for (args, expected) in [
-        (&["counter", "add", "n", "7"][..], "7\n"),
-        (&["counter", "get", "n"], "7\n"),
-        (&["kv", "put", "k", "v"], "1\n"),
-        (&["kv", "get", "k"], "v"),
-        (&["kv", "get", "k", "--revision"], "1\n"),
-        (&["kv", "delete", "k"], "2\n"),
-        (&["keys", "list"], "no session keys: the first key is created with the first session\n"),
-        (&["keys", "rotate"], "key 1 is now the active key\n"),
-        (&["keys", "rotate"], "key 2 is now the active key\n"),
-        (&["keys", "revoke", "1"], "key 1 is revoked\n"),
+#[test]
+fn machine_readable_output_is_stable() {
+    let cluster = TestCluster::start(1, "");
+    compare_json(&cluster, "status", "status");
+    compare_json(&cluster, "status-cluster", "status --cluster");
+    compare_json(&cluster, "members-list", "members list");
+    compare_json(&cluster, "members-invite", "members invite");
+    compare_json(&cluster, "rendezvous-where", "rendezvous where k");
+    for (line, expected) in [
+        ("counter add n 7", "7\n"),
+        ("counter get n", "7\n"),
+        ("kv put k v", "1\n"),
+        ("kv get k", "v"),
+        ("kv get k --revision", "1\n"),
+        ("kv delete k", "2\n"),
+        ("kv put k v", "3\n"),
+        ("keys list", "no session keys: the first key is created with the first session\n"),
+        ("keys rotate", "key 1 is now the active key\n"),
+        ("keys rotate", "key 2 is now the active key\n"),
+        ("keys revoke 1", "key 1 is revoked\n"),
     ] {
-        let output = run(&[args, &["--endpoint", &endpoint]].concat());
-        assert_eq!((output.status.code(), text(&output.stdout)), (Some(0), expected.into()));
-        assert_eq!(text(&output.stderr), "", "{args:?}");
+        assert_eq!(cluster.holm(1, line).ok_without_warning(), expected);
     }
-    json("counter-list", &endpoint, &["counter", "list"]);
-    assert!(run(&["kv", "put", "k", "v", "--endpoint", &endpoint]).status.success());
-    json("kv-list", &endpoint, &["kv", "list"]);
-    let key = holm::config::KeyPair::random().public().to_string();
-    run(&["courier", "add", "plant", "--key", &key, "--gives", "k", "--endpoint", &endpoint]);
-    json("courier-list", &endpoint, &["courier", "list"]);
-    let output = run(&["keys", "list", "-o", "json", "--endpoint", &endpoint]);
-    let json = serde_json::from_slice(&output.stdout).expect("JSON");
-    compare("json/keys.json", &format!("{:#}\n", shape(&json)));
-    let output = run(&["keys", "revoke", "9", "--endpoint", &endpoint]);
-    let expected_error =
+    compare_json(&cluster, "counter-list", "counter list");
+    compare_json(&cluster, "kv-list", "kv list");
+    let key = holm::config::KeyPair::random().public();
+    cluster.holm(1, &format!("courier add plant --key {key} --gives k")).ok();
+    compare_json(&cluster, "courier-list", "courier list");
+    compare_json(&cluster, "keys", "keys list");
+    let expected =
         "holm: no such key: there is no session key 9; GET /v1/session-keys lists the existing";
-    assert!(text(&output.stderr).starts_with(expected_error), "{}", text(&output.stderr));
+    cluster.holm(1, "keys revoke 9").fails(1, expected);
 }
 
 #[test]
@@ -388,46 +331,33 @@ fn flag_overrides_variable_overrides_file() {
     let at = |which: usize| held[which].local_addr().expect("an address").to_string();
     let config = dir.path().join("holm.toml");
     fs::write(&config, VALID_CONFIG.replace("127.0.0.1:0", &at(0))).expect("written");
-    let config = config.to_str().expect("text");
     // All three addresses are in use, so the error names the address that took precedence.
-    let refused = |variable: Option<String>, flag: Option<String>| {
-        let mut command = command(&["serve", "--config", config]);
-        command.args(flag.into_iter().flat_map(|flag| ["--http".to_owned(), flag]));
-        command.envs(variable.map(|variable| ("HOLM_HTTP", variable)));
-        let output = command.output().expect("it ran");
-        assert_eq!(output.status.code(), Some(1));
-        text(&output.stderr)
-    };
     for (variable, flag, winner) in
         [(None, None, 0), (Some(1), None, 1), (None, Some(2), 2), (Some(1), Some(2), 2)]
     {
-        let error = refused(variable.map(at), flag.map(at));
-        let expected = format!("http: can't listen on {}: ", at(winner));
-        assert!(error.contains(&expected), "{variable:?} {flag:?}: {error}");
+        let mut serve = holm("serve --config");
+        serve.arg(&config).args(flag.map(|flag| format!("--http={}", at(flag))));
+        serve.envs(variable.map(|variable| ("HOLM_HTTP", at(variable))));
+        serve.fails(1, &format!("http: can't listen on {}: ", at(winner)));
     }
 }
 
 #[test]
 fn closed_pipe_is_not_an_error() {
-    for args in [&["completions", "zsh"][..], &["token", "new", "--name", "a", "--role", "read"]] {
-        let mut command = command(args);
-        let mut child =
-            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it ran");
-        drop(child.stdout.take());
-        let mut error = String::new();
-        child.stderr.take().expect("piped").read_to_string(&mut error).expect("text");
-        let status = child.wait().expect("it ended");
-        assert_eq!((status.code(), error.as_str()), (Some(0), ""), "{args:?}");
+    for line in ["completions zsh", "token new --name a --role read"] {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        holm(line).stdout(writer).ok_without_warning();
     }
 }
 
 #[test]
 fn completions_cover_every_command() {
-    let output = command(&["nothing"]).env("NO_COLOR", "1").output().expect("it ran");
-    assert!(!output.stderr.contains(&0x1b), "{}", text(&output.stderr));
-    let help = text(&run(&["--help"]).stdout);
+    let error = holm("nothing").env("NO_COLOR", "1").run().stderr;
+    assert!(!error.contains(ESCAPE), "{error}");
+    let help = holm("--help").ok();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-        let script = text(&run(&["completions", shell]).stdout);
+        let script = holm("completions").arg(shell).ok();
         for command in commands(&help) {
             assert!(script.contains(&command), "{shell} does not know {command}");
         }
@@ -442,27 +372,21 @@ const TERMINAL_TIMEOUT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
 /// A process on a pseudo-terminal. Dropping the value kills the process.
 struct PtyProcess {
     screen: File,
-    child: Child,
+    process: Process,
 }
 
 impl PtyProcess {
-    fn start(args: &[&str], no_color: bool) -> Self {
+    fn start(command: &mut Command) -> Self {
         let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
         grantpt(&screen).and_then(|()| unlockpt(&screen)).expect("it can be used");
         let name = ptsname(&screen, Vec::new()).expect("its name");
         let name = Path::new(OsStr::from_bytes(name.as_bytes())).to_owned();
         let open = || OpenOptions::new().read(true).write(true).open(&name).expect("its other end");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_holm"));
-        command.args(args).stdin(open()).stdout(open()).stderr(open());
-        command.env("TERM", "xterm").env_remove("NO_COLOR").env_remove("HOLM_LOG");
-        if no_color {
-            command.env("NO_COLOR", "1");
-        }
-        let child = command.spawn().expect("it starts");
-        // The command also holds the terminal's other end. Drop it, or reading never reaches the
-        // end.
-        drop(command);
-        Self { screen: screen.into(), child }
+        command.stdin(open()).stdout(open()).stderr(open()).env("TERM", "xterm");
+        let process = Process(command.spawn().expect("it starts"));
+        // The command also holds the terminal's other end, so reading would never reach the end.
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        Self { screen: screen.into(), process }
     }
 
     /// Reads the output until it contains `word`, or until it ends.
@@ -470,7 +394,8 @@ impl PtyProcess {
         let (mut output, mut chunk) = (String::new(), [0; 4096]);
         while !output.contains(word) {
             let mut ready = [PollFd::new(&self.screen, PollFlags::IN)];
-            let count = poll(&mut ready, Some(&TERMINAL_TIMEOUT)).expect("it can be waited for");
+            let count = rustix::event::poll(&mut ready, Some(&TERMINAL_TIMEOUT))
+                .expect("it can be waited for");
             assert!(count > 0, "nothing more comes: {output:?}");
             // Reading fails when the other end is closed.
             let Ok(count @ 1..) = self.screen.read(&mut chunk) else { break };
@@ -481,112 +406,68 @@ impl PtyProcess {
 
     fn read_to_end(mut self) -> String {
         let output = self.read_until("\0 is never shown");
-        assert!(self.child.wait().expect("it ended").success(), "{output}");
+        assert_eq!(self.process.wait_for_exit(), Some(0), "{output}");
         output
     }
 }
 
-impl Drop for PtyProcess {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Runs `holm` without a terminal. Returns standard output and standard error.
-fn piped(args: &[&str]) -> (String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_holm"));
-    let output = command.args(args).stdin(Stdio::null()).env_remove("NO_COLOR").output();
-    let output = output.expect("it ran");
-    let text = |bytes| String::from_utf8(bytes).expect("text");
-    (text(output.stdout), text(output.stderr))
+#[test]
+fn help_is_coloured_only_on_terminal() {
+    let help = || holm("members --help");
+    assert_contains(&PtyProcess::start(&mut help()).read_to_end(), ESCAPE);
+    let plain = PtyProcess::start(help().env("NO_COLOR", "1")).read_to_end();
+    assert!(!plain.contains(ESCAPE) && plain.contains("Usage"), "{plain:?}");
+    assert!(!help().ok().contains(ESCAPE));
 }
 
 #[test]
-fn help_is_coloured_only_on_terminal() {
-    let args = ["members", "--help"];
-    assert!(PtyProcess::start(&args, false).read_to_end().contains(ESCAPE));
-    let plain = PtyProcess::start(&args, true).read_to_end();
-    assert!(!plain.contains(ESCAPE) && plain.contains("Usage"), "{plain:?}");
-    assert!(!piped(&args).0.contains(ESCAPE));
-}
-
-#[tokio::test]
-async fn control_characters_are_escaped() {
-    let cluster = Cluster::start(Path::new(PROGRAM), 1, "", WAIT_TIMEOUT).await.expect("a cluster");
-    let endpoint = cluster.endpoints()[0].to_string();
-    let at = ["--endpoint", endpoint.as_str()];
+fn control_characters_are_escaped() {
+    let cluster = TestCluster::start(1, "");
+    let holm = |line| cluster.holm(1, line);
     let (name, escaped) = ("a\x1b[2J\n\u{9b}\u{202e}", r"a\u001b[2J\n\u009b\u202e");
     let value = format!("\x1b[2J{}", "x".repeat(100));
-    for args in [
-        &["members", "update", "1", "--island", name][..],
-        &["kv", "put", name, &value],
-        &["kv", "put", "long", &value[4..]],
-        &["counter", "add", name],
-    ] {
-        assert!(run(&[args, &at].concat()).status.success(), "{args:?}");
+    holm("members update 1").args(["--island", name]).ok();
+    holm("kv put").args([name, &value]).ok();
+    holm("kv put").args(["long", &value[4..]]).ok();
+    holm("counter add").arg(name).ok();
+    let tables = ["status", "members list", "kv list", "counter list"];
+    for line in tables.into_iter().chain(["members list -o json", "kv list -o json"]) {
+        assert_contains(&holm(line).ok(), escaped);
     }
-    for args in [
-        &["status"][..],
-        &["members", "list"],
-        &["members", "list", "-o", "json"],
-        &["kv", "list"],
-        &["kv", "list", "-o", "json"],
-        &["counter", "list"],
-        &["kv", "get", &format!("{name} is missing")],
-    ] {
-        let (out, error) = piped(&[args, &at].concat());
-        assert!(out.contains(escaped) || error.contains(escaped), "{args:?}: {out} {error}");
-    }
+    holm("kv get").arg(format!("{name} is missing")).fails(1, escaped);
     // Only a terminal gets an escaped value, and shortened cells.
-    let get = [&["kv", "get", name][..], &at].concat();
-    let list = [&["kv", "list", "long"][..], &at].concat();
-    assert_eq!(piped(&get).0, value);
-    assert!(PtyProcess::start(&get, false).read_to_end().starts_with(r"\u001b[2Jxx"));
-    assert!(piped(&list).0.contains(&value[4..]));
-    assert!(PtyProcess::start(&list, false).read_to_end().contains("x…"));
+    assert_eq!(holm("kv get").arg(name).ok_without_warning(), value);
+    assert!(PtyProcess::start(holm("kv get").arg(name)).read_to_end().starts_with(r"\u001b[2Jxx"));
+    assert_contains(&holm("kv list long").ok(), &value[4..]);
+    assert_contains(&PtyProcess::start(&mut holm("kv list long")).read_to_end(), "x…");
 }
 
 #[test]
 fn errors_hide_misplaced_token() {
     let token = format!("holm-token-{}", "0123abcd".repeat(8));
-    let (_, error) = piped(&["status", "--token-file", &token]);
-    assert!(error.contains("holm-token-… cannot be read"), "{error}");
+    holm("status --token-file").arg(token).fails(1, "holm-token-… cannot be read");
 }
 
 #[test]
 fn log_is_coloured_only_on_terminal() {
-    let temp_dir = tempfile::tempdir().expect("a folder");
-    let dir = temp_dir.path().join("c");
-    piped(&["init", "--members", "1", "--dir", dir.to_str().expect("text")]);
-    let config = dir.join("node1/holm.toml");
-    let ports = free_ports(2).expect("ports");
-    let [links, http] = [0, 1].map(|nth: usize| format!("127.0.0.1:{}", ports[nth]));
-    for (no_color, bootstrap_flag) in [(false, Some("--bootstrap")), (true, None)] {
-        let config = config.to_str().expect("text");
-        let listens = ["--listen", links.as_str(), "--http", http.as_str()];
-        let mut args = [&["serve", "--config", config], &listens[..]].concat();
-        args.extend(bootstrap_flag);
-        let log = PtyProcess::start(&args, no_color).read_until("listening for HTTP");
-        assert!(log.contains("INFO"), "{log:?}");
-        assert_eq!(log.contains(ESCAPE), !no_color, "{log:?}");
+    for no_color in [None, Some(("NO_COLOR", "1"))] {
+        let cluster = TestCluster::new(1, "");
+        let mut serve = cluster.holm(1, "serve --config node1/holm.toml --bootstrap");
+        let log = PtyProcess::start(serve.envs(no_color)).read_until("listening for HTTP");
+        assert_contains(&log, "INFO");
+        assert_eq!(log.contains(ESCAPE), no_color.is_none(), "{log:?}");
     }
 }
 
 #[test]
-fn progress_bar_appears_only_on_terminal() {
-    let args = ["bench", "--clients", "1", "--seconds", "1"];
-    let output = PtyProcess::start(&args, false).read_to_end();
-    assert!(output.contains("1 clients") && output.contains(ESCAPE), "{output:?}");
-    let (out, error) = piped(&args);
-    assert!(out.contains("p50"), "{out}");
-    assert!(!out.contains(ESCAPE) && error.is_empty(), "{out} {error}");
+fn bench_on_terminal_shows_progress_bar() {
+    let output = PtyProcess::start(&mut holm("bench --clients 1 --seconds 1")).read_to_end();
+    ["1 clients", ESCAPE, "p50"].iter().for_each(|expected| assert_contains(&output, expected));
 }
 
 #[test]
-fn bench_prints_csv() {
-    let (out, _) = piped(&["bench", "--clients", "1", "--seconds", "1", "--csv"]);
+fn bench_in_pipe_prints_only_csv() {
+    let out = holm("bench --clients 1 --seconds 1 --csv").ok_without_warning();
     let row = out.strip_prefix("clients,increments_per_second,p50_ms,p99_ms,failed\n1,");
     let numbers = row.expect(&out).trim_end().split(',').flat_map(str::parse::<f64>);
     assert_eq!(numbers.count(), 4, "{out}");

@@ -1,11 +1,11 @@
 //! Errors in configuration files. Each message names the file, the key, the line if it is known,
 //! and a hint.
 
+use crate::support::{Run, holm};
 use holm::config::{Security, VerifyLog};
 use holm::server::file::{Overrides, ServeConfig, Storage};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -278,11 +278,7 @@ fn invalid_log_filter_is_reported() {
         ("warn,holm=debug", ""),
         ("", ""),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_holm"));
-        command.args(["serve", "--config", "/none"]).env("HOLM_LOG", filter);
-        let output = command.output().expect("it ran");
-        let text = String::from_utf8(output.stderr).expect("text");
-        assert!(text.contains(expected), "{filter}: {text}");
+        let text = holm("serve --config /none").env("HOLM_LOG", filter).fails(2, expected).stderr;
         let lines = if expected.is_empty() { 1 } else { 2 };
         assert!(text.lines().count() == lines && text.contains("/none: cannot be read"), "{text}");
     }

@@ -1,80 +1,65 @@
 //! `holm courier` between real clusters, with bundles in real directories.
 
 use crate::browser::Browser;
-use crate::polling::{WAIT_TIMEOUT, wait_until};
-use holm::server::client::ClientRequest;
-use holm::server::cluster::Cluster;
+use crate::support::{Run, TestCluster, assert_contains, holm};
+use holm::config::Start;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
 use tempfile::TempDir;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_holm");
-
 struct Site {
-    cluster: Cluster,
-    medium: PathBuf,
+    cluster: TestCluster,
     key: String,
 }
 
 impl Site {
-    async fn start(medium: &TempDir) -> Self {
-        let cluster =
-            Cluster::start(Path::new(PROGRAM), 1, "snapshot_entries = 10", WAIT_TIMEOUT).await;
-        let medium = medium.path().to_owned();
-        let site = Self { cluster: cluster.unwrap(), medium, key: String::new() };
-        Self { key: site.holm("keygen --out courier.key"), ..site }
-    }
-
-    fn run(&self, line: &str) -> Output {
-        let medium = self.medium.to_str().unwrap();
-        let mut command = Command::new(PROGRAM);
-        command.args(line.split_whitespace().map(|word| word.replace("STICK", medium)));
-        command.env("HOLM_ENDPOINT", self.cluster.endpoint(1).to_string());
-        command.current_dir(self.cluster.directory()).output().unwrap()
+    /// Starts a cluster whose directory has a link named `STICK` to the medium.
+    fn start(medium: &TempDir) -> Self {
+        let mut cluster = TestCluster::new(1, "snapshot_entries = 10");
+        cluster.launch_all(Start::Bootstrap);
+        std::os::unix::fs::symlink(medium, cluster.path("STICK")).unwrap();
+        Self { key: cluster.holm(1, "keygen --out courier.key").ok(), cluster }
     }
 
     #[track_caller]
     fn holm(&self, line: &str) -> String {
-        let output = self.run(line);
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+        self.cluster.holm(1, line).ok()
     }
 
+    /// Runs a command that must fail with `expected`, and returns its standard output.
     #[track_caller]
-    fn fails(&self, line: &str, expected: &str) {
-        let output = self.run(line);
-        let is_named = String::from_utf8_lossy(&output.stderr).contains(expected);
-        assert!(output.status.code() == Some(1) && is_named, "{line}: {output:?}");
+    fn fails(&self, line: &str, expected: &str) -> String {
+        self.cluster.holm(1, line).fails(1, expected).stdout
     }
 
     /// Runs a command that must succeed with a warning that contains `expected`.
     #[track_caller]
     fn warns(&self, line: &str, expected: &str) {
-        let output = self.run(line);
-        let is_named = String::from_utf8_lossy(&output.stderr).contains(expected);
-        assert!(output.status.success() && is_named, "{line}: {output:?}");
+        let outcome = self.cluster.holm(1, line).run();
+        assert!(outcome.code == 0 && outcome.stderr.contains(expected), "{line}: {outcome:?}");
     }
 
     /// Returns the sorted names of the files on the medium.
     fn files(&self) -> Vec<String> {
-        let names = fs::read_dir(&self.medium).unwrap().map(|file| file.unwrap().file_name());
+        let names =
+            fs::read_dir(self.cluster.path("STICK")).unwrap().map(|file| file.unwrap().file_name());
         let mut names: Vec<_> = names.map(|name| name.into_string().unwrap()).collect();
         names.sort();
         names
     }
 
-    async fn restart_after(&mut self, work: impl FnOnce()) {
-        self.cluster.kill(1).unwrap();
+    fn restart_after(&mut self, work: impl FnOnce()) {
+        self.cluster.kill(1);
         work();
-        self.cluster.restart(1).unwrap();
-        self.cluster.leader(WAIT_TIMEOUT).await.unwrap();
+        self.cluster.restart(1);
+        self.cluster.leader();
     }
 
     /// Exports a bundle for the plant, and returns the path of its first file.
     fn export(&self, flags: &str) -> String {
         let output_text = self.holm(&format!("courier export plant STICK {flags}"));
-        output_text.split_whitespace().find(|word| word.ends_with(".bundle")).unwrap().to_owned()
+        let file = output_text.split_whitespace().find(|word| word.ends_with(".bundle"));
+        self.cluster.path(file.unwrap()).display().to_string()
     }
 }
 
@@ -89,18 +74,20 @@ fn copy_dir(from: &Path, to: &Path) {
 
 /// Starts a harbour cluster that exports `config/` and a plant cluster. Also returns the directory
 /// that holds their bundles.
-async fn start_sites(flags: &str) -> (Site, Site, TempDir) {
+fn start_sites(flags: &str) -> (Site, Site, TempDir) {
     let medium = tempfile::tempdir().unwrap();
-    let (harbour, plant) = tokio::join!(Site::start(&medium), Site::start(&medium));
+    let (mut harbour, mut plant) = (Site::start(&medium), Site::start(&medium));
+    harbour.cluster.leader();
+    plant.cluster.leader();
     harbour.holm(&format!("courier add plant --key {} --gives config/ {flags}", plant.key));
     plant.holm(&format!("courier add harbour --key {} {flags}", harbour.key));
     harbour.holm("kv put config/dns 10.0.0.2");
     (harbour, plant, medium)
 }
 
-#[tokio::test]
-async fn import_delete_keeps_subdirectories() {
-    let (harbour, plant, medium) = start_sites("").await;
+#[test]
+fn import_delete_keeps_subdirectories() {
+    let (harbour, plant, medium) = start_sites("");
     let archive = medium.path().join("done");
     fs::create_dir(&archive).unwrap();
     fs::rename(harbour.export(""), archive.join("OLD.BUN")).unwrap();
@@ -108,9 +95,9 @@ async fn import_delete_keeps_subdirectories() {
     assert!(plant.holm("courier import STICK").starts_with("harbour: 1 key"));
 }
 
-#[tokio::test]
-async fn rule_1_single_member_islands_exchange() {
-    let (harbour, mut plant, _medium) = start_sites("--accepts orders/").await;
+#[test]
+fn rule_1_single_member_islands_exchange() {
+    let (harbour, mut plant, _medium) = start_sites("--accepts orders/");
     harbour.export("");
     assert!(
         plant.holm("courier import STICK").starts_with("harbour: 1 key as of revision 1, exported")
@@ -119,9 +106,7 @@ async fn rule_1_single_member_islands_exchange() {
         let output_text = plant.holm("kv put orders/7 pump --expect 0 --of harbour");
         assert_eq!(output_text, format!("request {number} waits for a courier"));
     }
-    plant.cluster.kill(1).unwrap();
-    plant.cluster.restart(1).unwrap();
-    plant.cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    plant.restart_after(|| ());
     assert_eq!(plant.holm("kv get config/dns --of harbour"), "10.0.0.2");
     assert!(plant.holm("courier list").ends_with("12 (numbers 1 to 12)"));
     plant.fails("courier answer harbour 1", "waits for a courier");
@@ -138,15 +123,15 @@ async fn rule_1_single_member_islands_exchange() {
     assert!(lines[11].starts_with("harbour refused 1 more request; see "), "{lines:?}");
     assert_eq!(plant.holm("courier import STICK"), "harbour: nothing new in config/");
     assert!(plant.holm("courier answer harbour 1").starts_with("200 "));
-    assert!(plant.run("courier answer harbour 2").stdout.starts_with(b"409 "));
-    plant.fails("courier answer harbour 2", "harbour refused request 2 (put orders/7)");
+    let refusal = "harbour refused request 2 (put orders/7)";
+    assert!(plant.fails("courier answer harbour 2", refusal).starts_with("409 "));
     assert!(plant.holm("courier requests harbour").contains("put orders/7  applied at revision 2"));
     assert_eq!(plant.holm("courier requests harbour --refused -o json").lines().count(), 11);
 }
 
-#[tokio::test]
-async fn one_way_import_skips_invalid_bundle() {
-    let (harbour, plant, medium) = start_sites("--one-way").await;
+#[test]
+fn one_way_import_skips_invalid_bundle() {
+    let (harbour, plant, medium) = start_sites("--one-way");
     plant.fails("kv put a b --of harbour", "one way");
     let part = harbour.export("--whole --part-bytes 256");
     let late = fs::read(&part).unwrap();
@@ -169,9 +154,9 @@ async fn one_way_import_skips_invalid_bundle() {
     assert!(plant.holm("courier import STICK").starts_with("no bundle for this cluster"));
 }
 
-#[tokio::test]
-async fn import_deletes_only_obsolete_parts() {
-    let (harbour, plant, medium) = start_sites("--one-way").await;
+#[test]
+fn import_deletes_only_obsolete_parts() {
+    let (harbour, plant, medium) = start_sites("--one-way");
     let export_incomplete = || fs::remove_file(harbour.export("--whole --part-bytes 256")).unwrap();
     fs::write(medium.path().join("firmware.bundle"), "# v2 git bundle\n").unwrap();
     harbour.holm("kv put config/a v");
@@ -189,9 +174,9 @@ async fn import_deletes_only_obsolete_parts() {
     assert!(kept.len() > 1 && plant.files() == kept, "{kept:?}");
 }
 
-#[tokio::test]
-async fn export_deletes_only_covered_bundles() {
-    let (harbour, _plant, _medium) = start_sites("--one-way").await;
+#[test]
+fn export_deletes_only_covered_bundles() {
+    let (harbour, _plant, _medium) = start_sites("--one-way");
     let full = harbour.export("--whole");
     harbour.holm("kv put config/a v --ttl 1h");
     harbour.warns("courier export plant STICK", "plant will lack `config/a`");
@@ -203,14 +188,14 @@ async fn export_deletes_only_covered_bundles() {
     assert_eq!(harbour.files().len(), 1);
 }
 
-#[tokio::test]
-async fn replaced_key_gets_advice_on_both_sides() {
-    let (harbour, plant, _medium) = start_sites("--accepts orders/").await;
+#[test]
+fn replaced_key_gets_advice_on_both_sides() {
+    let (harbour, plant, _medium) = start_sites("--accepts orders/");
     plant.holm("kv put orders/7 pump --of harbour");
     plant.holm("courier export harbour STICK");
     harbour.export("");
-    let lost = plant.cluster.directory().join("lost.key");
-    fs::rename(plant.cluster.directory().join("courier.key"), &lost).unwrap();
+    let lost = plant.cluster.path("lost.key");
+    fs::rename(plant.cluster.path("courier.key"), &lost).unwrap();
     harbour.fails(
         &format!("courier import STICK --key-file {}", lost.display()),
         "the remote cluster plant",
@@ -233,34 +218,33 @@ async fn replaced_key_gets_advice_on_both_sides() {
 }
 
 /// Adds the courier `marker`, and returns the member's log once the log mentions that courier.
-async fn wait_for_log(site: &Site, marker: &str) -> String {
+fn wait_for_log(site: &Site, marker: &str) -> String {
     let key = site.holm(&format!("keygen --out {marker}.key"));
     site.holm(&format!("courier add {marker} --key {key}"));
-    let read = || fs::read_to_string(site.cluster.directory().join("node1.log")).unwrap();
-    wait_until(&site.cluster, 1, |_| Some(read()).filter(|log| log.contains(&key))).await
+    site.cluster.wait_for_log(1, &key)
 }
 
-#[tokio::test]
-async fn member_logs_each_import_only_once() {
-    let (harbour, mut plant, _medium) = start_sites("").await;
+#[test]
+fn member_logs_each_import_only_once() {
+    let (harbour, mut plant, _medium) = start_sites("");
     harbour.export("");
     plant.holm("courier import STICK --delete");
     harbour.holm(&format!("courier add plant --replace --key {} --gives c", plant.key));
     harbour.export("");
     plant.fails("courier import STICK", "harbour now gives c instead of config/");
     plant.holm("courier import STICK --reset");
-    wait_for_log(&plant, "first").await;
-    plant.restart_after(|| ()).await;
+    wait_for_log(&plant, "first");
+    plant.restart_after(|| ());
     plant.holm("courier import STICK");
-    let log = wait_for_log(&plant, "second").await;
+    let log = wait_for_log(&plant, "second");
     let counts =
         ["harbour: imported a bundle", "harbour: reset"].map(|text| log.matches(text).count());
     assert_eq!(counts, [2, 1], "{log}");
 }
 
-#[tokio::test]
-async fn reset_rejects_ambiguous_or_old_origin() {
-    let (harbour, plant, _medium) = start_sites("").await;
+#[test]
+fn reset_rejects_ambiguous_or_old_origin() {
+    let (harbour, plant, _medium) = start_sites("");
     let old = harbour.export("");
     plant.holm("keygen --out other.key");
     plant.fails("courier import STICK --key-file other.key", "for another recipient");
@@ -278,22 +262,19 @@ async fn reset_rejects_ambiguous_or_old_origin() {
     assert_eq!(plant.holm("kv list --of harbour"), "");
 }
 
-#[tokio::test]
-async fn rollback_is_detected_and_reset() {
-    let (mut harbour, plant, medium) = start_sites("").await;
-    let (data, copy) = (harbour.cluster.directory().join("node1/data"), medium.path().join("copy"));
-    harbour.restart_after(|| copy_dir(&data, &copy)).await;
+#[test]
+fn rollback_is_detected_and_reset() {
+    let (mut harbour, plant, medium) = start_sites("");
+    let (data, copy) = (harbour.cluster.path("node1/data"), medium.path().join("copy"));
+    harbour.restart_after(|| copy_dir(&data, &copy));
     harbour.holm("kv put config/dns lost");
     let lost = harbour.export("");
     plant.holm("courier import STICK");
     plant.holm("courier export harbour STICK");
-    harbour.restart_after(|| copy_dir(&copy, &data)).await;
+    harbour.restart_after(|| copy_dir(&copy, &data));
     harbour.holm("kv put config/dns new");
-    let import_output = harbour.run("courier import STICK");
-    assert!(
-        String::from_utf8_lossy(&import_output.stderr).contains("it was rolled back"),
-        "{import_output:?}"
-    );
+    let import = harbour.cluster.holm(1, "courier import STICK").run();
+    assert_contains(&import.stderr, "it was rolled back");
     harbour.export("");
     plant.fails("courier import STICK", "fork: the history of `harbour` has forked");
     assert!(plant.holm("courier import STICK --reset").starts_with("harbour: reset; 1 key"));
@@ -303,29 +284,27 @@ async fn rollback_is_detected_and_reset() {
 }
 
 /// Returns a plant cluster with one imported key and one open request.
-async fn plant_with_open_request() -> Site {
-    let (harbour, plant, _medium) = start_sites("--accepts <b>").await;
+fn plant_with_open_request() -> Site {
+    let (harbour, plant, _medium) = start_sites("--accepts <b>");
     harbour.export("");
     plant.holm("courier import STICK");
     plant.holm("kv delete a --of harbour");
     plant
 }
 
-#[tokio::test]
-async fn metrics_show_courier_status() {
-    let plant = plant_with_open_request().await;
-    let metrics =
-        plant.cluster.send(1, &ClientRequest::get("/metrics"), WAIT_TIMEOUT).await.unwrap().body;
-    let metrics = String::from_utf8_lossy(&metrics);
+#[test]
+fn metrics_show_courier_status() {
+    let plant = plant_with_open_request();
+    let metrics = plant.cluster.metrics(1);
     assert!(metrics.contains("\nholm_courier_held_age_seconds{courier=\"harbour\"} "));
     assert!(metrics.contains("\nholm_courier_last_import_age_seconds{courier=\"harbour\"} "));
     assert!(metrics.contains("\nholm_courier_open_requests{courier=\"harbour\"} 1\n"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs Chromium; run `cargo xtask ignored`"]
-async fn page_shows_courier_status() {
-    let plant = plant_with_open_request().await;
+fn page_shows_courier_status() {
+    let plant = plant_with_open_request();
     let mut browser = Browser::open(&plant.cluster.endpoint(1).to_string());
     let row = "/harbour.nothing.<b>.1 key, revision 1.(just now|.* ago).nothing confirmed.1/";
     browser.wait_until(&format!("{row}.test(document.body.innerText)"));
@@ -334,7 +313,6 @@ async fn page_shows_courier_status() {
 
 #[test]
 fn air_gap_demo_passes_its_checks() {
-    let output = Command::new(PROGRAM).args(["demo", "--air-gap"]).output().unwrap();
-    let checked = String::from_utf8_lossy(&output.stdout).matches("\nok: ").count();
-    assert!(output.status.success() && checked == 3, "{output:?}");
+    let output = holm("demo --air-gap").ok();
+    assert_eq!(output.matches("\nok: ").count(), 3, "{output}");
 }

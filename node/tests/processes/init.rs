@@ -1,37 +1,27 @@
 //! `holm init` and `holm keygen`: the generated files are valid, only their owner can read them,
 //! and no existing file is overwritten.
 
+use crate::support::{Outcome, Run, holm};
 use holm::config::{KeyPair, KeyRing, PrivateKey, PublicKey, Security};
 use holm::server::file::{Overrides, ServeConfig, Storage};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use tempfile::TempDir;
-
-/// Runs `holm` in a directory. Returns the exit code, standard output and standard error.
-fn holm(root: &Path, line: &str) -> (Option<i32>, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_holm"));
-    let output = command.args(line.split(' ')).current_dir(root).output().expect("it ran");
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
-    (output.status.code(), text(output.stdout), text(output.stderr))
-}
 
 fn temp_dir() -> TempDir {
     tempfile::tempdir().expect("a folder")
 }
 
 fn run_ok(root: &Path, line: &str) -> String {
-    let (code, out, error) = holm(root, line);
-    assert_eq!((code, error.as_str()), (Some(0), ""), "{line}");
-    out
+    holm(line).current_dir(root).ok_without_warning()
 }
 
 fn run_failing(root: &Path, line: &str) -> (i32, String) {
-    let (code, out, error) = holm(root, line);
-    assert_eq!(out, "", "{line}");
-    (code.expect("it ended by itself"), error)
+    let Outcome { code, stdout, stderr } = holm(line).current_dir(root).run();
+    assert_eq!(stdout, "", "{line}");
+    (code, stderr)
 }
 
 fn load(root: &Path, id: u64) -> ServeConfig {

@@ -1,31 +1,17 @@
 //! `holm kv` with real processes: export and import, TTLs, prefix deletion and unusual values.
 
-use crate::polling::WAIT_TIMEOUT;
+use crate::support::{Run, TestCluster};
 use base64ct::{Base64, Encoding};
-use holm::server::cluster::Cluster;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::io::Write;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::fs::File;
+use std::io::{PipeReader, Write};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_holm");
-
-async fn start() -> Cluster {
-    Cluster::start(Path::new(PROGRAM), 1, "", WAIT_TIMEOUT).await.unwrap()
-}
-
-/// Runs `holm kv` with `input` in a pipe. Returns standard output, or the error.
-fn kv(cluster: &Cluster, args: &[&str], input: &str) -> Result<String, String> {
-    let endpoint = cluster.endpoints()[0].to_string();
-    let mut command = Command::new(PROGRAM);
-    command.arg("kv").args(args).args(["--endpoint", &endpoint, "--timeout", "60s"]);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-    let output = child.wait_with_output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+/// Returns a pipe that yields `input`.
+fn pipe(input: String) -> PipeReader {
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    std::thread::spawn(move || writer.write_all(input.as_bytes()));
+    reader
 }
 
 /// Returns each key of a listing with its value, and whether the key has a TTL.
@@ -37,9 +23,9 @@ fn contents(lines: &str) -> BTreeMap<String, (Value, bool)> {
     lines.lines().map(entry).collect()
 }
 
-#[tokio::test]
-async fn export_and_import_round_trip() {
-    let cluster = start().await;
+#[test]
+fn export_and_import_round_trip() {
+    let cluster = TestCluster::start(1, "");
     let record = |key: &str, length: usize, ttl_ms: Option<u64>| {
         let value: Vec<u8> = (0..=255).cycle().take(length).collect();
         format!(
@@ -50,31 +36,33 @@ async fn export_and_import_round_trip() {
     let odd_keys = ["..", "/", "a//b/", "%2F+ ", "line\nbreak\0", "ключ🦀", &"\u{1}".repeat(1024)];
     let mut original: String = odd_keys.map(|key| record(key, 256, Some(3_600_000))).concat();
     original.extend((0..300).map(|number| record(&format!("many/{number}"), number, None)));
-    original += &record("large/.", 1 << 20, Some(3_600_000));
     let superseded = record("gone", 1, None) + "{\"key\":\"gone\",\"removed\":true}\n";
-    kv(&cluster, &["import"], &(superseded + &original)).unwrap();
-    let export = kv(&cluster, &["export"], "").unwrap();
-    assert_eq!(kv(&cluster, &["delete", "--prefix", "many/"], "").unwrap(), "deleted 300 keys\n");
-    assert_eq!(kv(&cluster, &["delete", "--all"], "").unwrap(), "deleted 8 keys\n");
+    let holm = |line| cluster.holm(1, line);
+    holm("kv import").stdin(pipe(superseded + &original)).ok();
+    let truncated = holm("kv export").ok().rsplit_once('\n').unwrap().0.to_owned();
+    // Base64 is slow in an unoptimized build, so the largest value is converted only once each way.
+    let large: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
+    std::fs::write(cluster.path("large"), &large).unwrap();
+    holm("kv put large/. - --ttl 1h").stdin(File::open(cluster.path("large")).unwrap()).ok();
+    holm("kv export").stdout(File::create(cluster.path("export")).unwrap()).ok();
+    assert_eq!(holm("kv delete --prefix many/").ok(), "deleted 300 keys");
+    assert_eq!(holm("kv delete --all").ok(), "deleted 8 keys");
 
-    let truncated = export.trim_end().rsplit_once('\n').unwrap().0;
-    assert!(kv(&cluster, &["import", "-"], truncated).unwrap_err().contains("truncated"));
-    assert_eq!(kv(&cluster, &["list"], "").unwrap(), "");
-    assert!(
-        kv(&cluster, &["apply", "-"], &record("a", 1, None)).unwrap_err().contains("kv import")
-    );
+    holm("kv import -").stdin(pipe(truncated)).fails(1, "truncated");
+    assert_eq!(holm("kv list").ok(), "");
+    holm("kv apply -").stdin(pipe(record("a", 1, None))).fails(1, "kv import");
 
-    let mut file = tempfile::NamedTempFile::new().unwrap();
-    file.write_all(export.as_bytes()).unwrap();
-    let imported = kv(&cluster, &["import", file.path().to_str().unwrap()], "");
-    assert_eq!(imported.unwrap(), "imported 308 records\n");
-    assert!(contents(&kv(&cluster, &["list", "-o", "json"], "").unwrap()) == contents(&original));
+    assert_eq!(holm("kv import export").ok(), "imported 308 records");
+    assert!(cluster.get(1, "large%2F.").body == large);
+    assert!(holm("kv get large/. --ttl").ok().ends_with("ms"));
+    holm("kv delete large/.").ok();
+    assert!(contents(&holm("kv list -o json").ok()) == contents(&original));
 }
 
-#[tokio::test]
-async fn pem_value_is_stored_and_renewed() {
-    let cluster = start().await;
-    let run = |args: &[&str]| kv(&cluster, args, "").unwrap();
+#[test]
+fn pem_value_is_stored_and_renewed() {
+    let cluster = TestCluster::start(1, "");
+    let run = |args: &[&str]| cluster.holm(1, "kv").args(args).ok_without_warning();
     let pem = "-----BEGIN KEY-----\nc2VjcmV0\n-----END KEY-----";
     assert_eq!(run(&["put", "k", "-x"]), "1\n");
     assert_eq!(run(&["get", "k", "--ttl"]), "none\n");

@@ -1,6 +1,9 @@
-//! Tests of the `holm` binary, with real processes on loopback. All tests are in one program,
-//! because linking a program for each file would take longer than running the tests. To run one
-//! file: `cargo test -p holm --test processes islands`.
+//! Tests of the `holm` binary, with real processes on loopback: signals, sockets, TLS, resource
+//! limits, exit codes, the command line and the releases. Any other behaviour belongs in the
+//! `library` tests, which run in virtual time.
+//!
+//! All tests are in one program, because linking a program for each file would take longer than
+//! running the tests. To run one file: `cargo test -p holm --test processes islands`.
 #![cfg(feature = "server")]
 
 mod backups;
@@ -22,14 +25,13 @@ mod members;
 mod memory;
 mod outbound_proxies;
 mod page;
-mod polling;
 mod proxies;
 mod recovery;
 mod released;
 mod resources;
 mod secrets;
 mod security;
-mod sessions;
 mod status;
+mod support;
 mod watching;
 mod witness;

@@ -5,38 +5,33 @@ mod behind_proxy;
 mod exact_text;
 
 use crate::browser::Browser;
-use crate::polling::WAIT_TIMEOUT;
 use crate::security::member::Member;
 use crate::security::{entry, new_token};
-use axum::http::StatusCode;
-use holm::server::client::ClientRequest;
-use holm::server::cluster::Cluster;
+use crate::support::{Run, TestCluster, holm, poll};
 use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
 
 const IS_HEALTHY: &str = "document.getElementById('verdict').className === 'well'";
 
-async fn start_cluster() -> Cluster {
-    Cluster::start(Path::new(env!("CARGO_BIN_EXE_holm")), 3, "", WAIT_TIMEOUT).await.unwrap()
+/// Waits until the page shows the current leader, and returns that member.
+fn wait_for_leader(browser: &mut Browser, cluster: &mut TestCluster) -> u64 {
+    let shown = "Number(document.querySelector('.member.leader')?.dataset.member)";
+    poll(|| (cluster.leader(), browser.evaluate(shown)), |(leader, shown)| shown == leader).0
 }
 
-fn page_of(cluster: &Cluster, id: u64) -> String {
+fn page_of(cluster: &TestCluster, id: u64) -> String {
     cluster.endpoint(id).to_string()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs Chromium; run `cargo xtask ignored`"]
-async fn page_tracks_leader_and_fails_over() {
-    let mut cluster = start_cluster().await;
-    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+fn page_tracks_leader_and_fails_over() {
+    let mut cluster = TestCluster::start(3, "");
+    let leader = cluster.leader();
     let visited = leader % 3 + 1;
     let mut browser = Browser::open(&page_of(&cluster, visited));
     browser.wait_until(IS_HEALTHY);
-    let leads = |id| format!("document.querySelector('.member.leader')?.dataset.member === '{id}'");
-    browser.wait_until(&leads(leader));
-    cluster.kill(leader).unwrap();
+    wait_for_leader(&mut browser, &mut cluster);
+    cluster.kill(leader);
     browser.wait_until(&format!(
         "document.querySelector('.member.down')?.dataset.member === '{leader}'"
     ));
@@ -44,23 +39,22 @@ async fn page_tracks_leader_and_fails_over() {
     browser.wait_until(&format!(
         "document.getElementById('troubles').textContent.includes('{warning}')"
     ));
-    let next = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-    browser.wait_until(&leads(next));
-    cluster.restart(leader).unwrap();
+    poll(|| wait_for_leader(&mut browser, &mut cluster), |next| *next != leader);
+    cluster.restart(leader);
     browser.wait_until(IS_HEALTHY);
     assert!(browser.errors().is_empty(), "{:?}", browser.errors());
 
     let before = browser.evaluate("location.host");
-    cluster.kill(visited).unwrap();
+    cluster.kill(visited);
     browser.wait_until(&format!(
         "location.host !== {before} && document.querySelector('.member.down')"
     ));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs Chromium; run `cargo xtask ignored`"]
-async fn page_escapes_markup_and_edits_keys() {
-    let cluster = start_cluster().await;
+fn page_escapes_markup_and_edits_keys() {
+    let cluster = TestCluster::new(3, "").bootstrap_with_stable_leader();
     let mut browser = Browser::open(&page_of(&cluster, 1));
     browser.wait_until(IS_HEALTHY);
     let evil = "<img src=x onerror=\"document.title='owned'\">";
@@ -75,11 +69,7 @@ async fn page_escapes_markup_and_edits_keys() {
     assert_ne!(browser.evaluate("document.title"), "owned");
 
     // Another client writes a key, and the page updates.
-    let key = "/v1/kv/other".to_owned();
-    let put =
-        ClientRequest { method: axum::http::Method::PUT, key: None, path: key, body: "7".into() };
-    let response = cluster.send(2, &put, WAIT_TIMEOUT).await.unwrap();
-    assert_eq!(response.status, StatusCode::OK);
+    cluster.put(2, "other", "7");
     browser.wait_until(&format!("{rows}.some((row) => row.innerText.startsWith('other'))"));
     browser.click("other");
     browser.click("Remove the key");
@@ -87,10 +77,10 @@ async fn page_escapes_markup_and_edits_keys() {
     assert!(browser.errors().is_empty(), "{:?}", browser.errors());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs Chromium; run `cargo xtask ignored`"]
-async fn page_invites_and_removes_members() {
-    let cluster = start_cluster().await;
+fn page_invites_and_removes_members() {
+    let cluster = TestCluster::new(3, "").bootstrap_with_stable_leader();
     let mut browser = Browser::open(&page_of(&cluster, 1));
     browser.wait_until(IS_HEALTHY);
     browser.click("Invite a member");
@@ -109,13 +99,13 @@ async fn page_invites_and_removes_members() {
     assert!(browser.errors().is_empty(), "{:?}", browser.errors());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs Chromium; run `cargo xtask ignored`"]
-async fn page_login_enforces_token_role() {
+fn page_login_enforces_token_role() {
     let [reader, admin] = [new_token(), new_token()];
     let settings = entry("reader", "read", &reader) + &entry("ruler", "admin", &admin);
-    let member = Member::start(&settings).await;
-    let mut browser = Browser::open(&member.endpoint.to_string());
+    let member = Member::start(&settings);
+    let mut browser = Browser::open(&member.address);
     browser.fill("token", &format!("“{}”", reader.reveal()));
     browser.click("Log in");
     browser.wait_for_text("#dialog-problem", "without quotes");
@@ -141,36 +131,17 @@ async fn page_login_enforces_token_role() {
     assert!(browser.errors().is_empty(), "{:?}", browser.errors());
 }
 
-/// The running demo. Dropping the guard ends the demo and its members, also if a test fails.
-struct Demo(Child);
-
-impl Demo {
-    fn interrupt(&mut self) -> ExitStatus {
-        if self.0.try_wait().unwrap().is_none() {
-            kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
-        }
-        self.0.wait().unwrap()
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        self.interrupt();
-    }
-}
-
 /// Starts the demo, calls `visit` with its address, and checks that the demo exits cleanly.
 fn with_demo(visit: impl FnOnce(&str)) {
-    let mut demo = Command::new(env!("CARGO_BIN_EXE_holm"));
-    let mut demo = Demo(demo.args(["demo", "--page"]).stdout(Stdio::piped()).spawn().unwrap());
-    let mut lines = BufReader::new(demo.0.stdout.take().unwrap()).lines();
+    let mut demo = holm("demo --page").background();
+    let mut lines = demo.lines();
     let address = lines.find_map(|line| {
-        let line = line.unwrap();
         line.strip_prefix("open http://")?.split_once('/').map(|(address, _)| address.to_owned())
     });
     visit(&address.expect("it says where"));
-    assert!(demo.interrupt().success());
-    let last = lines.last().unwrap().unwrap();
+    kill_process(Pid::from_child(&demo.0), Signal::INT).unwrap();
+    assert_eq!(demo.wait_for_exit(), Some(0));
+    let last = lines.last().unwrap();
     assert!(last.ends_with("increments were acknowledged; everything is cleaned up"), "{last}");
 }
 

@@ -1,19 +1,16 @@
 //! Runs the nginx and HAProxy configurations of docs/guide/proxies.md in front of a cluster.
 
-use crate::polling::WAIT_TIMEOUT;
-use holm::server::cluster::{Cluster, free_ports};
+use crate::security::tls::CERTIFICATES;
+use crate::support::{Process, Run, TestCluster, holm, poll};
+use holm::server::cluster::free_ports;
 use serde_json::Value;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 use tempfile::TempDir;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_holm");
 const MANUAL: &str = include_str!("../../docs/guide/proxies.md");
-const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates");
 
 /// Returns the manual's code blocks in `language`.
 fn code_blocks(language: &str) -> Vec<&'static str> {
@@ -21,16 +18,6 @@ fn code_blocks(language: &str) -> Vec<&'static str> {
         .split("```")
         .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
         .collect()
-}
-
-/// A child process that is killed on drop.
-pub(crate) struct Process(pub(crate) Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
 }
 
 /// A running proxy.
@@ -43,7 +30,7 @@ struct Proxy {
 
 impl Proxy {
     /// Starts `program` with the manual's configuration for the root or for a `sub_path`.
-    fn start(program: &str, sub_path: &str, cluster: &Cluster) -> Self {
+    fn start(program: &str, sub_path: &str, cluster: &TestCluster) -> Self {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(1).unwrap()[0]);
         let (files, blocks) = (dir.path().to_str().unwrap(), code_blocks(program));
         for (from, to) in [("member.pem", "proxy.pem"), ("member.key", "proxy.pem.key")] {
@@ -75,27 +62,24 @@ impl Proxy {
         });
         let mut process =
             Process(child.unwrap_or_else(|| panic!("NOT RUN: {program} is not installed")));
-        let start = Instant::now();
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
+        let connect = || {
             assert!(process.0.try_wait().unwrap().is_none(), "{program} rejects its configuration");
-            assert!(start.elapsed() < WAIT_TIMEOUT, "{program} does not listen");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+            TcpStream::connect(("127.0.0.1", port))
+        };
+        poll(connect, Result::is_ok).unwrap();
         let origin = format!("https://localhost:{port}");
         Self { url: format!("{origin}{sub_path}"), origin, _process: process, dir }
     }
 
     fn holm(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(PROGRAM);
+        let mut command = holm("");
         command.args(arguments).args(["--endpoint", &self.url, "--timeout", "60s", "--ca"]);
         command.arg(Path::new(CERTIFICATES).join("authority.pem"));
         command
     }
 
     fn run(&self, arguments: &[&str]) -> String {
-        let output = self.holm(arguments).output().unwrap();
-        assert!(output.status.success(), "{} {arguments:?}: {output:?}", self.url);
-        String::from_utf8(output.stdout).unwrap()
+        self.holm(arguments).ok()
     }
 
     /// Sends one request without retries. Returns the status and the body.
@@ -131,35 +115,32 @@ impl Proxy {
     }
 }
 
-async fn check_manual(program: &str) {
+fn check_manual(program: &str) {
     let settings = code_blocks("toml")[0];
-    let mut cluster = Cluster::start(Path::new(PROGRAM), 3, settings, WAIT_TIMEOUT).await.unwrap();
-    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let mut cluster = TestCluster::new(3, settings).bootstrap_with_stable_leader();
     let proxies = ["", "/holm"].map(|sub_path| Proxy::start(program, sub_path, &cluster));
     proxies.iter().for_each(Proxy::check_requests);
-    let mut watch = proxies[1].holm(&["kv", "watch", "config/"]);
-    let mut watcher = Process(watch.stdout(Stdio::piped()).spawn().unwrap());
-    let mut lines = BufReader::new(watcher.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut watcher = proxies[1].holm(&["kv", "watch", "config/"]).background();
+    let mut lines = watcher.lines();
     assert!(lines.next().unwrap().starts_with("config/dns"));
-    let follower = cluster.ids().find(|id| *id != leader).unwrap();
-    cluster.kill(follower).unwrap();
+    cluster.kill(2);
     // Three requests in a row would reach the killed member at least once.
     for (number, proxy) in (1..).zip(proxies.iter().flat_map(|proxy| [proxy; 3])) {
-        assert_eq!(proxy.run(&["counter", "add", "n"]), format!("{number}\n"));
+        assert_eq!(proxy.run(&["counter", "add", "n"]), number.to_string());
         assert_eq!(proxy.curl("/health/live", &[]).0, 200);
         proxy.run(&["kv", "put", &format!("config/{number}"), "v"]);
         assert!(lines.next().unwrap().starts_with(&format!("config/{number}")));
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs nginx and curl; run `cargo xtask ignored`"]
-async fn manual_nginx_configuration_works() {
-    check_manual("nginx").await;
+fn manual_nginx_configuration_works() {
+    check_manual("nginx");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs HAProxy and curl; run `cargo xtask ignored`"]
-async fn manual_haproxy_configuration_works() {
-    check_manual("haproxy").await;
+fn manual_haproxy_configuration_works() {
+    check_manual("haproxy");
 }

@@ -16,8 +16,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const CURRENT_BUILD: &str = env!("CARGO_BIN_EXE_holm");
-
 /// A released version.
 struct Release(&'static str);
 

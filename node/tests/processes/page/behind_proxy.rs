@@ -4,11 +4,12 @@
 use super::IS_HEALTHY;
 use crate::browser::Browser;
 use crate::security::member::Member;
+use crate::support::{RUNTIME, request};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
 
@@ -16,15 +17,15 @@ const LOGIN_PAGE: &str = "<!doctype html><title>Sign in</title>";
 /// 2^53 + 1, the smallest integer that a JavaScript number can't represent.
 const LARGE: u64 = (1 << 53) + 1;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs Chromium; run `cargo xtask ignored`"]
-async fn page_behind_proxy_stays_truthful() {
-    let member = Member::start("").await;
+fn page_behind_proxy_stays_truthful() {
+    let member = Member::start("");
     let proxy = Arc::new(Proxy { member: member.address.clone(), ..Proxy::default() });
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = RUNTIME.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let url = format!("http://{}/holm", listener.local_addr().unwrap());
     let router = Router::new().fallback(forward).with_state(Arc::clone(&proxy));
-    tokio::spawn(async move { axum::serve(listener, router).await });
+    RUNTIME.spawn(async move { axum::serve(listener, router).await });
 
     // The URL lacks its trailing slash.
     let mut browser = Browser::open(&format!("{url}?from=wiki"));
@@ -34,7 +35,7 @@ async fn page_behind_proxy_stays_truthful() {
     login_page_is_no_success(&mut browser, &proxy);
     invitation_is_quoted(&mut browser, &proxy);
     large_revision_is_exact(&mut browser, &proxy);
-    reported_problems_are_shown(&mut browser, &proxy).await;
+    reported_problems_are_shown(&mut browser, &proxy, &member);
     outage_is_shown_everywhere(&mut browser, &proxy);
     assert_eq!(browser.evaluate("location.pathname"), "/holm/", "it does not bypass the proxy");
     assert!(browser.errors().is_empty(), "{:?}", browser.errors());
@@ -126,10 +127,8 @@ fn large_revision_is_exact(browser: &mut Browser, proxy: &Proxy) {
     assert!(proxy.requests.lock().unwrap().contains(&format!("/v1/kv/big?expect={LARGE}")));
 }
 
-async fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy) {
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
-    let response = client.get(format!("http://{}/v1/cluster", proxy.member)).send().await.unwrap();
-    let mut cluster: Value = serde_json::from_str(&response.text().await.unwrap()).unwrap();
+fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy, member: &Member) {
+    let mut cluster = member.json(1, &request("GET /v1/cluster"));
     cluster["members"][0]["status"]["role"] = "diverged".into();
     cluster["store"] = json!({ "keys": 3, "bytes": 8e6, "limit_bytes": 1e7, "limit_node": 1 });
     (cluster["role"], cluster["prefixes"]) = ("write".into(), json!(["app/\u{202e}"]));

@@ -5,6 +5,7 @@ use super::IS_HEALTHY;
 use crate::browser::Browser;
 use crate::security::member::Member;
 use crate::security::{entry, new_token, tls};
+use crate::support::{PROGRAM, Run};
 use base64ct::{Base64, Encoding};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -12,7 +13,6 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_holm");
 /// The shells, with the flags that enable history expansion, as in an interactive session.
 const SHELLS: [(&str, &[&str]); 3] = [
     ("bash", &["--norc", "-H", "-o", "history"]),
@@ -20,17 +20,17 @@ const SHELLS: [(&str, &[&str]); 3] = [
     ("fish", &["--no-config"]),
 ];
 
-#[tokio::test]
+#[test]
 #[ignore = "needs Chromium, zsh and fish; run `cargo xtask ignored`"]
-async fn page_keeps_data_and_commands_exact() {
+fn page_keeps_data_and_commands_exact() {
     for (shell, _) in SHELLS {
         let is_installed = Command::new(shell).arg("--version").output().is_ok();
         assert!(is_installed, "NOT RUN: {shell} is not installed");
     }
-    let (token, (dir, settings)) = (new_token(), tls::files());
-    let member = Member::start_in(dir, "https", &(settings + &entry("a", "admin", &token))).await;
+    let token = new_token();
+    let member = tls::start(&entry("a", "admin", &token));
     member.write_file("token", token.reveal(), 0o600);
-    let mut page = Page { browser: Browser::open(&member.endpoint.to_string()), member };
+    let mut page = Page { browser: Browser::open(&tls::url(&member)), member };
     page.browser.fill("token", token.reveal());
     page.browser.click("Log in");
     page.browser.wait_until(IS_HEALTHY);
@@ -54,7 +54,10 @@ impl Page {
     fn command(&self, program: &str) -> Command {
         let directory = Path::new(PROGRAM).parent().unwrap().display();
         let mut command = Command::new(program);
-        command.current_dir(self.member.file("")).env_clear().env("HOME", self.member.file(""));
+        command
+            .current_dir(self.member.directory())
+            .env_clear()
+            .env("HOME", self.member.directory());
         command.env("PATH", format!("{directory}:{}", std::env::var("PATH").unwrap()));
         command.envs([("HOLM_TOKEN_FILE", "token"), ("HOLM_CA", "authority.pem")]);
         command.env("LANG", "C.UTF-8");
@@ -63,10 +66,8 @@ impl Page {
 
     fn holm(&self, args: &[&str]) -> String {
         let mut command = self.command(PROGRAM);
-        command.env("HOLM_ENDPOINT", self.member.endpoint.to_string());
-        let output = command.args(args).output().unwrap();
-        assert!(output.status.success(), "{args:?}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        command.env("HOLM_ENDPOINT", tls::url(&self.member));
+        command.args(args).ok()
     }
 
     /// Writes keys at one revision, and waits until the page lists them.
@@ -74,12 +75,12 @@ impl Page {
         let encode = |value| json!({ "value": Base64::encode_string(value) });
         let put: Map<_, _> =
             keys.into_iter().map(|(key, value)| (key.into(), encode(value))).collect();
-        let file = self.member.write_file("put.json", &json!({ "put": put }).to_string(), 0o600);
-        let revision = self.holm(&["kv", "apply", &file]);
+        self.member.write_file("put.json", &json!({ "put": put }).to_string(), 0o600);
+        let revision = self.holm(&["kv", "apply", "put.json"]);
         self.browser.wait_until(&format!(
             "[...document.querySelectorAll('#data td:nth-child(2)')]\
              .some((cell) => cell.textContent === '{}')",
-            revision.trim()
+            revision
         ));
     }
 
@@ -119,7 +120,8 @@ impl Page {
 
     /// Runs commands in a shell, and returns the shell's standard error.
     fn run_in(&self, (shell, flags): (&str, &[&str]), commands: &[String]) -> String {
-        let script = self.member.write_file("script", &(commands.join("\n") + "\n"), 0o600);
+        self.member.write_file("script", &(commands.join("\n") + "\n"), 0o600);
+        let script = self.member.path("script");
         let output = self.command(shell).args(flags).stdin(File::open(script).unwrap()).output();
         String::from_utf8_lossy(&output.unwrap().stderr).into_owned()
     }
@@ -226,7 +228,7 @@ fn commands_run_in_all_shells(page: &mut Page) {
             assert!(command.contains("--token-file") && !command.contains(char::is_control));
         }
     }
-    assert!(!Path::new(&page.member.file("ran")).exists());
+    assert!(!page.member.path("ran").exists());
 }
 
 fn counters_keep_all_digits(page: &mut Page) {
@@ -239,7 +241,7 @@ fn counters_keep_all_digits(page: &mut Page) {
     page.browser.click("Add");
     page.browser.wait_for_text("#data tbody", "-9007199254740995");
     let errors = page.run_in(SHELLS[0], &[command]);
-    assert_eq!(page.holm(&["counter", "get", "big"]), "-27021597764222983\n", "{errors}");
+    assert_eq!(page.holm(&["counter", "get", "big"]), "-27021597764222983", "{errors}");
 }
 
 fn diagram_labels_do_not_overlap(browser: &mut Browser) {

@@ -2,47 +2,36 @@
 //! [`fill`] uses them with any build that has them, and [`check`] verifies the data with this
 //! build.
 
-use super::CURRENT_BUILD;
-use super::stored::{holm, succeeds};
-use crate::polling::WAIT_TIMEOUT;
-use axum::http::{Method, StatusCode};
-use holm::server::client::{Client, ClientRequest, Endpoint};
-use holm::server::cluster::Cluster;
+use crate::support::{Run, TestCluster, request};
+use holm::server::client::{ClientRequest, random_key};
 use std::fs;
-use std::path::Path;
-
-/// Runs a command line in the directory `files`, and returns its output.
-fn run(program: &Path, files: &Path, endpoint: &Endpoint, line: &str) -> String {
-    let mut command = holm(program, &line.split(' ').collect::<Vec<_>>());
-    command.current_dir(files).env("HOLM_ENDPOINT", endpoint.to_string());
-    succeeds(command)
-}
 
 /// Returns a request that changes two keys, which 0.1.0 does not support.
 pub(super) fn change_of_two_keys() -> ClientRequest {
     let body = r#"{"put":{"one":{"text":"1"},"other":{"text":"2"}}}"#.into();
-    ClientRequest { method: Method::POST, body, ..ClientRequest::get("/v1/kv") }
+    ClientRequest { body, key: Some(random_key()), ..request("POST /v1/kv") }
 }
 
-/// Writes keys, and exchanges bundles with a temporary cluster that runs `program`. Leaves the
-/// courier's key in `files`, and a bundle that is not imported yet in `files/stick`.
-pub(super) async fn fill(program: &Path, files: &Path, client: &Client, endpoints: &[Endpoint]) {
-    // Log time stops while there is no leader, so the key survives years on a disk.
-    let path = "/v1/kv/expiring?ttl_ms=86400000".to_owned();
-    for write in [
-        change_of_two_keys(),
-        ClientRequest { path, ..ClientRequest::put("expiring", "for a day", None) },
-    ] {
-        let response = client.send_with_retries(endpoints, &write, WAIT_TIMEOUT).await.unwrap();
-        assert_eq!(response.status, StatusCode::OK, "{write:?}: {response:?}");
-    }
+/// Runs a command against member `id`, in the directory of the courier's files.
+fn run(cluster: &TestCluster, id: u64, line: &str) -> String {
+    cluster.holm(id, line).current_dir(cluster.path("courier")).ok()
+}
 
-    let remote = Cluster::start(program, 1, "", WAIT_TIMEOUT).await.unwrap();
-    let stick = files.join("stick");
+/// Writes keys, and exchanges bundles with a temporary cluster that runs the same program. Leaves
+/// the courier's key in `courier`, and a bundle that is not imported yet in `courier/stick`.
+pub(super) fn fill(cluster: &TestCluster) {
+    cluster.json(1, &change_of_two_keys());
+    // Log time stops while there is no leader, so the key survives years on a disk.
+    let put = request("PUT /v1/kv/expiring?ttl_ms=86400000");
+    cluster.json(1, &ClientRequest { body: "for a day".into(), ..put });
+
+    let mut remote = TestCluster::new(1, "");
+    remote.program.clone_from(&cluster.program);
+    let (remote, stick) = (remote.bootstrap(), cluster.path("courier/stick"));
     fs::create_dir_all(&stick).unwrap();
-    std::os::unix::fs::symlink(&stick, remote.directory().join("stick")).unwrap();
-    let harbour = |line: &str| run(program, files, &endpoints[0], line);
-    let plant = |line: &str| run(program, remote.directory(), remote.endpoint(1), line);
+    std::os::unix::fs::symlink(&stick, remote.path("stick")).unwrap();
+    let harbour = |line: &str| run(cluster, 1, line);
+    let plant = |line: &str| remote.holm(1, line).ok();
     let (own_key, plant_key) =
         (harbour("keygen --out courier.key"), plant("keygen --out courier.key"));
     harbour(&format!("courier add plant --key {plant_key} --gives key/"));
@@ -59,20 +48,17 @@ pub(super) async fn fill(program: &Path, files: &Path, client: &Client, endpoint
 }
 
 /// Checks that each member has the data that [`fill`] wrote, and imports the remaining bundle.
-pub(super) fn check(files: &Path, endpoints: &[Endpoint]) {
-    let run = |endpoint, line| run(Path::new(CURRENT_BUILD), files, endpoint, line);
-    for endpoint in endpoints {
-        assert_eq!(
-            (run(endpoint, "kv get one"), run(endpoint, "kv get other")),
-            ("1".into(), "2".into())
-        );
-        assert_eq!(run(endpoint, "kv get expiring"), "for a day");
-        assert_eq!(run(endpoint, "kv get status/tank --of plant"), "full");
-        let response = run(endpoint, "courier answer plant 1");
+pub(super) fn check(cluster: &TestCluster) {
+    let run = |id, line| run(cluster, id, line);
+    for id in cluster.ids() {
+        let values = ["one", "other", "expiring"].map(|key| cluster.get(id, key).body);
+        assert_eq!(values, ["1", "2", "for a day"]);
+        assert_eq!(run(id, "kv get status/tank --of plant"), "full");
+        let response = run(id, "courier answer plant 1");
         assert!(response.starts_with("200 "), "{response}");
-        let couriers = run(endpoint, "courier list");
+        let couriers = run(id, "courier list");
         assert!(couriers.contains("1 (number 2)"), "request 2 is open: {couriers}");
     }
-    run(&endpoints[0], "courier take stick");
-    assert_eq!(run(&endpoints[1], "kv get status/tank --of plant"), "empty");
+    run(1, "courier take stick");
+    assert_eq!(run(2, "kv get status/tank --of plant"), "empty");
 }

@@ -105,7 +105,7 @@ fn released_cli_is_still_supported() {
 #[test]
 fn released_http_api_is_still_supported() {
     let mut current = BTreeSet::new();
-    for (_, json) in files("src/server/http/openapi") {
+    for (_, json) in files("tests/golden/openapi") {
         facts("", &serde_json::from_str(&json).expect("JSON"), &mut current);
     }
     check_still_supported("http.txt", &current);

@@ -2,68 +2,19 @@
 //! directories of three members as the released `holm init` and `holm serve` left them, with large
 //! files compressed.
 
-use super::{CURRENT_BUILD, RELEASES, Release, check_still_supported, extended, used};
-use crate::polling::WAIT_TIMEOUT;
-use holm::server::client::{Client, ClientRequest, Endpoint};
-use holm::server::cluster::free_ports;
+use super::{RELEASES, Release, check_still_supported, extended, used};
+use crate::backups::ALL_CONFIGS;
+use crate::support::{PROGRAM, Run, TestCluster, command, free_address, write_file};
+use holm::config::Start;
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
-use std::io::Write as _;
-use std::net::TcpListener;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
-/// The members' addresses are stored in the log, so only one test at a time can use them. A test
-/// acquires this lock by listening on this address.
-const LOCK_ADDRESS: &str = "127.83.17.100:17601";
+/// The addresses in the stored logs. Only the recording of a release listens on them.
 const ADDRESSES: [&str; 3] = ["127.83.17.1:17601", "127.83.17.2:17601", "127.83.17.3:17601"];
-const FLAGS: [&str; 4] = ["--segment-bytes", "8388608", "--snapshot-entries", "100"];
 /// The size of the largest file that is stored uncompressed, in bytes.
 const PLAIN_BYTES_MAX: u64 = 64 * 1024;
-
-struct Members {
-    running: Vec<Child>,
-    endpoints: Vec<Endpoint>,
-    client: Client,
-    dir: TempDir,
-    _lock: TcpListener,
-}
-
-async fn acquire_lock() -> TcpListener {
-    let start = Instant::now();
-    loop {
-        match TcpListener::bind(LOCK_ADDRESS) {
-            Ok(listener) => return listener,
-            Err(error) => {
-                assert!(start.elapsed() < WAIT_TIMEOUT, "{LOCK_ADDRESS} stays taken: {error}")
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-/// Builds a command that runs `holm` without the caller's `HOLM_` variables.
-pub(super) fn holm(program: &Path, args: &[&str]) -> Command {
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(|name| name.starts_with("HOLM_")) {
-            command.env_remove(name);
-        }
-    }
-    command.args(args).env("HOLM_LOG", "error");
-    command
-}
-
-/// Runs a command that must succeed, and returns its output.
-pub(super) fn succeeds(mut command: Command) -> String {
-    let output = command.output().expect("it ran");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {stderr}");
-    String::from_utf8(output.stdout).expect("text").trim_end().to_owned()
-}
 
 /// A file's name and contents.
 type NamedFile = (String, Vec<u8>);
@@ -78,8 +29,7 @@ fn copy(from: &Path, to: &Path, convert: &dyn Fn(&str, Vec<u8>) -> NamedFile) {
             copy(&path, &to.join(name), convert);
         } else {
             let (name, bytes) = convert(name, fs::read(&path).expect("readable"));
-            let file = File::options().write(true).create_new(true).mode(0o600).open(to.join(name));
-            file.and_then(|mut file| file.write_all(&bytes)).expect("written");
+            write_file(&to.join(name), bytes, 0o600);
         }
     }
 }
@@ -98,130 +48,94 @@ fn decompress(name: &str, bytes: Vec<u8>) -> NamedFile {
     }
 }
 
-impl Members {
-    async fn new() -> Self {
-        let http = free_ports(ADDRESSES.len()).expect("free ports").into_iter();
-        let http = http.map(|port| Endpoint::parse(&format!("127.0.0.1:{port}")).expect("sound"));
-        Self {
-            running: Vec::new(),
-            endpoints: http.collect(),
-            client: Client::new(),
-            dir: tempfile::tempdir().expect("a folder"),
-            _lock: acquire_lock().await,
-        }
-    }
+/// Returns a stopped cluster with a copy of the files in `directory`, and with free HTTP ports.
+fn load(directory: &Path) -> TestCluster {
+    let mut cluster = TestCluster::new(ADDRESSES.len(), "");
+    copy(directory, cluster.directory(), &decompress);
+    cluster.prelude = "export HOLM_SEGMENT_BYTES=8388608 HOLM_SNAPSHOT_ENTRIES=100".into();
+    cluster.ids().for_each(|id| cluster.set(id, "http", cluster.endpoint(id).to_string()));
+    cluster
+}
 
-    fn start(&mut self, program: &Path, extra_args: &[&str]) {
-        for (id, endpoint) in (1..).zip(&self.endpoints) {
-            let config = self.dir.path().join(format!("cluster/node{id}/holm.toml"));
-            let http = endpoint.to_string().replace("http://", "");
-            let mut command = holm(program, &["serve", "--http", &http, "--stop-with-stdin"]);
-            command.args(FLAGS).args(extra_args).arg("--config").arg(config).stdin(Stdio::piped());
-            self.running.push(command.spawn().expect("it starts"));
-        }
+/// Loads a stored cluster, and moves its members to free addresses. A member that does not respond
+/// at its address in the log is dialed at its address in the topology file.
+fn load_release(release: &Release) -> TestCluster {
+    println!("release {}", release.0);
+    let cluster = load(&release.golden("cluster"));
+    let mut topology = cluster.read("topology.toml");
+    for (id, stored) in (1..).zip(ADDRESSES) {
+        let address = free_address();
+        topology = topology.replace(stored, &address);
+        cluster.set(id, "listen", address);
     }
+    fs::write(cluster.path("topology.toml"), topology).unwrap();
+    cluster
+}
 
-    /// Stops all members cleanly.
-    fn stop(&mut self) {
-        self.running.iter_mut().for_each(|member| drop(member.stdin.take()));
-        for mut member in self.running.drain(..) {
-            assert!(member.wait().expect("it ended").success());
-        }
+fn shut_down(cluster: &mut TestCluster) {
+    (1..=3).for_each(|id| cluster.stop(id).unwrap());
+    assert_eq!([1, 2, 3].map(|id| cluster.wait_for_exit(id)), [Some(0); 3]);
+}
+
+/// Records the stored cluster with the release's binary, or with this build if it is the release.
+fn record(release: &Release) {
+    let (program, dir) = (release.binary().unwrap_or(PROGRAM.into()), tempfile::tempdir().unwrap());
+    let addresses = ADDRESSES.map(|address| format!("--address={address}"));
+    command(&program, "init --cluster kept --dir").arg(dir.path()).args(addresses).ok();
+    let mut cluster = load(dir.path());
+    cluster.program = program;
+    let mut cluster = cluster.bootstrap();
+    used::fill(&cluster);
+    if release.is_extended() {
+        extended::fill(&cluster);
     }
-
-    /// Records the stored cluster with the release's binary, or with this build if it is the
-    /// release.
-    async fn record(&mut self, release: &Release) {
-        let program = release.binary().unwrap_or(CURRENT_BUILD.into());
-        let cluster = self.dir.path().join("cluster");
-        let mut init = holm(&program, &["init", "--cluster", "kept", "--dir"]);
-        init.arg(&cluster).args(ADDRESSES.iter().flat_map(|address| ["--address", address]));
-        succeeds(init);
-        self.start(&program, &["--bootstrap"]);
-        used::fill(&self.client, &self.endpoints).await;
-        if release.is_extended() {
-            let files = cluster.join("courier");
-            extended::fill(&program, &files, &self.client, &self.endpoints).await;
-        }
-        let backup = self.dir.path().join("cluster.backup");
-        let mut command = holm(&program, &["backup", "--endpoint", &self.endpoints[0].to_string()]);
-        command.arg(&backup);
-        succeeds(command);
-        self.stop();
-        for id in 1..=ADDRESSES.len() {
-            fs::remove_file(cluster.join(format!("node{id}/data/lock"))).expect("removed");
-        }
-        let _ = fs::remove_dir_all(release.golden("cluster"));
-        copy(&cluster, &release.golden("cluster"), &compress);
-        fs::copy(&backup, release.golden("cluster.backup")).expect("kept");
-        fs::remove_dir_all(&cluster).expect("removed");
+    let backup = dir.path().join("backup");
+    cluster.holm(1, "backup").arg(&backup).ok();
+    shut_down(&mut cluster);
+    for path in cluster.ids().flat_map(|id| [cluster.data_of(id).join("lock"), cluster.log_of(id)])
+    {
+        fs::remove_file(path).unwrap();
     }
+    let _ = fs::remove_dir_all(release.golden("cluster"));
+    copy(cluster.directory(), &release.golden("cluster"), &compress);
+    fs::copy(backup, release.golden("cluster.backup")).unwrap();
+}
 
-    /// Checks that the members have all the data that the release stored.
-    async fn check(&self, release: &Release) {
-        used::check(&self.client, &self.endpoints).await;
-        if release.is_extended() {
-            let files = self.dir.path().join("cluster/courier");
-            extended::check(&files, &self.endpoints);
-        }
-    }
-
-    /// Returns the names of all metrics.
-    async fn metrics(&self) -> BTreeSet<String> {
-        let request = ClientRequest::get("/metrics");
-        let response =
-            self.client.send_with_retries(&self.endpoints, &request, WAIT_TIMEOUT).await.unwrap();
-        let text = String::from_utf8(response.body.to_vec()).expect("text");
-        let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-        types.filter_map(|line| line.split(' ').next()).map(String::from).collect()
+/// Starts the members, and checks that they have all the data that the release stored.
+fn start_and_check(cluster: &mut TestCluster, release: &Release) {
+    cluster.launch_all(Start::Join);
+    used::check(cluster);
+    if release.is_extended() {
+        extended::check(cluster);
     }
 }
 
-impl Drop for Members {
-    fn drop(&mut self) {
-        for member in &mut self.running {
-            // Nothing can be done if this fails.
-            let _ = member.kill().and_then(|()| member.wait());
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_cluster_opens_with_all_data() {
-    let mut metrics = BTreeSet::new();
+#[test]
+fn released_cluster_opens_with_all_data() {
+    let mut names = BTreeSet::new();
     for release in &RELEASES {
-        println!("release {}", release.0);
-        let mut members = Members::new().await;
         if release.is_being_recorded() {
-            members.record(release).await;
+            record(release);
         }
-        copy(&release.golden("cluster"), &members.dir.path().join("cluster"), &decompress);
-        members.start(Path::new(CURRENT_BUILD), &[]);
-        members.check(release).await;
+        let mut cluster = load_release(release);
+        start_and_check(&mut cluster, release);
         // Some metrics exist only once a feature is used.
-        metrics.extend(members.metrics().await);
-        members.stop();
+        let metrics = cluster.metrics(1);
+        let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        names.extend(types.filter_map(|line| line.split(' ').next()).map(String::from));
+        shut_down(&mut cluster);
     }
-    check_still_supported("metrics.txt", &metrics);
+    check_still_supported("metrics.txt", &names);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_backup_restores_all_data() {
+#[test]
+fn released_backup_restores_all_data() {
     for release in &RELEASES {
-        println!("release {}", release.0);
-        let mut members = Members::new().await;
-        let cluster = members.dir.path().join("cluster");
-        copy(&release.golden("cluster"), &cluster, &decompress);
-        let mut restore = holm(Path::new(CURRENT_BUILD), &["restore"]);
-        restore.arg(release.golden("cluster.backup"));
-        for id in 1..=ADDRESSES.len() {
-            let member = cluster.join(format!("node{id}"));
-            fs::remove_dir_all(member.join("data")).expect("removed");
-            restore.arg("--config").arg(member.join("holm.toml"));
-        }
-        succeeds(restore);
-        members.start(Path::new(CURRENT_BUILD), &[]);
-        members.check(release).await;
-        members.stop();
+        let mut cluster = load_release(release);
+        (1..=3).for_each(|id| cluster.wipe(id));
+        let mut restore = cluster.holm(1, &format!("restore {ALL_CONFIGS}"));
+        restore.arg(release.golden("cluster.backup")).ok();
+        start_and_check(&mut cluster, release);
+        shut_down(&mut cluster);
     }
 }

@@ -1,192 +1,124 @@
-//! [`Member`]: the process of a single-member cluster, with its log and files.
+//! [`Member`], a cluster of one member for tests of its HTTP port, and raw connections to that
+//! port.
 
-use holm::server::client::{Client, ClientRequest, Endpoint};
-use holm::server::cluster::free_ports;
-use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use crate::support::{RUNTIME, TestCluster, WAIT_TIMEOUT, poll, write_file};
+use holm::config::Start;
+use holm::server::access::Token;
+use holm::server::client::{Access, Client, ClientRequest};
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::ops::Deref;
 
-/// The timeout for an event that must eventually happen.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-const LAYOUT: &str = "HOLM_THREAD_LAYOUT";
-const PROGRAM: &str = env!("CARGO_BIN_EXE_holm");
-
-/// A running member. Dropping the value kills the process and removes its files.
+/// Member 1, with in-memory storage, insecure links and the log level `trace`.
 pub(crate) struct Member {
-    pub(crate) endpoint: Endpoint,
+    cluster: TestCluster,
     /// The member's HTTP address.
     pub(crate) address: String,
-    child: Child,
-    dir: TempDir,
 }
 
 impl Member {
-    /// Starts a member with these settings.
-    pub(crate) async fn start(settings: &str) -> Self {
-        Self::start_in(temp_dir(), "http", settings).await
+    pub(crate) fn start(settings: &str) -> Self {
+        Self::bootstrap(TestCluster::new(1, settings))
     }
 
-    /// Starts a member whose settings refer to files in `dir`.
-    pub(crate) async fn start_in(dir: TempDir, scheme: &str, settings: &str) -> Self {
-        let port = free_ports(1).expect("a free port")[0];
-        let address = format!("127.0.0.1:{port}");
-        let text = format!(
-            "cluster = \"local\"\nnode = 1\nstorage = \"memory\"\ninsecure = true\n\
-             allow_memory_majority = true\n\
-             http = \"{address}\"\nmembers = [{{ id = 1, island = \"here\" }}]\n\
-             islands = [{{ name = \"here\" }}]\n{settings}"
-        );
-        let config = dir.path().join("holm.toml");
-        fs::write(&config, text).expect("written");
-        let log = File::create(dir.path().join("log")).expect("made");
-        let mut command = command();
-        command.args(["serve", "--bootstrap", "--stop-with-stdin", "--config"]).arg(config);
-        // Pass on the caller's thread layout, unless the test sets one.
-        let layout = std::env::var_os(LAYOUT).filter(|_| !settings.contains("thread_layout"));
-        command.envs(layout.map(|layout| (LAYOUT, layout)));
-        command.env("HOLM_LOG", "trace").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
-        let child = command.spawn().expect("it starts");
-        let endpoint = Endpoint::parse(&format!("{scheme}://{address}")).expect("sound");
-        let mut member = Self { endpoint, address, child, dir };
-        member.wait_until_ready().await;
-        member
-    }
-
-    /// Waits until the member accepts connections and is the leader.
-    async fn wait_until_ready(&mut self) {
-        let start = Instant::now();
-        while !["leader term=", "accepting HTTP"].iter().all(|line| self.log().contains(line)) {
-            assert!(start.elapsed() < WAIT_TIMEOUT, "it does not come up:\n{}", self.log());
-            let ended = self.child.try_wait().expect("looked at");
-            assert!(ended.is_none(), "it ended ({ended:?}):\n{}", self.log());
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-
-    /// Returns the member's log so far.
-    pub(crate) fn log(&self) -> String {
-        let bytes = fs::read(self.dir.path().join("log")).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
-    }
-
-    /// Returns the text of the member's configuration file.
-    pub(crate) fn config(&self) -> String {
-        fs::read_to_string(self.dir.path().join("holm.toml")).expect("there")
-    }
-
-    /// Overwrites the member's configuration file.
-    pub(crate) fn configure(&self, text: &str) {
-        fs::write(self.dir.path().join("holm.toml"), text).expect("written");
-    }
-
-    /// Sends SIGHUP to the member.
-    pub(crate) fn send_sighup(&self) {
-        let process = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(process, rustix::process::Signal::HUP).expect("it runs");
+    /// Starts the member, and waits until it leads. Sends no request, which might need a token and
+    /// would count towards the limits.
+    pub(crate) fn bootstrap(mut cluster: TestCluster) -> Self {
+        let files = "secrets = \"secrets\"\nkey = \"member.key\"\ndata_dir = \"data\"";
+        let settings = "insecure = true\nstorage = 'memory'\nallow_memory_majority = true\n\
+                        election_timeout_ms = 20\nheartbeat_ms = 10";
+        cluster.configure(1, &cluster.config(1).replace(files, settings));
+        cluster.prelude = "export HOLM_LOG=trace".into();
+        cluster.launch_all(Start::Bootstrap);
+        cluster.wait_for_log(1, "member 1 leads");
+        cluster.wait_for_log(1, "accepting HTTP");
+        Self { address: cluster.endpoint(1).to_string(), cluster }
     }
 
     /// Returns the member's peak memory use in bytes, or its current use on systems other than
     /// Linux.
-    pub(crate) fn memory(&self) -> u64 {
-        let process = self.child.id().to_string();
-        let kib = if cfg!(target_os = "linux") {
-            let status = fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
-            let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-            line.expect("there").trim().trim_end_matches(" kB").to_owned()
-        } else {
-            let text = Command::new("ps").args(["-o", "rss=", "-p", &process]).output();
-            String::from_utf8(text.expect("it ran").stdout).expect("text").trim().to_owned()
-        };
-        kib.parse::<u64>().expect("a number") * 1024
+    pub(crate) fn peak_memory(&self) -> u64 {
+        if !cfg!(target_os = "linux") {
+            return self.own_memory_of(1).unwrap();
+        }
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child(1).id()));
+        let parse = |line: &str| line.strip_prefix("VmHWM:")?.replace("kB", "").trim().parse().ok();
+        status.unwrap().lines().find_map(parse).map(|kib: u64| kib * 1024).unwrap()
     }
 
-    /// Runs `holm`. Returns its exit code, standard output and standard error.
-    pub(crate) fn holm(&self, args: &[&str]) -> (i32, String, String) {
-        let output = command().args(args).stdin(Stdio::null()).output().expect("it ran");
-        let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
-        (output.status.code().expect("it ended"), text(output.stdout), text(output.stderr))
+    /// Writes a file in the directory in which commands run.
+    pub(crate) fn write_file(&self, name: &str, text: &str, mode: u32) {
+        write_file(&self.path(name), text, mode);
     }
 
-    /// Returns the path of a file in the member's directory.
-    pub(crate) fn file(&self, name: &str) -> String {
-        self.dir.path().join(name).into_os_string().into_string().expect("text")
-    }
-
-    /// Writes a file in the member's directory, and returns its path.
-    pub(crate) fn write_file(&self, name: &str, text: &str, mode: u32) -> String {
-        write_file(&self.dir, name, text, mode)
+    /// Sends a request with a token, and returns the response's status and body.
+    pub(crate) fn send_as(&self, token: &Token, request: &ClientRequest) -> (u16, String) {
+        let client = Client::with(Access { token: Some(token.clone()), tls: None });
+        let endpoints = self.endpoints();
+        let response = client.send_with_retries(&endpoints, request, WAIT_TIMEOUT);
+        let response = RUNTIME.block_on(response).unwrap();
+        (response.status.as_u16(), String::from_utf8(response.body.into()).unwrap())
     }
 
     /// Sends bytes, and reads until the member closes the connection.
-    pub(crate) async fn exchange(&self, bytes: &[u8]) -> String {
-        let mut stream = TcpStream::connect(&self.address).await.expect("connected");
+    pub(crate) fn exchange(&self, bytes: &[u8]) -> String {
+        let mut stream = connect(self);
         // The member may close the connection before everything is sent.
-        let _ = stream.write_all(bytes).await;
-        read_until_closed(stream).await
-    }
-
-    /// Returns the sum of a metric's samples whose labels contain `label`.
-    pub(crate) async fn metric(&self, client: &Client, name: &str, label: &str) -> u64 {
-        let response =
-            client.send(&self.endpoint, &ClientRequest::get("/metrics"), WAIT_TIMEOUT).await;
-        let text = String::from_utf8(response.expect("an answer").body.to_vec()).expect("text");
-        let samples = text.lines().filter(|line| line.starts_with(name) && line.contains(label));
-        let value = |line: &str| line.rsplit(' ').next()?.parse::<u64>().ok();
-        samples.filter_map(value).sum()
+        let _ = stream.write_all(bytes);
+        read_until_closed(&stream)
     }
 }
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        // Killing fails only if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+impl Deref for Member {
+    type Target = TestCluster;
+
+    fn deref(&self) -> &TestCluster {
+        &self.cluster
     }
 }
 
-/// Reads from a connection until it is closed.
-pub(crate) async fn read_until_closed(mut stream: TcpStream) -> String {
+/// Connects to the HTTP port of member 1.
+pub(crate) fn connect(cluster: &TestCluster) -> TcpStream {
+    let stream = TcpStream::connect(cluster.endpoint(1).to_string()).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream
+}
+
+/// Reads from a connection until it is closed or reset.
+pub(crate) fn read_until_closed(mut stream: &TcpStream) -> String {
     let mut bytes = Vec::new();
-    let mut chunk = [0; 4096];
-    // A reset also ends the connection.
-    while let Ok(count @ 1..) = with_timeout(stream.read(&mut chunk)).await {
-        bytes.extend_from_slice(&chunk[..count]);
-    }
+    let error = stream.read_to_end(&mut bytes).err().map(|error| error.kind());
+    assert_ne!(error, Some(ErrorKind::WouldBlock), "the connection stays open");
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-pub(crate) async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(WAIT_TIMEOUT, future).await.expect("it is not stuck")
-}
-
-pub(crate) fn temp_dir() -> TempDir {
-    tempfile::tempdir().expect("a folder")
-}
-
-pub(crate) fn write_file(dir: &TempDir, name: &str, text: &str, mode: u32) -> String {
-    let path = dir.path().join(name);
-    fs::write(&path, text).expect("written");
-    fs::set_permissions(&path, Permissions::from_mode(mode)).expect("set");
-    path.into_os_string().into_string().expect("text")
-}
-
-/// Returns the contents of a test certificate or key.
-pub(crate) fn certificate(name: &str) -> String {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/certificates");
-    fs::read_to_string::<PathBuf>(dir.join(name)).expect("there")
-}
-
-fn command() -> Command {
-    let mut command = Command::new(PROGRAM);
-    for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(|name| name.starts_with("HOLM_")) {
-            command.env_remove(name);
-        }
+/// Sends a GET request on an open connection, and reads one response with a JSON body. `headers`
+/// are complete lines.
+pub(crate) fn get(mut stream: &TcpStream, path: &str, headers: &str) -> String {
+    let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\n{headers}\r\n");
+    stream.write_all(request.as_bytes()).unwrap();
+    let (mut response, mut byte) = (String::new(), [0]);
+    while !response.ends_with("}\n") {
+        stream.read_exact(&mut byte).expect(&response);
+        response.push(byte[0].into());
     }
-    command
+    response
+}
+
+/// Waits for a response on any of these connections, and reads until that connection is closed.
+pub(crate) fn first_response(streams: &[TcpStream]) -> String {
+    streams.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let find = || streams.iter().find(|stream| matches!(stream.peek(&mut [0]), Ok(1)));
+    let stream = poll(find, Option::is_some).unwrap();
+    stream.set_nonblocking(false).unwrap();
+    read_until_closed(stream)
+}
+
+/// Opens one idle connection more than `limit`. Returns the first rejection, and the connections.
+pub(crate) fn exceed_connection_limit(
+    cluster: &TestCluster,
+    limit: usize,
+) -> (String, Vec<TcpStream>) {
+    let streams: Vec<_> = (0..=limit).map(|_| connect(cluster)).collect();
+    (first_response(&streams), streams)
 }

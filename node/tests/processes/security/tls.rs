@@ -1,105 +1,94 @@
 //! TLS: which certificates clients and members trust.
 
-use super::member::{Member, certificate, temp_dir, write_file};
+use super::member::Member;
 use super::{entry, new_token};
-use tempfile::TempDir;
+use crate::support::{Run, TestCluster, assert_contains, poll, write_file};
+use std::fs;
 
-/// Writes the certificate files for a member and its clients. Returns their directory and the
-/// member's settings.
-pub(crate) fn files() -> (TempDir, String) {
-    let dir = temp_dir();
-    for name in ["authority", "untrusted", "member", "client", "foreign"] {
-        write_file(&dir, &format!("{name}.pem"), &certificate(&format!("{name}.pem")), 0o644);
+pub(crate) const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates");
+/// The flags of clients that trust the member: without a certificate, with one from the member's
+/// CA, and with one from another CA.
+pub(super) const TRUSTING: &str = "--ca authority.pem";
+pub(super) const CLIENT: &str = "--ca authority.pem --cert client.pem --cert-key client.key";
+pub(super) const FOREIGN: &str = "--ca authority.pem --cert foreign.pem --cert-key foreign.key";
+
+/// Returns a stopped member with TLS, whose cluster's directory has all test certificates.
+fn create(settings: &str) -> TestCluster {
+    let settings = format!("tls_cert = '../member.pem'\ntls_key = '../member.key'\n{settings}");
+    let cluster = TestCluster::new(1, &settings);
+    for file in fs::read_dir(CERTIFICATES).unwrap().map(Result::unwrap) {
+        let name = file.file_name().into_string().unwrap();
+        let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
+        write_file(&cluster.path(&name), fs::read(file.path()).unwrap(), mode);
     }
-    for name in ["member", "client", "foreign"] {
-        write_file(&dir, &format!("{name}.key"), &certificate(&format!("{name}.key")), 0o600);
-    }
-    let settings = "tls_cert = \"member.pem\"\ntls_key = \"member.key\"\n".into();
-    (dir, settings)
+    fs::copy(cluster.path("authority.pem"), cluster.path("clients.pem")).unwrap();
+    cluster
 }
 
-/// Runs `holm counter add n` with these flags, whose values are files in the member's directory.
-pub(super) fn add(member: &Member, flags: &[(&str, &str)]) -> (i32, String, String) {
-    let endpoint = member.endpoint.to_string();
-    let mut args: Vec<String> =
-        ["counter", "add", "n", "--endpoint", &endpoint, "--timeout", "5s"].map(Into::into).into();
-    for (flag, name) in flags {
-        args.push((*flag).into());
-        args.push(member.file(name));
-    }
-    let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    member.holm(&args)
+pub(crate) fn start(settings: &str) -> Member {
+    Member::bootstrap(create(settings))
 }
 
-#[tokio::test]
-async fn tls_client_must_trust_certificate() {
+pub(crate) fn url(member: &Member) -> String {
+    format!("https://{}", member.address)
+}
+
+/// Runs `holm counter add n` with these flags, and returns its output.
+pub(super) fn add(member: &Member, flags: &str) -> String {
+    let line = format!("counter add n --endpoint {} {flags}", url(member));
+    member.holm(1, &line).ok_without_warning()
+}
+
+/// Asserts that `holm counter add n` with these flags fails for this reason. The command retries a
+/// failed handshake until its timeout, so the timeout starts short and grows on a slow machine.
+#[track_caller]
+pub(super) fn assert_rejected(member: &Member, flags: &str, reason: &str) {
+    let (line, mut timeout_ms) = (format!("counter add n --endpoint {} {flags}", url(member)), 0);
+    let attempt = || {
+        timeout_ms += 25;
+        member.holm(1, &format!("{line} --timeout {timeout_ms}ms")).fails(1, "holm: ")
+    };
+    assert_eq!(poll(attempt, |outcome| outcome.stderr.contains(reason)).stdout, "");
+}
+
+#[test]
+fn tls_client_must_trust_certificate() {
     let token = new_token();
-    let (dir, settings) = files();
-    write_file(&dir, "token", token.reveal(), 0o600);
-    let settings = settings + &entry("operator", "write", &token);
-    let member = Member::start_in(dir, "https", &settings).await;
-    let (authority, token) = (("--ca", "authority.pem"), ("--token-file", "token"));
-    assert_eq!(add(&member, &[authority, token]), (0, "1\n".into(), String::new()));
-    let (code, _, error) = add(&member, &[("--ca", "untrusted.pem"), token]);
-    assert!(code == 1 && error.contains("UnknownIssuer"), "{error}");
-    let (code, _, error) = add(&member, &[token]);
-    assert!(code == 1 && error.contains("--ca"), "{error}");
-    let (code, _, error) = add(&member, &[authority]);
-    assert!(code == 1 && error.contains("unauthorized"), "{error}");
+    let member = start(&entry("operator", "write", &token));
+    member.write_file("token", token.reveal(), 0o600);
+    assert_eq!(add(&member, "--ca authority.pem --token-file token"), "1\n");
+    assert_rejected(&member, "--ca untrusted.pem --token-file token", "UnknownIssuer");
+    assert_rejected(&member, "--token-file token", "--ca");
+    assert_rejected(&member, TRUSTING, "unauthorized");
     // A plaintext request is not served.
-    let response = member.exchange(b"GET /health/live HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    let response = member.exchange(b"GET /health/live HTTP/1.1\r\nhost: a\r\n\r\n");
     assert!(!response.contains("HTTP/1.1 200"), "{response}");
 }
 
-#[tokio::test]
-async fn ca_selects_tls_without_scheme() {
-    let (dir, settings) = files();
-    let member = Member::start_in(dir, "https", &settings).await;
-    let flags = ["--endpoint", &member.address, "--ca", &member.file("authority.pem")];
-    for command in [&["status"][..], &["kv", "list"]] {
-        let (code, _, error) = member.holm(&[command, &flags].concat());
-        assert_eq!(code, 0, "{command:?}: {error}");
+#[test]
+fn ca_selects_tls_without_scheme() {
+    let member = start("");
+    for command in ["status", "kv list"] {
+        member.holm(1, &format!("{command} --endpoint {} {TRUSTING}", member.address)).ok();
     }
 }
 
-#[tokio::test]
-async fn client_cert_from_other_ca_is_rejected() {
-    let (dir, settings) = files();
-    let settings = settings + "tls_client_ca = \"authority.pem\"\n";
-    let member = Member::start_in(dir, "https", &settings).await;
-    let authority = ("--ca", "authority.pem");
-    let own = [authority, ("--cert", "client.pem"), ("--cert-key", "client.key")];
-    assert_eq!(add(&member, &own), (0, "1\n".into(), String::new()));
-    for refused in [
-        &[authority][..],
-        &[authority, ("--cert", "foreign.pem"), ("--cert-key", "foreign.key")],
-        // A certificate for servers is not valid for clients.
-        &[authority, ("--cert", "member.pem"), ("--cert-key", "member.key")],
-    ] {
-        let (code, out, error) = add(&member, refused);
-        assert_eq!((code, out.as_str()), (1, ""), "{refused:?}: {error}");
+#[test]
+fn client_cert_from_other_ca_is_rejected() {
+    let member = start("tls_client_ca = '../clients.pem'");
+    assert_eq!(add(&member, CLIENT), "1\n");
+    // A certificate for servers is not valid for clients.
+    for flags in [TRUSTING, FOREIGN, &CLIENT.replace("client", "member")] {
+        assert_rejected(&member, flags, "alert");
     }
-    assert_eq!(
-        add(&member, &own),
-        (0, "2\n".into(), String::new()),
-        "no rejected request was applied"
-    );
+    assert_eq!(add(&member, CLIENT), "2\n", "no rejected request was applied");
 }
 
-#[tokio::test]
-async fn invalid_tls_files_are_named() {
-    let (dir, _) = files();
-    write_file(&dir, "open.key", &certificate("member.key"), 0o644);
-    write_file(&dir, "empty.pem", "", 0o644);
-    let at = |name: &str| dir.path().join(name).to_str().expect("text").to_owned();
-    let config = write_file(
-        &dir,
-        "holm.toml",
-        "cluster = \"a\"\nnode = 1\nstorage = \"memory\"\ninsecure = true\n\
-         http = \"127.0.0.1:1\"\nmembers = [{ id = 1, island = \"a\" }]\n\
-         islands = [{ name = \"a\" }]\n",
-        0o644,
-    );
+#[test]
+fn invalid_tls_files_are_named() {
+    let cluster = create("");
+    write_file(&cluster.path("open.key"), cluster.read("member.key"), 0o644);
+    write_file(&cluster.path("empty.pem"), "", 0o644);
     for (cert, key, expected) in [
         ("member.pem", "open.key", "tls_key: "),
         ("member.pem", "client.key", "tls_cert: "),
@@ -107,11 +96,7 @@ async fn invalid_tls_files_are_named() {
         ("empty.pem", "member.key", "there is no certificate"),
         ("nowhere.pem", "member.key", "nowhere.pem is invalid"),
     ] {
-        let args = ["serve", "--config", &config, "--tls-cert", &at(cert), "--tls-key", &at(key)];
-        let output = std::process::Command::new(env!("CARGO_BIN_EXE_holm")).args(args).output();
-        let output = output.expect("it ran");
-        let error = String::from_utf8(output.stderr).expect("text");
-        assert_eq!(output.status.code(), Some(2), "{error}");
-        assert!(error.contains(expected) && error.contains("holm.toml: "), "{cert} {key}: {error}");
+        let serve = format!("serve --config node1/holm.toml --tls-cert {cert} --tls-key {key}");
+        assert_contains(&cluster.holm(1, &serve).fails(2, expected).stderr, "holm.toml: ");
     }
 }
