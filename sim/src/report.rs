@@ -226,6 +226,7 @@ impl World {
 /// keywords. The names appear in the JSON output of sweeps.
 const NODE_EVENTS: &[&str] = &[
     "TTLs that spanned leaders",
+    "batches while a member is down",
     "answers in a claim's name",
     "backups taken",
     "batches",

@@ -18,7 +18,7 @@ use crate::node_sim::context::{RunState, conditions, configurations, findings, w
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::plan::Plan;
 use crate::node_sim::scenarios::{
-    address_change, divergence, idle_expiry, old_cluster, site_failures, stability,
+    address_change, divergence, first_use, idle_expiry, old_cluster, site_failures, stability,
 };
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
 use crate::node_sim::workloads::{claims, watches};
@@ -239,6 +239,9 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     }
     if is_selected(4, 2) {
         address_change::check(plan, members).await;
+    }
+    if is_selected(4, 3) && plan.witness().is_none() {
+        first_use::check(members).await;
     }
     if is_selected(4, 0) {
         idle_expiry::check(members).await;

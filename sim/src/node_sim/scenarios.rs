@@ -2,6 +2,7 @@
 
 pub(crate) mod address_change;
 pub(crate) mod divergence;
+pub(crate) mod first_use;
 pub(crate) mod idle_expiry;
 pub(crate) mod old_cluster;
 pub(crate) mod recovery;

@@ -58,7 +58,7 @@ pub(crate) async fn check(members: &[Member]) {
 
 /// Waits about ten seconds for a leader that can serve a read. Returns `None` on timeout, or if an
 /// invariant has been violated.
-async fn wait_for_leader(members: &[Member]) -> Option<(&Member, Node<Register>)> {
+pub(super) async fn wait_for_leader(members: &[Member]) -> Option<(&Member, Node<Register>)> {
     for _ in 0..200 {
         let running = members.iter().filter_map(|member| Some((member, member.running()?)));
         for (member, node) in running {

@@ -40,7 +40,7 @@ impl NodeClient {
                     self.retry_batch(call.at, commands, options, &applied).await;
                 }
             }
-            // The first batch needs all voters, and a leadership may end.
+            // A member may never have confirmed its capabilities, and a leadership may end.
             Err(Error::OldMember { .. } | Error::NotLeader { .. }) => {}
             Err(error) => self.check_error(node.id(), &error),
         }

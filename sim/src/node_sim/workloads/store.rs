@@ -278,7 +278,7 @@ impl NodeClient {
             }
             Error::TooLarge { bytes, limit, .. } if bytes > limit => {}
             Error::ClaimOver if method.fence.is_some() => count_event("store writes fenced off"),
-            // The first command of an extension needs a response from every member.
+            // A member may never have confirmed its capabilities.
             Error::OldMember { .. } => return self.should_continue(),
             _ => {
                 self.check_error(member, error);
