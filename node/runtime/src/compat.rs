@@ -1,10 +1,17 @@
-//! The former names of released items, as hidden aliases, so that programs written for an earlier
-//! release still compile. Holm's own code uses only the current names.
+//! What exists only for earlier releases: old names, as hidden aliases, and old encodings.
 //!
-//! Each submodule holds the aliases for the public module of the same name, which re-exports them.
+//! Elsewhere in this crate, an *older version* is one that lacks the feature in question:
+//!
+//! | since | features |
+//! |---|---|
+//! | 0.1.1 | cancellation of calls |
+//! | 0.1.2 | announcements, batches, founding epochs, state format 4, `JoinWithExtension` |
+//! | 0.1.2 | the call for a log's last entry, and that entry in an empty repair offer |
+//! | 0.1.3 | reports, `JoinEncrypted`, a second snapshot with the same index |
 
 pub(crate) mod capabilities;
 pub(crate) mod courier_requests;
+mod fields;
 pub(crate) mod join_requests;
 pub(crate) mod records;
 
@@ -163,5 +170,3 @@ mod cluster_and_storage_methods {
         }
     }
 }
-
-mod fields;

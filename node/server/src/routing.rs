@@ -40,8 +40,8 @@ pub struct Options {
     pub redirect: Option<Redirect>,
     /// The duration of the claim (an exclusive lease) that a member acquires on a key before it
     /// serves requests for the key, so that no two members serve the key at the same time. At least
-    /// [`CLAIM_TIME_MIN`](holm_runtime::rendezvous::CLAIM_TIME_MIN). With `None`, keys are not claimed,
-    /// and two members may serve the same key while members fail or return. Default: 10 s.
+    /// [`CLAIM_TIME_MIN`](holm_runtime::rendezvous::CLAIM_TIME_MIN). With `None`, keys are not
+    /// claimed, and two members may serve the same key while members fail or return. Default: 10 s.
     pub claim: Option<Duration>,
     /// The idle timeout of a claim: how long the claim is still renewed after the last request for
     /// its key. Default: 5 min.

@@ -58,7 +58,8 @@ fn simulator_calls_every_public_method() {
     // Without comments and white space, because rustfmt breaks chains of calls.
     let lines = files("sim/src/node_sim").flat_map(|text| text.lines().map(str::trim));
     let simulator: String = lines.filter(|line| !line.starts_with("//")).collect();
-    let methods: Vec<_> = files("node/runtime/src").flat_map(|text| public_methods(text)).collect();
+    let library = ["node/runtime/src", "node/store/src"].into_iter().flat_map(files);
+    let methods: Vec<_> = library.flat_map(|text| public_methods(text)).collect();
     let mut uncalled = BTreeSet::new();
     for (owner, receivers) in RECEIVERS {
         let names: Vec<_> = methods.iter().filter(|method| method.0 == owner).collect();

@@ -169,7 +169,8 @@ async fn fetch_couriers(client_args: &ClientArgs) -> Result<Vec<Summary>, Failur
     Ok(list.couriers)
 }
 
-/// Fetches the details of a courier. Returns `None` if the member refuses, as version 0.1.1 does.
+/// Fetches the details of a courier. Returns `None` if the member refuses, as an older version
+/// does.
 async fn fetch_details(
     client_args: &ClientArgs,
     name: &str,

@@ -64,9 +64,9 @@ pub(crate) enum ControlMessage {
     /// The leader reports each member's progress.
     Overview(Overview),
     /// The sender's timeouts and priority. It is encoded as the response to a call that no member
-    /// makes, so that versions 0.1.0 and 0.1.1 ignore it without a warning.
+    /// makes, so that older versions ignore it without a warning.
     Announcement(Announcement),
-    /// The sender's epoch, and its Raft core's report. Versions up to 0.1.2 ignore it likewise.
+    /// The sender's epoch, and its Raft core's report. Older versions ignore it likewise.
     Report(Epoch, Report),
     /// The sender's log is corrupt, and the sender requests the entries in this range.
     RepairRequest(RangeInclusive<Index>),
@@ -86,7 +86,7 @@ pub(crate) enum ControlMessage {
     /// A remote procedure call.
     Call(CallNumber, Call),
     Response(CallNumber, RpcResponse),
-    /// The caller no longer waits for the response to this call. Version 0.1.0 ignores this
+    /// The caller no longer waits for the response to this call. An older version ignores this
     /// message.
     CallCancelled(CallNumber),
 }
@@ -116,7 +116,7 @@ pub(crate) struct RepairOffer {
     /// Whether the sender is the leader and all offered entries are committed.
     pub(crate) committed: bool,
     /// The entry that precedes the offered ones in the sender's log. In an empty offer, this is the
-    /// last entry of the sender's log, or zero if the sender runs version 0.1.1 or older.
+    /// last entry of the sender's log, or zero if the sender runs an older version.
     pub(crate) before: EntryId,
     pub(crate) entries: Vec<Entry>,
 }
@@ -142,8 +142,8 @@ pub(crate) enum Call {
     Capabilities,
     /// A non-empty request for the called member's maintenance task.
     Maintenance(Bytes),
-    /// A request for the id of the last entry in the called member's log. Versions 0.1.0 and 0.1.1
-    /// do not respond.
+    /// A request for the id of the last entry in the called member's log. Older versions do not
+    /// respond.
     LastEntry,
 }
 

@@ -25,13 +25,13 @@ pub(crate) enum JoinRequest {
     /// Requests the incarnation that holds the sender's node id in the committed configuration.
     Occupant,
     /// Like `Join`, but also names the newest `Extension` (group of key-value store commands) that
-    /// the sender supports. Versions 0.1.0 and 0.1.1 refuse this request with [`OTHER_VERSION`].
-    /// `version` is the newest version of the application's state, if the sender knows it.
+    /// the sender supports. Older versions refuse this request with [`OTHER_VERSION`]. `version` is
+    /// the newest version of the application's state, if the sender knows it.
     JoinWithExtension { ticket: String, info: Vec<u8>, extension: u8, version: Option<u32> },
     /// The credential of a member that may not be in the receiver's log yet.
     Credential(Credential),
     /// Like `JoinWithExtension`, with a ticket that only a data member can decrypt, and only for
-    /// this sender. Versions before 0.1.3 refuse this request with [`OTHER_VERSION`].
+    /// this sender. Older versions refuse this request with [`OTHER_VERSION`].
     JoinEncrypted { ticket: [u8; 16], info: Vec<u8>, extension: u8, version: Option<u32> },
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn mark_witness(configuration: Configuration) -> Configuration {
 
 /// Derives the epoch of a new cluster, the number by which members recognize that they share a
 /// history, from the incarnations of the founding members. Incarnations are random, so the epoch
-/// differs from that of any other cluster. Clusters formed by version 0.1.0 or 0.1.1 have
+/// differs from that of any other cluster. Clusters formed by an older version have
 /// [`Epoch::FIRST`].
 pub(crate) fn first_epoch(members: impl Iterator<Item = MemberId>) -> Epoch {
     let incarnations: Vec<u8> = members.flat_map(|id| id.incarnation.0.to_le_bytes()).collect();

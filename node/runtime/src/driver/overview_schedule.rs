@@ -13,8 +13,8 @@ const LEARNER_BYTES_PER_SLOT: u64 = 25;
 const VOTER_BYTES_PER_SLOT: u64 = 200;
 /// The number of times that the pause doubles while the overview stays the same.
 const DOUBLINGS_MAX: u32 = 4;
-/// The number of slots in which a member gets every overview after it has connected. Versions up to
-/// 0.1.2 need ten overviews to detect that their disk was rolled back.
+/// The number of slots in which a member gets every overview after it has connected. Older versions
+/// need ten overviews to detect that their disk was rolled back.
 const BURST_SLOTS: u64 = 20;
 
 /// The latest overview, and what each member was sent.

@@ -1,8 +1,8 @@
 //! The driver's part in detecting rollbacks and divergences, whose rules are in the Raft core: it
 //! carries the core's reports, stores the history and the alarms, and stops a rolled-back member.
 //!
-//! Versions up to 0.1.2 ignore reports. Each request is therefore followed by a status call to
-//! which only those versions respond, and the status substitutes for the report.
+//! Older versions ignore reports. Each request is therefore followed by a status call to which only
+//! those versions respond, and the status substitutes for the report.
 
 use super::context::Context;
 use super::file_writer::FileWriter;

@@ -352,7 +352,7 @@ impl StatusPublisher {
             let rollback = cx.raft.rollbacks().find(|(id, _)| *id == member.id);
             if node != cx.me.node && (schedule.take_turn(node, *role, slot) || rollback.is_some()) {
                 let mut overview = overview.clone();
-                // A version up to 0.1.2 learns of its rollback only from its match index.
+                // An older version learns of its rollback only from its match index.
                 if let (Some((_, rollback)), Some(matched)) =
                     (rollback, overview.matched.get_mut(&node))
                 {

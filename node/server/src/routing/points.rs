@@ -58,8 +58,8 @@ impl<S: StateMachine> Clone for Point<S> {
 ///
 /// A request with a key goes to the member that holds a claim (an exclusive lease) on the key,
 /// according to the local state. If the key is unclaimed, the request goes to the first reachable
-/// member in the key's [`order`](holm_runtime::rendezvous::Placement::order). The chosen member claims the
-/// key and serves the request, with a [`Point`] in the request's extensions.
+/// member in the key's [`order`](holm_runtime::rendezvous::Placement::order). The chosen member
+/// claims the key and serves the request, with a [`Point`] in the request's extensions.
 ///
 /// If the chosen member reports that another member holds the key, the request is forwarded to that
 /// holder. If the holder cannot serve the request either, the client receives a `503` whose

@@ -3,7 +3,7 @@
 //! section 7.6.1) are not forwarded.
 //!
 //! Versions 1 and 2 have the same layout. Version 2 marks the request of a client with a restricted
-//! token. Holm 0.1.0 and 0.1.1 reject that version, and so can't ignore the token's limits.
+//! token. Older versions reject that version, and so can't ignore the token's limits.
 
 use crate::web::access::ForwardedClient;
 use axum::body::Body;

@@ -32,7 +32,7 @@ pub(crate) struct Problem {
     error: &'static str,
     detail: String,
     hint: Box<str>,
-    /// A copy of `hint`, under the name that clients of versions 0.1.0 and 0.1.1 read.
+    /// A copy of `hint`, under the name that clients of older versions read.
     #[serde(rename = "mend")]
     legacy_hint: Box<str>,
     /// The name of the limit that was reached, if any.

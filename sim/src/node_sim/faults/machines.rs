@@ -7,6 +7,7 @@ use crate::node_sim::context::findings::count_event;
 use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
+use holm_runtime::cluster::route::Route;
 use holm_wal::SimDisk;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -170,9 +171,9 @@ impl Nemesis {
         let status = member.status();
         let others = self.members.iter().filter(|other| other.node != member.node);
         // The member is a relay if another member's status shows a route (`reached`) through it.
-        let via_member = format!("via {}", member.node);
+        let via_member = Route::Via(member.node);
         let mut peers = others.filter_map(Member::status).flat_map(|status| status.members);
-        if peers.any(|member| member.reached == via_member) {
+        if peers.any(|member| member.route() == via_member) {
             count_event("relays that died");
         }
         if status.is_some_and(|status| status.role() == Role::Leader) {

@@ -59,7 +59,7 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
 fn has_link_to_leader(node: &Node<Register>) -> bool {
     let status = node.status_now();
     let leader = status.members.iter().find(|member| Some(member.node) == status.leader);
-    leader.is_some_and(|leader| ["direct", "inbound"].contains(&leader.reached.as_str()))
+    leader.is_some_and(|leader| leader.route().is_direct())
 }
 
 /// Proposes commands in sequence, and returns the number of the first with an unknown outcome.

@@ -83,7 +83,7 @@ async fn roll_back(members: &[&Member], voters: &[u64], random: &mut Random) -> 
     if random.one_in(3) {
         corrupt_newest_segment(&reverted.disk(), random);
     }
-    let is_connected = |peer: &&Member| sees(peer, &|status| status.reached != "not connected");
+    let is_connected = |peer: &&Member| sees(peer, &|status| status.route().is_connected());
     wait_for(|| !quorum.iter().any(is_connected)).await?;
     let (mut first, mut second) = quorum.split_at(1);
     if random.one_in(3) && !lagging.is_empty() {

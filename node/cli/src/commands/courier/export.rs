@@ -60,7 +60,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ExportArgs) -> Result<(
         let earlier = find_own_bundles(args, key_pair.public());
         let from = format!("&from={}", key_pair.public());
         let written = match write_bundle(client_args, args, &key_pair, &from).await {
-            // The member runs version 0.1.1.
+            // The member runs an older version.
             Err(failure) if failure.message.contains("unknown parameter `from`") => {
                 write_bundle(client_args, args, &key_pair, "").await?
             }

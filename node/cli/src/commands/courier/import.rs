@@ -233,8 +233,8 @@ impl Importer<'_> {
         drop(chunk);
         let response = match with_checks {
             Some(request) => match send(request).await? {
-                // A member that runs Holm 0.1.1 rejects the appended checks as trailing bytes, so
-                // resend the chunk without them.
+                // An older member rejects the appended checks as trailing bytes, so resend the
+                // chunk without them.
                 response if is_trailing_bytes_error(response.status, &response.body) => {
                     send(plain_request).await?
                 }
@@ -406,8 +406,8 @@ impl Importer<'_> {
     }
 }
 
-/// Returns whether a member rejected the request because of trailing bytes after the chunk, as
-/// version 0.1.1 does.
+/// Returns whether a member rejected the request because of trailing bytes after the chunk, as an
+/// older version does.
 fn is_trailing_bytes_error(status: StatusCode, body: &[u8]) -> bool {
     status == StatusCode::BAD_REQUEST && String::from_utf8_lossy(body).contains("left over")
 }

@@ -475,7 +475,7 @@ fn is_unrouted(member: &MemberStatus) -> bool {
 }
 
 /// Returns the member's epoch, or `None` before the first recovery or restore. Until then the first
-/// four digits are 0, and versions 0.1.0 and 0.1.1 report random digits after them.
+/// four digits are 0, and older versions report random digits after them.
 fn recovered_epoch(status: &Status) -> Option<&str> {
     status.epoch.as_deref().filter(|epoch| !epoch.starts_with("0000"))
 }

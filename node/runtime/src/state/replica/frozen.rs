@@ -25,8 +25,8 @@ use std::io::{self, ErrorKind, Read, Write};
 /// ```
 ///
 /// Format version 2 had no system state and can still be read. Version 4 is written for a state
-/// that uses features which Holm 0.1.0 and 0.1.1 lack, so that those releases reject it. Version 4
-/// has the same layout as version 3, but allows no bytes after the state machine.
+/// that uses features which older versions lack, so that those releases reject it. Version 4 has
+/// the same layout as version 3, but allows no bytes after the state machine.
 pub(crate) struct Frozen<T> {
     own: OwnState,
     state: T,

@@ -260,8 +260,8 @@ impl ChangesQuery {
             _ => Consistency::Local,
         };
         // In the middle of a listing, this member must be at least as current as the client's
-        // previous page. A cursor issued by Holm 0.1.1 does not record that page's revision, so the
-        // first read uses the requested consistency level instead of a local read.
+        // previous page. A cursor issued by an older version does not record that page's revision,
+        // so the first read uses the requested consistency level instead of a local read.
         let may_lack_min_revision = !cursor.is_complete() && self.min_revision == cursor.revision();
         let mut consistency =
             if may_lack_min_revision { self.consistency } else { local_consistency };
@@ -407,9 +407,8 @@ const GENERATION_BITS: u32 = 32;
 ///   keys imported from a remote cluster are replaced. The upper 32 bits hold `min_revision` minus
 ///   the position's revision.
 ///
-/// `min_revision` has no field of its own for the sake of rolling upgrades. A member that runs Holm
-/// 0.1.1 would reject a new field with status 400, but only restarts the listing for an unknown
-/// generation.
+/// `min_revision` has no field of its own for the sake of rolling upgrades. An older member would
+/// reject a new field with status 400, but only restarts the listing for an unknown generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SinceCursor {
     /// The cluster's epoch when the cursor was issued. Revisions of different epochs are not

@@ -88,8 +88,7 @@ impl Grant {
         self.couriers.as_deref()
     }
 
-    /// Returns whether the grant is more than a plain [`Role`], and so unknown to versions 0.1.0
-    /// and 0.1.1.
+    /// Returns whether the grant is more than a plain [`Role`], and so unknown to older versions.
     pub(crate) fn is_restricted(&self) -> bool {
         self.role == TokenRole::Courier || self.prefixes.is_some()
     }

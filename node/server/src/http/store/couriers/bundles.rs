@@ -35,8 +35,8 @@ use tokio::sync::mpsc;
 /// concurrent export for the same courier commits its checkpoint first.
 const EXPORT_ATTEMPTS_MAX: usize = 32;
 
-/// Optional rollback checks that follow the first chunk of a bundle in an import request. Version
-/// 0.1.1 rejects a request that contains them with status 400.
+/// Optional rollback checks that follow the first chunk of a bundle in an import request. An older
+/// version rejects a request that contains them with status 400.
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct ImportChecks {
@@ -111,7 +111,7 @@ async fn contents_with_checkpoint(
             Ok(Err(CourierError::ConcurrentPack)) => {}
             Ok(Err(refusal)) => return Err(refusal.into()),
             // The checkpoint can't be committed: a member may be too old to support the command, or
-            // the disk is full. Export without a checkpoint, as Holm 0.1.1 does. Read again,
+            // the disk is full. Export without a checkpoint, as an older version does. Read again,
             // because `contents` already includes the uncommitted checkpoint.
             Err(Error::OldMember { .. } | Error::DiskFull) => {
                 tracing::info!("courier {name}: exporting a bundle without a checkpoint");

@@ -33,7 +33,7 @@ pub struct RequestPage {
 pub struct RequestEntry {
     #[doc(hidden)]
     pub request: u64,
-    /// Absent from the responses of version 0.1.1.
+    /// Absent from the responses of an older version.
     #[serde(default)]
     #[doc(hidden)]
     pub outcome: RequestOutcome,
