@@ -93,6 +93,12 @@ impl MemoryNetwork {
         self.faults.send_modify(|faults| (faults.cuts, faults.resets) = Default::default());
     }
 
+    /// Makes the current listener at `address` reachable at `alias` too.
+    pub fn add_alias(&self, alias: &str, address: &str) {
+        let listeners = &mut self.state().listeners;
+        listeners.insert(alias.into(), listeners[address].clone());
+    }
+
     /// Shapes the existing and future connections that `host` dials.
     pub fn set_shape(&self, host: u64, shape: Shape) {
         self.state().shapes.insert(host, shape);

@@ -1,10 +1,11 @@
 //! Connection floods and slow handshakes from unknown peers. They must stay within the resource
 //! limits, and must not affect the links between members.
 
-use super::memory_network::{MemoryNetwork, stream};
+use super::flood_listener::FloodListener;
 use super::*;
 use crate::RefusalReason;
 use crate::config::TIMEOUT_FACTOR_MAX;
+use crate::memory_network::stream;
 use crate::network::{BoxFuture, Listener, Network};
 use std::sync::atomic::Ordering;
 use tokio::io::{AsyncWrite, duplex};
@@ -14,8 +15,8 @@ use tokio::time::Instant;
 const FLOOD_CONNECTIONS: usize = 10_000;
 
 /// Starts members 1 and 2 with an encrypted link over the in-memory listener of member 2.
-async fn connected_pair() -> (Endpoint, Endpoint, MemoryNetwork) {
-    let network = MemoryNetwork::default();
+async fn connected_pair() -> (Endpoint, Endpoint, FloodListener) {
+    let network = FloodListener::default();
     let two = encrypted_config(member(2), None, vec![awaited_peer(1)]);
     let two = Config { listener: Some(Box::new(network.clone())), ..two };
     let mut two = Endpoint::start(two);
@@ -129,7 +130,7 @@ enum SlowAt {
 
 /// Runs a handshake that becomes slow at the point `slow_at`. Returns the time until the member
 /// closed the connection.
-async fn slow_handshake(network: &MemoryNetwork, slow_at: SlowAt, number: u64) -> Duration {
+async fn slow_handshake(network: &FloodListener, slow_at: SlowAt, number: u64) -> Duration {
     let three = member(3);
     let started_at = Instant::now();
     let mut raw = network.connect(&format!("203.0.113.{number}"));

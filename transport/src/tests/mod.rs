@@ -3,13 +3,13 @@
 
 mod corpora;
 mod encrypted;
+mod flood_listener;
 mod floods;
 mod golden;
 mod hostile;
 mod hostile_relay;
 mod islands;
 mod links;
-mod memory_network;
 mod non_members;
 mod slow_links;
 

@@ -2,120 +2,30 @@
 //! in-memory network whose buffers are unlimited, like those of a proxy.
 
 use super::*;
-use crate::network::{Accept, BoxFuture, Listener, Network};
+use crate::memory_network::{MemoryNetwork, Shape};
+use crate::network::Network;
 use crate::{Adaptation, Caller, request_as_non_member};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::io::{DuplexStream, ReadHalf, WriteHalf, duplex};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The properties of all connections that one member dials.
-#[derive(Clone, Copy, Debug)]
-struct Shape {
-    round_trip: Duration,
-    bytes_per_second: u32,
-    lookup: Duration,
-}
-
-const LAN: Shape =
-    Shape { round_trip: MILLI, bytes_per_second: 100_000_000, lookup: Duration::ZERO };
+const LAN: Shape = Shape::LAN;
 const THIN: Shape =
     Shape { round_trip: Duration::from_millis(60), bytes_per_second: 32_000, ..LAN };
 const SATELLITE: Shape =
     Shape { round_trip: Duration::from_millis(600), bytes_per_second: 12_500_000, ..LAN };
 
-/// One member's uplink to the hub.
-#[derive(Clone, Debug)]
-struct Uplink {
-    shape: Arc<Mutex<Shape>>,
-    hub: UnboundedSender<Stream>,
-    /// The bytes that the member has received.
-    received: Arc<AtomicU64>,
-    name: String,
-}
-
-impl Uplink {
-    fn shape(&self) -> Shape {
-        *self.shape.lock().expect("whole")
-    }
-
-    /// Carries one direction of a connection, and adds its bytes to `count`.
-    fn carry(
-        &self,
-        mut source: ReadHalf<DuplexStream>,
-        mut sink: WriteHalf<DuplexStream>,
-        count: Arc<AtomicU64>,
-    ) {
-        let ((sender, mut in_flight), uplink) = (unbounded_channel(), self.clone());
-        tokio::task::spawn(async move {
-            let (mut idle_at, mut buffer) = (Instant::now(), vec![0; 64 << 10]);
-            loop {
-                let Shape { bytes_per_second: rate, .. } = uplink.shape();
-                // A packet takes at most 10 ms.
-                let packet_bytes = (rate as usize / 100).min(buffer.len());
-                let Ok(bytes @ 1..) = source.read(&mut buffer[..packet_bytes]).await else { break };
-                let Shape { round_trip, bytes_per_second: rate, .. } = uplink.shape();
-                idle_at = idle_at.max(Instant::now()) + SECOND * bytes.try_into().unwrap() / rate;
-                let _ = sender.send((idle_at + round_trip / 2, buffer[..bytes].to_vec()));
-            }
-        });
-        tokio::task::spawn(async move {
-            while let Some((arrival, packet)) = in_flight.recv().await {
-                sleep_until(arrival).await;
-                count.fetch_add(packet.len() as u64, Ordering::Relaxed);
-                let _ = sink.write_all(&packet).await;
-            }
-            let _ = sink.shutdown().await;
-        });
-    }
-}
-
-impl Network for Uplink {
-    fn dial(&self, _: &str) -> BoxFuture<'_, Stream> {
-        Box::pin(async {
-            sleep(self.shape().lookup + self.shape().round_trip).await;
-            let [(local, near), (remote, far)] = [(); 2].map(|()| duplex(64 << 10));
-            let [near, far] = [near, far].map(tokio::io::split);
-            self.carry(near.0, far.1, Arc::default());
-            self.carry(far.0, near.1, Arc::clone(&self.received));
-            let [local, remote] =
-                [local, remote].map(tokio::io::split).map(|(reader, writer)| Stream {
-                    reader: Box::new(reader),
-                    writer: Box::new(writer),
-                    from: self.name.clone(),
-                });
-            let _ = self.hub.send(remote);
-            Ok(local)
-        })
-    }
-
-    fn listen(&self, _: &str) -> BoxFuture<'_, Listener> {
-        unreachable!("only the hub listens")
-    }
-}
-
-#[derive(Debug)]
-struct HubListener(UnboundedReceiver<Stream>);
-
-impl Accept for HubListener {
-    fn accept(&mut self) -> BoxFuture<'_, Stream> {
-        Box::pin(async { Ok(self.0.recv().await.expect("the uplinks outlive the hub")) })
-    }
-}
-
 /// A hub, member 1, and the spokes 2, 3 and so on, which dial the hub.
 struct Star {
     /// The members, by their node ids.
     ends: BTreeMap<u64, Endpoint>,
-    uplinks: BTreeMap<u64, Uplink>,
+    network: MemoryNetwork,
 }
 
 impl Star {
-    fn start(
+    async fn start(
         shapes: &[Shape],
         configure: fn(MemberId, Option<Listener>, Vec<Peer>) -> Config,
     ) -> Self {
@@ -125,23 +35,20 @@ impl Star {
             let peer = |node| if node == 1 { dialled_peer(1, "hub") } else { awaited_peer(node) };
             configure(member(me), None, others.map(peer).collect())
         };
-        let (hub, accepted) = unbounded_channel();
-        let listener: Option<Listener> = Some(Box::new(HubListener(accepted)));
+        let network = MemoryNetwork::default();
+        let listener = Some(network.attach(1).listen("hub").await.expect("a free address"));
         let mut ends = BTreeMap::from([(1, Endpoint::start(Config { listener, ..peers(1) }))]);
-        let mut uplinks = BTreeMap::new();
         for (node, shape) in (2..).zip(shapes) {
-            let (shape, name) = (Arc::new(Mutex::new(*shape)), format!("spoke {node}"));
-            let uplink = Uplink { shape, hub: hub.clone(), received: Arc::default(), name };
-            let network = Arc::new(uplink.clone());
-            ends.insert(node, Endpoint::start(Config { network, ..peers(node) }));
-            uplinks.insert(node, uplink);
+            network.set_shape(node, *shape);
+            let config = Config { network: network.attach(node), ..peers(node) };
+            ends.insert(node, Endpoint::start(config));
         }
-        Self { ends, uplinks }
+        Self { ends, network }
     }
 
     /// Starts the members with encrypted links, and waits until all have reached each other.
     async fn connected(shapes: &[Shape]) -> Self {
-        let mut star = Self::start(shapes, encrypted_config);
+        let mut star = Self::start(shapes, encrypted_config).await;
         star.expect_all_up().await;
         star
     }
@@ -226,7 +133,7 @@ async fn long_links_connect_and_are_measured() {
 async fn slow_lookup_connects_unless_disabled() {
     let slow = [Shape { lookup: SECOND * 5, ..LAN }];
     Star::connected(&slow).await;
-    let mut star = Star::start(&slow, config);
+    let mut star = Star::start(&slow, config).await;
     star.end(2).transport.set_adaptation(Adaptation::Off);
     assert!(timeout(SECOND * 60, star.end(2).inbound.recv()).await.is_err());
     let error = star.end(2).peer(1).last_error.expect("a failed dial");
@@ -236,6 +143,7 @@ async fn slow_lookup_connects_unless_disabled() {
 #[tokio::test(start_paused = true)]
 async fn new_address_loses_no_message_on_long_link() {
     let mut star = Star::connected(&[SATELLITE]).await;
+    star.network.add_alias("moved", "hub");
     star.ends[&2].transport.set_peers(vec![dialled_peer(1, "moved")]).expect("valid peers");
     // Messages are in flight in both directions during the whole change of connections.
     let (rounds, directions) = (0..100, [(1, 2), (2, 1)]);
@@ -257,15 +165,16 @@ async fn new_address_loses_no_message_on_long_link() {
 
 #[tokio::test(start_paused = true)]
 async fn end_of_partition_is_noticed_quickly() {
-    let mut star = Star::start(&[Shape { lookup: SECOND * 3_600, ..LAN }], config);
+    let mut star = Star::start(&[Shape { lookup: SECOND * 3_600, ..LAN }], config).await;
     sleep(SECOND * 100).await;
-    *star.uplinks[&2].shape.lock().expect("whole") = LAN;
+    star.network.set_shape(2, LAN);
     timeout(MILLI * 2_100, star.expect_all_up()).await.expect("one timeout and one backoff");
 }
 
 #[tokio::test(start_paused = true)]
 async fn non_member_request_crosses_slow_link() {
-    let mut star = Star::start(&[Shape { round_trip: SECOND * 2, ..LAN }], encrypted_config);
+    let mut star = Star::start(&[Shape { round_trip: SECOND * 2, ..LAN }], encrypted_config).await;
+    let network = star.network.attach(2);
     let mut requests = star.end(1).transport.accept_non_member_requests();
     tokio::task::spawn(async move {
         let request = requests.recv().await.expect("a request");
@@ -275,7 +184,7 @@ async fn non_member_request_crosses_slow_link() {
     let caller = Caller { cluster, me: member(9), security, seed: [9; 32] };
     let request = |failures| {
         let timing = Timing::default().after_failures(failures);
-        request_as_non_member(&star.uplinks[&2], "hub", caller.clone(), b"echo", timing)
+        request_as_non_member(&*network, "hub", caller.clone(), b"echo", timing)
     };
     assert_eq!(request(0).await.expect_err("too slow").why, "connecting timed out after 1s");
     assert_eq!(request(2).await.expect("a response").answer, b"echo"[..]);
@@ -295,7 +204,7 @@ async fn heartbeats_overtake_data_on_thin_link() {
 #[tokio::test(start_paused = true)]
 async fn window_fills_long_fast_link() {
     let shape = Shape { bytes_per_second: 1_250_000, ..SATELLITE };
-    let mut star = Star::start(&[shape], config);
+    let mut star = Star::start(&[shape], config).await;
     star.expect_all_up().await;
     let (duration, _) = star.transfer(1, 2, 25_000_000).await;
     assert!(duration < SECOND * 25, "20 s of data took {duration:?}");
@@ -309,15 +218,16 @@ async fn window_fills_long_fast_link() {
 
 #[tokio::test(start_paused = true)]
 async fn window_keeps_up_with_slow_start() {
-    let mut star = Star::start(&[Shape { bytes_per_second: 20_000, ..SATELLITE }], config);
+    let mut shape = Shape { bytes_per_second: 20_000, ..SATELLITE };
+    let mut star = Star::start(&[shape], config).await;
     star.expect_all_up().await;
-    let shape = Arc::clone(&star.uplinks[&2].shape);
+    let network = star.network.clone();
     tokio::task::spawn(async move {
         // The rate grows by about 60 % in each round trip, to 5 MB/s after 7 s.
         for _ in 0..72 {
             sleep(MILLI * 100).await;
-            let rate = &mut shape.lock().expect("whole").bytes_per_second;
-            *rate += *rate / 25 * 2;
+            shape.bytes_per_second += shape.bytes_per_second / 25 * 2;
+            network.set_shape(2, shape);
         }
     });
     let (duration, _) = star.transfer(1, 2, 10_000_000).await;
@@ -327,10 +237,10 @@ async fn window_keeps_up_with_slow_start() {
 #[tokio::test(start_paused = true)]
 async fn window_recovers_after_route_lengthens() {
     let mut star = Star::connected(&[THIN]).await;
-    let shape = Arc::clone(&star.uplinks[&2].shape);
+    let network = star.network.clone();
     tokio::task::spawn(async move {
         sleep(SECOND * 2).await;
-        shape.lock().expect("whole").round_trip = SATELLITE.round_trip;
+        network.set_shape(2, Shape { round_trip: SATELLITE.round_trip, ..THIN });
     });
     let (duration, _) = star.transfer(1, 2, 1_000_000).await;
     assert!(duration < SECOND * 50, "31 s of data took {duration:?}");
@@ -360,12 +270,12 @@ async fn slow_destination_does_not_block_others() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_spoke_receives_few_bytes() {
-    let mut star = Star::start(&[LAN; 24], config);
+    let mut star = Star::start(&[LAN; 24], config).await;
     star.expect_all_up().await;
     sleep(SECOND * 15).await;
-    star.uplinks[&2].received.store(0, Ordering::Relaxed);
+    let before = star.network.received_bytes(2);
     sleep(SECOND * 100).await;
-    let bytes_per_second = star.uplinks[&2].received.load(Ordering::Relaxed) / 100;
+    let bytes_per_second = (star.network.received_bytes(2) - before) / 100;
     assert!(bytes_per_second < 250, "{bytes_per_second}");
     assert!(star.ends.values().all(|end| end.inbound.is_empty()), "no peer went down");
 }

@@ -1,6 +1,7 @@
-//! An in-memory network, for tests in virtual time and for floods of connections.
+//! A listener for floods of idle connections, and for scripted peers with any source address.
 
 use super::{RawPeer, with_timeout};
+use crate::memory_network::stream;
 use crate::network::{Accept, BoxFuture, Listener, Network, Stream};
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -65,11 +66,6 @@ impl MemoryListener {
     }
 }
 
-pub(super) fn stream(both: DuplexStream, from: &str) -> Stream {
-    let (reader, writer) = tokio::io::split(both);
-    Stream { reader: Box::new(reader), writer: Box::new(writer), from: from.to_owned() }
-}
-
 /// The read half of a connection that never sends anything.
 #[derive(Debug)]
 struct Silent {
@@ -94,16 +90,16 @@ impl Drop for Silent {
 
 /// A shared handle to the in-memory listener, which implements `Accept` and `Network`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MemoryNetwork(pub(super) Arc<MemoryListener>);
+pub(super) struct FloodListener(pub(super) Arc<MemoryListener>);
 
-impl MemoryNetwork {
+impl FloodListener {
     /// Connects a scripted peer from the address `from`.
     pub(super) fn connect(&self, from: &str) -> RawPeer {
         RawPeer::from_stream(stream(self.0.dial(from), "the listener"))
     }
 }
 
-impl Accept for MemoryNetwork {
+impl Accept for FloodListener {
     fn accept(&mut self) -> BoxFuture<'_, Stream> {
         Box::pin(async move {
             loop {
@@ -116,7 +112,7 @@ impl Accept for MemoryNetwork {
     }
 }
 
-impl Network for MemoryNetwork {
+impl Network for FloodListener {
     fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
         let local = stream(self.0.dial("198.51.100.1"), address);
         Box::pin(async move { Ok(local) })
