@@ -399,13 +399,14 @@ fn check_range<T: PartialOrd + Display>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{Cluster, Counter};
 
     type Invalidate = fn(&mut Config);
 
-    #[tokio::test]
-    async fn check_errors_name_setting_and_fix() {
-        let error = async |invalidate: Invalidate| {
-            let mut config = Config::local_cluster(1).await.expect("a port").remove(0);
+    #[test]
+    fn check_errors_name_setting_and_fix() {
+        let error = |invalidate: Invalidate| {
+            let mut config = Cluster::<Counter>::new(1).config(1);
             config.check().expect("the defaults are valid");
             invalidate(&mut config);
             config.check().expect_err("the setting is invalid")
@@ -456,13 +457,13 @@ mod tests {
             ),
         ];
         for (invalidate, expected) in cases {
-            assert_eq!(error(invalidate).await, expected);
+            assert_eq!(error(invalidate), expected);
         }
     }
 
-    #[tokio::test]
-    async fn check_accepts_range_bounds() {
-        let mut config = Config::local_cluster(1).await.expect("a port").remove(0);
+    #[test]
+    fn check_accepts_range_bounds() {
+        let mut config = Cluster::<Counter>::new(1).config(1);
         config.relay_queue_bytes_max = 1 << 30;
         for rate in [64 << 10, 1 << 40] {
             config.relay_bytes_per_second = rate;

@@ -224,7 +224,7 @@ impl<S: StateMachine> Cluster<S> {
         builder.form_if_new(self.machines[&id].is_founder)
     }
 
-    /// Returns the handles of all opened members, including stopped ones, in the order of their ids.
+    /// Returns the handles of all opened members, including stopped ones, ordered by id.
     pub fn nodes(&self) -> impl Iterator<Item = &Node<S>> + Clone {
         self.nodes.values()
     }

@@ -483,9 +483,10 @@ mod tests {
     use super::*;
     use crate::http::Guarded;
     use crate::limits::Limits;
-    use holm_runtime::config::{Config, Start};
+    use holm_runtime::config::Start;
     use holm_runtime::handle::Node;
     use holm_runtime::store::Store;
+    use holm_runtime::testing::Cluster;
     use std::net::{IpAddr, Ipv4Addr};
     use tokio::io::{DuplexStream, duplex};
 
@@ -506,9 +507,9 @@ mod tests {
         /// Opens a single member. With `Start::Join` the member never has a leader, so writes
         /// block.
         async fn open(start: Start, gate: Gate) -> Self {
-            let mut config = Config::local_cluster(1).await.expect("a port").remove(0);
-            config.start = start;
-            let node = Node::open(config, Store::default()).await.expect("it opens");
+            let builder =
+                Cluster::<Store>::new(1).builder(1).form_if_new(start == Start::Bootstrap);
+            let node = builder.open(Store::default()).await.expect("it opens");
             let (gate, stop) = (Arc::new(gate), watch::Sender::new(false));
             let http = Dispatcher::new(Arc::clone(&gate), node.clone());
             let http = super::Routes::Member(http);
@@ -608,7 +609,7 @@ mod tests {
         all
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn fast_path_responses_match_hyper() {
         let (fast_member, hyper_member) =
             (Member::open_leader().await, Member::open_leader().await);
@@ -627,7 +628,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn fast_path_leaves_other_requests_unread() {
         let member = Member::open_leader().await;
         for other in [LIVE, &PUT[..20], &PUT[..PUT.len() - 1]] {
@@ -659,7 +660,7 @@ mod tests {
         assert!(response.contains("\r\nconnection: close\r\n"), "{response}");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn half_closed_client_gets_response() {
         let member = Member::open_leader().await;
         for first in ["", LIVE] {
@@ -671,7 +672,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn half_close_ends_long_poll() {
         let member = Member::open_leader().await;
         let list = LAST.replace("/health/live", "/v1/kv");
@@ -684,7 +685,7 @@ mod tests {
         assert!(response.starts_with("503") && response.contains("long poll"), "{response}");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn shutdown_responds_to_waiting_requests() {
         let member = Member::open(Start::Join, Gate::default()).await;
         let mut waiting = Vec::new();
@@ -710,7 +711,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn rejected_body_is_drained_or_closes() {
         let member = Member::open_leader().await;
         let head = |headers: &str| format!("PUT /v1/kv/a HTTP/1.1\r\nhost: h\r\n{headers}\r\n\r\n");
@@ -735,7 +736,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn timeouts_apply_after_fast_path_request() {
         let short = Duration::from_millis(50);
         let member = Member::open(Start::Bootstrap, Gate::default().with_idle_timeout(short)).await;

@@ -237,25 +237,22 @@ mod tests {
     use super::*;
     use crate::state::applier::AnyReplica;
     use crate::state::replica::Replica;
+    use crate::testing::{Cluster, Counter};
     use holm_raft_core::Body;
 
     const THREE: MemberId = MemberId { node: NodeId(3), incarnation: Incarnation(7) };
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn invalid_messages_logged_at_powers_of_two() {
         let log_file = tempfile::NamedTempFile::new().unwrap();
         let writer = std::sync::Arc::new(log_file.reopen().unwrap());
         let tracing = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
         let _tracing = crate::capture_log(tracing);
-        let config = crate::Config::local_cluster(1).await.unwrap().remove(0);
-        let (env, state) = (
-            crate::config::environment::Environment::in_memory(),
-            holm_store::store::Store::default(),
-        );
-        let make_replica = |own| Box::new(Replica::new(state, own)) as Box<dyn AnyReplica>;
+        let cluster = Cluster::<Counter>::new(1);
+        let (config, env) = (cluster.config(1), cluster.env(1));
+        let make_replica = |own| Box::new(Replica::new(Counter(0), own)) as Box<dyn AnyReplica>;
         let stopped = tokio::sync::watch::channel(None).1;
-        let startup =
-            (super::super::open::BootstrapPolicy::AsConfigured, <_>::default(), <_>::default());
+        let startup = (super::super::open::BootstrapPolicy::IfNew, <_>::default(), <_>::default());
         let result =
             super::super::open::open(config, env, startup, Box::new(make_replica), stopped).await;
         let (mut driver, _handle) = result.unwrap();

@@ -3,27 +3,24 @@
 use super::key_cache::Lookup;
 use super::*;
 use crate::cluster::error::Error;
-use crate::config::{Config, Storage};
 use crate::handle::read::ReadOptions;
 use crate::handle::{Node, NodeInternals, ProposeOptions};
 use crate::state::retries::IDEMPOTENCY_KEYS_MAX;
+use crate::testing::{Cluster, Medium, key_ring};
 use holm_raft_core::Index;
 use holm_store::store::{Command, Store};
-use holm_transport::{KeyRing, Secret};
 use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 
 async fn single_member() -> (Node<Store>, Sessions<Store>) {
-    let mut config = Config::local_cluster(1).await.unwrap().remove(0);
-    config.session_secrets = Some(KeyRing::from_secret(Secret::generate(&mut |out| out.fill(1))));
-    let node = Node::open(config, Store::default()).await.unwrap();
+    let node = Cluster::new(1).encrypted().open(1).await;
     let sessions = node.sessions(SessionOptions::new("app")).await.unwrap();
     (node, sessions)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn timeout_after_committed_rotation_is_unknown() {
     let (node, _sessions) = single_member().await;
     let node = node.with_request_timeout(std::time::Duration::from_millis(200));
@@ -33,7 +30,7 @@ async fn timeout_after_committed_rotation_is_unknown() {
 }
 
 /// Timing would be flaky, so the test counts the bytes that are decrypted.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_key_costs_same_as_altered_token() {
     let (node, sessions) = single_member().await;
     let sealed = sessions.sealer().seal(&[7_u8; 300].to_vec()).unwrap();
@@ -55,7 +52,7 @@ async fn unknown_key_costs_same_as_altered_token() {
 }
 
 /// Simulates a member that replaces a token before it has applied the revocation.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replacement_of_revoked_token_is_refused() {
     let (node, sessions) = single_member().await;
     let sealed = sessions.sealer().seal_for(b"ada", &1_u8).unwrap();
@@ -68,7 +65,7 @@ async fn replacement_of_revoked_token_is_refused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn revocation_works_with_idempotency_keys_full() {
     let (node, sessions) = single_member().await;
     let sealed = sessions.sealer().seal_for(b"ada", &1_u8).unwrap();
@@ -85,7 +82,7 @@ async fn revocation_works_with_idempotency_keys_full() {
     assert_eq!(sessions.opener().open::<u8>(&sealed).await, Err(Refused));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forged_key_numbers_share_one_catch_up() {
     let (_node, sessions) = single_member().await;
     let sealed = sessions.sealer().seal(&7_u8).unwrap();
@@ -153,7 +150,7 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn plaintext_keys_never_reach_disk_or_trace() {
     let log = LogBuffer::default();
     let writer = log.clone();
@@ -163,24 +160,17 @@ async fn plaintext_keys_never_reach_disk_or_trace() {
         .with_writer(move || writer.clone())
         .finish();
     let _tracing = crate::capture_log(tracing);
-    let directory = tempfile::tempdir().unwrap();
-    let secret = Secret::generate(&mut |out| out.fill(0x5a));
-    let mut nodes = Vec::new();
-    for mut config in Config::local_cluster(3).await.unwrap() {
-        config.storage = Storage::Disk(directory.path().join(config.node.to_string()));
-        config.session_secrets = Some(KeyRing::from_secret(secret.clone()));
-        config.snapshot_entries = 10;
-        nodes.push(Node::open(config, Store::default()).await.unwrap());
-    }
-    let sessions = nodes[0].sessions(SessionOptions::new("app")).await.unwrap();
+    let cluster = Cluster::<Store>::on(Medium::Files, 3).encrypted();
+    let cluster = cluster.configure(|config| config.snapshot_entries = 10).started().await;
+    let sessions = cluster[1].sessions(SessionOptions::new("app")).await.unwrap();
     for _ in 0..2 {
-        nodes[1].session_keys().rotate().await.unwrap();
+        cluster[2].session_keys().rotate().await.unwrap();
     }
     // Write enough for two snapshots, so that the log is compacted.
     for _ in 0..30 {
-        nodes[2].propose(Command::Add { name: "hits".into(), by: 1 }).await.unwrap();
+        cluster[3].propose(Command::Add { name: "hits".into(), by: 1 }).await.unwrap();
     }
-    assert_eq!(nodes[0].session_keys().list().await.unwrap().len(), 3, "member 1 has all keys");
+    assert_eq!(cluster[1].session_keys().list().await.unwrap().len(), 3, "member 1 has all keys");
     let mut keys = Vec::new();
     for number in 1..=3 {
         let Lookup::Key(key, _) = sessions.shared().key_cache.find(number) else {
@@ -189,22 +179,22 @@ async fn plaintext_keys_never_reach_disk_or_trace() {
         keys.push(key.unprotected_as_ref().to_vec());
     }
     let mut artifacts: Vec<Vec<u8>> = Vec::new();
-    for node in &nodes {
+    for node in cluster.nodes() {
         // Search the decompressed backup too.
         let backup = node.backup(ReadOptions::default()).await.unwrap();
         artifacts.extend([decompress(backup.file()), backup.file().to_vec()]);
     }
-    for node in &nodes {
+    for node in cluster.nodes() {
         // Snapshots are compressed, so search the uncompressed system state too.
         artifacts.push(postcard::to_stdvec(&node.system.freeze()).unwrap());
         node.shutdown().await;
     }
-    assert!(nodes[0].status().borrow().snapshot > 0, "there are snapshots");
-    read_all(directory.path(), &mut artifacts);
+    assert!(cluster[1].status().borrow().snapshot > 0, "there are snapshots");
+    (1..=3).for_each(|id| read_all(&cluster.path(id, "log"), &mut artifacts));
     artifacts.push(log.0.lock().unwrap().clone());
     let log = String::from_utf8_lossy(artifacts.last().unwrap()).into_owned();
     assert!(log.contains("took a snapshot"), "the trace was captured");
-    let wrapped = secret.id().0;
+    let wrapped = key_ring().first().id().0;
     assert!(
         artifacts.iter().filter(|artifact| contains(artifact, &wrapped)).count() >= 9,
         "wrapped keys were found"

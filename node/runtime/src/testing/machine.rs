@@ -66,7 +66,7 @@ impl Machine {
             Medium::Simulated => self.disk.attach(),
             Medium::Memory => Arc::new(MemoryDisk::new()),
             Medium::Files => {
-                let disk = RealDisk::open(&self.path("log")).expect("the directory is not in use");
+                let disk = RealDisk::open(self.path("log")).expect("the directory is not in use");
                 Arc::new(ZeroLatencyDisk { disk, runtime: Handle::current() })
             }
         };

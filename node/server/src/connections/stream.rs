@@ -288,7 +288,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn read_ahead_does_not_split_body() {
         let ((mut client, io), long) = (tokio::io::duplex(64), Duration::from_secs(3600));
         let timeouts = Timeouts { head: long, idle: long, write: long };

@@ -238,7 +238,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn bodies_share_budget_until_released() {
         let budget = Arc::new(BodyBudget::default());
         let mut in_flight = Vec::new();

@@ -1,4 +1,4 @@
-//! Tests of the HTTP API against real in-memory members, mostly single-member clusters, including
+//! Tests of the HTTP API against members in virtual time, mostly single-member clusters, including
 //! invalid input, timeouts, and the responses to errors that a healthy member never returns.
 
 mod claims;
@@ -24,28 +24,21 @@ use axum::response::IntoResponse;
 use holm_raft_core::Index;
 use holm_runtime::cluster::error::Error;
 use holm_runtime::cluster::status::Status;
-use holm_runtime::config::{Config, Start};
+use holm_runtime::config::Config;
 use holm_runtime::handle::ProposeOptions;
 use holm_runtime::session::SessionError;
 use holm_runtime::store::Command;
+use holm_runtime::testing::{Cluster, wait_for_status};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tower::ServiceExt;
 
-/// Opens a single-member cluster with adjusted settings, and waits until the member is the leader.
-async fn open_with(settings: impl FnOnce(&mut Config)) -> Node<Store> {
-    let mut config = Config::local_cluster(1).await.expect("a port").remove(0);
-    settings(&mut config);
-    let node = Node::open(config, Store::default()).await.expect("it opens");
-    let mut status = node.status();
-    while status.borrow().leader.is_none() || node.placement().members().is_empty() {
-        status.changed().await.expect("it runs");
-    }
-    node
+async fn open() -> Node<Store> {
+    Cluster::start(1).await.take(1)
 }
 
-async fn open() -> Node<Store> {
-    open_with(|_| ()).await
+fn use_small_segments(config: &mut Config) {
+    (config.segment_bytes, config.command_bytes_max) = (64 << 10, 8 << 10);
 }
 
 /// Returns the API of a single-member cluster, without authentication.
@@ -55,10 +48,9 @@ async fn leader_api() -> Dispatcher {
 
 /// Returns the API of a member that has not been added to a cluster and has no leader.
 async fn leaderless_api() -> Dispatcher {
-    let mut config = Config::local_cluster(1).await.expect("a port").remove(0);
-    config.start = Start::Join;
-    let node = Node::open(config, Store::default()).await.expect("it opens");
-    Dispatcher::new(Arc::default(), node)
+    let mut cluster = Cluster::<Store>::new(1);
+    cluster.wipe(1);
+    Dispatcher::new(Arc::default(), cluster.open(1).await)
 }
 
 /// Returns the API of a stopped member, on which every request that reaches the node fails. The
@@ -115,7 +107,7 @@ async fn send(router: &Dispatcher, method: &str, uri: &str, body: impl Into<Body
     send_request(router, request).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn counter_add_and_read() {
     let router = leader_api().await;
     let response = send(&router, "GET", "/v1/counters/visits", "").await;
@@ -138,7 +130,7 @@ async fn counter_add_and_read() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn counter_overflow_returns_409_with_value() {
     let router = leader_api().await;
     send(&router, "POST", "/v1/counters/n?add=9223372036854775807", "").await;
@@ -150,7 +142,7 @@ async fn counter_overflow_returns_409_with_value() {
     assert_eq!(response.json(), json!({ "value": i64::MAX }));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn key_put_get_delete_track_revision() {
     let router = leader_api().await;
     let value = vec![0, 255, 10];
@@ -179,7 +171,7 @@ async fn key_put_get_delete_track_revision() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn key_accepts_encoded_characters() {
     let router = leader_api().await;
     let response = send(&router, "PUT", "/v1/kv/a%2Fb%20%D0%BA%3F", "x").await;
@@ -189,7 +181,7 @@ async fn key_accepts_encoded_characters() {
     assert_eq!(send(&router, "GET", "/v1/kv/a", "").await.status, 404);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_errors_map_to_statuses() {
     let waited = Duration::from_secs(5);
     let stopped_api = || Error::Stopped { why: "the disk failed".into() };
@@ -224,7 +216,7 @@ async fn node_errors_map_to_statuses() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stopped_member_write_504_read_503() {
     let router = stopped_api().await;
     for (method, uri, status) in [
@@ -238,7 +230,7 @@ async fn stopped_member_write_504_read_503() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unreached_index_is_named_in_503() {
     let router = leader_api().await;
     for path in
@@ -251,12 +243,12 @@ async fn unreached_index_is_named_in_503() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn page_ignores_unknown_parameters() {
     assert_eq!(send(&leader_api().await, "GET", "/?from=wiki&from=%ff", "").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn readiness_requires_leader() {
     let response = send(&leader_api().await, "GET", "/health/ready", "").await;
     assert_eq!((response.status, &response.json()["leader"]), (200, &json!(1)));
@@ -268,18 +260,18 @@ async fn readiness_requires_leader() {
     assert_eq!((response.status, response.json()), (200, json!({ "health": "live" })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn status_matches_node_status() {
     let node = open().await;
     let router = Dispatcher::new(Arc::default(), node.clone());
-    let before = node.status().borrow().clone();
+    let before = node.status_now();
     let response = send(&router, "GET", "/v1/status", "").await;
     let status: Status = serde_json::from_slice(&response.body).expect("a status");
     assert_eq!(response.status, 200);
     assert!(status == before || status == *node.status().borrow(), "{status:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metrics_count_by_route_pattern() {
     let router = leader_api().await;
     for name in ["a", "b"] {
@@ -301,18 +293,14 @@ async fn metrics_count_by_route_pattern() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leaderless_requests_honour_timeout() {
-    let mut nodes = Vec::new();
-    for config in Config::local_cluster(2).await.expect("ports") {
-        nodes.push(Node::open(config, Store::default()).await.expect("it opens"));
-    }
-    let router = Dispatcher::new(Arc::default(), nodes[0].clone());
+    let cluster = Cluster::<Store>::start(2).await;
+    let router = Dispatcher::new(Arc::default(), cluster[1].clone());
     let response = send(&router, "PUT", "/v1/claims/k?time_ms=86400000&timeout_ms=60000", "").await;
     let token = response.json()["token"].as_u64().expect("a token");
-    nodes[1].shutdown().await;
-    let leaderless = |status: &Status| status.leader.is_none();
-    nodes[0].status().wait_for(leaderless).await.expect("it runs");
+    cluster[2].shutdown().await;
+    wait_for_status(&cluster[1], |status| status.leader.is_none()).await;
     let mut failures = Vec::new();
     for (method, uri) in [
         ("POST", "/v1/transfer?to=2".to_owned()),
@@ -350,7 +338,7 @@ async fn send_rejected(
     (response.status, body)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_input_never_reaches_node() {
     // The member is stopped, so a write that reached the node would return 504.
     let router = stopped_api().await;
@@ -407,7 +395,7 @@ async fn invalid_input_never_reaches_node() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unexpected_body_is_rejected() {
     let router = leader_api().await;
     assert_eq!(send_rejected(&router, "POST", "/v1/counters/n", "add=5").await.0, 400);
@@ -416,7 +404,7 @@ async fn unexpected_body_is_rejected() {
     assert_eq!(response.json(), json!({ "value": 0 }));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn value_over_limit_returns_413() {
     let router = leader_api().await;
     let value = vec![b'v'; VALUE_BYTES_MAX];
@@ -428,7 +416,7 @@ async fn value_over_limit_returns_413() {
     assert_eq!(body["limit"], json!("http_body_bytes_max"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idempotency_key_format_is_validated() {
     let longest = "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX);
     let too_long = "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX + 1);

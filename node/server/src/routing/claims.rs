@@ -255,13 +255,12 @@ async fn renew_while_used<S: StateMachine>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holm_runtime::config::Config;
     use holm_runtime::store::Store;
+    use holm_runtime::testing::Cluster;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn waiter_after_failed_claim_caches_its_claim() {
-        let config = Config::local_cluster(1).await.expect("a port").remove(0);
-        let node = Node::open(config, Store::default()).await.expect("it opens");
+        let node = Cluster::<Store>::start(1).await.take(1);
         let (claims, key) = (Arc::new(ClaimCache::default()), Bytes::from_static(b"k"));
         let entry = claims.entry_for_request(&node, &key).expect("the cache has space");
         let (fail, fail_signal) = tokio::sync::oneshot::channel::<()>();

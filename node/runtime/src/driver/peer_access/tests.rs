@@ -6,57 +6,25 @@ use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::{Change, IncarnationNumber, NewMember, Promotion, StorageKind};
 use crate::cluster::status::Status;
-use crate::cluster::topology::{Island, Member, Topology};
-use crate::config::environment::Environment;
-use crate::config::security::Security;
-use crate::config::{Config, Listen};
+use crate::cluster::topology::Topology;
+use crate::config::Listen;
 use crate::handle::Node;
 use crate::storage::endorsements::EndorsementRecord;
+use crate::testing::{
+    Cluster, Counter, TIMEOUT, is_connected, key_pair, key_ring, wait_for_status, wait_until,
+};
 use holm_raft_core as raft;
 use holm_raft_core::{
     Configuration, Entry, EntryId, EntryKind, HardState, Incarnation, Index, LogTime, MemberId,
     MemberRole, NodeId, Term,
 };
-use holm_state::machine::StateMachine;
-use holm_transport::{Caller, Epoch, KeyPair, KeyRing, Secret, Tcp, Timing, request_as_non_member};
+use holm_transport::{Caller, Epoch, Timing, request_as_non_member};
 use holm_wal::{Batch, Identity, Options, Wal};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
-
-/// A state without any data.
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct EmptyState;
-
-impl StateMachine for EmptyState {
-    type Command = ();
-    type Reply = ();
-    type Snapshot = Self;
-
-    fn apply(&mut self, (): ()) {}
-
-    fn snapshot(&self) -> Self {
-        Self
-    }
-
-    fn restore(snapshot: Self) -> Self {
-        snapshot
-    }
-}
-
-const CLUSTER: &str = "away";
 
 fn member(node: u64) -> MemberId {
     MemberId::new(NodeId(node), Incarnation(node * 100))
-}
-
-fn pair(node: u64) -> KeyPair {
-    let byte = u8::try_from(node).unwrap();
-    KeyPair::generate(&mut |bytes| bytes.fill(byte))
-}
-
-fn ring() -> KeyRing {
-    KeyRing::from_secret(Secret::generate(&mut |bytes| bytes.fill(7)))
 }
 
 /// Builds a configuration of the first members of the topology, with the given roles.
@@ -68,103 +36,55 @@ fn configuration(topology: &Topology, roles: &[MemberRole]) -> Configuration {
     Configuration::with_roles((1..).zip(roles).map(member))
 }
 
-/// The topology of a test cluster, and the listeners of the members that are not opened yet.
-struct TestCluster {
-    topology: Topology,
-    listeners: Vec<Option<TcpListener>>,
+fn encrypted(members: u64) -> Cluster<Counter> {
+    Cluster::new(members).encrypted()
 }
 
-impl TestCluster {
-    async fn new(members: u64) -> Self {
-        let island = Island { name: "here".into() };
-        let mut topology = Topology { islands: vec![island], ..Topology::default() };
-        let mut listeners = Vec::new();
-        for node in 1..=members {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap().to_string();
-            let mut member = Member::new(node, "here", Some(address));
-            member.key = Some(pair(node).public());
-            topology.members.push(member);
-            listeners.push(Some(listener));
-        }
-        Self { topology, listeners }
-    }
-
-    /// Opens a member whose log has one entry for each of the given configurations, and whose
-    /// topology file lists the first `listed_members` members.
-    async fn open(
-        &mut self,
-        node: u64,
-        listed_members: usize,
-        log: &[Configuration],
-    ) -> Node<EmptyState> {
-        self.open_on(Environment::in_memory(), node, listed_members, log).await
-    }
-
-    fn config(&mut self, node: u64, listed_members: usize) -> Config {
-        let mut topology = self.topology.clone();
-        topology.members.truncate(listed_members);
-        let security = Security::Sealed { pair: pair(node), ring: ring() };
-        let mut config = Config::new(CLUSTER, node, topology, security);
-        let listener = self.listeners[usize::try_from(node).unwrap() - 1].take().unwrap();
-        let has_address = self.topology.member(node).is_some_and(|own| own.address.is_some());
-        config.listen = has_address.then(|| Listen::Bound(Box::new(listener)));
-        config
-    }
-
-    async fn open_on(
-        &mut self,
-        env: Environment,
-        node: u64,
-        listed_members: usize,
-        log: &[Configuration],
-    ) -> Node<EmptyState> {
-        let cluster_id = holm_state::digest::digest(CLUSTER.as_bytes());
-        let identity = Identity { cluster: cluster_id, member: member(node) };
-        let config = self.config(node, listed_members);
-        let options = Options { segment_bytes: config.segment_bytes };
-        let mut wal = Wal::create(Arc::clone(&env.disk), options, identity).unwrap();
-        let entry = |(index, configuration): (u64, &Configuration)| Entry {
-            id: EntryId::new(Term(1), Index(index)),
-            time: LogTime(0),
-            kind: EntryKind::Configuration,
-            data: configuration.encode(),
-        };
-        let entries: Vec<_> = (1..).zip(log).map(entry).collect();
-        let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
-        wal.append(&Batch { hard_state, entries: &entries, ..Batch::default() }).unwrap();
-        wal.sync().unwrap();
-        drop(wal);
-        Node::open_with(config, env, EmptyState).await.unwrap()
-    }
+/// Opens a member whose log has one entry for each of the given configurations, and whose topology
+/// file lists the first `listed` members.
+async fn open(
+    cluster: &Cluster<Counter>,
+    node: u64,
+    listed: usize,
+    log: &[Configuration],
+) -> Node<Counter> {
+    let (mut config, env) = (cluster.config(node), cluster.env(node));
+    config.topology.members.truncate(listed);
+    let cluster_id = holm_state::digest::digest(config.cluster.as_bytes());
+    let identity = Identity { cluster: cluster_id, member: member(node) };
+    let options = Options { segment_bytes: config.segment_bytes };
+    let mut wal = Wal::create(Arc::clone(&env.disk), options, identity).unwrap();
+    let entry = |(index, configuration): (u64, &Configuration)| Entry {
+        id: EntryId::new(Term(1), Index(index)),
+        time: LogTime(0),
+        kind: EntryKind::Configuration,
+        data: configuration.encode(),
+    };
+    let entries: Vec<_> = (1..).zip(log).map(entry).collect();
+    let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
+    wal.append(&Batch { hard_state, entries: &entries, ..Batch::default() }).unwrap();
+    wal.sync().unwrap();
+    drop(wal);
+    Node::open_with(config, env, Counter(0)).await.unwrap()
 }
 
-fn is_connected_to(status: &Status, node: u64) -> bool {
-    status.members.iter().any(|member| member.node == node && member.reached != "not connected")
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stale_member_follows_vouched_leader() {
-    let mut cluster = TestCluster::new(3).await;
+    let cluster = encrypted(3);
     let before = configuration(&cluster.topology, &[MemberRole::Voter; 2]);
     // Member 3 joined while member 1 was offline, and is the only voter. Member 2 can vouch for
     // member 3 only after learning from it that the new configuration is committed.
     let roles = [MemberRole::Learner, MemberRole::Learner, MemberRole::Voter];
     let current = configuration(&cluster.topology, &roles);
-    let offline = cluster.open(1, 2, std::slice::from_ref(&before)).await;
-    let other = cluster.open(2, 2, &[before.clone(), current.clone()]).await;
-    let mut status = offline.status();
-    status.wait_for(|status| is_connected_to(status, 2)).await.unwrap();
-    let joined = cluster.open(3, 3, &[before, current]).await;
+    let offline = open(&cluster, 1, 2, std::slice::from_ref(&before)).await;
+    let other = open(&cluster, 2, 2, &[before.clone(), current.clone()]).await;
+    wait_for_status(&offline, |status| is_connected(status, 2)).await;
+    let joined = open(&cluster, 3, 3, &[before, current]).await;
     let follows = |status: &Status| status.leader == Some(3) && status.applied > 2;
-    tokio::time::timeout(Duration::from_secs(60), async {
-        for node in [&other, &joined, &offline] {
-            node.status().wait_for(follows).await.unwrap();
-        }
-        status.wait_for(|status| is_connected_to(status, 3)).await.unwrap();
-    })
-    .await
-    .expect("the stale member follows the leader that it did not know");
+    for node in [&other, &joined, &offline] {
+        wait_for_status(node, follows).await;
+    }
+    wait_for_status(&offline, |status| is_connected(status, 3)).await;
 }
 
 /// The access state of a member whose log has committed the configuration of members 1 to 3 at
@@ -183,9 +103,9 @@ fn allowed_nodes(access: &PeerAccess) -> Vec<u64> {
     nodes.into_iter().collect()
 }
 
-#[tokio::test]
-async fn newer_vouch_holds_until_log_catches_up() {
-    let topology = TestCluster::new(5).await.topology;
+#[test]
+fn newer_vouch_holds_until_log_catches_up() {
+    let topology = encrypted(5).topology;
     let mut access = access(&topology);
     let own = access.newest.clone();
     let [four, five] =
@@ -212,9 +132,9 @@ async fn newer_vouch_holds_until_log_catches_up() {
     assert_eq!((allowed_nodes(&access), access.vouched), (vec![1, 2, 3, 4, 5], None));
 }
 
-#[tokio::test]
-async fn older_vouch_is_ignored() {
-    let topology = TestCluster::new(4).await.topology;
+#[test]
+fn older_vouch_is_ignored() {
+    let topology = encrypted(4).topology;
     let mut access = access(&topology);
     let four = configuration(&topology, &[MemberRole::Voter; 4]);
     for index in [0, 3, 4] {
@@ -241,9 +161,9 @@ async fn older_vouch_is_ignored() {
     );
 }
 
-#[tokio::test]
-async fn vouch_overrides_uncommitted_config() {
-    let topology = TestCluster::new(5).await.topology;
+#[test]
+fn vouch_overrides_uncommitted_config() {
+    let topology = encrypted(5).topology;
     let mut access = access(&topology);
     let mut roles = [MemberRole::Voter; 5];
     let (four, five) = (&roles[..4], &roles[..]);
@@ -258,12 +178,12 @@ async fn vouch_overrides_uncommitted_config() {
     assert_eq!(allowed_nodes(&access), [1, 2, 3, 4]);
 }
 
-#[tokio::test]
-async fn vouch_with_changed_key_is_rejected() {
-    let topology = TestCluster::new(4).await.topology;
+#[test]
+fn vouch_with_changed_key_is_rejected() {
+    let topology = encrypted(4).topology;
     let mut access = access(&topology);
     let mut forged = topology.clone();
-    forged.members[1].key = Some(pair(9).public());
+    forged.members[1].key = Some(key_pair(9).public());
     let all = [MemberRole::Voter; 4];
     let forged_configuration = configuration(&forged, &all);
     assert_eq!(access.vouch(Index(9), forged_configuration), VouchResult::Forged(member(2)));
@@ -276,7 +196,7 @@ async fn vouch_with_changed_key_is_rejected() {
 
     // A member that has lost its disk returns as a new incarnation, which may have a different key.
     let mut replaced = topology.clone();
-    replaced.members[1].key = Some(pair(9).public());
+    replaced.members[1].key = Some(key_pair(9).public());
     let members = configuration(&replaced, &all).members().cloned().collect::<Vec<_>>();
     let replacement = members.into_iter().map(|(member, role)| {
         let node = member.id.node;
@@ -288,15 +208,12 @@ async fn vouch_with_changed_key_is_rejected() {
     assert_eq!(allowed_nodes(&access), [1, 2, 3, 4]);
 }
 
-/// The timeout for events that must eventually happen.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 fn party(node: u64) -> Party {
-    Party::new(member(node), pair(node).public())
+    Party::new(member(node), key_pair(node).public())
 }
 
 /// Builds a configuration in which the given members of the test cluster are voters.
-fn voters(cluster: &TestCluster, nodes: &[u64]) -> Configuration {
+fn voters(cluster: &Cluster<Counter>, nodes: &[u64]) -> Configuration {
     let all =
         configuration(&cluster.topology, &vec![MemberRole::Voter; cluster.topology.members.len()]);
     let members = all.members().map(|(member, _)| member.clone());
@@ -306,22 +223,16 @@ fn voters(cluster: &TestCluster, nodes: &[u64]) -> Configuration {
 /// A chain for member 1 with a single endorsement.
 fn chain(endorser: u64, subject: u64, index: u64) -> Chain {
     let position = (Epoch::FIRST, Index(index));
-    Chain::direct(party(1)).extended(&pair(endorser), party(subject), position).unwrap()
+    Chain::direct(party(1)).extended(&key_pair(endorser), party(subject), position).unwrap()
 }
 
-async fn wait_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) {
-    let wait = async {
-        while !is_done().await {
-            // Stay below the limit on handshakes per second.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, wait).await.expect("the condition holds before the timeout");
-}
-
-/// Whether the member at `address` admits a caller that knows the cluster secret, claims to be
-/// `node`, and uses the key pair of the node `key_owner`.
-async fn admits(address: &str, (node, key_owner): (u64, u64), chain: Option<Chain>) -> bool {
+/// Whether member 1 admits a caller that knows the cluster secret, claims to be `node`, and uses
+/// the key pair of the node `key_owner`.
+async fn admits(
+    cluster: &Cluster<Counter>,
+    (node, key_owner): (u64, u64),
+    chain: Option<Chain>,
+) -> bool {
     let credential = Credential {
         incarnation: member(node).incarnation.0,
         info: MemberInfo::default().encode().into(),
@@ -331,39 +242,37 @@ async fn admits(address: &str, (node, key_owner): (u64, u64), chain: Option<Chai
         chain,
     };
     let request = encode(&JoinRequest::Credential(credential));
-    let (cluster_name, security) =
-        (CLUSTER.into(), holm_transport::Security::Sealed { pair: pair(key_owner), ring: ring() });
-    let caller = Caller { cluster: cluster_name, me: member(node), security, seed: [1; 32] };
-    let timing = Timing { hello_timeout: TIMEOUT, ..Timing::default() };
-    let response = request_as_non_member(&Tcp, address, caller, &request, timing)
-        .await
-        .expect("the member responds");
+    let security = holm_transport::Security::Sealed { pair: key_pair(key_owner), ring: key_ring() };
+    let caller = Caller { cluster: "local".into(), me: member(node), security, seed: [1; 32] };
+    let (network, address) = (cluster.network.attach(node), cluster.address(1));
+    // Stay below the limit on handshakes per second.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let response = request_as_non_member(&*network, &address, caller, &request, Timing::default());
+    let response = response.await.expect("the member responds");
     matches!(decode(&response.answer).expect("a valid response"), JoinResponse::Credential(_))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn isolated_member_admits_only_proven_peers() {
     // Member 4 is removed during the test. Member 5 was removed long ago, and only the file still
     // lists it.
-    let (mut cluster, env) = (TestCluster::new(6).await, Environment::in_memory());
+    let mut cluster = encrypted(6);
     let log = [voters(&cluster, &[1, 2, 3, 4])];
     cluster.topology.members.swap(3, 4);
-    let first = cluster.open_on(env.clone(), 1, 4, &log).await;
-    let others = [cluster.open(2, 3, &log).await, cluster.open(3, 3, &log).await];
+    let first = open(&cluster, 1, 4, &log).await;
+    let others = [open(&cluster, 2, 3, &log).await, open(&cluster, 3, 3, &log).await];
     first.read_within(TIMEOUT, |_| ()).await.unwrap();
     let removed_at = first.change_members(Change::Remove { node: 4 }, None).await.unwrap();
-    let retired = || EndorsementRecord::load(&*env.disk, member(1)).unwrap().retired.len();
-    wait_until(|| async { retired() == 2 }).await;
+    let retired =
+        || EndorsementRecord::load(&*cluster.env(1).disk, member(1)).unwrap().retired.len();
+    wait_until(async || retired() == 2).await;
     for node in others.iter().chain([&first]) {
         node.shutdown().await;
     }
 
     // Member 1 returns alone, with a file that also lists the new member 6.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = &listener.local_addr().unwrap().to_string();
-    cluster.listeners[0] = Some(listener);
-    let _first = Node::open_with(cluster.config(1, 6), env, EmptyState).await.unwrap();
-    wait_until(|| admits(address, (6, 6), None)).await;
+    cluster.open(1).await;
+    wait_until(async || admits(&cluster, (6, 6), None).await).await;
     for (reason, caller, chain) in [
         ("removed, and in the file", (4, 4), None),
         ("removed, with its old chain", (4, 4), Some(chain(2, 4, 1))),
@@ -374,33 +283,36 @@ async fn isolated_member_admits_only_proven_peers() {
         ("the endorsement of an unknown member", (7, 7), Some(chain(5, 7, 99))),
         ("another member's chain", (7, 8), Some(chain(2, 7, 99))),
     ] {
-        assert!(!admits(address, caller, chain).await, "{reason}");
+        assert!(!admits(&cluster, caller, chain).await, "{reason}");
     }
-    assert!(admits(address, (7, 7), Some(chain(2, 7, removed_at.0 + 1))).await);
+    assert!(admits(&cluster, (7, 7), Some(chain(2, 7, removed_at.0 + 1))).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connector_finds_new_hub_at_old_address() {
-    let (mut cluster, env) = (TestCluster::new(3).await, Environment::in_memory());
+    let mut cluster = encrypted(3);
     // Member 1 only dials. Member 3 has replaced member 2, and listens only at the address of
     // member 2.
     cluster.topology.members[0].address = None;
-    cluster.listeners.swap(1, 2);
+    let old_address = cluster.address(2);
+    let cluster = cluster.configure(move |config| {
+        config.listen = (config.node == 3).then(|| Listen::Address(old_address.clone()));
+    });
     let log = [&[1, 2][..], &[1, 2, 3], &[1, 3]].map(|nodes| voters(&cluster, nodes));
     let record = EndorsementRecord {
         chains: [(1, chain(2, 3, 2))].into(),
         index: 2,
         ..EndorsementRecord::default()
     };
-    record.save_job(Arc::clone(&env.disk), member(3))().unwrap();
-    let _hub = cluster.open_on(env, 3, 3, &log).await;
-    let connector = cluster.open(1, 2, &log[..1]).await;
+    record.save_job(cluster.env(3).disk, member(3))().unwrap();
+    let _hub = open(&cluster, 3, 3, &log).await;
+    let connector = open(&cluster, 1, 2, &log[..1]).await;
     connector.read_within(TIMEOUT, |_| ()).await.expect("members 1 and 3 elect a leader");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stale_member_behind_stale_relay_rejoins() {
-    let (mut cluster, env) = (TestCluster::new(5).await, Environment::in_memory());
+    let mut cluster = encrypted(5);
     // Members 2 and 3 only dial. Member 2 can therefore learn of member 3 only from member 1, whose
     // log lacks member 3 too.
     cluster.topology.members[1].address = None;
@@ -412,32 +324,32 @@ async fn stale_member_behind_stale_relay_rejoins() {
         index: 2,
         ..EndorsementRecord::default()
     };
-    record.save_job(Arc::clone(&env.disk), member(3))().unwrap();
-    let _new = cluster.open_on(env, 3, 3, &log).await;
-    let _relay = cluster.open(1, 2, &log[..1]).await;
-    let relayed = cluster.open(2, 2, &log[..1]).await;
+    record.save_job(cluster.env(3).disk, member(3))().unwrap();
+    let _new = open(&cluster, 3, 3, &log).await;
+    let _relay = open(&cluster, 1, 2, &log[..1]).await;
+    let relayed = open(&cluster, 2, 2, &log[..1]).await;
     relayed.read_within(TIMEOUT, |_| ()).await.expect("members 1, 2 and 3 elect a leader");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_member_stores_chains_before_log() {
-    let (mut cluster, env) = (TestCluster::new(4).await, Environment::in_memory());
+    let cluster = encrypted(4);
     let log = [voters(&cluster, &[1, 2, 3])];
-    let online = [cluster.open(2, 3, &log).await, cluster.open(3, 3, &log).await];
+    let online = [open(&cluster, 2, 3, &log).await, open(&cluster, 3, 3, &log).await];
     online[0].read_within(TIMEOUT, |_| ()).await.unwrap();
-    let joining = cluster.open_on(env.clone(), 4, 4, &[]).await;
+    let joining = open(&cluster, 4, 4, &[]).await;
     let new = NewMember {
         incarnation: IncarnationNumber(member(4).incarnation.0),
         member: cluster.topology.members[3].clone(),
         storage: StorageKind::Disk,
     };
     let stored = async {
-        joining.status().wait_for(|status| status.formed).await.unwrap();
-        EndorsementRecord::load(&*env.disk, member(4)).unwrap()
+        wait_for_status(&joining, |status| status.formed).await;
+        EndorsementRecord::load(&*cluster.env(4).disk, member(4)).unwrap()
     };
     let add = online[0].change_members(Change::Add { new, votes: Promotion::OnceCaughtUp }, None);
-    let (stored, added) = tokio::join!(tokio::time::timeout(TIMEOUT, stored), add);
+    let (stored, added) = tokio::join!(stored, add);
     added.unwrap();
-    let chains = stored.expect("member 4 receives the log").chains;
+    let chains = stored.chains;
     assert!(chains.get(&1).is_some_and(|chain| chain.leads_to(party(4))), "{chains:?}");
 }

@@ -6,119 +6,49 @@ use crate::cluster::members::{
     Change, IncarnationNumber, Member as ListedMember, MemberRole, Members, MembershipError,
     NewMember, Promotion, Refusal, StorageKind,
 };
-use crate::cluster::topology::{Island, Member, Topology};
+use crate::cluster::topology::Member;
+use crate::config::Config;
 use crate::config::security::Security;
-use crate::config::{Config, Listen, Start, Storage};
 use crate::driver::CallError;
 use crate::handle::RpcError;
+use crate::testing::{
+    Cluster, Medium, TIMEOUT, is_connected, readmit, wait_for_links, wait_for_status, wait_until,
+};
 use crate::{
-    Environment, Error, Node, ProposeOptions, ReadOptions, RecoverError, Recovery, Stop,
-    WitnessState, restore,
+    Environment, Error, Node, ProposeOptions, ReadOptions, RecoverError, Stop, WitnessState,
+    restore,
 };
 use holm_raft_core::{Entry, EntryId, EntryKind, Index};
 use holm_store::store::{Command, Store};
-use holm_transport::{KeyPair, KeyRing, Secret};
 use holm_wal::{Batch, Options, Wal};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::net::TcpListener;
 
 const WITNESS: u64 = 3;
-const SEGMENT_BYTES: u64 = 8 << 20;
-/// The timeout for events that must happen.
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The text that all keys, values, ticket payloads and idempotency keys contain.
 const MARKER: &str = "CONFIDENTIAL";
 
-fn pair(node: u64) -> KeyPair {
-    KeyPair::generate(&mut |bytes| bytes.fill(u8::try_from(node).unwrap()))
+/// Prepares members 1 and 2, which only dial, and the witness. All store their logs in files.
+fn two_sites() -> Cluster<Store> {
+    let mut sites = Cluster::on(Medium::Files, 3).with_witness(WITNESS);
+    (1..=2).for_each(|id| sites.member(id).address = None);
+    sites.with_island("north", &[1]).with_island("south", &[2])
 }
 
-/// Members 1 and 2, which only dial, and the witness. All store their logs on disk.
-struct Sites {
-    directory: tempfile::TempDir,
-    topology: Topology,
-    /// The listeners that no member has used yet.
-    listeners: BTreeMap<u64, TcpListener>,
+async fn open_all(sites: &mut Cluster<Store>) -> [Node<Store>; 3] {
+    [sites.open(1).await, sites.open(2).await, sites.open(WITNESS).await]
 }
 
-impl Sites {
-    async fn new() -> Self {
-        let islands = ["north", "south", "cloud"].map(|name| Island { name: name.into() }).into();
-        let member = |id, island| Member::new(id, island, None).with_key(pair(id).public());
-        let members = vec![member(1, "north"), member(2, "south")];
-        let topology = Topology { islands, members, links: Vec::new() };
-        let directory = tempfile::tempdir().unwrap();
-        let mut sites = Self { directory, topology, listeners: BTreeMap::new() };
-        let witness = sites.cloud_member(WITNESS).await.witness();
-        sites.topology.members.push(witness);
-        sites
-    }
-
-    async fn cloud_member(&mut self, id: u64) -> Member {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        self.listeners.insert(id, listener);
-        Member::new(id, "cloud", Some(address)).with_key(pair(id).public())
-    }
-
-    fn path(&self, node: u64) -> PathBuf {
-        self.directory.path().join(node.to_string())
-    }
-
-    fn config(&mut self, node: u64) -> Config {
-        let ring = KeyRing::from_secret(Secret::generate(&mut |bytes| bytes.fill(7)));
-        let security = Security::Sealed { pair: pair(node), ring };
-        let bound = self.listeners.remove(&node).map(|it| Listen::Bound(Box::new(it)));
-        let address = self.topology.member(node).unwrap().address.clone();
-        Config {
-            listen: bound.or(address.map(Listen::Address)),
-            storage: Storage::Disk(self.path(node)),
-            request_timeout: TEST_TIMEOUT,
-            segment_bytes: SEGMENT_BYTES,
-            start: Start::Join,
-            ..Config::new("sites", node, self.topology.clone(), security)
-        }
-    }
-
-    async fn open(&mut self, node: u64) -> Node<Store> {
-        Node::open_or_form(self.config(node), Store::default()).await.unwrap()
-    }
-
-    async fn open_all(&mut self) -> [Node<Store>; 3] {
-        [self.open(1).await, self.open(2).await, self.open(WITNESS).await]
-    }
-
-    /// Opens the log of a stopped member.
-    fn open_log(&self, node: u64) -> Wal {
-        let disk = Environment::in_directory(&self.path(node)).unwrap().disk;
-        Wal::open(disk, Options { segment_bytes: SEGMENT_BYTES }).unwrap().0
-    }
-
-    async fn plan_recovery(
-        &mut self,
-        node: u64,
-        timeout: Duration,
-    ) -> Result<Recovery, RecoverError> {
-        let env = Environment::in_directory(&self.path(node)).unwrap();
-        Recovery::plan(self.config(node), env, &[1, 2, WITNESS], timeout).await
-    }
-}
-
-/// Waits until `condition` holds.
-async fn until(mut condition: impl AsyncFnMut() -> bool) {
-    let poll = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(TEST_TIMEOUT, poll).await.expect("the condition holds in time");
+/// Opens the log of a stopped member.
+fn open_log(sites: &Cluster<Store>, id: u64) -> Wal {
+    let options = Options { segment_bytes: sites.config(id).segment_bytes };
+    Wal::open(sites.env(id).disk, options).unwrap().0
 }
 
 async fn until_state(node: &Node<Store>, state: WitnessState, redundant: bool) {
     let expected = Some((WITNESS, state, Some(redundant)));
-    until(async || node.witness().map(|it| (it.node, it.state, it.redundant)) == expected).await;
+    wait_until(async || node.witness().map(|it| (it.node, it.state, it.redundant)) == expected)
+        .await;
 }
 
 fn key(number: u64) -> String {
@@ -127,7 +57,7 @@ fn key(number: u64) -> String {
 
 /// Writes a key and issues a ticket, with the marker in every part. Returns the write's index.
 async fn write(node: &Node<Store>, number: u64) -> u64 {
-    node.tickets(MARKER).issue(TEST_TIMEOUT, MARKER.as_bytes()).await.unwrap();
+    node.tickets(MARKER).issue(TIMEOUT, MARKER.as_bytes()).await.unwrap();
     let put = Command::Put { key: key(number), value: MARKER.into(), expect: None };
     let options = ProposeOptions { key: Some(key(number).into()), timeout: None };
     node.propose_with(put, options).await.unwrap().index.0
@@ -164,10 +94,10 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, MembershipError>) -> Refusal {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn either_site_can_fail_and_witness_stores_no_data() {
-    let mut sites = Sites::new().await;
-    let [north, south, witness] = sites.open_all().await;
+    let mut sites = two_sites();
+    let [north, south, witness] = open_all(&mut sites).await;
     write(&north, 1).await;
     until_state(&witness, WitnessState::Standby, true).await;
 
@@ -184,41 +114,43 @@ async fn either_site_can_fail_and_witness_stores_no_data() {
     assert!(!south.status_now().refused.contains_key("witness"), "the witness follows the rules");
     south.shutdown().await;
     witness.shutdown().await;
-    assert_eq!([2, WITNESS].map(|node| holds_data(&sites.path(node))), [true, false]);
+    assert_eq!([2, WITNESS].map(|node| holds_data(&sites.path(node, "log"))), [true, false]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wiped_witness_gets_snapshot_without_data() {
-    let mut sites = Sites::new().await;
-    let [north, south, witness] = sites.open_all().await;
+    let mut sites = two_sites();
+    let [north, south, witness] = open_all(&mut sites).await;
     write(&north, 1).await;
     for node in [&north, &south] {
         assert!(node.snapshot().await.unwrap().complete);
     }
     witness.shutdown().await;
-    std::fs::remove_dir_all(sites.path(WITNESS)).unwrap();
-    let config = Config { snapshot_entries: 8, ..sites.config(WITNESS) };
-    let witness = Node::open(config, Store::default()).await.unwrap();
-    let readmit = Change::Readmit { node: WITNESS };
-    until(async || north.change_members(readmit.clone(), None).await.is_ok()).await;
-    let installed = witness.status().wait_for(|it| it.snapshot > 0).await.unwrap().snapshot;
+    sites.wipe(WITNESS);
+    sites = sites.configure(|config| config.snapshot_entries = 8);
+    let witness = sites.open(WITNESS).await;
+    readmit(&north, WITNESS).await;
+    let installed = wait_for_status(&witness, |it| it.snapshot > 0).await.snapshot;
 
     // The witness also compacts its own log, and restarts from its own snapshot.
     for number in 2..8 {
         write(&south, number).await;
     }
-    witness.status().wait_for(|status| status.snapshot > installed).await.unwrap();
+    wait_for_status(&witness, |status| status.snapshot > installed).await;
     witness.shutdown().await;
-    assert!(!holds_data(&sites.path(WITNESS)));
+    assert!(!holds_data(&sites.path(WITNESS, "log")));
+    // A forwarded proposal that is lost with its route times out, unless the leader changes.
+    wait_for_status(&north, |status| !is_connected(status, 2)).await;
     let witness = sites.open(WITNESS).await;
+    wait_for_links(&north).await;
     let index = write(&north, 8).await;
-    witness.status().wait_for(|status| status.applied >= index).await.unwrap();
+    wait_for_status(&witness, |status| status.applied >= index).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn witness_has_no_part_in_data_operations() {
-    let mut sites = Sites::new().await;
-    let [north, _south, witness] = sites.open_all().await;
+    let mut sites = two_sites();
+    let [north, _south, witness] = open_all(&mut sites).await;
     write(&north, 1).await;
     let delete = Command::Delete { key: key(1), expect: None };
     let errors = [
@@ -241,15 +173,15 @@ async fn witness_has_no_part_in_data_operations() {
     assert_eq!(refusal(north.transfer(Some(WITNESS)).await), Refusal::Witness { node: WITNESS });
     let verification = north.verify().await.unwrap();
     assert!(verification.all_match() && verification.members.len() == 2, "{verification:?}");
-    until(async || north.placement().index().0 > 0).await;
+    wait_until(async || north.placement().index().0 > 0).await;
     assert_eq!(north.placement().members().iter().map(|it| it.id).collect::<Vec<_>>(), [1, 2]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cloud_member_is_replaced_by_witness() {
-    let mut sites = Sites::new().await;
+    let mut sites = two_sites();
     sites.topology.members[2].weight = 1;
-    let [north, south, _cloud] = sites.open_all().await;
+    let [north, south, _cloud] = open_all(&mut sites).await;
     write(&north, 1).await;
     let new = |member: &Member| NewMember {
         incarnation: IncarnationNumber(0),
@@ -261,13 +193,13 @@ async fn cloud_member_is_replaced_by_witness() {
     assert_eq!(refusal(result), Refusal::KindFixed { node: 3 });
 
     // The witness dials no member, and its incarnation is not known in advance.
-    let member = sites.cloud_member(4).await.witness();
-    sites.topology.members.push(member.clone());
-    let witness = Node::open(sites.config(4), Store::default()).await.unwrap();
+    let member = sites.add_machine(4, Medium::Files).clone().witness();
+    sites = sites.with_witness(4);
+    let witness = sites.open(4).await;
     let add = Change::Add { new: new(&member), votes: Promotion::OnceCaughtUp };
     north.change_members(add, None).await.unwrap();
     let is_voting = |it: &ListedMember| it.is_witness() && it.standing == MemberRole::Voter;
-    until(async || north.members().await.unwrap().members.iter().any(is_voting)).await;
+    wait_until(async || north.members().await.unwrap().members.iter().any(is_voting)).await;
     let conversion = Change::Replace { new: new(&Member { weight: 1, ..member }) };
     assert_eq!(
         refusal(north.change_members(conversion, None).await),
@@ -282,30 +214,30 @@ async fn cloud_member_is_replaced_by_witness() {
             .map(|it| (it.node, it.standing))
             .eq([1, 2, 4].map(|id| (id, MemberRole::Voter)))
     };
-    until(async || south.members().await.is_ok_and(is_done)).await;
-    until(async || south.witness().is_some_and(|it| it.redundant == Some(true))).await;
+    wait_until(async || south.members().await.is_ok_and(is_done)).await;
+    wait_until(async || south.witness().is_some_and(|it| it.redundant == Some(true))).await;
     north.shutdown().await;
     write(&south, 2).await;
     witness.shutdown().await;
-    assert!(!holds_data(&sites.path(4)));
+    assert!(!holds_data(&sites.path(4, "log")));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recovery_is_possible_only_behind_witness() {
-    let mut sites = Sites::new().await;
-    let [north, south, witness] = sites.open_all().await;
+    let mut sites = two_sites();
+    let [north, south, witness] = open_all(&mut sites).await;
     write(&north, 1).await;
     assert!(has_key(&south, 1).await);
     south.shutdown().await;
     write(&north, 2).await;
     north.shutdown().await;
 
-    let needless = sites.plan_recovery(1, TEST_TIMEOUT).await.err();
+    let needless = sites.plan_recovery(1, &[1, 2, WITNESS]).await.err();
     assert!(matches!(needless, Some(RecoverError::Quorum { .. })), "{needless:?}");
-    let recovery = sites.plan_recovery(2, Duration::from_millis(500)).await.unwrap();
+    let recovery = sites.plan_recovery(2, &[1, 2, WITNESS]).await.unwrap();
     recovery.execute().await.unwrap();
     witness.shutdown().await;
-    let useless = sites.plan_recovery(WITNESS, Duration::ZERO).await.err();
+    let useless = sites.plan_recovery(WITNESS, &[1, 2, WITNESS]).await.err();
     assert!(matches!(useless, Some(RecoverError::Witness { node: WITNESS })), "{useless:?}");
 
     let south = sites.open(2).await;
@@ -313,10 +245,10 @@ async fn recovery_is_possible_only_behind_witness() {
     assert_eq!(south.witness().map(|status| status.node), Some(WITNESS));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn longer_log_of_earlier_term_is_behind_witness() {
-    let mut sites = Sites::new().await;
-    let [north, south, witness] = sites.open_all().await;
+    let mut sites = two_sites();
+    let [north, south, witness] = open_all(&mut sites).await;
     write(&north, 1).await;
     assert!(has_key(&south, 1).await);
     north.shutdown().await;
@@ -327,7 +259,7 @@ async fn longer_log_of_earlier_term_is_behind_witness() {
     south.shutdown().await;
 
     // An isolated leader appends such entries.
-    let mut wal = sites.open_log(1);
+    let mut wal = open_log(&sites, 1);
     let Entry { id: last, time, .. } = wal.entry(wal.last().index).unwrap();
     let noop = |offset| {
         let id = EntryId::new(last.term, Index(last.index.0 + offset));
@@ -339,66 +271,63 @@ async fn longer_log_of_earlier_term_is_behind_witness() {
     let end = wal.last().index;
     drop(wal);
 
-    let recovery = sites.plan_recovery(1, Duration::from_millis(500)).await.unwrap();
+    let recovery = sites.plan_recovery(1, &[1, 2, WITNESS]).await.unwrap();
     assert_eq!(recovery.summary().last, end);
     assert!(witness.status_now().last < end.0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restore_gives_witness_no_data() {
-    let mut old = Sites::new().await;
-    let [north, _south, _witness] = old.open_all().await;
+    let mut old = two_sites();
+    let [north, _south, _witness] = open_all(&mut old).await;
     write(&north, 1).await;
     let backup = north.backup(ReadOptions::default()).await.unwrap();
 
-    let mut sites = Sites::new().await;
-    let members = [1, 2, WITNESS]
-        .map(|node| (sites.config(node), Environment::in_directory(&sites.path(node)).unwrap()));
-    let error = restore(&backup, "sites", &members[1..]).await.unwrap_err();
+    let mut sites = two_sites();
+    let too_few = || [2, WITNESS].map(|id| (sites.config(id), sites.env(id)));
+    let error = restore(&backup, "local", &too_few()).await.unwrap_err();
     assert!(error.to_string().contains("a witness needs two members"), "{error}");
-    restore(&backup, "sites", &members).await.unwrap();
-    let [first, _, third] =
-        members.map(|(config, env)| Node::open_with(config, env, Store::default()));
-    let (north, witness) = (first.await.unwrap(), third.await.unwrap());
+    sites.restore(&backup).await.unwrap();
+    let (north, witness) = (sites.open(1).await, sites.open(WITNESS).await);
     assert!(has_key(&north, 1).await);
     witness.shutdown().await;
-    assert!(!holds_data(&sites.path(WITNESS)));
+    assert!(!holds_data(&sites.path(WITNESS, "log")));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn member_of_another_kind_stops() {
-    let mut sites = Sites::new().await;
-    let [north, _south, witness] = sites.open_all().await;
+    let mut sites = two_sites();
+    let [north, _south, witness] = open_all(&mut sites).await;
     let index = write(&north, 1).await;
-    witness.status().wait_for(|status| status.applied >= index).await.unwrap();
+    wait_for_status(&witness, |status| status.applied >= index).await;
     witness.shutdown().await;
     sites.topology.members[2].weight = 1;
-    let error = Node::open(sites.config(WITNESS), Store::default()).await.err().unwrap();
+    let error = sites.builder(WITNESS).open(Store::default()).await.err().unwrap();
     assert!(error.to_string().contains("is the cluster's witness"), "{error}");
 
     // The operator adds a witness as a data member.
-    let mut sites = Sites::new().await;
+    let mut sites = two_sites();
     sites.topology.members[2].weight = 1;
-    let [north, _south, _cloud] = sites.open_all().await;
+    let [north, _south, _cloud] = open_all(&mut sites).await;
     write(&north, 1).await;
-    let member = sites.cloud_member(4).await;
-    sites.topology.members.push(member.clone().witness());
-    let witness = Node::open(sites.config(4), Store::default()).await.unwrap();
+    let member = sites.add_machine(4, Medium::Files).clone();
+    sites = sites.with_witness(4);
+    let witness = sites.open(4).await;
     let incarnation = witness.status_now().incarnation;
     let new = NewMember { incarnation, member, storage: StorageKind::Disk };
     north.change_members(Change::Add { new, votes: Promotion::OnceCaughtUp }, None).await.unwrap();
     let stop = witness.stopped().await;
     assert!(matches!(&stop, Stop::Refused(why) if why.contains("is a data member")), "{stop}");
-    assert!(!holds_data(&sites.path(4)));
+    assert!(!holds_data(&sites.path(4, "log")));
 
     // No configuration in this log says that the log is a witness's.
     sites.topology.members[3].weight = 1;
-    let error = Node::open(sites.config(4), Store::default()).await.err().unwrap();
+    let error = sites.builder(4).open(Store::default()).await.err().unwrap();
     assert!(error.to_string().contains("this storage belongs to a witness"), "{error}");
 }
 
-#[tokio::test]
-async fn witness_needs_encrypted_links() {
-    let config = Config { security: Security::Insecure, ..Sites::new().await.config(1) };
+#[test]
+fn witness_needs_encrypted_links() {
+    let config = Config { security: Security::Insecure, ..two_sites().config(1) };
     assert!(config.check().unwrap_err().contains("use encrypted links"));
 }

@@ -19,7 +19,7 @@ async fn claim(
     send_request(router, request).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_claims_have_one_winner() {
     let router = leader_api().await;
     let both = tokio::join!(claim(&router, 1, "", &[]), claim(&router, 2, "", &[]));
@@ -44,7 +44,7 @@ async fn concurrent_claims_have_one_winner() {
     assert_eq!(claim(&router, 5, "", &[]).await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn claim_retry_returns_same_token() {
     let router = leader_api().await;
     let first = claim(&router, 1, "", &[(IDEMPOTENCY_HEADER, "a")]).await;
@@ -57,7 +57,7 @@ async fn claim_retry_returns_same_token() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn release_retry_keeps_newer_claim() {
     let router = leader_api().await;
     let release = || async {
@@ -75,7 +75,7 @@ async fn release_retry_keeps_newer_claim() {
     assert_eq!((held.status, &held.json()["token"]), (200, &second));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn claim_responses_include_token_and_holder() {
     let node = open().await;
     let router = Dispatcher::new(Arc::default(), node.clone());
@@ -113,7 +113,7 @@ async fn claim_responses_include_token_and_holder() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rendezvous_returns_owner_and_holder() {
     let no_owner =
         json!({ "key": "k", "owner": null, "order": [], "configuration": 0, "holder": null });

@@ -30,7 +30,7 @@ async fn value(router: &Dispatcher) -> String {
     String::from_utf8(response.body).expect("text")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_condition_leaves_key_unchanged() {
     let router = leader_api().await;
     let only_new = [("if-none-match", "*")];
@@ -69,7 +69,7 @@ async fn failed_condition_leaves_key_unchanged() {
     assert_eq!(conditional(&router, "PUT", &[("if-match", "*")], "x").await.status, 412);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn matching_etag_returns_304() {
     let router = leader_api().await;
     send(&router, "PUT", "/v1/kv/k", "v").await;
@@ -86,7 +86,7 @@ async fn matching_etag_returns_304() {
     assert_eq!(conditional(&router, "GET", &[("if-match", "\"2\"")], "").await.status, 412);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn range_and_unsupported_conditions_are_400() {
     let router = leader_api().await;
     let response = conditional(&router, "PUT", &[("content-range", "bytes 0-0/9")], "x").await;
@@ -99,7 +99,7 @@ async fn range_and_unsupported_conditions_are_400() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn conditional_write_retry_applies_once() {
     let router = leader_api().await;
     send(&router, "PUT", "/v1/kv/k", "first").await;
@@ -114,7 +114,7 @@ async fn conditional_write_retry_applies_once() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quoted_and_bare_key_deduplicate() {
     let node = open().await;
     let router = Dispatcher::new(Arc::default(), node.clone());

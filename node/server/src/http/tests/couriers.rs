@@ -5,12 +5,9 @@ use super::*;
 use crate::http::store::couriers::bundles;
 use bytes::{Bytes, BytesMut};
 use holm_runtime::PublicKey;
-use holm_runtime::config::environment::Environment;
 use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::courier::NewOrigin;
-use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::remote::{Chunk, Delivery};
-use holm_wal::SimDisk;
 
 const KEY: PublicKey = PublicKey([7; 32]);
 const COURIER: &str = "/v1/couriers/other";
@@ -29,15 +26,10 @@ pub(super) async fn side() -> Dispatcher {
 
 /// Like [`side`], but the member stops during its next write, whose outcome is therefore unknown.
 async fn side_with_failing_sync() -> Dispatcher {
-    let config = Config::local_cluster(1).await.expect("a port").remove(0);
-    let config = Config { segment_bytes: 64 << 10, command_bytes_max: 8 << 10, ..config };
-    let disk = SimDisk::new(1, SimDisk::inline_runner());
-    let env = Environment { disk: disk.attach(), ..Environment::in_memory() };
-    let node = Node::open_with(config, env, Store::default()).await.expect("it opens");
-    node.propose_no_op().await.expect("it leads");
-    let side = Dispatcher::new(Arc::default(), node);
+    let cluster = Cluster::<Store>::start_with(1, use_small_segments).await;
+    let side = Dispatcher::new(Arc::default(), cluster[1].clone());
     assert_eq!(send(&side, "PUT", COURIER, terms("out")).await.status, 200);
-    disk.fail_syncs(u32::MAX);
+    cluster.disk(1).fail_syncs(u32::MAX);
     side
 }
 
@@ -131,7 +123,7 @@ pub(super) async fn special_statuses(stopped: &Dispatcher, path: &str, method: &
     responses.iter().map(|response| response.status).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn remote_response_matches_direct_response() {
     let (harbour, plant, direct) = (side().await, side().await, leader_api().await);
     let writes = [
@@ -172,7 +164,7 @@ async fn remote_response_matches_direct_response() {
     assert_eq!(send(&plant, "PUT", "/v1/kv/in?of=other&claim=k&token=1", "").await.status, 400);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn watch_sees_imports_resets_and_removal() {
     let (harbour, plant, new) = (side().await, side().await, side().await);
     // Make the revisions of the plant's own keys higher than those of the imported keys.
@@ -198,7 +190,7 @@ async fn watch_sees_imports_resets_and_removal() {
     assert_eq!(gone["error"], "no such courier");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn import_rejects_oversized_key() {
     let harbour = side().await;
     let put = Command::Put { key: "out".repeat(KEY_BYTES_MAX), value: "".into(), expect: None };
@@ -209,7 +201,7 @@ async fn import_rejects_oversized_key() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_pages_are_bounded_by_keys() {
     let plant = side().await;
     let keys: Vec<_> = (0..125).map(|number| format!("in{number}")).collect();
@@ -225,7 +217,7 @@ async fn request_pages_are_bounded_by_keys() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_imported_key_names_cause() {
     let (harbour, plant) = (side().await, side().await);
     let detail = async |key: &str| {
@@ -239,7 +231,7 @@ async fn missing_imported_key_names_cause() {
     assert!(detail("in").await.contains("`other` does not export `in`"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn details_name_the_omitted_keys() {
     let (harbour, plant) = (side().await, side().await);
     send(&harbour, "PUT", "/v1/kv/out1", "").await;
@@ -258,7 +250,7 @@ async fn details_name_the_omitted_keys() {
     assert_eq!(details["empty_prefixes"], empty);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn age_grows_if_sender_clock_is_ahead() {
     let (harbour, plant) = (side().await, side().await);
     let mut chunks = export_chunks(&harbour).await;

@@ -3,9 +3,7 @@
 
 use super::*;
 use crate::http::store::changes::SinceCursor;
-use holm_runtime::config::environment::Environment;
 use holm_runtime::handle::read::ReadOptions;
-use holm_runtime::storage::restore::restore;
 
 async fn put(router: &Dispatcher, key: &str, bytes: usize) {
     assert_eq!(send(router, "PUT", &format!("/v1/kv/{key}"), vec![7; bytes]).await.status, 200);
@@ -30,7 +28,7 @@ async fn assert_reset(router: &Dispatcher, since: &SinceCursor) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cursor_from_other_cluster_resets() {
     let (old, new) = (leader_api().await, leader_api().await);
     put(&old, "old", 1).await;
@@ -44,17 +42,14 @@ async fn cursor_from_other_cluster_resets() {
     assert_eq!(new.app().node.status_now().epoch.as_deref(), Some("0000000000000000"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cursor_from_other_epoch_resets() {
     let old = leader_api().await;
     put(&old, "key", 1).await;
     let backup = old.app().node.backup(ReadOptions::default()).await.unwrap();
-    let config = Config { start: Start::Join, ..Config::local_cluster(1).await.unwrap().remove(0) };
-    let members = [(config, Environment::in_memory())];
-    restore(&backup, "local", &members).await.unwrap();
-    let [(config, env)] = members;
-    let node = Node::open_with(config, env, Store::default()).await.unwrap();
-    let new = Dispatcher::new(Arc::default(), node);
+    let mut cluster = Cluster::<Store>::new(1);
+    cluster.restore(&backup).await.unwrap();
+    let new = Dispatcher::new(Arc::default(), cluster.open(1).await);
     let current_cursor = token(&list(&new, "").await);
     assert_reset(&new, &token(&list(&old, "").await)).await;
     for epoch in
@@ -66,14 +61,14 @@ async fn cursor_from_other_epoch_resets() {
     assert_eq!(list(&new, &format!("since={current_cursor}")).await.json()["reset"], json!(false));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cursor_on_unjoined_member_is_503() {
     let since = token(&list(&leader_api().await, "").await);
     let response = list(&leaderless_api().await, &format!("since={since}&consistency=local")).await;
     assert_eq!(response.status, 503);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn page_older_than_previous_is_503() {
     let router = leader_api().await;
     for key in ["a", "b", "c"] {

@@ -10,7 +10,7 @@ use crate::web::access::{ForwardedClient, KnownToken, Role, Token, Tokens};
 use axum::http::Version;
 use holm_runtime::handle::NodeInternals;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn direct_dispatch_matches_router() {
     let direct = leader_api().await;
     let app = Context::new(Arc::default(), open().await);
@@ -138,7 +138,7 @@ async fn status_for_hosts(router: &Dispatcher, uri: &str, hosts: &[&str], versio
     send_request(router, request).await.status
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dns_rebinding_is_rejected() {
     let router = loopback_api(Tokens::default()).await;
     for uri in ["/v1/counters/n", "/v1/backup", "/v1/status", "/nowhere"] {
@@ -160,7 +160,7 @@ async fn dns_rebinding_is_rejected() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_same_origin_page_may_write() {
     let add = async |gate: Gate, host: &str, origin: &str| {
         let router = Dispatcher::new(Arc::new(gate), open().await);
@@ -189,7 +189,7 @@ async fn only_same_origin_page_may_write() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_needs_one_valid_host() {
     let router = loopback_api(Tokens::default()).await;
     for hosts in [&[][..], &["a", "a"], &["a b"], &["user@a"]] {
@@ -199,7 +199,7 @@ async fn request_needs_one_valid_host() {
     assert_eq!(status_for_hosts(&router, "/health/live", &[], Version::HTTP_10).await, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forwarded_role_applies_without_tokens() {
     let router = loopback_api(Tokens::default()).await.app().clone();
     let router =
@@ -225,7 +225,7 @@ async fn forwarded_role_applies_without_tokens() {
     assert_eq!(write(None, &[]).await, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn local_tokens_override_forwarded_role() {
     let token = Token::generate().expect("entropy");
     let entry = KnownToken { name: "a".into(), role: Role::Read, hash: token.hash() };

@@ -9,10 +9,8 @@ use holm_runtime::cluster::members::{
 };
 use holm_runtime::cluster::status::DiskState;
 use holm_runtime::cluster::topology::Member;
-use holm_runtime::config::environment::Environment;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::state::retries::IDEMPOTENCY_KEYS_MAX;
-use holm_wal::SimDisk;
 
 async fn post(router: &Dispatcher, uri: &str, key: &str, body: &str) -> (u16, Value) {
     let request = Request::builder().method("POST").uri(uri).header(IDEMPOTENCY_HEADER, key);
@@ -20,16 +18,10 @@ async fn post(router: &Dispatcher, uri: &str, key: &str, body: &str) -> (u16, Va
     (response.status, response.json())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keyed_operation_applies_once_via_any() {
-    let mut routers = Vec::new();
-    for config in Config::local_cluster(3).await.expect("ports") {
-        let node = Node::open(config, Store::default()).await.expect("it opens");
-        routers.push(Dispatcher::new(Arc::default(), node));
-    }
-    let [one, other, _] = &routers[..] else { panic!("three") };
-    let response = send(one, "PUT", "/v1/kv/k", "").await;
-    assert_eq!(response.status, 200, "there is a leader");
+    let cluster = Cluster::<Store>::start(3).await;
+    let [one, other] = &[1, 2].map(|id| Dispatcher::new(Arc::default(), cluster[id].clone()));
     let leader = send(one, "POST", "/v1/transfer?to=3", "").await;
     assert_eq!(leader.json(), json!({ "leader": 3 }));
     let [demote, promote] =
@@ -59,7 +51,7 @@ fn separator(uri: &str) -> char {
     if uri.contains('?') { '&' } else { '?' }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn change_retry_detects_earlier_success() {
     let node = open().await;
     let since = node.members().await.expect("a leader").index;
@@ -75,29 +67,18 @@ async fn change_retry_detects_earlier_success() {
     assert_eq!(retry, Ok(index));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_disk_allows_transfer_and_demotion() {
-    let (mut nodes, mut disks) = (Vec::new(), Vec::new());
-    for mut config in Config::local_cluster(3).await.expect("ports") {
-        config.segment_bytes = 64 << 10;
-        config.command_bytes_max = 8 << 10;
-        let disk = SimDisk::new(config.node, SimDisk::inline_runner());
-        let env = Environment { disk: disk.attach(), ..Environment::in_memory() };
-        nodes.push(Node::open_with(config, env, Store::default()).await.expect("it opens"));
-        disks.push(disk);
-    }
-    let formed = nodes[0].members().await.expect("a leader");
-    let leader = formed.leader.expect("it answered");
-    let full = leader % 3 + 1;
-    let index_of = |node: u64| usize::try_from(node - 1).expect("small");
-    disks[index_of(full)].set_capacity(0);
+    let cluster = Cluster::<Store>::start_with(3, use_small_segments).await;
+    let [leader, full, _] = cluster.leader_and_followers().await;
+    cluster.disk(full).set_capacity(0);
     let put = Command::Put { key: "k".into(), value: vec![7; 4 << 10].into(), expect: None };
-    let status = nodes[index_of(full)].status();
+    let status = cluster[full].status();
     while status.borrow().disk.state != DiskState::Full {
-        nodes[index_of(leader)].propose(put.clone()).await.expect("the others have free space");
+        cluster[leader].propose(put.clone()).await.expect("the others have free space");
     }
-    let router = Dispatcher::new(Arc::default(), nodes[index_of(full)].clone());
-    let record = nodes[index_of(full)].put_record_if_absent(&[b"name"], b"note").await;
+    let router = Dispatcher::new(Arc::default(), cluster[full].clone());
+    let record = cluster[full].put_record_if_absent(&[b"name"], b"note").await;
     assert_eq!(record, Err(Error::DiskFull));
     let demote = json!({ "change": "demote", "node": full }).to_string();
     let to_leader = format!("/v1/transfer?to={leader}");
@@ -107,7 +88,7 @@ async fn full_disk_allows_transfer_and_demotion() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn heavy_client_cannot_use_reserved_keys() {
     let node = open().await;
     let app = Context::new(Arc::default(), node.clone());
@@ -138,7 +119,7 @@ async fn heavy_client_cannot_use_reserved_keys() {
     assert_eq!(increment(2, "other").await.status(), 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn large_conflicts_leave_space_for_others() {
     let node = open().await;
     let router = build_router(Context::new(Arc::default(), node.clone()));

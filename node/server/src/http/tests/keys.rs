@@ -46,7 +46,7 @@ pub(super) async fn special_statuses(
     statuses
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn list_filters_by_prefix_or_key() {
     let router = leader_api().await;
     for key in ["b", "a%2F1", "a%2F2"] {
@@ -67,7 +67,7 @@ async fn list_filters_by_prefix_or_key() {
     assert_eq!(changes(&router, "key=a").await, expected_page(&[]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn long_poll_wakes_only_for_its_keys() {
     let router = leader_api().await;
     put(&router, "a", "1").await;
@@ -86,7 +86,7 @@ async fn long_poll_wakes_only_for_its_keys() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_long_poll_requires_leader() {
     let router = leader_api().await;
     put(&router, "b", "other").await;
@@ -102,7 +102,7 @@ async fn idle_long_poll_requires_leader() {
     assert_eq!(behind.status, 503, "the member is behind the cursor");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn foreign_cursor_resets_bad_query_is_400() {
     let router = leader_api().await;
     put(&router, "a", "1").await;
@@ -116,7 +116,7 @@ async fn foreign_cursor_resets_bad_query_is_400() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ttl_key_expires_without_writes() {
     let router = leader_api().await;
     for body in [None, Some(r#"{"put":{"lock":{"text":"node 7","ttl_ms":20}}}"#)] {
@@ -139,7 +139,7 @@ async fn ttl_key_expires_without_writes() {
     assert_eq!(send(&router, "PUT", "/v1/kv/lock?ttl_ms=0", "x").await.status, 400);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn multi_key_change_is_atomic() {
     let router = leader_api().await;
     put(&router, "old", "1").await;
@@ -154,7 +154,7 @@ async fn multi_key_change_is_atomic() {
     assert_eq!((response.status, &body["keys"]), (409, &json!({ "lock": 2, "old": 0 })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_multi_key_change_is_rejected() {
     let router = leader_api().await;
     let long = "k".repeat(KEY_BYTES_MAX + 1);
@@ -190,7 +190,7 @@ async fn invalid_multi_key_change_is_rejected() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn long_polls_are_limited_and_end_on_stop() {
     let node = open().await;
     let router = Dispatcher::new(Arc::default(), node.clone());
@@ -210,7 +210,7 @@ async fn long_polls_are_limited_and_end_on_stop() {
     assert_eq!(send(&router, "GET", uri, "").await.status, 503);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn counters_are_listed_by_name() {
     let router = leader_api().await;
     for name in ["b", "a%2F2", "a%2F1"] {

@@ -4,7 +4,6 @@
 use super::*;
 use holm_runtime::cluster::members::{MemberRole, Members, StorageKind};
 use holm_runtime::handle::join::JoinTicket;
-use tokio::net::TcpListener;
 
 /// A change that adds member 4 as a learner. The member is not running.
 const ADD: &str = r#"{"change":"add","incarnation":"00000000000000ff",
@@ -42,11 +41,10 @@ pub(super) async fn special_statuses(
     statuses
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn membership_changes_apply_from_json() {
     let router = leader_api().await;
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
-    let address = listener.local_addr().expect("bound").to_string();
+    let address = "new.test:7600".to_owned();
     let mut new = json!({ "change": "add", "incarnation": "00000000000000ff",
         "member": { "id": 4, "island": "local", "address": address }, "votes": "when_promoted" });
     let add = new.to_string();
@@ -79,7 +77,7 @@ async fn membership_changes_apply_from_json() {
     assert_eq!((response.status, response.json()), (200, json!({ "leader": 1 })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_change_never_reaches_node() {
     let router = stopped_api().await;
     for body in [
@@ -114,7 +112,7 @@ async fn invalid_change_never_reaches_node() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invite_returns_ticket_for_one_member() {
     let router = leader_api().await;
     for (query, node) in [("node=7&ttl_s=60", 7), ("ttl_s=60", 2), ("ttl_s=60&learner=true", 3)] {
@@ -131,7 +129,7 @@ async fn invite_returns_ticket_for_one_member() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejected_change_has_hint_and_index() {
     let router = leader_api().await;
     let response =

@@ -61,7 +61,7 @@ pub(super) fn assert_documented(method: &Method, path: &str, status: StatusCode)
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn documented_routes_match_router() {
     let table = documented();
     let documented: BTreeSet<_> = table.keys().map(|(path, _)| path.as_str()).collect();
@@ -183,7 +183,7 @@ fn cases(nodes: &Nodes, needs: RequiredAccess) -> Vec<Case> {
     cases
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_documented_status_is_produced() {
     let nodes = Nodes::open().await;
     for ((path, method), expected) in documented() {
@@ -312,7 +312,7 @@ fn references_and_path_parameters_resolve() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_token_returns_uniform_401() {
     let tokens = Tokens::new(vec![KnownToken {
         name: "alice".into(),
@@ -344,7 +344,7 @@ async fn missing_token_returns_uniform_401() {
     assert_eq!(send(&router, "GET", "/health/live", "").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cross_origin_without_auth_is_403() {
     for (guarded, expected) in [(Guarded::No, 403), (Guarded::ByCertificates, 200)] {
         let gate = Gate::new(Tokens::default(), guarded, Limits::default());

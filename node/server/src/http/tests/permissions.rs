@@ -140,7 +140,7 @@ const DECISIONS: &[(&str, &str)] = &[
     ("GET /openapi.json", "rwaRWF"),
 ];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_route_has_a_decision() {
     let node = open().await;
     let clients = [
@@ -181,7 +181,7 @@ async fn every_route_has_a_decision() {
     assert!(differences.is_empty(), "{differences:#?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn prefix_deletion_stays_within_grant() {
     let client = Client::writer(&open().await, &["a/"]);
     for (prefix, status) in [("a/", 200), ("a/b", 200), ("a", 403), ("b/", 403), ("", 403)] {
@@ -192,7 +192,7 @@ async fn prefix_deletion_stays_within_grant() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn encoded_names_are_checked_decoded() {
     let client = Client::writer(&open().await, &["a/", "ä+"]);
     for (name, is_allowed) in [
@@ -220,7 +220,7 @@ async fn encoded_names_are_checked_decoded() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transaction_with_foreign_key_is_403() {
     let node = open().await;
     put_all(&node, ["b"]).await;
@@ -236,7 +236,7 @@ async fn transaction_with_foreign_key_is_403() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn listing_pages_through_own_prefixes() {
     let node = open().await;
     let numbered = |prefix| (0..PAGE_KEYS_MAX * 3 / 4).map(move |n| format!("{prefix}{n:04}"));
@@ -261,7 +261,7 @@ async fn listing_pages_through_own_prefixes() {
     assert_eq!(client.status("GET", "/v1/counters?prefix=c").await, 403);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn watch_sees_only_own_changes() {
     let node = open().await;
     put_all(&node, ["a/1", "b/1", "c/1"]).await;
@@ -284,7 +284,7 @@ async fn watch_sees_only_own_changes() {
     assert_eq!(client.page("prefix=a/", &narrow).await["reset"], false);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cursor_never_names_foreign_key() {
     let node = open().await;
     let client = Client::writer(&node, &["a/", "z/"]);
@@ -306,7 +306,7 @@ async fn cursor_never_names_foreign_key() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idempotency_keys_are_per_token() {
     let node = open().await;
     let [one, other, unlimited] = [&["n"][..], &["n"], &[]]
@@ -319,7 +319,7 @@ async fn idempotency_keys_are_per_token() {
     assert_eq!(TestResponse::read(retry).await.json()["value"], 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn prefixes_apply_to_remote_keys() {
     let (local, remote) = (side().await, side().await);
     put_all(&remote.app().node, ["out/a", "out/b"]).await;
@@ -343,7 +343,7 @@ async fn prefixes_apply_to_remote_keys() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn courier_token_keeps_to_its_couriers() {
     let admin = side().await;
     let policy = json!({ "key": PublicKey([8; 32]) }).to_string();
@@ -377,7 +377,7 @@ async fn courier_token_keeps_to_its_couriers() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn courier_details_hide_other_couriers() {
     let (local, remote) = (side().await, side().await);
     put_all(&remote.app().node, ["out/a"]).await;
@@ -398,22 +398,16 @@ async fn courier_details_hide_other_couriers() {
 /// Returns a client of member 1 whose requests are forwarded to member 2, and the API of member 2,
 /// which has no tokens.
 async fn forwarded_client(grant: Grant) -> (Client, Dispatcher) {
-    let mut nodes = Vec::new();
-    for config in Config::local_cluster(2).await.expect("ports") {
-        nodes.push(Node::open(config, Store::default()).await.expect("it opens"));
-    }
-    for node in &nodes {
-        node.status().wait_for(|status| status.leader.is_some()).await.expect("it runs");
-    }
+    let cluster = Cluster::<Store>::start(2).await;
     let hosts = Hosts::new("holm.example").ok();
     let options = Options { hosts, claim: None, ..Options::default() };
-    let mut client = Client::new(&nodes[0], grant).with_header("host", "app-2.holm.example");
-    client.api = client.api.with_forwarding(nodes[0].clone(), options.clone()).await;
-    let target = Dispatcher::new(Arc::default(), nodes[1].clone());
-    (client, target.with_forwarding(nodes[1].clone(), options).await)
+    let mut client = Client::new(&cluster[1], grant).with_header("host", "app-2.holm.example");
+    client.api = client.api.with_forwarding(cluster[1].clone(), options.clone()).await;
+    let target = Dispatcher::new(Arc::default(), cluster[2].clone());
+    (client, target.with_forwarding(cluster[2].clone(), options).await)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forwarding_keeps_the_limits() {
     let limited = grant(TokenRole::Write, &["a"]);
     let (client, target) = forwarded_client(limited.clone()).await;
@@ -437,7 +431,7 @@ async fn forwarding_keeps_the_limits() {
     assert_eq!(client.status("GET", "/v1/kv/a").await, 403);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forwarded_response_matches_direct() {
     let (client, target) = forwarded_client(grant(TokenRole::Write, &[])).await;
     assert_eq!(client.send("PUT", "/v1/kv/a", "value").await.status, 200);

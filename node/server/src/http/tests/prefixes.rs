@@ -15,7 +15,7 @@ async fn names(router: &Dispatcher) -> Vec<Value> {
     page["keys"].as_array().expect("keys").iter().map(|key| key["key"].clone()).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slashes_in_names_are_kept_verbatim() {
     let keys = ["/a", "a", "a/", "a//b", "a/b"];
     let router = api_with_keys(&keys).await;
@@ -39,7 +39,7 @@ async fn slashes_in_names_are_kept_verbatim() {
     assert!(metrics.contains(r#"{route="/v1/kv/{key}",method="DELETE",status="200"} 5"#));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn prefix_deletion_uses_one_revision() {
     let router = api_with_keys(&["a/1", "a/2", "b/1", "b/2", "c"]).await;
     let response = send(&router, "DELETE", "/v1/kv?prefix=a/", "").await;
@@ -50,7 +50,7 @@ async fn prefix_deletion_uses_one_revision() {
     assert_eq!(names(&router).await, ["b/2", "c"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn empty_prefix_requires_confirmation() {
     let router = api_with_keys(&["a"]).await;
     for (method, uri, body) in [
@@ -64,7 +64,7 @@ async fn empty_prefix_requires_confirmation() {
     assert_eq!(send(&router, "DELETE", "/v1/kv?all=true", "").await.json()["deleted"], 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deleting_prefix_as_key_warns() {
     let router = api_with_keys(&["config/dns"]).await;
     for (name, warns) in [("config/", true), ("config/*", true), ("other/", false)] {
@@ -78,7 +78,7 @@ async fn deleting_prefix_as_key_warns() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transaction_error_hides_value() {
     let router = leader_api().await;
     let response = send(&router, "POST", "/v1/kv", "\u{feff}{\"put\":{\"db\":\"hunter2\"}}").await;

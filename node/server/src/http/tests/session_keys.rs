@@ -2,12 +2,11 @@
 //! secret.
 
 use super::*;
-use holm_transport::{KeyRing, Secret};
+use holm_runtime::testing::key_ring;
 
 /// Opens a leader that has a secret with which to encrypt session keys.
 pub(super) async fn with_secret() -> Node<Store> {
-    let secret = Secret::generate(&mut |out| out.fill(7));
-    open_with(|config| config.session_secrets = Some(KeyRing::from_secret(secret))).await
+    Cluster::start_with(1, |config| config.session_secrets = Some(key_ring())).await.take(1)
 }
 
 /// Returns the statuses of revoking an existing key, and of a member without a secret.
@@ -21,7 +20,7 @@ pub(super) async fn special_statuses(router: &Dispatcher, path: &str, method: &s
     vec![revoked.status, refused.into_response().status().as_u16()]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn session_keys_list_rotate_revoke() {
     let router = Dispatcher::new(Arc::default(), with_secret().await);
     let response = send(&router, "POST", "/v1/session-keys?timeout_ms=5000", "").await;

@@ -8,11 +8,8 @@ const LIMIT: usize = 4_096;
 /// Returns the API of a member whose store is exactly full, with the key `old`, the counter `old`
 /// and the courier `plant`. The key was written with the idempotency key `first`.
 async fn full_api() -> Dispatcher {
-    let config = Config::local_cluster(1).await.expect("a port").remove(0);
-    let node = Node::builder(config).store_bytes_max(LIMIT as u64).open(Store::default());
-    let node = node.await.expect("it opens");
-    node.read(|_| ()).await.expect("it elects itself");
-    let router = Dispatcher::new(Arc::default(), node);
+    let cluster = Cluster::new(1).with_options(|_, builder| builder.store_bytes_max(LIMIT as u64));
+    let router = Dispatcher::new(Arc::default(), cluster.started().await.take(1));
     let courier = json!({ "key": holm_runtime::PublicKey([7; 32]) }).to_string();
     assert_eq!(send(&router, "PUT", "/v1/couriers/plant", courier).await.status, 200);
     assert_eq!(send(&router, "POST", "/v1/counters/old", "").await.status, 200);
@@ -69,7 +66,7 @@ async fn import(router: &Dispatcher, chunks: Vec<Chunk>) -> u16 {
     200
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_store_rejects_bundle_with_keys() {
     let (router, chunks) = (full_api().await, bundle().await);
     assert_eq!(import(&router, chunks.clone()).await, 507);
@@ -79,7 +76,7 @@ async fn full_store_rejects_bundle_with_keys() {
     assert_eq!(router.app().node.store_usage().bytes, 83 + 3 + 7 + 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_store_rejects_growth_with_507() {
     let router = full_api().await;
     for (method, _, uri, body) in GROWING {
@@ -101,7 +98,7 @@ async fn full_store_rejects_growth_with_507() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_store_accepts_writes_without_growth() {
     let router = full_api().await;
     let same_size = "x".repeat(LIMIT - 83 - 54);
@@ -126,7 +123,7 @@ async fn full_store_accepts_writes_without_growth() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_store_replays_reply_to_retry() {
     let router = full_api().await;
     assert_eq!(send(&router, "DELETE", "/v1/kv/old", "").await.status, 200);
@@ -135,7 +132,7 @@ async fn full_store_replays_reply_to_retry() {
     assert_eq!((retry.status, &retry.json()["revision"]), (200, &json!(1)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_writes_fill_store_exactly() {
     let router = full_api().await;
     assert_eq!(send(&router, "DELETE", "/v1/kv/old", "").await.status, 200);

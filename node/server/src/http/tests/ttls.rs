@@ -31,29 +31,23 @@ fn ttl_ms(response: &TestResponse) -> Option<u64> {
     response.header("holm-ttl-ms").map(|text| text.parse().expect("a number"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ttl_counts_down_without_entries() {
     let router = leader_api().await;
     send(&router, "PUT", "/v1/kv/permanent", "v").await;
     send(&router, "PUT", "/v1/kv/lock?ttl_ms=3600000", "v").await;
     assert_eq!(ttl_ms(&send(&router, "GET", "/v1/kv/permanent", "").await), None);
-    let mut earlier = send(&router, "GET", "/v1/kv/lock", "").await;
-    for attempt in 0.. {
-        assert!(attempt < 1_000, "the TTL changes only with log entries");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-        let later = send(&router, "GET", "/v1/kv/lock", "").await;
-        let is_same_state = later.header(INDEX_HEADER) == earlier.header(INDEX_HEADER);
-        if is_same_state && ttl_ms(&later) < ttl_ms(&earlier) {
-            break;
-        }
-        earlier = later;
-    }
+    let earlier = send(&router, "GET", "/v1/kv/lock", "").await;
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    let later = send(&router, "GET", "/v1/kv/lock", "").await;
+    assert_eq!(later.header(INDEX_HEADER), earlier.header(INDEX_HEADER));
+    assert_eq!((ttl_ms(&earlier), ttl_ms(&later)), (Some(3_600_000), Some(3_599_998)));
     let keys = &send(&router, "GET", "/v1/kv", "").await.json()["keys"];
     assert!((1..3_600_000).contains(&keys[0]["ttl_ms"].as_u64().expect("a TTL")), "{keys}");
     assert_eq!(keys[1].get("ttl_ms"), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn renewal_keeps_etag_and_shows_in_304() {
     let router = leader_api().await;
     send(&router, "PUT", "/v1/kv/lock?ttl_ms=600000", "hello").await;
@@ -71,7 +65,7 @@ async fn renewal_keeps_etag_and_shows_in_304() {
     assert_eq!((response.status, &response.json()["error"]), (409, &json!("no ttl")));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keep_ttl_write_stays_expiring() {
     let router = leader_api().await;
     send(&router, "PUT", "/v1/kv/k?ttl_ms=600000", "one").await;

@@ -1,6 +1,6 @@
 //! Tests with a scripted witness, which records all that it receives and sends what it likes.
 
-use super::{MARKER, Sites, TEST_TIMEOUT, WITNESS, files, find, has_key, key, pair, until, write};
+use super::{MARKER, WITNESS, files, find, has_key, key, open_log, two_sites, write};
 use crate::cluster::control::{Call, CallNumber, ControlMessage, RepairOffer, RpcResponse};
 use crate::cluster::endorsement::{Chain, Credential, Party};
 use crate::cluster::join_protocol::{JoinRequest, JoinResponse, OTHER_VERSION, decode, encode};
@@ -11,14 +11,15 @@ use crate::cluster::topology::Member;
 use crate::driver::non_member_identity;
 use crate::handle::join::{JoinTicket, join};
 use crate::storage::links::{peers_from_file, transport_config};
-use crate::{Environment, Node, Role};
+use crate::testing::{Cluster, Medium, TIMEOUT, key_pair, wait_for_status, wait_until};
+use crate::{Node, Role};
 use bytes::Bytes;
 use holm_raft_core::{
     self as raft, Ballot, Body, Boot, Configuration, Entry, EntryId, Incarnation, Index, MemberId,
     Message, NodeId, RequestNumber, Term,
 };
 use holm_store::store::{Command, Store};
-use holm_transport::{Epoch, Inbound, Tcp, Timing, Transport, request_as_non_member};
+use holm_transport::{Epoch, Inbound, Timing, Transport, request_as_non_member};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -50,8 +51,8 @@ struct Script {
 }
 
 impl Script {
-    async fn start(sites: &mut Sites) -> Arc<Self> {
-        let (mut config, env) = (sites.config(WITNESS), Environment::in_memory());
+    async fn start(sites: &Cluster<Store>) -> Arc<Self> {
+        let (mut config, env) = (sites.config(WITNESS), sites.env(WITNESS));
         let peers = peers_from_file(&config);
         let settings = transport_config(&mut config, &env, (ME, Epoch::UNASSIGNED), peers).await;
         let (transport, mut inbound) = Transport::start(settings.unwrap()).unwrap();
@@ -150,7 +151,7 @@ impl Record {
     }
 }
 
-async fn start(sites: &mut Sites) -> (Arc<Script>, Node<Store>, Node<Store>) {
+async fn start(sites: &mut Cluster<Store>) -> (Arc<Script>, Node<Store>, Node<Store>) {
     (Script::start(sites).await, sites.open(1).await, sites.open(2).await)
 }
 
@@ -158,23 +159,23 @@ fn member_id(node: &Node<Store>) -> MemberId {
     MemberId::new(NodeId(node.id()), Incarnation(node.status_now().incarnation.0))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn join_hides_ticket_from_witness() {
     const REFUSAL_0_1_2: &str =
         "the contacted member is the witness, which must not be sent tickets";
-    let mut sites = Sites::new().await;
+    let mut sites = two_sites();
     let (script, north, _south) = start(&mut sites).await;
     let mut requests = script.transport.accept_non_member_requests();
-    let addresses = [sites.topology.member(WITNESS).unwrap().address.clone().unwrap()];
-    sites.topology.members.push(Member::new(9, "north", None).with_key(pair(9).public()));
-    let old_ticket: JoinTicket = "sites/9/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9".parse().unwrap();
-    let new_ticket = north.invite(Some(9), TEST_TIMEOUT).await.unwrap();
+    let addresses = [sites.address(WITNESS)];
+    sites.add_machine(9, Medium::Memory).address = None;
+    let old_ticket: JoinTicket = "local/9/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9".parse().unwrap();
+    let new_ticket = north.invite(Some(9), TIMEOUT).await.unwrap();
     // With `OTHER_VERSION`, the witness is indistinguishable from an old data member.
     let mut revealed = Vec::new();
     for (ticket, refusal) in
         [(&old_ticket, REFUSAL_0_1_2), (&new_ticket, OTHER_VERSION), (&old_ticket, OTHER_VERSION)]
     {
-        let (mut config, env, mut received) = (sites.config(9), Environment::in_memory(), vec![]);
+        let (mut config, env, mut received) = (sites.config(9), sites.env(9), vec![]);
         let respond = async {
             while let Some(request) = requests.recv().await {
                 received.extend_from_slice(&request.question);
@@ -190,14 +191,14 @@ async fn join_hides_ticket_from_witness() {
             }
             () = respond => unreachable!("the transport is running"),
         }
-        revealed.push(find(&received, &ticket.reveal()["sites/9/".len()..]).is_some());
+        revealed.push(find(&received, &ticket.reveal()["local/9/".len()..]).is_some());
     }
     assert_eq!(revealed, [false, false, true]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn decrypted_traffic_has_no_data() {
-    let mut sites = Sites::new().await;
+    let mut sites = two_sites();
     let (script, north, south) = start(&mut sites).await;
     write(&north, 1).await;
     write(&south, 2).await;
@@ -233,14 +234,14 @@ fn forbidden_control_messages(forged: Configuration) -> Vec<ControlMessage> {
     ]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forbidden_requests_are_refused() {
-    let mut sites = Sites::new().await;
+    let mut sites = two_sites();
     let (script, north, south) = start(&mut sites).await;
     write(&north, 1).await;
-    until(async || !script.record.lock().unwrap().configuration.is_empty()).await;
+    wait_until(async || !script.record.lock().unwrap().configuration.is_empty()).await;
     let configuration = script.record.lock().unwrap().configuration.clone();
-    let info = MemberInfo::from(&Member::new(9, "cloud", None).with_key(pair(9).public()));
+    let info = MemberInfo::from(&Member::new(9, "local", None).with_key(key_pair(9).public()));
     let accomplice =
         raft::Member { id: MemberId::new(NodeId(9), Incarnation(9)), info: info.encode() };
     let members = configuration.members().map(|(member, _)| member.clone());
@@ -261,7 +262,7 @@ async fn forbidden_requests_are_refused() {
         let total = (notes.len() + messages.len()) as u64;
         notes.iter().for_each(|note| script.send_control(to.node, note));
         messages.into_iter().for_each(|(term, body)| script.send(to, term, body));
-        until(async || node.status_now().refused.get("witness") == Some(&total)).await;
+        wait_until(async || node.status_now().refused.get("witness") == Some(&total)).await;
 
         write(node, 1 + node.id()).await;
         assert!(calls.try_recv().is_err());
@@ -280,39 +281,39 @@ async fn forbidden_requests_are_refused() {
     assert_eq!(record.messages.iter().find(is_response), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn endorsement_by_witness_is_ignored() {
-    let mut sites = Sites::new().await;
-    let listening = sites.cloud_member(1).await;
-    let address = listening.address.clone().unwrap();
-    sites.topology.members[0] = listening;
+    let mut sites = two_sites();
+    let address = "north.test:7600";
+    sites.member(1).address = Some(address.into());
     let (script, north, south) = start(&mut sites).await;
     write(&north, 1).await;
-    until(async || !script.record.lock().unwrap().configuration.is_empty()).await;
+    wait_until(async || !script.record.lock().unwrap().configuration.is_empty()).await;
     let epoch = epoch_of(&script.record.lock().unwrap().configuration);
     // Only a member without a leader admits unknown members.
     south.shutdown().await;
     script.record.lock().unwrap().is_silent = true;
-    north.status().wait_for(|status| status.role() == Role::PreCandidate).await.unwrap();
+    wait_for_status(&north, |status| status.role() == Role::PreCandidate).await;
 
     let (accomplice, recipient) = (MemberId::new(NodeId(9), Incarnation(9)), member_id(&north));
-    sites.topology.members.push(Member::new(9, "north", None).with_key(pair(9).public()));
-    let (config, env) = (sites.config(9), Environment::in_memory());
+    sites.add_machine(9, Medium::Memory).address = None;
+    let (config, env) = (sites.config(9), sites.env(9));
     let mut admitted = Vec::new();
     for endorser in [WITNESS, 2] {
-        let chain = Chain::direct(Party::new(recipient, pair(1).public()));
-        let subject = Party::new(accomplice, pair(9).public());
+        let chain = Chain::direct(Party::new(recipient, key_pair(1).public()));
+        let subject = Party::new(accomplice, key_pair(9).public());
         let request = encode(&JoinRequest::Credential(Credential {
             incarnation: 9,
             info: MemberInfo::from(config.topology.member(9).unwrap()).encode().into(),
             epoch: epoch.0,
             index: 1_000,
             recipient: Some(recipient.incarnation.0),
-            chain: chain.extended(&pair(endorser), subject, (epoch, Index(1_000))),
+            chain: chain.extended(&key_pair(endorser), subject, (epoch, Index(1_000))),
         }));
         let caller = non_member_identity(&config, &env, accomplice);
         let timing = Timing::default().after_failures(4);
-        let response = request_as_non_member(&Tcp, &address, caller, &request, timing).await;
+        let response =
+            request_as_non_member(&*env.network, address, caller, &request, timing).await;
         admitted
             .push(matches!(decode(&response.unwrap().answer), Some(JoinResponse::Credential(_))));
     }
@@ -321,8 +322,8 @@ async fn endorsement_by_witness_is_ignored() {
 
 /// Returns an offer of member 1's entry at `index` with another key. The size stays the same, so
 /// the entry fits into the log.
-fn forged_offer(sites: &Sites, index: Index) -> RepairOffer {
-    let wal = sites.open_log(1);
+fn forged_offer(sites: &Cluster<Store>, index: Index) -> RepairOffer {
+    let wal = open_log(sites, 1);
     let mut entry = wal.entry(index).unwrap();
     let mut data = entry.data.to_vec();
     data[find(&entry.data, MARKER).unwrap()] ^= 1;
@@ -334,9 +335,9 @@ fn forged_offer(sites: &Sites, index: Index) -> RepairOffer {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn repair_offer_of_witness_is_ignored() {
-    let mut sites = Sites::new().await;
+    let mut sites = two_sites();
     let (script, north, south) = start(&mut sites).await;
     let put = Command::Put { key: key(1), value: "the only such value".into(), expect: None };
     north.read(|_| ()).await.unwrap();
@@ -347,14 +348,15 @@ async fn repair_offer_of_witness_is_ignored() {
     south.shutdown().await;
     let offer = forged_offer(&sites, index);
     let found = |(path, bytes): (_, Vec<u8>)| Some((path, find(&bytes, "the only such")?, bytes));
-    let (path, offset, mut bytes) = files(&sites.path(1)).into_iter().find_map(found).unwrap();
+    let (path, offset, mut bytes) =
+        files(&sites.path(1, "log")).into_iter().find_map(found).unwrap();
     bytes[offset] ^= 1;
     std::fs::write(path, bytes).unwrap();
 
     script.record.lock().unwrap().greeting = Some(ControlMessage::RepairOffer(offer));
-    let repairing = tokio::spawn(Node::open(sites.config(1), Store::default()));
-    until(async || script.record.lock().unwrap().greeted > 0).await;
+    let repairing = tokio::spawn(sites.builder(1).open(Store::default()));
+    wait_until(async || script.record.lock().unwrap().greeted > 0).await;
     let _south = sites.open(2).await;
-    let north = tokio::time::timeout(TEST_TIMEOUT, repairing).await.unwrap().unwrap().unwrap();
+    let north = tokio::time::timeout(TIMEOUT, repairing).await.unwrap().unwrap().unwrap();
     assert!(has_key(&north, 1).await);
 }
