@@ -147,8 +147,8 @@ impl Interface {
         let inbound = self.carry(far.0, near.1, (peer.host, me.host));
         tokio::select! {
             biased;
-            () = self.network.wait_for(|faults| faults.is_killed(me) || faults.is_killed(peer)) => {}
-            () = self.network.wait_for(|faults| faults.resets.contains(&(me.host, peer.host))) => {}
+            () = self.network.wait_for(|it| it.is_killed(me) || it.is_killed(peer)) => {}
+            () = self.network.wait_for(|it| it.resets.contains(&(me.host, peer.host))) => {}
             _ = async { tokio::join!(outbound, inbound) } => {}
         }
     }
