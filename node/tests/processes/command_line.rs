@@ -56,7 +56,9 @@ static HELP: LazyLock<Vec<Help>> = LazyLock::new(|| {
 
 /// Recursively collects the help texts of the command at `path` and all its subcommands.
 fn collect_help(path: Vec<String>) -> Vec<Help> {
-    let help = holm("").args(&path).arg("--help").ok_without_warning();
+    // The help shows the values of environment variables.
+    let help =
+        holm(&path.join(" ")).arg("--help").env_remove("HOLM_THREAD_LAYOUT").ok_without_warning();
     let inner = commands(&help).into_iter().map(|command| [&path[..], &[command]].concat());
     inner.flat_map(collect_help).chain([(path.clone(), help)]).collect()
 }

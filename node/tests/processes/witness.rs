@@ -3,7 +3,7 @@
 
 use crate::browser::Browser;
 use crate::members::has_new_incarnation;
-use crate::support::{Run, TestCluster, assert_contains, free_address, holm, poll, request};
+use crate::support::{Run, TestCluster, assert_contains, free_address, holm, poll, request, route};
 use holm::members::{Member, MemberRole};
 use holm::topology::Topology;
 use serde_json::{Value, json};
@@ -137,6 +137,9 @@ fn witness_replaces_cloud_data_member() {
     cluster.holm(1, &add).ok();
     cluster.wait_for_member(1, 4, is_voting_witness);
     cluster.holm(1, "members remove 3").ok();
+    for (id, peer) in [(1, 2), (2, 1)] {
+        cluster.wait_for_status(id, |status| route(status, peer) == "via 4");
+    }
     poll(|| cluster.members(2).members, |members| members.len() == 3);
     cluster.put(2, "key", "value");
     assert_eq!(cluster.get(1, "key").body, "value");
