@@ -138,7 +138,8 @@ fn documented_api(source: &Path, rustdoc_flags: &str) -> Result<BTreeSet<String>
     let pages = target().join("doc");
     // Cargo would not notice that the pages were generated from another copy of the source.
     remove_directory(&pages)?;
-    let mut doc = cargo(&["doc", "--quiet", "--locked", "--workspace", "--no-deps"]);
+    let mut doc =
+        cargo(&["doc", "--quiet", "--locked", "--workspace", "--no-deps", "--keep-going"]);
     doc.arg("--target-dir").arg(target()).current_dir(source);
     doc.env("RUSTDOCFLAGS", rustdoc_flags);
     run(doc)?;

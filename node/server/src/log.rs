@@ -120,7 +120,7 @@ impl Log {
     }
 
     /// Waits until all queued lines are written, or until the writer has made no progress for
-    /// [`FLUSH_TIMEOUT`].
+    /// `FLUSH_TIMEOUT`.
     pub fn flush(&self) {
         let mut writes_before = None;
         // Keep waiting as long as each round sees at least one successful write.
@@ -132,7 +132,7 @@ impl Log {
         }
     }
 
-    /// Waits up to [`FLUSH_TIMEOUT`] for all queued lines to be written, and returns whether they
+    /// Waits up to `FLUSH_TIMEOUT` for all queued lines to be written, and returns whether they
     /// were.
     pub(crate) fn flush_with_timeout(&self) -> bool {
         let has_unwritten = |queue: &mut LineQueue| queue.is_writing || !queue.is_empty();

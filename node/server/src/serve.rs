@@ -5,7 +5,7 @@
 //! with other members, without modifying the data directory. The check is safe while a member runs
 //! in that directory.
 //!
-//! On SIGHUP, [`Reload`] re-reads the shared secrets, the HTTP tokens and the TLS certificates. If
+//! On SIGHUP, `Reload` re-reads the shared secrets, the HTTP tokens and the TLS certificates. If
 //! a file is invalid, the previous settings stay in effect and an error is logged.
 
 use crate::connections::{HttpServer, Routes};

@@ -1,4 +1,4 @@
-//! TLS 1.3 for HTTP, using rustls and ring. [`server_config`] and [`client_config`] load their
+//! TLS 1.3 for HTTP, using rustls and ring. `server_config` and [`client_config`] load their
 //! settings from PEM files. Only the CAs in those files are trusted, because public web CAs are of
 //! no use on an isolated network.
 

@@ -1,7 +1,7 @@
 //! Tests of the metrics that members collect, with real disks and without a quorum.
 
 use holm::status::Distribution;
-use holm::{Config, Error, ProposeOptions, StateMachine};
+use holm::{Config, Error, ProposeOptions};
 use holm_runtime::testing::{Cluster, Counter, Medium, TIMEOUT};
 use std::time::Duration;
 

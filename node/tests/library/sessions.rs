@@ -1,10 +1,10 @@
 //! Tests of user sessions on a cluster: tokens that are sealed on one member and opened on another,
 //! key rotation, and the revocation of keys and subjects.
 
+use holm::ReadOptions;
 use holm::config::{KeyRing, Secret};
 use holm::session::{KeyState, Opened, Refused, SealError, SessionError, SessionOptions, Sessions};
 use holm::store::Store;
-use holm::{ReadOptions, StateMachine};
 use holm_runtime::testing::{Cluster, wait_until};
 
 fn secret(number: u8) -> Secret {

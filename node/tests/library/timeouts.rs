@@ -7,7 +7,6 @@ use holm::store::{Command, Store};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::testing::{Cluster, Counter, Shape, wait_for_status, wait_until};
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
 
 #[tokio::test(start_paused = true)]
 async fn peers_learn_timeouts_and_priorities() {

@@ -3,7 +3,6 @@
 
 use super::*;
 use crate::memory_network::{MemoryNetwork, Shape};
-use crate::network::Network;
 use crate::{Adaptation, Caller, request_as_non_member};
 use std::collections::BTreeMap;
 use tokio::time::{Instant, sleep, timeout};

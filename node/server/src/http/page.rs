@@ -1,7 +1,7 @@
-//! The built-in web page: the handlers for its static files, and [`PeerPages`], the URLs of the
+//! The built-in web page: the handlers for its static files, and `PeerPages`, the URLs of the
 //! other members' pages.
 //!
-//! `GET /v1/history` serves the data for the charts. [`History`] samples the member's state every
+//! `GET /v1/history` serves the data for the charts. `History` samples the member's state every
 //! two seconds, and keeps the last ten minutes.
 
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! Building blocks of HTTP responses: JSON bodies, shared headers, and [`Problem`], the format of
+//! Building blocks of HTTP responses: JSON bodies, shared headers, and `Problem`, the format of
 //! all errors. Also maps each [`Error`] of the node to a status code.
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE};
