@@ -303,6 +303,9 @@ impl Driver {
                 tracing::debug!(node = self.cx.config.node, %peer, "disconnected");
                 self.links.on_disconnect(&mut self.cx, peer.node);
                 self.rpc.fail_calls_to(peer.node);
+                if self.cx.raft.leader() == Some(peer) {
+                    self.pending.retry_forwarded();
+                }
                 self.cx.read_clock();
                 self.cx.raft.peer_disconnected(peer);
                 self.cx.capabilities.on_disconnect(peer.node);

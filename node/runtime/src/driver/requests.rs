@@ -190,6 +190,14 @@ impl PendingRequests {
         self.fail_matching(RequestError::Refused, |pending| pending.term < term);
     }
 
+    /// Lets the callers retry the deduplicated proposals that the leader has not confirmed, which
+    /// may have been lost with the connection.
+    pub(super) fn retry_forwarded(&mut self) {
+        self.fail_matching(RequestError::Unknown, |pending| {
+            pending.retry == Retry::Safe && pending.index.is_none()
+        });
+    }
+
     /// Removes the pending proposals that match `predicate`, and reports `failure` to their
     /// callers.
     fn fail_matching(

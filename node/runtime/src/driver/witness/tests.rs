@@ -139,7 +139,7 @@ async fn wiped_witness_gets_snapshot_without_data() {
     wait_for_status(&witness, |status| status.snapshot > installed).await;
     witness.shutdown().await;
     assert!(!holds_data(&sites.path(WITNESS, "log")));
-    // A forwarded proposal that is lost with its route times out, unless the leader changes.
+    // A proposal without a key times out if it is lost with its route, unless the leader changes.
     wait_for_status(&north, |status| !is_connected(status, 2)).await;
     let witness = sites.open(WITNESS).await;
     wait_for_links(&north).await;
@@ -330,4 +330,17 @@ async fn member_of_another_kind_stops() {
 fn witness_needs_encrypted_links() {
     let config = Config { security: Security::Insecure, ..two_sites().config(1) };
     assert!(config.check().unwrap_err().contains("use encrypted links"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn keyed_proposal_survives_short_disconnection() {
+    let mut sites = two_sites().started().await;
+    sites[1].transfer(Some(2)).await.unwrap();
+    write(&sites[1], 1).await;
+    let term = sites[1].status_now().term;
+    sites.restart(WITNESS).await;
+    let put = Command::Put { key: key(2), value: MARKER.into(), expect: None };
+    let options = ProposeOptions { key: Some("key".into()), timeout: Some(TIMEOUT) };
+    sites[1].propose_with(put, options).await.unwrap();
+    assert_eq!(sites[1].status_now().term, term);
 }
