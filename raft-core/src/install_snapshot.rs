@@ -176,7 +176,8 @@ impl SnapshotSender {
     pub(crate) const fn wait_for_transmission(&mut self, ticks_max: u32) {
         if self.transmission_ticks < ticks_max {
             self.transmission_ticks += 1;
-            self.on_backpressure();
+            // The timer only pauses, because any control message counts as data in transit.
+            (self.retry_elapsed, self.stalled_ticks) = (self.retry_elapsed.saturating_sub(1), 0);
         }
     }
 

@@ -226,3 +226,20 @@ fn chunk_in_transit_is_not_retransmitted() {
     // A chunk of 256 KiB takes 8 s at the full rate.
     assert_eq!([10, 15_900, 500].map(&mut chunks_after), [1, 0, 1]);
 }
+
+#[test]
+fn occasional_traffic_does_not_prevent_retransmission() {
+    let mut cluster = Cluster::led(3, &[], 0);
+    let leader = cluster.raft(1);
+    let position = leader.core.log_position();
+    leader.progress_mut(id(2)).unwrap().start_snapshot(position);
+    let mut chunks = 0;
+    for tick in 0..25 {
+        let link =
+            PeerLink { is_sending: tick % 5 == 0, is_receiving: true, ..PeerLink::default() };
+        tick_alone(leader, link, 10);
+        chunks +=
+            leader.ready().send.iter().filter(|it| matches!(it, Outbound::Snapshot { .. })).count();
+    }
+    assert_eq!(chunks, 2);
+}
