@@ -171,7 +171,7 @@ impl SnapshotSender {
         (self.retry_elapsed, self.stalled_ticks) = (0, 0);
     }
 
-    /// Restarts the timers, unless the next chunk has had `ticks_max` ticks to cross the link.
+    /// Pauses the timers, unless the next chunk has had `ticks_max` ticks to cross the link.
     /// Called before each tick.
     pub(crate) const fn wait_for_transmission(&mut self, ticks_max: u32) {
         if self.transmission_ticks < ticks_max {
