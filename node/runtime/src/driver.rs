@@ -631,7 +631,11 @@ impl Driver {
                 self.snapshots.on_saved(&mut self.cx, &self.log, &mut self.applier, result)?
             }
             DiskEvent::SnapshotVerified(result) => self.snapshots.on_verified(&self.cx, result),
-            DiskEvent::Exported(result) => self.snapshots.on_exported(&mut self.cx, result),
+            DiskEvent::Exported(result) => {
+                for offer in self.snapshots.on_exported(&self.cx, result) {
+                    self.send_outbound(offer)?;
+                }
+            }
             DiskEvent::ExportVerified(result) => {
                 self.snapshots.on_export_verified(&self.cx, result)
             }

@@ -118,9 +118,7 @@ impl Survey {
     fn assume(&self, member: &MemberSupport, needed: Capability) -> Capabilities {
         let all_voters_have = |capability: Capability| {
             let mut voters = self.members.iter().filter(|it| !it.is_learner);
-            voters.all(|it| {
-                it.presence != Presence::Confirmed || it.capabilities.includes(capability)
-            })
+            voters.all(|it| it.node == member.node || it.capabilities.includes(capability))
         };
         match (member.presence, needed) {
             (Presence::Confirmed, _) => member.capabilities,
@@ -174,5 +172,20 @@ mod tests {
             assert_eq!(result.map(|it| it.extension).map_err(|it| it.node), expected, "{second:?}");
             assert_eq!(survey.unanimous(), none);
         }
+    }
+
+    #[test]
+    fn absent_voter_must_be_able_to_refuse_absent_learner() {
+        let [none, couriers] = [0, 2].map(Capabilities::from_extension);
+        let members =
+            [(1, Confirmed, Capabilities::CURRENT), (2, Offline, couriers), (3, Offline, none)];
+        let member = |(node, presence, capabilities)| MemberSupport {
+            node,
+            is_learner: node == 3,
+            presence,
+            capabilities,
+        };
+        let survey = Survey { in_use: none, members: members.map(member).into(), has_quorum: true };
+        assert_eq!(survey.permits(Capability::Extension(Extension::Changes)).unwrap_err().node, 3);
     }
 }

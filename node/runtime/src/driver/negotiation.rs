@@ -91,9 +91,10 @@ impl Negotiation {
         if is_sufficient(cx, peer) {
             return true;
         }
-        // A peer that lacks the version is told so, and stops with its own message.
-        let has_version = peer.version >= cx.system.version();
-        if has_version && cx.capabilities.outdated.insert(to) && self.warned.insert(to) {
+        // A peer that lacks the version is told so, and stops if it understands the message.
+        let stops =
+            peer.version < cx.system.version() && peer.includes(Capability::MaintenanceCalls);
+        if !stops && cx.capabilities.outdated.insert(to) && self.warned.insert(to) {
             let (node, refusal) = (cx.config.node, Outdated::BY_THIS_BUILD);
             tracing::warn!(node, "member {to} is refused: {refusal}");
         }

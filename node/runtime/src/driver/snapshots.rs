@@ -17,8 +17,8 @@ use crate::storage::run_job;
 use bytes::Bytes;
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
-    Body, Chunk, EntryId, Event, Index, MemberId, Message, NodeId, SnapshotId, SnapshotMeta, Term,
-    limit,
+    Body, Chunk, EntryId, Event, Index, MemberId, Message, NodeId, Outbound, SnapshotId,
+    SnapshotMeta, Term, limit,
 };
 use holm_wal::{Snapshot, Snapshots};
 use std::collections::BTreeMap;
@@ -251,16 +251,26 @@ impl SnapshotManager {
         self.exporter.as_ref().is_some_and(|exporter| exporter.needs_entry(applier))
     }
 
-    /// Handles the completion of an export, and offers it to the followers that wait for it. The
-    /// core would repeat its offer only after a timeout, which takes seconds on a long link.
-    pub(super) fn on_exported(&mut self, cx: &mut Context, result: Result<Export, String>) {
+    /// Handles the completion of an export, and returns the offers that have waited for it. The
+    /// core would repeat them only after a timeout, which takes seconds on a long link.
+    pub(super) fn on_exported(
+        &mut self,
+        cx: &Context,
+        result: Result<Export, String>,
+    ) -> Vec<Outbound> {
         self.exporter.as_mut().expect("an export was started").on_saved(cx, result);
-        for (to, (term, bytes_max)) in std::mem::take(&mut self.deferred_offers) {
-            let is_waiting = cx.raft.installing().any(|node| node == to.node);
-            if is_waiting && term == cx.raft.status_summary().term {
-                self.send_chunk(cx, to, term, None, 0, bytes_max);
-            }
-        }
+        let offer = |(to, (term, bytes_max)): (MemberId, _)| {
+            let is_current = term == cx.raft.status_summary().term
+                && cx.raft.installing().any(|node| node == to.node);
+            is_current.then_some(Outbound::Snapshot {
+                to,
+                term,
+                snapshot: None,
+                offset: 0,
+                bytes_max,
+            })
+        };
+        std::mem::take(&mut self.deferred_offers).into_iter().filter_map(offer).collect()
     }
 
     /// Starts a snapshot if one is due and none is in progress.

@@ -107,7 +107,9 @@ impl Node<Store> {
         };
         let mut supported = self.require(Capability::Extension(needed), &deadline).await?;
         if !supported.includes(Capability::Extension(Extension::NEWEST)) {
-            // The last member may have been upgraded since the leader's latest check.
+            // A restarted member may not have applied the upgrade again, and the last member may
+            // have been upgraded since the leader's latest check.
+            self.read_local(|_| ()).await?;
             supported = supported.union(self.survey().await?.unanimous());
         }
         if let Step::Request { name, epoch, request } = step {
