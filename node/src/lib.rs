@@ -154,14 +154,14 @@ pub use holm_runtime::{courier, join, members, store, topology};
 // Hooks for Holm's own fuzzer and simulator.
 #[doc(hidden)]
 pub use holm_runtime::config::text::read as read_text_file;
+#[doc(hidden)]
+#[allow(unused_imports, unreachable_pub, reason = "empty without mutations")]
+pub use holm_runtime::mutation_hooks::*;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use holm_runtime::session::fuzz::fuzz_sessions;
 #[doc(hidden)]
 pub use holm_runtime::state::replica::harness;
-#[cfg(feature = "mutations")]
-#[doc(hidden)]
-pub use holm_runtime::{Mutation, mutation_is_on, with_mutation};
 #[doc(hidden)]
 pub use holm_state::{durable::Database, hash::StateHash};
 

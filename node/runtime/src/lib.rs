@@ -62,6 +62,13 @@ pub use storage::open::OpenError;
 pub use storage::recover::{NodeIds, RecoverError, Recovery, RecoverySummary};
 pub use storage::restore::{RestoreError, Restored, restore, restore_from};
 
+/// The hooks that `holm` re-exports whenever any crate, such as the simulator, enables them.
+pub mod mutation_hooks {
+    #[cfg(feature = "mutations")]
+    #[doc(hidden)]
+    pub use crate::{Mutation, mutation_is_on, with_mutation};
+}
+
 /// Sends the `tracing` events of the current thread to `subscriber` until the returned guard is
 /// dropped.
 #[cfg(test)]
