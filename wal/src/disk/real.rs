@@ -210,7 +210,12 @@ impl RealDisk {
         write_mode: WriteMode,
         bytes: u64,
     ) -> io::Result<Arc<RealFile>> {
-        match (self.platform.allocate(&file, bytes)?, write_mode) {
+        let allocation = self.platform.allocate(&file, bytes)?;
+        #[cfg(unix)]
+        if allocation == Allocation::Unknown {
+            super::space::check_free_space(&file, bytes)?;
+        }
+        match (allocation, write_mode) {
             // If the file system cannot preallocate, writing zeroes allocates the space. If it has
             // preallocated, writing zeroes still helps: later syncs then need not update the file's
             // extent metadata.

@@ -20,6 +20,16 @@ pub(super) enum Allocation {
     Unknown,
 }
 
+/// Fails if the file system of `file` reports fewer than `bytes` free bytes. Zero-filling would
+/// find that out only by filling the disk.
+#[cfg(unix)]
+pub(super) fn check_free_space(file: &fs::File, bytes: u64) -> io::Result<()> {
+    // A file system without a fixed size reports no blocks.
+    let is_too_large = rustix::fs::fstatvfs(file)
+        .is_ok_and(|it| it.f_blocks > 0 && it.f_bfree.saturating_mul(it.f_frsize) < bytes);
+    if is_too_large { Err(rustix::io::Errno::NOSPC.into()) } else { Ok(()) }
+}
+
 /// The smallest step in which a new file is zero-filled.
 const ZERO_STEP_BYTES_MIN: u64 = SYNC_STEP_BYTES / 8;
 
