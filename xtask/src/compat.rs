@@ -138,6 +138,10 @@ fn documented_api(source: &Path, rustdoc_flags: &str) -> Result<BTreeSet<String>
     let pages = target().join("doc");
     // Cargo would not notice that the pages were generated from another copy of the source.
     remove_directory(&pages)?;
+    // Rustdoc links to another crate only if its directory exists, and cargo's order varies.
+    for name in api::INTERNAL_CRATES {
+        std::fs::create_dir_all(pages.join(name)).map_err(|error| error.to_string())?;
+    }
     let mut doc =
         cargo(&["doc", "--quiet", "--locked", "--workspace", "--no-deps", "--keep-going"]);
     doc.arg("--target-dir").arg(target()).current_dir(source);
