@@ -66,6 +66,9 @@ pub enum Probe<'a> {
     WitnessMessage(&'a Message),
     /// A witness has decrypted a control message.
     WitnessControl(&'a [u8]),
+    TransportStarted {
+        boot: u64,
+    },
     PeerReached {
         peer: NodeId,
         boot: u64,

@@ -13,6 +13,7 @@ use crate::shared::Shared;
 use crate::status::{DropReason, Neighbours, PeerStatus, RefusalReason};
 use crate::{link, relay};
 use bytes::Bytes;
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{MemberId, Message, NodeId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -102,6 +103,7 @@ impl Transport {
         let (listener, peers) = (config.listener, config.peers);
         let config = Config { listener: None, peers: Vec::new(), ..config };
         let start_id = crate::compat::long_lived_start_id(u64::from_le_bytes(start_id));
+        probe::emit(|| Probe::TransportStarted { boot: start_id });
         let shared = Arc::new(Shared::new(config, start_id, random));
         let routes = tokio::task::spawn(relay::maintain_routes(Arc::clone(&shared)));
         let mut transport = Self {

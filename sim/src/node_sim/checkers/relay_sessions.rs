@@ -12,6 +12,8 @@ const CURRENT_BOOT: &str = "frames belong to the current boot";
 
 #[derive(Default)]
 struct SessionLog {
+    /// The boot ids of all members, in the order of their starts.
+    boots: Vec<u64>,
     /// The accepted frames, each as receiver, source, key exchange and frame number.
     accepted: BTreeSet<(u64, u64, u64, u64)>,
     /// For each member and peer, the peer's boot id that the member last reached.
@@ -50,17 +52,18 @@ pub(crate) fn check_encrypted(member: u64, peer: u64, boot_id: u64) {
     }
 }
 
-/// Records the boot id under which a member now reaches a peer, and marks the peer's previous boot
-/// id as superseded.
+pub(crate) fn record_start(boot_id: u64) {
+    SessionLog::with(|sessions| sessions.boots.push(boot_id));
+}
+
+/// Records the boot id under which a member now reaches a peer. It supersedes the previous one if
+/// it started later. The member can't tell a late connection of an earlier boot from a restart.
 pub(crate) fn record_reachable(member: u64, peer: u64, boot_id: u64) {
     SessionLog::with(|sessions| {
         let previous = sessions.current_boots.insert((member, peer), boot_id);
-        if let Some(previous) = previous.filter(|previous| *previous != boot_id) {
-            // A connection from an earlier boot may arrive late and be taken for the newest. That
-            // boot id becomes current again, but does not supersede the boot that is running.
-            if !sessions.superseded.remove(&(member, peer, boot_id)) {
-                sessions.superseded.insert((member, peer, previous));
-            }
-        }
+        let position = |id| sessions.boots.iter().position(|boot| *boot == id);
+        let earlier = previous.filter(|previous| position(*previous) < position(boot_id));
+        sessions.superseded.extend(earlier.map(|earlier| (member, peer, earlier)));
+        sessions.superseded.remove(&(member, peer, boot_id));
     });
 }

@@ -44,6 +44,7 @@ pub(super) fn observe(probe: Probe<'_>) {
         Probe::Readmitting => count_event("members in memory let in again"),
         Probe::WitnessMessage(message) => witness::check_received(message),
         Probe::WitnessControl(bytes) => witness::check_control(bytes),
+        Probe::TransportStarted { boot } => relay_sessions::record_start(boot),
         Probe::PeerReached { peer, boot } => {
             relay_sessions::record_reachable(current_member(), peer.0, boot);
         }
