@@ -136,17 +136,16 @@ fn check_api() -> Result<(), String> {
 /// Documents the workspace in `source`, and lists the API on the resulting pages.
 fn documented_api(source: &Path, rustdoc_flags: &str) -> Result<BTreeSet<String>, String> {
     let pages = target().join("doc");
-    // Cargo would not notice that the pages were generated from another copy of the source.
-    remove_directory(&pages)?;
-    // Rustdoc links to another crate only if its directory exists, and cargo's order varies.
-    for name in api::INTERNAL_CRATES {
-        std::fs::create_dir_all(pages.join(name)).map_err(|error| error.to_string())?;
+    // Cargo would not notice that the pages were generated from another copy of the source. The
+    // second pass repeats `holm`, whose links need the finished pages of the internal crates.
+    for outdated in [pages.clone(), pages.join("holm")] {
+        remove_directory(&outdated)?;
+        let mut doc =
+            cargo(&["doc", "--quiet", "--locked", "--workspace", "--no-deps", "--keep-going"]);
+        doc.arg("--target-dir").arg(target()).current_dir(source);
+        doc.env("RUSTDOCFLAGS", rustdoc_flags);
+        run(doc)?;
     }
-    let mut doc =
-        cargo(&["doc", "--quiet", "--locked", "--workspace", "--no-deps", "--keep-going"]);
-    doc.arg("--target-dir").arg(target()).current_dir(source);
-    doc.env("RUSTDOCFLAGS", rustdoc_flags);
-    run(doc)?;
     api::listing(&pages)
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 const CRATES: [&str; 5] = ["holm", "holm_raft_core", "holm_sim", "holm_transport", "holm_wal"];
 /// The crates whose items `holm` re-exports.
-pub(super) const INTERNAL_CRATES: [&str; 5] =
+const INTERNAL_CRATES: [&str; 5] =
     ["holm_cli", "holm_runtime", "holm_server", "holm_state", "holm_store"];
 
 /// Lists every path that a program can name, with its signature. Names of parameters and values of
