@@ -37,7 +37,7 @@ pub(crate) const WINDOW_BYTES_MAX: usize = 64 << 20;
 const INITIAL_BYTES_PER_SECOND: u64 = 16_000;
 /// The burst that pacing allows after a pause.
 const BURST_TIME: Duration = Duration::from_millis(25);
-/// The minimum interval between probes, unless half of the window is unprobed.
+/// The minimum interval between probes on a fast path, unless half of the window is unprobed.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// The data between two probes, unless the window is very small or very large.
 const PROBE_SPACING_BYTES: usize = 4 << 10;
@@ -180,6 +180,11 @@ impl SendWindow {
         self.is_limited |=
             self.paced_until > now + BURST_TIME || self.in_flight() >= self.window_bytes;
         let unprobed = to_usize(self.sent - self.probed);
+        // On a thin link, a probe behind several fragments would measure their transmission time
+        // as queueing delay, and keep the window small while the link is idle.
+        if self.window_bytes < 4 * PROBE_SPACING_BYTES && self.base() > PROBE_INTERVAL_MIN {
+            return unprobed >= (self.window_bytes / 4).max(FRAGMENT_BYTES_MIN);
+        }
         let divisor = if now >= self.probed_at + PROBE_INTERVAL_MIN { 8 } else { 2 };
         let spacing = (self.window_bytes / 3).clamp(WINDOW_BYTES_MIN, PROBE_SPACING_BYTES);
         unprobed >= (self.window_bytes / divisor).max(spacing)

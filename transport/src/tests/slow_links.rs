@@ -129,6 +129,15 @@ async fn long_links_connect_and_are_measured() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn small_window_fills_thin_link() {
+    for round_trip in (40..=100).step_by(4).map(Duration::from_millis) {
+        let mut star = Star::connected(&[Shape { round_trip, ..THIN }]).await;
+        let (time, _) = star.transfer(2, 1, 64_000).await;
+        assert!(time < SECOND * 2 * 13 / 10, "{time:?} at a round trip of {round_trip:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn slow_lookup_connects_unless_disabled() {
     let slow = [Shape { lookup: SECOND * 5, ..LAN }];
     Star::connected(&slow).await;
