@@ -35,6 +35,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(4);
 const SLOW_RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
 /// The number of first messages whose responses are still timed.
 const TIMED_MESSAGES_MAX: usize = 8;
+/// The number of a peer's handshakes that may await their third message.
+const RESPONDERS_MAX: usize = 4;
 /// The minimum interval between two handshakes that one peer starts. A first handshake message that
 /// arrives sooner is ignored, because each one costs the responder a key exchange.
 const FIRST_MESSAGE_INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -52,9 +54,9 @@ pub(crate) struct RelayHandshakes {
     /// The session from a handshake that this member initiated and completed, until the peer
     /// confirms that it has completed the handshake too.
     unconfirmed: Option<UnconfirmedSession>,
-    /// The handshake that the peer initiated, with its exchange id, while this member waits for the
-    /// third message.
-    responding: Option<(u64, Responder, FirstMessage)>,
+    /// The latest handshakes that the peer initiated, with their exchange ids, while this member
+    /// waits for a third message. After reordering, the peer's current one is not the last.
+    responding: VecDeque<(u64, Responder, FirstMessage)>,
     /// The number of attempts since the last successful handshake.
     attempts: u32,
     /// The time at which the next attempt is due.
@@ -226,9 +228,11 @@ impl PeerSessions {
         let exchange = u64::from_le_bytes(*exchange);
         let is_established = self.is_current_exchange(exchange);
         let handshakes = &mut self.handshakes;
+        let position = handshakes.responding.iter().position(|(id, ..)| *id == exchange);
         match rest.split_first().ok_or_else(malformed)? {
             // Each first message costs a key exchange, so ignore those that arrive too often.
             (1, _) if local.now < handshakes.next_first_message_at => Ok(Reply::Nothing),
+            (1, _) if position.is_some() => Ok(Reply::Nothing),
             (1, first) => {
                 // Keep the inputs, so that the responder can be recreated after an invalid third
                 // message.
@@ -246,7 +250,10 @@ impl PeerSessions {
                 // Rate-limit only after the message is authenticated. A forged message costs no key
                 // exchange, and must not block the genuine one.
                 handshakes.next_first_message_at = local.now + FIRST_MESSAGE_INTERVAL_MIN;
-                handshakes.responding = Some((exchange, responder, message));
+                if handshakes.responding.len() == RESPONDERS_MAX {
+                    handshakes.responding.pop_front();
+                }
+                handshakes.responding.push_back((exchange, responder, message));
                 Ok(Reply::Handshake(encode_body(exchange, 2, &second)))
             }
             (2, second) => {
@@ -262,15 +269,16 @@ impl PeerSessions {
             // A retransmitted third message: repeat the confirmation of the session.
             (3, _) if is_established => Ok(Reply::Welcome),
             (3, third) => {
-                let responding =
-                    handshakes.responding.take_if(|(responding, ..)| *responding == exchange);
+                let responding = position.and_then(|index| handshakes.responding.remove(index));
                 let Some((_, responder, message)) = responding else { return Ok(Reply::Nothing) };
-                let round_trip = local.now.saturating_sub(message.received_at);
+                let received_at = message.received_at;
                 let established = responder.finish(third).inspect_err(|_| {
-                    handshakes.responding =
-                        recreate_responder(exchange, message, local.credentials);
+                    let recreated = recreate_responder(exchange, message, local.credentials);
+                    handshakes.responding.extend(recreated);
                 })?;
-                handshakes.round_trip = Some(round_trip);
+                // A late third message of an earlier handshake must not replace this session.
+                handshakes.responding.retain(|(.., other)| other.received_at > received_at);
+                handshakes.round_trip = Some(local.now.saturating_sub(received_at));
                 self.activate(Session::new(exchange, verify(&established)?, established));
                 Ok(Reply::Welcome)
             }
@@ -564,6 +572,21 @@ pub(crate) mod tests {
         let _ = responder.respond(&initiator, &first, later);
         assert_eq!(responder.receive(&initiator, &third, later), Ok(Reply::Welcome));
         assert_both_directions(&initiator, &responder);
+    }
+
+    #[test]
+    fn late_first_messages_do_not_abort_handshake() {
+        let [mut initiator, mut responder] = endpoints();
+        let overtaken = initiator.attempt(&responder, START).expect("it is time");
+        let mut now = START + RETRY_DELAY_MIN;
+        let first = initiator.attempt(&responder, now).expect("it is time");
+        let second = responder.respond(&initiator, &first, now);
+        for late in [overtaken, first] {
+            now += FIRST_MESSAGE_INTERVAL_MIN;
+            responder.receive(&initiator, &late, now).expect("genuine");
+        }
+        let third = initiator.respond(&responder, &second, now);
+        assert_eq!(responder.receive(&initiator, &third, now), Ok(Reply::Welcome));
     }
 
     /// Without a confirmation, the initiator retransmits the third handshake message with
