@@ -85,7 +85,12 @@ pub(crate) fn run_on_new_thread(
     run: impl Fn() + Send + 'static,
 ) -> Outcome {
     let findings = context::isolate(tracing, move || {
-        wrapper(&mut || record_check(catch_panic(&run).map_err(classify_panic)));
+        wrapper(&mut || {
+            let result = catch_panic(&run).map_err(classify_panic);
+            // The panic may have interrupted a scenario that suspends the checkers.
+            Findings::with(|findings| findings.is_suspended = false);
+            record_check(result);
+        });
     });
     Outcome {
         seed,
