@@ -295,6 +295,13 @@ impl Raft {
                 // ignore the vote request and its term, unless the request stems from a leadership
                 // transfer.
                 Body::Vote { cause, .. } if self.has_promised(cause) => return,
+                // Only a granted vote resets a follower's timer (figure 2). Otherwise candidates
+                // that cannot win would keep the best log from campaigning.
+                Body::Vote { .. } if matches!(self.role, Role::Follower(_)) => {
+                    let elapsed_ticks = self.core.elapsed_ticks;
+                    self.become_follower(message.term, None);
+                    self.core.elapsed_ticks = elapsed_ticks;
+                }
                 _ => self.become_follower(message.term, None),
             }
         } else if message.term < self.core.term && !message.body.is_refused_pre_vote() {

@@ -67,6 +67,20 @@ fn rival_without_quorum_does_not_block_election() {
 }
 
 #[test]
+fn refused_votes_do_not_postpone_campaign() {
+    let mut cluster = Cluster::led(3, &[], 0);
+    let (start, raft) = (cluster.now, cluster.raft(2));
+    let campaigns = (1..=30).any(|tick| {
+        let body = Body::Vote { last: EntryId::ZERO, cause: Cause::Transfer };
+        let term = raft.status_summary().term.next();
+        raft.handle(Event::Message(Message { from: id(3), to: id(2), term, body }));
+        raft.handle(Event::Tick { now: start + 10 * tick });
+        raft.status_summary().role == "pre-candidate"
+    });
+    assert!(campaigns);
+}
+
+#[test]
 fn unanswered_election_doubles_timeout() {
     let mut cluster = Cluster::new(3, &[], 0, 0);
     cluster.is_lost = |message| matches!(message.body, Body::Voted(_));
