@@ -132,9 +132,13 @@ impl Nemesis {
 
     /// Waits until every member's status shows the correct route to every other member.
     async fn check_routes(&self) {
-        let (reachability, timeout) = (self.reachability(), self.recovery_timeout());
-        let members = || self.members.iter().filter(|member| reachability.contains(member.node));
-        let mismatch = || members().find_map(|member| self.find_wrong_route(member, &reachability));
+        let timeout = self.recovery_timeout();
+        let mismatch = || {
+            let reachability = self.known_reachability();
+            let mut members =
+                self.members.iter().filter(|member| reachability.contains(member.node));
+            members.find_map(|member| self.find_wrong_route(member, &reachability))
+        };
         let start_micros = now();
         wait_until(timeout, POLL_INTERVAL, || mismatch().is_none()).await;
         if let Some(mismatch) = mismatch() {
@@ -143,6 +147,19 @@ impl Nemesis {
         trace_note(|| {
             format!("all report their routes correctly after {} us", now() - start_micros)
         });
+    }
+
+    /// Builds the graph of the open links that one end must dial, or has dialled. A member can't
+    /// dial those that joined after it lost contact with the leader.
+    fn known_reachability(&self) -> Reachability {
+        let (topology, configuration) = (self.plan.layout(), configurations::latest_committed());
+        let dials = |from, to| {
+            self.net.has_dialled(from, to)
+                || (topology.may_dial(from, to) && configurations::is_in_log(from, to))
+        };
+        let links = self.plan.linked_pairs().into_iter();
+        let links = links.filter(|&(a, b)| self.net.is_open(a, b) && (dials(a, b) || dials(b, a)));
+        Reachability::new(&topology, links, |node| configuration.member(node).is_some())
     }
 
     /// Describes the first route in a member's status that differs from the expected route, if
