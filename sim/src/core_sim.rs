@@ -32,7 +32,6 @@ mod witness;
 
 use crate::checkers::log_model::LogModel;
 use crate::checkers::{Checkers, Violation};
-use crate::common::active_member;
 pub use crate::common::coverage::Coverage;
 pub use crate::common::machine;
 use crate::common::outcome::catch_panic;
@@ -40,6 +39,7 @@ pub use crate::common::outcome::{Outcome, Tracing};
 pub use crate::common::schedule::Mode;
 use crate::common::schedule::shrink as shrinking;
 use crate::common::schedule::shrink::Shrunk;
+use crate::common::{active_member, excuse};
 pub use crate::compat::in_core_sim::*;
 use crate::trace::{Place, Trace, TraceEvent};
 use clients::Clients;
@@ -289,6 +289,7 @@ impl Simulation {
     /// Runs the simulation to its end. Returns the outcome, and the situation coverage if it was
     /// recorded.
     fn run_observed(mut self) -> (Outcome, Option<Situations>) {
+        excuse::reset();
         // A panic in the core or the log counts as an invariant violation.
         let result = catch_panic(|| {
             self.begin();
@@ -378,6 +379,7 @@ impl Simulation {
         if let Some(Violation { checker, says }) = &self.violation {
             self.trace.record(self.now, || TraceEvent::Violation { checker, says: says.clone() });
         }
+        excuse::collect(&mut self.coverage);
         Outcome {
             seed: self.plan.settings.run_seed(),
             commits: self.checkers.committed.last().0,

@@ -2,6 +2,7 @@
 //! sweep of each simulator must reach.
 
 use crate::common::coverage::{Coverage, KINDS, ROLES, World, index_of};
+use crate::common::excuse;
 use crate::common::outcome::Outcome;
 use crate::common::schedule::Class;
 use crate::core_sim::action::Action;
@@ -111,7 +112,9 @@ impl Coverage {
             let count = self.happened.get(*keyword).copied().unwrap_or(0);
             out.push_str(&format!("{keyword:<28} {count:>7}\n"));
         }
-        for (name, count) in &self.others {
+        let (excuses, events): (Vec<_>, Vec<_>) =
+            self.others.iter().partition(|(name, _)| name.starts_with(excuse::PREFIX));
+        for (name, count) in events.into_iter().chain(excuses) {
             out.push_str(&format!("{name:<28} {count:>7}\n"));
         }
         let roles: String = ROLES.iter().map(|role| format!("{role:>14}")).collect();

@@ -2,6 +2,8 @@
 //! where `unsafe` is allowed, and the library's dependency budget. `deny.toml` has the rules for
 //! licences and duplicate crates.
 
+#[path = "tidy/guarantees.rs"]
+mod guarantees;
 #[path = "tidy/simulated_calls.rs"]
 mod simulated_calls;
 

@@ -7,6 +7,7 @@ use super::member::Power;
 use super::operators::was_wiped;
 use super::{SimEvent, Simulation};
 use crate::checkers::{Violation, describe};
+use crate::common::excuse::Excuse;
 use crate::trace::TraceEvent;
 use holm_wal::Faults;
 
@@ -137,7 +138,7 @@ impl Simulation {
             Some(_) if self.now < last_progress_at + self.plan.settings.patience => {
                 self.schedule_after(CHECK_INTERVAL_MICROS, SimEvent::CheckConvergence);
             }
-            Some(_) if self.is_beyond_witness_limit() => {
+            Some(_) if Excuse::OnlyWitnessUpToDate.applies_if(self.is_beyond_witness_limit()) => {
                 self.coverage.count_event("only the witness is up to date");
                 self.has_converged = true;
             }

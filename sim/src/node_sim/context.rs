@@ -9,6 +9,7 @@ pub(crate) mod configurations;
 pub(crate) mod findings;
 pub(crate) mod limits;
 
+use crate::common::excuse;
 use crate::common::outcome::Tracing;
 use findings::{Findings, has_violation};
 use std::any::{Any, TypeId};
@@ -53,7 +54,8 @@ pub(crate) fn isolate(tracing: Tracing, run: impl FnOnce() + Send + 'static) -> 
         Findings::with(|findings| *findings = Findings::new(tracing));
         run();
         cluster::trace_lost_messages();
-        let findings = Findings::take();
+        let mut findings = Findings::take();
+        excuse::collect(&mut findings.coverage);
         // A state's destructor may use the context, which is inaccessible once the thread ends.
         drop(CONTEXT.take());
         findings

@@ -5,6 +5,7 @@ mod log_line;
 mod observer;
 
 use crate::checkers::{Violation, describe};
+use crate::common::excuse::Excuse;
 use crate::common::outcome::{Outcome, Tracing, catch_panic};
 use crate::common::random::Random;
 use crate::common::schedule::shrink::Shrunk;
@@ -299,6 +300,7 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
     if lease_check.is_err() && !already_failed {
         Findings::with(|findings| findings.stale_leases += 1);
         count_event("stale lease reads");
+        Excuse::ClockDrift.count();
     }
     let (operations, answered) = observations.history.borrow().counts();
     if operations > 0 && answered == 0 {
