@@ -359,6 +359,9 @@ impl Driver {
         self.links.measure(&mut self.cx);
         self.cx.raft.handle(Event::Tick { now });
         self.links.report(&self.cx);
+        if let Some(link) = self.links.to_leader(&self.cx) {
+            self.pending.retry_lost(link, now);
+        }
         // A lease promise is a period in which this member must not vote. Delete the files that
         // record the promises from before the restart, once those have expired.
         self.log.remove_expired_promises(&self.cx);

@@ -14,6 +14,8 @@ holm_raft_core::mutations! {
     ForwardedProposalRefused,
     /// A batch of forwarded proposals counts as refused although it was sent.
     SentProposalsRefused,
+    /// A forwarded proposal that is lost without a disconnection is never retried.
+    LostProposalNotRetried,
     /// A proposal that times out is reported as having had no effect.
     TimeoutMeansNoEffect,
     /// A retry that finds a full queue is reported as `Busy`, despite an earlier unknown outcome.

@@ -3,11 +3,10 @@
 
 use holm::status::Status;
 use holm::topology::Link;
-use holm::{Error, Node, ProposeOptions};
-use holm_runtime::testing::{Cluster, Counter, MemoryNetwork, wait_for_status, wait_until};
+use holm::{Node, ProposeOptions};
+use holm_runtime::testing::{Cluster, Counter, MemoryNetwork, wait_for_status};
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 /// Prepares members on separate islands. Only the first member of a link may dial the second.
 fn with_links(members: u64, links: &[(u64, u64)]) -> Cluster<Counter> {
@@ -31,18 +30,10 @@ async fn wait_for_routes(cluster: &Cluster<Counter>, routes: &[(u64, u64, &str)]
     }
 }
 
-/// Increments the counter to `sum`. Retries, because a link can fail with the proposal in flight.
+/// Increments the counter to `sum` in one call, although a link can fail with it in flight.
 async fn increment_to(node: &Node<Counter>, sum: i64) {
-    let (key, timeout) = (Some(sum.to_string().into()), Some(Duration::from_secs(1)));
-    let options = ProposeOptions { key, timeout };
-    let attempt = async || match node.propose_with(1, options.clone()).await {
-        Err(Error::Unknown { .. } | Error::Unavailable { .. }) => false,
-        result => {
-            assert_eq!(result.unwrap().reply, sum);
-            true
-        }
-    };
-    wait_until(attempt).await;
+    let options = ProposeOptions { key: Some(sum.to_string().into()), timeout: None };
+    assert_eq!(node.propose_with(1, options).await.unwrap().reply, sum);
 }
 
 /// Waits for `routes` while a client of the member `id` keeps incrementing the counter. Checks that

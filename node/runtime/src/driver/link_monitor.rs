@@ -111,6 +111,11 @@ impl LinkMonitor {
         }
     }
 
+    /// Returns the measurements of the path to the leader, if this member is a connected follower.
+    pub(super) fn to_leader(&self, cx: &Context) -> Option<&PeerLink> {
+        self.links.get(&cx.raft.leader()?.node)
+    }
+
     /// Announces and publishes the timeouts. Called after each tick of the core.
     pub(super) fn report(&mut self, cx: &Context) {
         self.announce(cx);

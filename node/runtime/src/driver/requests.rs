@@ -16,14 +16,17 @@ use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::reply::{AnyProposer, BoxedRead, RequestError, Watcher};
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::{
-    Configuration, EntryId, Event, Index, MemberId, NodeId, ProposalOutcome, RequestNumber, Term,
-    bug, limit,
+    Configuration, EntryId, Event, Index, MemberId, NodeId, PeerLink, ProposalOutcome,
+    RequestNumber, Term, bug, limit,
 };
 use holm_transport::{KeyRing, PublicKey};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+
+/// The shortest wait for the leader's response to a forwarded proposal, in milliseconds.
+const RESPONSE_MS_MIN: u64 = 1_000;
 
 /// A request from a node handle to the driver.
 pub(crate) enum DriverRequest {
@@ -132,10 +135,16 @@ pub(super) struct PendingRequests {
     /// The proposals that ended before the leader's response arrived. The Raft core must forget
     /// them, because that response may be lost.
     overtaken: Vec<RequestNumber>,
+    /// The latest proposal that the leader has confirmed.
+    last_appended: Option<RequestNumber>,
+    /// The response timeout after a retry, in milliseconds, until the leader confirms a proposal.
+    backoff_ms: u64,
 }
 
 struct PendingProposal {
     deadline_ms: u64,
+    /// The latest time at which the command may have been in transit to the leader.
+    sent_ms: u64,
     /// The term in which the command was proposed. Only the leader of this term can append it.
     term: Term,
     /// The index at which that leader appended the command, once known.
@@ -196,6 +205,29 @@ impl PendingRequests {
         self.fail_matching(RequestError::Unknown, |pending| {
             pending.retry == Retry::Safe && pending.index.is_none()
         });
+    }
+
+    /// Lets the callers retry the deduplicated proposals whose confirmation is overdue. A relay or
+    /// a change of route loses frames without any disconnection. `link` leads to the leader.
+    pub(super) fn retry_lost(&mut self, link: &PeerLink, now: u64) {
+        bug!(LostProposalNotRetried => return);
+        if link.is_sending {
+            // Proposals travel in order, so only those after the last confirmed one can be queued.
+            let newest_first = self.proposals.iter_mut().rev();
+            let queued = newest_first.take_while(|(number, _)| Some(**number) > self.last_appended);
+            queued.for_each(|(_, pending)| pending.sent_ms = now);
+        }
+        let timeout_ms =
+            link.round_trip_millis.saturating_mul(4).max(RESPONSE_MS_MIN).max(self.backoff_ms);
+        let count = self.proposals.len();
+        self.fail_matching(RequestError::Unknown, |pending| {
+            let is_overdue = now.saturating_sub(pending.sent_ms) >= timeout_ms;
+            is_overdue && pending.retry == Retry::Safe && pending.index.is_none()
+        });
+        if self.proposals.len() < count {
+            // Retries must not starve the callers of a leader that is only slow.
+            self.backoff_ms = timeout_ms.saturating_mul(2);
+        }
     }
 
     /// Removes the pending proposals that match `predicate`, and reports `failure` to their
@@ -313,7 +345,8 @@ impl PendingRequests {
             let retry = if deduplication.is_retryable() { Retry::Safe } else { Retry::Never };
             let deadline_ms =
                 now.saturating_add(millis(deadline.saturating_duration_since(now_instant)));
-            let pending = PendingProposal { deadline_ms, term, index: None, retry, reply };
+            let pending =
+                PendingProposal { deadline_ms, sent_ms: now, term, index: None, retry, reply };
             self.proposals.insert(number, pending);
             // The boot id and the number let this member find the caller when the entry is applied.
             Envelope { boot: cx.boot_id, number, dedup: deduplication, body: &command.0 }
@@ -327,7 +360,10 @@ impl PendingRequests {
     pub(super) fn on_proposal_outcome(&mut self, number: RequestNumber, outcome: ProposalOutcome) {
         let Some(pending) = self.proposals.get_mut(&number) else { return };
         match outcome {
-            ProposalOutcome::Appended(id) => pending.index = Some(id.index),
+            ProposalOutcome::Appended(id) => {
+                pending.index = Some(id.index);
+                (self.last_appended, self.backoff_ms) = (Some(number), 0);
+            }
             ProposalOutcome::Refused => self.fail(number, RequestError::Refused),
             // A deduplicated or idempotent proposal can be retried immediately. Any other proposal
             // may still be applied, so its caller keeps waiting.
@@ -407,6 +443,7 @@ mod tests {
         let (term, retry) = (Term(term), Retry::Never);
         let pending = PendingProposal {
             deadline_ms: u64::MAX,
+            sent_ms: 0,
             term,
             index: None,
             retry,
@@ -424,6 +461,24 @@ mod tests {
         requests.fail_before_term(Term(3));
         assert_eq!(old.try_recv().unwrap().unwrap_err(), RequestError::Refused);
         assert!(new.try_recv().is_err(), "the proposal may still be appended in this term");
+    }
+
+    #[test]
+    fn lost_proposals_are_retried_with_backoff() {
+        let (mut requests, mut link) = (PendingRequests::default(), PeerLink::default());
+        let [plain, lost, appended, queued] = [(); 4].map(|()| add_proposal(&mut requests, 2).0);
+        requests.proposals.range_mut(lost..).for_each(|(_, it)| it.retry = Retry::Safe);
+        requests.on_proposal_outcome(appended, ProposalOutcome::Appended(EntryId::ZERO));
+        for (now, is_sending, waiting) in [
+            (999, true, &[plain, lost, appended, queued][..]),
+            (1_000, true, &[plain, appended, queued]),
+            (2_999, false, &[plain, appended, queued]),
+            (3_000, false, &[plain, appended]),
+        ] {
+            link.is_sending = is_sending;
+            requests.retry_lost(&link, now);
+            assert!(requests.proposals.keys().eq(waiting), "at {now} ms");
+        }
     }
 
     #[test]
