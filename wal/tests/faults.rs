@@ -315,3 +315,18 @@ fn in_order_tear_keeps_unsynced_prefix() {
     }
     assert_eq!(kept.len(), 9, "from nothing to all");
 }
+
+#[test]
+fn adversarial_kill_loses_only_buffered_writes() {
+    let contents_after_kill = |seed| {
+        let device = SimDisk::new(seed, SimDisk::inline_runner());
+        device.make_adversarial();
+        let file = device.attach().create("file", 3).unwrap();
+        file.write(0, &[b"a"]).and_then(|()| file.hand_over()).unwrap();
+        file.write(1, &[b"b"]).and_then(|()| file.write(2, &[b"c"])).unwrap();
+        device.kill();
+        device.attach().open("file").unwrap().copy(0, 3).unwrap().to_vec()
+    };
+    let found: std::collections::BTreeSet<_> = (0..50).map(contents_after_kill).collect();
+    assert_eq!(Vec::from_iter(found), [b"a\0\0", b"ab\0", b"abc"]);
+}

@@ -117,6 +117,29 @@ impl SimDisk {
         self.device().kill();
     }
 
+    /// Makes the disk use more of the freedom that [`Disk`] and [`File`] leave it:
+    ///
+    /// - A kill loses writes that were not handed over, and data whose sync has failed.
+    /// - A power cut truncates a file from `create_to_fill` that was never synced.
+    /// - `will_overwrite` zeroes a part of the file.
+    /// - An operation fails at a crash point, but later ones succeed.
+    #[doc(hidden)]
+    pub fn make_adversarial(&self) {
+        self.device().is_adversarial = true;
+    }
+
+    /// Returns a device without faults on which the current files are durable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn duplicate(&self) -> Self {
+        let (device, mut copy) = (self.device(), Device::new(0));
+        let durable = |inode: &Inode| Inode { bytes: inode.bytes.clone(), ..Inode::default() };
+        copy.inodes = device.inodes.iter().map(|(number, it)| (*number, durable(it))).collect();
+        (copy.names, copy.durable_names) = (device.names.clone(), device.names.clone());
+        copy.inode_next = device.inode_next;
+        Self { device: Arc::new(Mutex::new(copy)), runner: Self::inline_runner() }
+    }
+
     /// Sets which syncs report success without making anything durable.
     pub fn set_lie(&self, lie: Lie) {
         self.device().lie = lie;
@@ -176,7 +199,15 @@ impl SimDisk {
     /// renames or removals of files, `operations` more operations succeed, and all later ones fail.
     /// A kill or a power cut cancels this.
     pub fn stop_after_name_changes(&self, name_changes: u64, operations: u64) {
+        self.stop_after_changes_of("", name_changes, operations);
+    }
+
+    /// Like [`stop_after_name_changes`](Self::stop_after_name_changes), but counts only the names
+    /// that contain `pattern`. The name of a rename is `FROM>TO`.
+    #[doc(hidden)]
+    pub fn stop_after_changes_of(&self, pattern: &'static str, name_changes: u64, operations: u64) {
         let mut device = self.device();
+        device.stop_pattern = pattern;
         (device.last_changed, device.has_stopped) = Default::default();
         device.plan_stop(name_changes, operations);
     }
@@ -257,6 +288,15 @@ impl Disk for Handle {
         Ok(self.file(inode, len))
     }
 
+    fn create_to_fill(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
+        let file = self.create(name, bytes)?;
+        let device = &mut *self.device()?;
+        if let Some(mut newest) = device.inodes.last_entry() {
+            newest.get_mut().has_volatile_length = device.is_adversarial;
+        }
+        Ok(file)
+    }
+
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let device = self.device()?;
         let inode = device.inode_of(name)?;
@@ -326,11 +366,15 @@ impl File for SimFile {
     fn write(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
         let mut device = self.handle.device()?;
         device.count_operation()?;
+        let is_buffered = device.is_adversarial;
         let inode = device.inodes.get_mut(&self.inode).ok_or_else(write_beyond_end_error)?;
         let range = checked_range(inode.bytes.len(), offset, total_len(slices))
             .ok_or_else(write_beyond_end_error)?;
         if range.start < inode.borrowed_end {
             return Err(write_over_reader_error());
+        }
+        if is_buffered {
+            inode.buffered.push((range.start, inode.bytes[range.clone()].to_vec()));
         }
         inode.write(range.start, slices);
         Ok(())
@@ -366,6 +410,23 @@ impl File for SimFile {
         is_unreferenced
     }
 
+    fn will_overwrite(&self) {
+        let Ok(mut device) = self.handle.device() else { return };
+        if device.is_adversarial
+            && let Ok(len @ 1..) = usize::try_from(self.len)
+        {
+            let (start, end) = (device.random_index(len), device.random_index(len));
+            if let Some(inode) = device.inodes.get_mut(&self.inode).filter(|_| start < end) {
+                inode.write(start, &[&vec![0; end - start]]);
+            }
+        }
+    }
+
+    fn hand_over(&self) -> io::Result<()> {
+        self.handle.device()?.inodes.entry(self.inode).and_modify(|inode| inode.buffered.clear());
+        Ok(())
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.handle.device()?.sync(self.inode)
     }
@@ -381,6 +442,7 @@ const RATE_DENOMINATOR: u64 = 1_000_000;
 
 struct Device {
     rng_state: u64,
+    is_adversarial: bool,
     /// Counts power cuts and kills. A handle from an earlier generation is invalid.
     generation: u64,
     inode_next: u64,
@@ -401,6 +463,7 @@ struct Device {
     operations_max: u64,
     /// The numbers of name changes and of further operations after which the disk stops.
     planned_stop: Option<(u64, u64)>,
+    stop_pattern: &'static str,
     /// The file that was created, renamed or removed last.
     last_changed: String,
     /// Whether an operation has failed because the disk had stopped.
@@ -421,6 +484,9 @@ enum TearPattern {
 #[derive(Default)]
 struct Inode {
     bytes: Vec<u8>,
+    /// The offset and the previous bytes of each write that is still buffered in the process.
+    buffered: Vec<(usize, Vec<u8>)>,
+    has_volatile_length: bool,
     /// The old versions of each unsynced sector: first the durable version, then the versions that
     /// later writes replaced.
     dirty_sectors: BTreeMap<usize, Vec<Vec<u8>>>,
@@ -443,6 +509,7 @@ impl Device {
     fn new(seed: u64) -> Self {
         Self {
             rng_state: seed,
+            is_adversarial: false,
             generation: 0,
             inode_next: 0,
             inodes: BTreeMap::new(),
@@ -459,6 +526,7 @@ impl Device {
             operations: 0,
             operations_max: u64::MAX,
             planned_stop: None,
+            stop_pattern: "",
             last_changed: String::new(),
             has_stopped: false,
             tear_pattern: TearPattern::Anywhere,
@@ -488,15 +556,22 @@ impl Device {
         }
     }
 
-    /// Simulates a process crash: invalidates all handles and readers, and keeps all data.
+    /// Simulates a process crash: invalidates all handles and readers, and keeps the page cache.
     fn kill(&mut self) {
         self.generation += 1;
         self.operations = 0;
         (self.operations_max, self.planned_stop) = (u64::MAX, None);
         self.stalled = None;
-        for inode in self.inodes.values_mut() {
+        let mut inodes = std::mem::take(&mut self.inodes);
+        for inode in inodes.values_mut() {
             (inode.borrowed_end, inode.reader_token) = Default::default();
+            if self.is_adversarial && self.random_below(2) == 0 {
+                inode.lose_buffered_writes(self.random_index(inode.buffered.len() + 1));
+                inode.lose_failed_sectors();
+            }
+            inode.buffered.clear();
         }
+        self.inodes = inodes;
     }
 
     /// Simulates a power failure: loses a random subset of the unsynced directory changes and
@@ -537,8 +612,9 @@ impl Device {
                 let version = if loss_mode == 3 { self.random_index(versions.len()) } else { 0 };
                 inode.set_sector(sector, &versions[version]);
             }
-            for (sector, old) in std::mem::take(&mut inode.failed_sectors) {
-                inode.set_sector(sector, &old);
+            inode.lose_failed_sectors();
+            if std::mem::take(&mut inode.has_volatile_length) && !self.survives(loss_mode) {
+                inode.bytes.truncate(self.random_index(inode.bytes.len() + 1));
             }
         }
         self.inodes = inodes;
@@ -560,6 +636,9 @@ impl Device {
     fn count_operation(&mut self) -> io::Result<()> {
         if self.operations >= self.operations_max {
             self.has_stopped = true;
+            if self.is_adversarial && !self.stop_pattern.is_empty() && self.random_below(4) == 0 {
+                self.operations_max = u64::MAX;
+            }
             return Err(io::Error::other("the simulated disk has stopped"));
         }
         self.operations += 1;
@@ -588,7 +667,11 @@ impl Device {
         let (NameChange::Add(name, _) | NameChange::Rename(_, name, _) | NameChange::Remove(name)) =
             &change;
         self.last_changed.clone_from(name);
-        if let Some((name_changes, operations)) = self.planned_stop.take() {
+        let is_counted = |_: &mut _| match &change {
+            NameChange::Rename(from, to, _) => format!("{from}>{to}").contains(self.stop_pattern),
+            _ => name.contains(self.stop_pattern),
+        };
+        if let Some((name_changes, operations)) = self.planned_stop.take_if(is_counted) {
             self.plan_stop(name_changes - 1, operations);
         }
         self.name_changes.push(change);
@@ -626,6 +709,7 @@ impl Device {
         let is_full = self.occurs(self.faults.full_syncs);
         let Some(inode) = self.inodes.get_mut(&inode_number) else { return Ok(()) };
         if fails {
+            inode.buffered.clear();
             // As in Linux, the sectors now count as clean although they were not written. Keep the
             // durable (first) version of each, to which a power cut reverts.
             let dirty_sectors = std::mem::take(&mut inode.dirty_sectors).into_iter();
@@ -638,10 +722,12 @@ impl Device {
         if is_full && !inode.dirty_sectors.is_empty() {
             return Err(io::ErrorKind::StorageFull.into());
         }
+        inode.buffered.clear();
         // `lie` selects the kinds of sync that report success without doing anything.
         if matches!(self.lie, Lie::Files | Lie::All) {
             return Ok(());
         }
+        inode.has_volatile_length = false;
         let written = std::mem::take(&mut inode.dirty_sectors);
         let is_misdirected = self.misdirected > 0;
         self.misdirected = self.misdirected.saturating_sub(1);
@@ -734,6 +820,23 @@ impl Inode {
     fn set_sector(&mut self, sector: usize, version: &[u8]) {
         let range = self.sector_range(sector);
         self.bytes[range].copy_from_slice(version);
+    }
+
+    /// Undoes all buffered writes but the first `kept_count`.
+    fn lose_buffered_writes(&mut self, kept_count: usize) {
+        for (start, old) in self.buffered.drain(kept_count..).rev() {
+            let end = start + old.len();
+            self.bytes[start..end].copy_from_slice(&old);
+            // The kernel never had these versions, so a power cut must not bring them back.
+            let sectors = start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES);
+            self.dirty_sectors.range_mut(sectors).for_each(|(_, versions)| versions.truncate(1));
+        }
+    }
+
+    fn lose_failed_sectors(&mut self) {
+        for (sector, old) in std::mem::take(&mut self.failed_sectors) {
+            self.set_sector(sector, &old);
+        }
     }
 
     /// Writes the slices at offset `start`, and saves the old version of each affected sector for a
