@@ -234,6 +234,8 @@ impl Rounds {
                 || earlier_configurations
                     .any(|(latest, configuration)| is_confirmed_by(*latest, configuration))
         });
+        // The only voter sends no heartbeats.
+        let is_valid = is_valid || is_quorum(configuration, |member| member == me);
         ensure(is_valid.into(), Self::LEASE, || {
             let renewers = describe::members_where(configuration, |it| has_renewed(usize::MAX, it));
             format!(
