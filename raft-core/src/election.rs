@@ -453,6 +453,7 @@ impl Raft {
             .writes
             .full_for_ticks()
             .and_then(|ticks| ticks.checked_sub(FULL_DISK_TRANSFER_TICKS));
+        bug!(StalledLeaderStays => if full_overdue.is_none() { return false });
         if stalled_overdue.is_none() && full_overdue.is_none() {
             return false;
         }

@@ -205,6 +205,8 @@ mutations! {
     LogTimeOfTheLeadersClock,
     /// A leader sends `TimeoutNow` before the transfer target has all entries.
     TimeoutNowSentEarly,
+    /// A leader whose disk is stalled keeps its leadership.
+    StalledLeaderStays,
     /// A configuration stays in effect after its entry is truncated.
     ConfigurationOutlivesItsEntry,
     /// A member that has lost entries votes and campaigns as if the entries had never existed.

@@ -22,6 +22,7 @@ mod measurements;
 mod member;
 pub(crate) mod network;
 mod operators;
+mod outages;
 pub mod plan;
 pub mod random;
 pub mod search;
@@ -112,6 +113,8 @@ enum SimEvent {
     ClientRetry(u64, u64),
     /// The simulated operator does its periodic work.
     OperatorTick,
+    /// The simulator checks the progress during an outage.
+    CheckOutage,
     /// The safety phase ends, and all faults with it.
     EndFaults,
     /// The simulator checks whether the cluster has converged.
@@ -175,6 +178,7 @@ struct Simulation {
     isolated: BTreeMap<usize, usize>,
     /// The sum of all clock jumps, in milliseconds.
     clock_jumps_millis: u64,
+    outages: outages::Outages,
     faults_ended: bool,
     /// The indexes of the members that stay down in the liveness phase.
     kept_down: Vec<usize>,
@@ -226,6 +230,7 @@ impl Simulation {
             links_flapped_down: BTreeSet::new(),
             isolated: BTreeMap::new(),
             clock_jumps_millis: 0,
+            outages: outages::Outages::default(),
             faults_ended: false,
             kept_down: Vec::new(),
             witness: plan.witness().map(|id| WitnessHistory::new(network::index_of_member(id))),
@@ -341,7 +346,7 @@ impl Simulation {
                 self.run_iteration(member_idx);
             }
             SimEvent::Iteration(member_idx) => self.run_batched_iteration(member_idx),
-            SimEvent::BeginAction(action_idx) => self.begin_action(action_idx),
+            SimEvent::BeginAction(action_idx) => self.on_action_due(action_idx),
             SimEvent::EndAction(action_idx) => self.end_action(action_idx),
             SimEvent::RepeatAction(action_idx) => self.repeat_action(action_idx),
             SimEvent::Start(member_idx) => self.start(member_idx),
@@ -349,6 +354,9 @@ impl Simulation {
             SimEvent::ClientTimeout(client, request) => self.on_client_timeout(client, request),
             SimEvent::ClientRetry(client, request) => self.retry(client, request),
             SimEvent::OperatorTick => self.run_operator(),
+            SimEvent::CheckOutage => self.check_outage(),
+            // The last outage ends the phase.
+            SimEvent::EndFaults if !self.outages.are_over() => {}
             SimEvent::EndFaults => self.end_faults(),
             SimEvent::CheckConvergence => self.check_convergence(),
         }
@@ -376,6 +384,10 @@ impl Simulation {
             let message = "nothing was committed in the whole run".to_owned();
             self.record_violation(Violation { checker: "progress", says: message });
         }
+        if self.plan.settings.is_wide_area() {
+            self.coverage.count_event("wide-area runs");
+        }
+        self.coverage.count_pairs();
         if let Some(Violation { checker, says }) = &self.violation {
             self.trace.record(self.now, || TraceEvent::Violation { checker, says: says.clone() });
         }

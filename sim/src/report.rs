@@ -1,9 +1,10 @@
 //! Reports on runs: the text of an [`Outcome`] and of its [`Coverage`], and the coverage that a
 //! sweep of each simulator must reach.
 
-use crate::common::coverage::{Coverage, KINDS, ROLES, World, index_of};
+use crate::common::coverage::{CORE_PAIRS, Coverage, KINDS, PAIRS, ROLES, World, index_of};
 use crate::common::excuse;
 use crate::common::outcome::Outcome;
+use crate::common::restart_states::{NODE_STATES, STATES};
 use crate::common::schedule::Class;
 use crate::core_sim::action::Action;
 use crate::node_sim::plan::limits;
@@ -53,7 +54,9 @@ impl Coverage {
     /// Returns the rare events that a very long sweep should reach but that never occurred.
     #[must_use]
     pub fn missing_rare_events(&self) -> BTreeSet<&'static str> {
-        let rare_events = self.world.rare_events().iter().copied();
+        let states = STATES.iter().map(|(name, _)| *name);
+        let pairs = PAIRS[..CORE_PAIRS].iter().map(|(name, _)| name.as_str());
+        let rare_events = self.world.rare_events().iter().copied().chain(states).chain(pairs);
         rare_events.filter(|name| !self.others.contains_key(*name)).collect()
     }
 
@@ -204,6 +207,7 @@ impl World {
                 "led without a vote",
                 "log salvaged with a loss",
                 "log salvaged without a loss",
+                "outages with progress",
                 "power cut in a mixed batch",
                 "relayed",
                 "site lost while redundant",
@@ -218,9 +222,20 @@ impl World {
 
     /// Returns the events that a sweep must reach in order to pass.
     fn expected_events(self) -> Vec<&'static str> {
+        let pairs = PAIRS.iter().map(|(name, _)| name.as_str());
+
         match self {
             Self::Core => Vec::new(),
-            Self::Node => NODE_EVENTS.iter().copied().chain(limits::names()).collect(),
+            Self::Node => {
+                let states = STATES.iter().chain(NODE_STATES).map(|(name, _)| *name);
+                NODE_EVENTS
+                    .iter()
+                    .copied()
+                    .chain(limits::names())
+                    .chain(states)
+                    .chain(pairs)
+                    .collect()
+            }
         }
     }
 }
@@ -260,13 +275,7 @@ const NODE_EVENTS: &[&str] = &[
     "records written",
     "complete listings",
     "connection attempts that nobody answered",
-    "crashes at a segment",
-    "crashes at a segment, with a conflicting log",
-    "crashes at a snapshot",
-    "crashes at a snapshot, with a conflicting log",
     "crashes during a recovery",
-    "crashes elsewhere",
-    "crashes elsewhere, with a conflicting log",
     "crashes while loading a database",
     "databases loaded",
     "databases synced",
@@ -294,6 +303,8 @@ const NODE_EVENTS: &[&str] = &[
     "members that a failed sync stopped",
     "members that joined by a ticket",
     "members that left",
+    "outages while redundant",
+    "outages with progress",
     "overlapping commands in sessions",
     "owners that found their claim over",
     "packets lost and sent again",
@@ -309,7 +320,7 @@ const NODE_EVENTS: &[&str] = &[
     "relayed frames taken",
     "relays that died",
     "removals followed",
-    "restarts with a superseded log",
+    "restart: corrupt log",
     "revoked sessions refused",
     "secrets changed",
     "session keys revoked",
@@ -321,7 +332,6 @@ const NODE_EVENTS: &[&str] = &[
     "sessions sealed",
     "sessions through others",
     "silences confirmed",
-    "sites lost while redundant",
     "sleepers among new members",
     "snapshots installed",
     "snapshots on request",

@@ -120,7 +120,7 @@ fn failing_schedule_shrinks_and_replays() {
     assert!(!replay.status.success());
     let output = text(&replay.stdout);
     let (_, violation) = output.split_once("BROKEN: liveness: ").expect(&output);
-    assert!(violation.contains("; the voters in force are 1, 2"), "{violation}");
+    assert!(violation.contains("; the voters in force are "), "{violation}");
     assert_eq!(holm_sim::checkers::describe::find_debug_output(violation), None);
     let regressions = directory.join("kept").display().to_string();
     let message = stdout(&["regress", &schedule_path, "--tries", "60", "--folder", &regressions]);

@@ -5,11 +5,35 @@ use holm_raft_core::{Body, Raft};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
+use std::sync::LazyLock;
 
 /// The names of all Raft roles.
 pub(crate) const ROLES: &[&str] = Raft::ROLES;
 /// The names of all Raft message kinds.
 pub(crate) const KINDS: &[&str] = Body::NAMES;
+
+/// The features that must occur in pairs, each with the events that show it. The core
+/// simulator has the first four.
+const FEATURES: [(&str, &[&str]); 7] = [
+    ("witness", &["witness activated", "payloads searched at the witness"]),
+    (
+        "membership change",
+        &["change taken", "changes of the members", "members that joined by a ticket"],
+    ),
+    ("corruption", &["damage found", "restart: corrupt log", "restart: corrupt snapshot"]),
+    ("long link", &["wide-area runs"]),
+    ("rollback", &["disks reverted"]),
+    ("database", &["databases synced"]),
+    ("restore", &["clusters with an old log"]),
+];
+/// The number of [`PAIRS`] that the core simulator has.
+pub(crate) const CORE_PAIRS: usize = 6;
+
+/// The name of each pair's row, and the positions of its features.
+pub(crate) static PAIRS: LazyLock<Vec<(String, [usize; 2])>> = LazyLock::new(|| {
+    let pairs = (0..FEATURES.len()).flat_map(|b| (0..b).map(move |a| [a, b]));
+    pairs.map(|[a, b]| (format!("pair: {} and {}", FEATURES[a].0, FEATURES[b].0), [a, b])).collect()
+});
 
 /// Identifies one of the two simulators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +72,14 @@ impl Coverage {
 
     pub(crate) fn count_event(&mut self, name: &'static str) {
         increment(&mut self.others, name);
+    }
+
+    /// Counts the pairs of features that have occurred, at the end of a run.
+    pub(crate) fn count_pairs(&mut self) {
+        let occurred =
+            FEATURES.map(|(_, events)| events.iter().any(|name| self.others.contains_key(*name)));
+        let pairs = PAIRS.iter().filter(|(_, [a, b])| occurred[*a] && occurred[*b]);
+        pairs.for_each(|(name, _)| self.count_event(name));
     }
 
     pub(crate) fn count_message(&mut self, role: &str, kind: &str) {

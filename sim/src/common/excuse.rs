@@ -27,6 +27,39 @@ excuses! {
     OnlyWitnessUpToDate: "docs/guide/guarantees.md",
         "A connected majority elects a leader only if one of its data voters has every entry that \
          the witness has acknowledged";
+    NoMajority: "docs/guide/guarantees.md",
+        "The cluster serves writes and linearizable reads while a majority of the voters is \
+         running and connected";
+    MajorityLost: "docs/guide/guarantees.md", "the permanent loss of a majority | no progress";
+    LostEntries: "docs/guide/guarantees.md",
+        "If a voter has lost entries to corruption, the majority must include a member that \
+         has them";
+    CorruptTail: "docs/guide/guarantees.md",
+        "Corruption of the last records just before a power loss can be indistinguishable from a \
+         torn write";
+    Irreparable: "docs/guide/troubleshooting.md",
+        "Intact records follow corrupt bytes that may contain a vote";
+    IgnoredSync: "docs/guide/guarantees.md", "Durability assumes that the disk honours `fsync`";
+    SingleCopy: "docs/guide/guarantees.md",
+        "With two data voters, it is on one disk, and the loss or corruption of that disk loses it";
+    LogInMemory: "docs/guide/guarantees.md",
+        "Members that keep their log in memory lose it at a restart";
+    EvidenceOutOfReach: "docs/guide/guarantees.md",
+        "No protocol can detect a rollback if all evidence of it is out of reach";
+    LeaderChange: "docs/guide/guarantees.md",
+        "Log time advances only while there is a leader, so an outage delays expiry";
+    UnknownOutcome: "docs/guide/guarantees.md",
+        "A command whose call times out may still take effect";
+    StartNeedsSpace: "docs/guide/troubleshooting.md",
+        "A member may need free space before it can *start* on a full disk";
+    UnknownAddresses: "docs/guide/members.md",
+        "The returning member can't be dialled, and none of the addresses that it knows is \
+         still in use";
+    WitnessIntroducesNobody: "docs/guide/sites.md",
+        "It can't introduce new members to a data member that was offline";
+    ChangePending: "node/runtime/src/cluster/members.rs", "Another change is in progress";
+    NoPreVote: "raft-core/src/config.rs",
+        "so that a member that rejoins after a partition does not disrupt the cluster";
 }
 
 /// The prefix of the excuses' counters in [`Coverage::others`].

@@ -4,7 +4,8 @@
 //! a special value of an existing field. Only this module knows those values.
 
 use crate::common::corruption::Corruption;
-use crate::common::schedule::{Mode, Site};
+use crate::common::outage::Target;
+use crate::common::schedule::{MEMBER_KEYS, Mode, Site};
 use crate::core_sim::plan::{Fidelity, Latency, Variation};
 use crate::node_sim::action::Action;
 use crate::node_sim::plan::step::{Call, KINDS, Step};
@@ -58,6 +59,15 @@ impl core_sim::plan::Settings {
     enumerated!(frozen_apart: Variation, variation, set_variation, [
         None, SnapshotBytes, Settings, Adaptive, WideArea
     ]);
+
+    /// Returns whether disks, timers and the driver use all the freedom of their contracts.
+    pub(crate) const fn is_adversarial(&self) -> bool {
+        self.disk_low == 1
+    }
+
+    pub(crate) const fn make_adversarial(&mut self) {
+        self.disk_low = 1;
+    }
 
     /// Returns the seed for the random values of the run.
     pub(crate) const fn run_seed(&self) -> u64 {
@@ -113,15 +123,47 @@ impl node_sim::courier_plan::Settings {
     }
 }
 
-/// In both simulators, `rot` with a duration of 0 corrupts the newest log segment.
-macro_rules! corruptions {
+/// A fault with a duration of 1 or 2 microseconds is persistent.
+impl Target {
+    pub(crate) const fn duration(self) -> u64 {
+        self as u64 + 1
+    }
+
+    pub(crate) fn of_duration(micros: u64) -> Option<Self> {
+        [Self::Member, Self::Leader].into_iter().find(|target| target.duration() == micros)
+    }
+}
+
+/// Decodes the special durations of both simulators' actions. `rot` with a duration of 0 corrupts
+/// the newest log segment.
+macro_rules! durations {
     ($($action:ty),*) => {$(
+        #[cfg_attr(not(madsim), allow(dead_code, reason = "only a run decodes actions"))]
         impl $action {
+            /// Returns the target of a persistent fault.
+            pub(crate) fn persistence(&self) -> Option<Target> {
+                let is_timed = ["rot", "misdirect", "wipe", "lie"].contains(&self.keyword());
+                Target::of_duration(self.duration().filter(|_| self.is_fault() && !is_timed)?)
+            }
+
+            /// Exchanges the numbers of member 1 and `leader`.
+            pub(crate) fn aimed_at(&self, leader: u64) -> Self {
+                MEMBER_KEYS.iter().fold(self.clone(), |action, key| match self.field(key) {
+                    Some(1) => action.with(key, leader),
+                    Some(member) if member == leader => action.with(key, 1),
+                    _ => action,
+                })
+            }
+
+            pub(crate) fn from_fields(keyword: &str, value: &dyn Fn(&str) -> u64) -> Self {
+                let action = Self::build(keyword, |key| Ok::<_, ()>(value(key)));
+                action.and_then(Result::ok).expect("the keyword is known")
+            }
+
             pub(crate) const fn corrupt_newest_segment(member: u64) -> Self {
                 Self::Rot { member, lasting: 0 }
             }
 
-            #[cfg_attr(not(madsim), allow(dead_code, reason = "only a run corrupts disks"))]
             pub(crate) const fn corruption(&self) -> Option<Corruption> {
                 match self {
                     Self::Rot { lasting: 0, .. } => Some(Corruption::NewestSegment),
@@ -134,7 +176,7 @@ macro_rules! corruptions {
     )*};
 }
 
-corruptions!(core_sim::action::Action, Action);
+durations!(core_sim::action::Action, Action);
 
 /// A call is stored as a `Put` whose key has the call's kind above these bits.
 const KEY_BITS: u32 = Call::KEY_MAX.count_ones();

@@ -1,6 +1,8 @@
 //! The actions that a schedule of the core simulator can contain: faults by class, operator actions
 //! and client requests. One list generates the type, its text form in schedule files, and the rows
 //! of the coverage table.
+//!
+//! A fault whose `lasting` is 1 or 2 persists until the cluster has made progress despite it.
 
 pub use crate::common::schedule::Class;
 use crate::common::schedule::actions;

@@ -3,6 +3,7 @@
 
 use super::action::Action;
 use super::guest::{GuestApplied, GuestClients};
+use super::liveness::PROBE_CLIENT;
 use super::member::ClientResponse;
 use super::network::index_of_member;
 use super::{SimEvent, Simulation};
@@ -98,6 +99,10 @@ impl Clients {
     /// Returns whether no client has a request queued or in flight.
     pub(super) fn are_idle(&self) -> bool {
         self.clients.values().all(|client| client.current.is_none() && client.queue.is_empty())
+    }
+
+    pub(super) fn is_idle(&self, client: u64) -> bool {
+        self.clients.get(&client).is_none_or(|client| client.current.is_none())
     }
 
     /// Describes the requests in flight, for a failure message.
@@ -269,6 +274,11 @@ impl Simulation {
         self.handle(member_idx, event);
     }
 
+    /// Returns the timeout of one attempt, in microseconds.
+    pub(super) fn client_timeout(&self) -> u64 {
+        TIMEOUT_MICROS * if self.plan.settings.is_wide_area() { WIDE_AREA_FACTOR } else { 1 }
+    }
+
     fn schedule_for_client(&mut self, delay: u64, event: SimEvent) {
         let factor = if self.plan.settings.is_wide_area() { WIDE_AREA_FACTOR } else { 1 };
         self.schedule_after(delay * factor, event);
@@ -297,8 +307,14 @@ impl Simulation {
     /// attempt.
     pub(super) fn retry(&mut self, client: u64, attempt: u64) {
         let count = self.members.len();
+        // During an outage, each member must serve its own probe.
+        let is_pinned = client > PROBE_CLIENT && !self.outages.active.is_empty();
         let Some(current) = self.current_attempt(client, attempt) else { return };
-        current.member_idx = (current.member_idx + 1) % count;
+        current.member_idx = if is_pinned {
+            index_of_member(client - PROBE_CLIENT)
+        } else {
+            (current.member_idx + 1) % count
+        };
         self.send_request(client);
     }
 
@@ -492,7 +508,7 @@ impl Simulation {
         self.trace.record(self.now, || TraceEvent::Answered { op, client, value });
         if let Some(state) = self.clients.clients.get_mut(&client) {
             state.current = None;
-            let is_probe = client == super::liveness::PROBE_CLIENT;
+            let is_probe = client == PROBE_CLIENT;
             // `retries` counts all attempts. If the first attempt failed, remember the member that
             // responded, except for the client that probes every member.
             state.preferred = (current.retries > 1 && !is_probe)

@@ -7,6 +7,7 @@ use super::operators::MemberChange;
 use super::{SimEvent, Simulation};
 use crate::checkers::durable::Crash;
 use crate::common::corruption::{Corruption, older_files};
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::trace::TraceEvent;
 use holm_wal::Faults;
@@ -37,7 +38,10 @@ impl Simulation {
             what: action.keyword(),
             with: action.fields().into_iter().collect(),
         });
-        if let Some(duration) = action.duration() {
+        self.outages.record_disturbance(self.now + action.duration().unwrap_or(0));
+        if action.persistence().is_some() {
+            self.active_faults.insert(action_idx);
+        } else if let Some(duration) = action.duration() {
             self.active_faults.insert(action_idx);
             self.schedule_after(duration, SimEvent::EndAction(action_idx));
         }
@@ -60,7 +64,8 @@ impl Simulation {
             Action::Wipe { .. } => is_up && self.has_quorum_without(&[member]),
             // Recovery may miss this corruption after a power cut.
             _ if action.corruption() == Some(Corruption::NewestSegment)
-                && !self.members[member].has_no_planned_power_cut() =>
+                && Excuse::CorruptTail
+                    .applies_if(!self.members[member].has_no_planned_power_cut()) =>
             {
                 false
             }
@@ -70,7 +75,10 @@ impl Simulation {
                 let is_configured = self.configuration.1.contains(self.members[member].me);
                 let is_healthy =
                     !self.members[member].may_be_corrupt && self.members[member].stalls == 0;
-                is_up && is_configured && is_healthy && self.has_quorum_without(&[member])
+                // Only later syncs distinguish the corruption from a torn write.
+                is_up
+                    && !Excuse::CorruptTail.applies_if(!is_configured || !is_healthy)
+                    && self.has_quorum_without(&[member])
             }
             // These faults can restart the member. Skip them while the disk may be corrupt, because
             // an early restart could mistake the corruption for a torn write.
@@ -83,7 +91,9 @@ impl Simulation {
             | Action::SlowStart { .. }
             | Action::FailSync { .. }
             | Action::FailRead { .. }
-            | Action::Fill { .. } => is_up && !self.members[member].may_be_corrupt,
+            | Action::Fill { .. } => {
+                is_up && !Excuse::CorruptTail.applies_if(self.members[member].may_be_corrupt)
+            }
             Action::Pause { .. } | Action::Stall { .. } => is_up,
             _ => true,
         }
@@ -329,7 +339,7 @@ impl Simulation {
 
     /// Restarts a member's process, unless its disk may be corrupt.
     pub(super) fn restart_unless_corrupt(&mut self, member_idx: usize) {
-        if !self.members[member_idx].may_be_corrupt {
+        if !Excuse::CorruptTail.applies_if(self.members[member_idx].may_be_corrupt) {
             self.restart(member_idx);
         }
     }
@@ -346,7 +356,8 @@ impl Simulation {
     /// Returns whether the member's disk may hold corruption that is indistinguishable from a torn
     /// write. Holm's manual instructs operators to replace such a disk.
     pub(super) fn has_untrusted_disk(&self, member_idx: usize) -> bool {
-        self.members[member_idx].may_be_corrupt && self.members[member_idx].is_unproven()
+        let member = &self.members[member_idx];
+        Excuse::CorruptTail.applies_if(member.may_be_corrupt && member.is_unproven())
     }
 
     /// Replaces the member's disk with an empty one, and restarts the member after 1 ms.
@@ -415,7 +426,7 @@ impl Simulation {
             .record(self.now, || TraceEvent::Down { node, why: "its disk is lost".to_owned() });
     }
 
-    fn stall_disk(&mut self, member_idx: usize) {
+    pub(super) fn stall_disk(&mut self, member_idx: usize) {
         self.members[member_idx].stalls += 1;
         self.members[member_idx].disk.stall();
     }

@@ -10,9 +10,9 @@ use super::action::{Action, Class};
 use super::plan::{Latency, Link, Plan, Settings, Variation};
 use super::topology;
 use super::topology::FixedTopology;
-use crate::common::corruption;
 use crate::common::random::Random;
 use crate::common::schedule::{Mode, has_witness};
+use crate::common::{corruption, outage};
 use focus::Focus;
 
 impl Plan {
@@ -22,22 +22,41 @@ impl Plan {
         if mode == Mode::Within && has_witness(seed) {
             return Self::generate_with_witness(seed, mode);
         }
-        Self::generate_with(seed, mode, &Overrides::NONE).with_varied_links(mode)
+        Self::generate_with(seed, mode, &Overrides::of_seed(seed, mode)).varied(mode)
     }
 
     /// Like [`generate`](Self::generate), but the plan has a witness for every seed.
     #[must_use]
     pub fn generate_with_witness(seed: u64, mode: Mode) -> Self {
-        let mut plan = Self::generate_with(seed, mode, &Overrides::NONE);
+        let mut plan = Self::generate_with(seed, mode, &Overrides::of_seed(seed, mode));
         witness::add(&mut plan);
-        plan.with_varied_links(mode)
+        plan.varied(mode)
     }
 
-    fn with_varied_links(mut self, mode: Mode) -> Self {
+    fn varied(mut self, mode: Mode) -> Self {
         if mode == Mode::Within {
             wide_area::vary(&mut self);
+            let random = &mut Random::new(self.settings.seed, 19);
+            if random.one_in(2) {
+                self.settings.make_adversarial();
+            }
+            self.add_outages(random);
         }
         self
+    }
+
+    fn add_outages(&mut self, random: &mut Random) {
+        let Settings { faults_end, drift, .. } = self.settings;
+        for _ in 0..random.below(3) {
+            let time = random.between(faults_end / 2, faults_end - 1);
+            for fault in
+                outage::generate(&self.islands, "repeat reorder flap", Action::from_fields, random)
+            {
+                let fault = fault.with("permille", random.pick(&[1_000 - drift, 1_000 + drift]));
+                self.happenings.push((time, fault.with("bytes", 500)));
+            }
+        }
+        self.happenings.sort();
     }
 
     /// Generates the plan for `seed` on a fixed topology.
@@ -76,6 +95,14 @@ impl Plan {
             settings.set_variation(Variation::Settings);
         }
         let mut actions = sample_faults(&settings, &islands, focus, random);
+        if overrides.has_few_faults {
+            let random = &mut Random::new(seed, 21);
+            actions.retain(|(_, it)| {
+                random.one_in(if focus.is_frequent(it.keyword()) { 2 } else { 12 })
+            });
+            (settings.loss, settings.relaying) =
+                (0, settings.relaying | u64::from(!focus.is_undisturbed(&settings)));
+        }
         actions.extend(focus.scenarios(&settings, random));
         actions.extend(sample_operator_actions(&settings, focus, random));
         actions.extend(sample_client_requests(&settings, focus, random));
@@ -118,6 +145,8 @@ pub(crate) struct Overrides {
     pub(crate) faults_end: Option<u64>,
     /// The classes of faults that may be injected.
     pub(crate) faults: Option<Vec<Class>>,
+    /// Whether most random faults are left out, so that the others meet a working cluster.
+    pub(crate) has_few_faults: bool,
 }
 
 impl Overrides {
@@ -127,7 +156,15 @@ impl Overrides {
         snapshot_entries: None,
         faults_end: None,
         faults: None,
+        has_few_faults: false,
     };
+
+    fn of_seed(seed: u64, mode: Mode) -> Self {
+        Self {
+            has_few_faults: mode == Mode::Within && Random::new(seed, 20).one_in(2),
+            ..Self::NONE
+        }
+    }
 
     /// Applies the overrides to `settings`, and disables the background faults of excluded classes.
     fn apply(&self, settings: &mut Settings, random: &mut Random) {

@@ -39,7 +39,14 @@ impl Simulation {
 
     /// Schedules the member's next tick, measured on the member's own clock.
     fn schedule_tick(&mut self, member_idx: usize) {
-        let delay = self.members[member_idx].clock.to_simulated(self.plan.settings.tick);
+        let (member, mut tick) = (&mut self.members[member_idx], self.plan.settings.tick);
+        if self.plan.settings.is_adversarial() {
+            // A late tick does not delay the next, so two ticks may arrive at once.
+            let lateness =
+                self.streams.stream(member_idx, self.now).pick(&[0, 0, 0, tick / 2, tick - 1]);
+            tick = tick + lateness - std::mem::replace(&mut member.tick_lateness, lateness);
+        }
+        let delay = member.clock.to_simulated(tick);
         self.schedule_after(
             delay.max(1),
             SimEvent::Tick(member_idx, self.timer_generations[member_idx]),
@@ -49,6 +56,7 @@ impl Simulation {
     /// Cancels the member's pending tick and schedules a new one.
     pub(super) fn reset_timer(&mut self, member_idx: usize) {
         self.timer_generations[member_idx] += 1;
+        self.members[member_idx].tick_lateness = 0;
         self.schedule_tick(member_idx);
     }
 
@@ -213,7 +221,8 @@ impl Simulation {
         for job in jobs.drain(..) {
             let settings = &self.plan.settings;
             let random = self.streams.stream(member_idx, self.now);
-            let duration = random.between(settings.disk_low, settings.disk_high);
+            let factor = if settings.is_adversarial() && random.one_in(100) { 10 } else { 1 };
+            let duration = factor * random.between(settings.disk_low, settings.disk_high);
             let slot = self.jobs.insert(DiskJob { member_idx, job });
             self.schedule_after(duration, SimEvent::DiskJobDone(slot));
         }
@@ -382,7 +391,9 @@ impl Simulation {
         let seed = self.streams.stream(member_idx, self.now).next();
         let settings = self.plan.settings.clone();
         match self.members[member_idx].start(&settings, seed, &self.checkers) {
-            Ok(()) => {
+            Ok(states) => {
+                states.into_iter().for_each(|state| self.coverage.count_event(state));
+                self.outages.record_disturbance(self.now);
                 self.checkers.leases.record_start(self.members[member_idx].me);
                 self.checkers.rounds.record_start(self.members[member_idx].me);
                 self.network.up[member_idx] = true;

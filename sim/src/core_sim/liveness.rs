@@ -105,7 +105,7 @@ impl Simulation {
     pub(super) fn can_stay_down(&self, members: &[usize]) -> bool {
         members.iter().all(|member_idx| !self.members[*member_idx].may_be_corrupt)
             && self.has_quorum_without(members)
-            && self.stays_connected(members)
+            && !Excuse::NoMajority.applies_if(!self.stays_connected(members))
     }
 
     /// Returns whether the members of the main component (the connected part of the network with

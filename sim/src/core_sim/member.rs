@@ -62,9 +62,11 @@ pub(super) struct Member {
     lost_power: bool,
     /// The number of ticks that the core has received since the last start.
     pub(super) ticks: u64,
+    /// The delay of the next tick, in microseconds.
+    pub(super) tick_lateness: u64,
     contact: Contact,
-    /// The longest recent effective election timeout, and the tick at which it was last in effect.
-    longest_timeout: (u64, u64),
+    /// The recent effective election timeouts in descending order, each with its last tick.
+    recent_timeouts: Vec<(u64, u64)>,
     /// The number of repair attempts in which no other member had the missing entries.
     pub(super) failed_repairs: u32,
     /// The numbers of overlapping faults that pause the process, prevent it from starting, and
@@ -219,8 +221,9 @@ impl Member {
             power_cuts: None,
             lost_power: false,
             ticks: 0,
+            tick_lateness: 0,
             contact: Contact::default(),
-            longest_timeout: (0, 0),
+            recent_timeouts: Vec::new(),
             failed_repairs: 0,
             paused: 0,
             held_down: 0,
@@ -237,6 +240,9 @@ impl Member {
     fn format(&mut self, settings: &Settings) {
         let identity = Identity { cluster: [7; 16], member: self.me };
         Wal::create(self.disk.attach(), options(settings), identity).expect("an empty disk");
+        if settings.is_adversarial() {
+            self.disk.make_adversarial();
+        }
     }
 
     /// Replaces the member's disk with an empty one. The member returns as a new incarnation, which
@@ -263,6 +269,8 @@ impl Member {
     pub(super) fn kill(&mut self) {
         self.drop_process();
         self.disk.kill();
+        // Losing buffered writes can tear the log as a power cut does.
+        self.lost_power |= self.own_settings.settings.is_adversarial();
     }
 
     /// Cuts the machine's power, so that unsynced writes may be lost or torn.
@@ -321,10 +329,8 @@ impl Member {
         self.own_settings.tick(&running.raft);
         // A timer that is running now may have started under a longer timeout.
         let timeout = u64::from(running.raft.effective_election_ticks());
-        let (longest, since) = self.longest_timeout;
-        if timeout >= longest || self.ticks - since > 3 * longest {
-            self.longest_timeout = (timeout, self.ticks);
-        }
+        self.recent_timeouts.retain(|(old, until)| *old > timeout && self.ticks - until <= 3 * old);
+        self.recent_timeouts.push((timeout, self.ticks));
     }
 
     /// Runs the contact checker after a tick. The checker verifies that the member has reacted in
@@ -344,7 +350,7 @@ impl Member {
             || raft.keeps_earlier_promise()
             || raft.is_repairing();
         let may_campaign = if abstains { MayCampaign::No } else { MayCampaign::Yes };
-        let (member_and_ticks, election_ticks) = ((self.me, self.ticks), self.longest_timeout.0);
+        let (member_and_ticks, election_ticks) = ((self.me, self.ticks), self.recent_timeouts[0].0);
         self.contact.check_tick(
             member_and_ticks,
             election_ticks,

@@ -260,6 +260,22 @@ impl Network {
         Some(measured)
     }
 
+    /// Returns the numbers of each sender and receiver whose route delivers messages.
+    pub(crate) fn connected_pairs(&mut self) -> Vec<(u64, u64)> {
+        let count = self.member_count;
+        let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
+        let delivers = |&(mut from, to): &(usize, usize)| {
+            while from != to
+                && let Some(next) = self.next_hop(from, to)
+                && self.direction(from, next).half_open == 0
+            {
+                from = next;
+            }
+            from == to
+        };
+        pairs.filter(delivers).map(|(from, to)| (from as u64 + 1, to as u64 + 1)).collect()
+    }
+
     /// Returns whether a direct link exists and is not cut. A half-open link still counts as
     /// usable.
     fn is_usable(&self, from: usize, to: usize) -> bool {

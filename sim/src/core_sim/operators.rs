@@ -7,6 +7,7 @@
 use super::member::StopReason;
 use super::{SimEvent, Simulation};
 use crate::checkers::replication::is_quorum;
+use crate::common::excuse::Excuse;
 use crate::trace::TraceEvent;
 use holm_raft_core::{
     Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Event, Leave, Member, MemberId,
@@ -81,8 +82,8 @@ impl Simulation {
         role == Some(MemberRole::Learner)
     }
 
-    /// Submits a membership change to `leader`, unless the change is invalid, would leave fewer
-    /// than two voters, or would leave the available members without a quorum.
+    /// Submits a membership change to `leader`, unless the change is invalid or would leave the
+    /// available members without a quorum. Only adversarial runs go down to one voter.
     fn submit_change(&mut self, leader: usize, steps: Vec<Step>, leave: Leave) {
         let Some(running) = &self.members[leader].running else { return };
         let current = running.raft.configuration();
@@ -100,11 +101,11 @@ impl Simulation {
         };
         let Ok(next) = next else { return };
         let final_configuration = next.after_leaving_joint().unwrap_or_else(|_| next.clone());
-        let has_too_few_voters = |candidate: &Configuration| candidate.voters().count() < 2;
-        if has_too_few_voters(&final_configuration)
-            || ![next, final_configuration]
-                .iter()
-                .all(|after| has_quorum(after, |id| self.is_available(id)))
+        let voters_min = if self.plan.settings.is_adversarial() { 1 } else { 2 };
+        let keeps_quorum = |after| has_quorum(after, |id| self.is_available(id));
+        if final_configuration.voters().count() < voters_min
+            || Excuse::NoMajority
+                .applies_if(!keeps_quorum(&next) || !keeps_quorum(&final_configuration))
         {
             return;
         }
@@ -182,12 +183,14 @@ impl Simulation {
     pub(super) fn has_quorum_without(&self, members: &[usize]) -> bool {
         let is_lost = |id| members.iter().any(|member_idx| self.members[*member_idx].me == id);
         let is_remaining = |id: MemberId| !is_lost(id) && self.is_available(id);
-        self.configurations_in_force().iter().all(|candidate| has_quorum(candidate, is_remaining))
+        let keeps_quorum =
+            self.configurations_in_force().iter().all(|it| has_quorum(it, is_remaining));
+        !Excuse::MajorityLost.applies_if(!keeps_quorum)
     }
 
     /// Returns all configurations that may be in force: the latest applied one, and any newer one
     /// in a member's log or in a message in transit.
-    fn configurations_in_force(&self) -> Vec<Configuration> {
+    pub(super) fn configurations_in_force(&self) -> Vec<Configuration> {
         let (configuration_index, applied) = &self.configuration;
         let logs = self.members.iter().map(|member| &member.log_model);
         let logged = logs.flat_map(|log| log.entries(configuration_index.next(), log.last().index));
@@ -340,7 +343,10 @@ pub(super) fn was_wiped(id: MemberId) -> bool {
 /// Returns whether the available members form a quorum of `configuration`, both now and while
 /// joining members (learners that become voters once they have caught up) are promoted one by one.
 /// In the worst case, exactly the unavailable joining members have been promoted.
-fn has_quorum(configuration: &Configuration, is_available: impl Fn(MemberId) -> bool) -> bool {
+pub(super) fn has_quorum(
+    configuration: &Configuration,
+    is_available: impl Fn(MemberId) -> bool,
+) -> bool {
     let promoted = configuration.members().map(|(member, role): &(Member, MemberRole)| {
         let joins = *role == MemberRole::Joining && !is_available(member.id);
         (member.clone(), if joins { MemberRole::Voter } else { *role })

@@ -95,7 +95,8 @@ settings! {
     repeat_late = 300_000 in 0..=10_000_000;
     /// The fraction of messages that are reordered, in millionths.
     reorders = 0 in 0..=1_000_000;
-    /// The minimum duration of a disk job, in microseconds.
+    /// The minimum duration of a disk job, in microseconds. With 1, disks, timers and the driver
+    /// use all the freedom of their contracts.
     disk_low = 50 in 0..=1_000_000;
     /// The maximum duration of a disk job, in microseconds.
     disk_high = 4_000 in 0..=10_000_000;

@@ -1,7 +1,8 @@
 //! The actions in a schedule of the node simulator: faults, operator actions and client requests.
 //!
 //! In all actions, `lasting` is the duration in microseconds, and `at` is the member that first
-//! receives a client's request.
+//! receives a client's request. A fault whose `lasting` is 1 or 2 persists until the cluster has
+//! made progress despite it.
 
 pub use crate::common::schedule::Class;
 use crate::common::schedule::actions;
@@ -47,8 +48,7 @@ actions! {
     Process "power-cut" PowerCut { member, lasting }
     /// Stalls a member's disk for the duration, and then cuts the power. If the duration is 0,
     /// instead crashes the machine between two steps of an operation on its files, and perhaps
-    /// again during the recovery. A leader first appends entries, which conflict with those of its
-    /// successor if it is isolated.
+    /// again during the recovery. The member may first be isolated, so that it needs a snapshot.
     Process "cut-amid-stall" CutAmidStall { member, lasting }
     /// Triggers a leadership transfer, and cuts a machine's power while its member is persisting
     /// the new term.
@@ -77,6 +77,7 @@ actions! {
     /// Flips a bit in a snapshot or in a log segment other than the newest, and later restarts the
     /// process so that it detects the corruption. If the duration is 0, instead kills the process
     /// and corrupts the newest segment: flips a bit, zeroes its tail, truncates it or deletes it.
+    /// Sometimes a snapshot is corrupted instead.
     Disk "rot" Rot { member, lasting }
     /// Writes a sector to the wrong location, and later restarts the process.
     Disk "misdirect" Misdirect { member, lasting }

@@ -17,7 +17,10 @@ pub(crate) fn copy_files(disk: &SimDisk) -> io::Result<Vec<(String, Bytes)>> {
 /// Creates files with the given names and contents on a disk.
 pub(crate) fn restore_files(disk: &SimDisk, files: &[(String, Bytes)]) -> io::Result<()> {
     let disk = disk.attach();
-    files
-        .iter()
-        .try_for_each(|(name, bytes)| disk.create(name, bytes.len() as u64)?.write(0, &[bytes]))
+    for (name, bytes) in files {
+        let file = disk.create(name, bytes.len() as u64)?;
+        file.write(0, &[bytes])?;
+        file.sync()?;
+    }
+    disk.sync_directory()
 }

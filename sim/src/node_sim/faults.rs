@@ -8,11 +8,12 @@ mod joining;
 mod links;
 mod machines;
 mod operators;
+pub(crate) mod outages;
 
 use crate::common::random::Random;
 use crate::node_sim::action::{Action, Class};
 use crate::node_sim::context::cluster;
-use crate::node_sim::context::findings::{count_action, has_violation, trace_event};
+use crate::node_sim::context::findings::{count_action, has_violation, now, trace_event};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::Step;
 use crate::node_sim::world::member::Member;
@@ -20,6 +21,7 @@ use crate::node_sim::world::network::Net;
 use crate::trace::TraceEvent;
 use madsim::task::spawn_local;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +39,10 @@ pub(crate) struct Nemesis {
     random: Rc<RefCell<Random>>,
     /// Whether an operator action is in progress.
     is_operating: Rc<Cell<bool>>,
+    /// The number of actions in progress that belong to no outage.
+    transient_faults: Rc<Cell<u64>>,
+    /// The latest time at which links or processes may have changed, in microseconds, or 0.
+    pub(crate) disturbed_at: Rc<Cell<u64>>,
 }
 
 impl Nemesis {
@@ -47,35 +53,65 @@ impl Nemesis {
         started: Instant,
     ) -> Self {
         let random = Rc::new(RefCell::new(Random::new(plan.settings.seed, 7)));
-        let (stay_cut_links, is_operating) = Default::default();
-        Self { plan, net, members, started, stay_cut_links, random, is_operating }
+        let (stay_cut_links, is_operating, transient_faults, disturbed_at) = Default::default();
+        Self {
+            plan,
+            net,
+            members,
+            started,
+            stay_cut_links,
+            random,
+            is_operating,
+            transient_faults,
+            disturbed_at,
+        }
     }
 
     /// Executes the plan's scheduled actions, except client requests, each in its own task. Returns
     /// when the actions have ended and the fault phase is over.
     pub(crate) async fn run(&self) {
-        let steps = (1..).zip(self.plan.steps()).filter(|(_, (_, step))| step.client().is_none());
-        let spawn = |(number, (time, step))| spawn_local(self.clone().execute(number, time, step));
-        for task in steps.map(spawn).collect::<Vec<_>>() {
+        let persistent = self.plan.happenings.iter().filter(|(_, it)| it.persistence().is_some());
+        let mut outages: BTreeMap<_, _> = persistent.map(|(time, _)| (*time, Vec::new())).collect();
+        let mut tasks = Vec::new();
+        for (number, (time, action)) in (1..).zip(self.plan.happenings.clone()) {
+            let can_persist = action.persistence().is_some()
+                || matches!(action, Action::Hang { .. } | Action::HalfOpen { .. });
+            let planned = Planned { number, time, action, is_persisting: Rc::default() };
+            match outages.get_mut(&time) {
+                _ if planned.action.class() == Class::Client => {}
+                Some(faults) if can_persist => faults.push(planned),
+                _ => tasks.push(spawn_local(self.clone().execute(planned))),
+            }
+        }
+        for (time, faults) in outages {
+            sleep_until(self.started + Duration::from_micros(time)).await;
+            self.run_outage(faults).await;
+        }
+        for task in tasks {
             task.await.expect("no fault panics");
         }
         sleep_until(self.started + Duration::from_micros(self.plan.settings.faults_end)).await;
     }
 
-    /// Waits until the action's scheduled time, then executes it unless an invariant has been
-    /// violated.
-    async fn execute(self, number: u64, time: u64, step: Step) {
-        sleep_until(self.started + Duration::from_micros(time)).await;
+    /// Executes a transient action at its scheduled time.
+    async fn execute(self, planned: Planned) {
+        sleep_until(self.started + Duration::from_micros(planned.time)).await;
+        self.transient_faults.update(|count| count + 1);
+        self.clone().inject(planned).await;
+        self.transient_faults.update(|count| count - 1);
+        self.disturbed_at.set(now());
+    }
+
+    /// Executes an action, unless an invariant has been violated.
+    async fn inject(self, planned: Planned) {
         if has_violation() {
             return;
         }
-        let planned = &Planned { number, action: step.encode() };
+        let (planned, step) = (&planned, Step::decode(&planned.action));
         let loses_data = matches!(planned.action, Action::Wipe { .. } | Action::Lie { .. })
             || planned.action.corruption().is_some();
         match planned.action.class() {
-            _ if matches!(step, Step::CrashPoint { .. }) => {
-                self.crash_between_steps(planned, time).await
-            }
+            _ if matches!(step, Step::CrashPoint { .. }) => self.crash_between_steps(planned).await,
             _ if loses_data => self.inject_data_loss(planned).await,
             Class::Link => self.inject_link_fault(planned).await,
             Class::Process => self.inject_process_fault(planned).await,
@@ -115,7 +151,10 @@ impl Nemesis {
 /// A fault or an operator action, with its position in the plan, starting at 1.
 struct Planned {
     number: u64,
+    time: u64,
     action: Action,
+    /// Whether the fault's outage is in progress.
+    is_persisting: Rc<Cell<bool>>,
 }
 
 impl Planned {
@@ -136,5 +175,8 @@ impl Planned {
 
     async fn sleep_for_duration(&self) {
         sleep(Duration::from_micros(self.action.duration().unwrap_or(0))).await;
+        while self.is_persisting.get() {
+            sleep(outages::POLL_INTERVAL).await;
+        }
     }
 }

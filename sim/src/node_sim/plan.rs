@@ -9,8 +9,9 @@ pub(crate) mod step;
 pub(crate) mod topologies;
 pub(crate) mod wide_area;
 
+use crate::common::random::Random;
 use crate::common::schedule::shrink::Schedule;
-use crate::common::schedule::{Site, settings, summarize};
+use crate::common::schedule::{Mode, Site, settings, summarize};
 use crate::node_sim::action::Action;
 use holm_runtime::PublicKey;
 use holm_runtime::topology::{Island, Link, Member, Topology};
@@ -226,6 +227,11 @@ impl Plan {
         let pairs = ids().flat_map(|one| ids().map(move |other| (one, other)));
         let may_link = |one, other| topology.may_dial(one, other) || topology.may_dial(other, one);
         pairs.filter(|(one, other)| one < other && may_link(*one, *other)).collect()
+    }
+
+    /// Returns whether the members keep their registers, if they have any, in databases.
+    pub(crate) fn uses_databases(&self) -> bool {
+        self.settings.mode() == Mode::Within && Random::new(self.settings.seed, 40).one_in(3)
     }
 
     /// Returns the topology without public keys.

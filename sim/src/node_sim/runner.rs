@@ -133,6 +133,7 @@ fn run_on_current_thread(plan: &Plan) {
             check_disks(plan, &members);
             site_failures::excuse_documented_limit(plan, &members);
             Findings::with(|findings| findings.micros = findings::now());
+            Findings::with(|findings| findings.coverage.count_pairs());
             switch_off(members.iter().map(|member| &member.host)).await;
         });
     });
@@ -203,7 +204,9 @@ fn create_network(plan: &Plan) -> Net {
     let topology = plan.layout();
     let quality = |from, to| plan.quality(from, to);
     let net = Net::new(&topology, quality, (links, faults), settings.seed);
+    net.make_adversarial();
     if plan.is_wide_area() {
+        count_event("wide-area runs");
         net.set_lookup_time(Duration::from_millis(
             Random::new(settings.seed, 42).pick(&LOOKUP_MILLIS),
         ));
@@ -234,31 +237,29 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         if !has_violation() {
             stability::check(plan, members).await;
         }
+        if is_selected(2, 1) {
+            divergence::check(nemesis).await;
+        }
         return;
     }
     // Only the sleeper scenario works without registers.
     if plan.uses_store() {
-        if plan.witness().is_none() {
-            nemesis.run_sleeper_scenario().await;
-        }
-        return;
+        return nemesis.run_sleeper_scenario().await;
     }
     if is_selected(4, 2) {
         address_change::check(plan, members).await;
     }
-    if is_selected(4, 3) && plan.witness().is_none() {
+    if is_selected(8, 3) {
         first_use::check(members).await;
     }
-    if is_selected(4, 0) {
+    // The scenario needs clock entries that are frequent compared with its TTL.
+    if is_selected(1, 0) && plan.settings.tick <= 10_000 {
         idle_expiry::check(members).await;
     }
     claims::clear();
-    if plan.witness().is_some() {
-        nemesis.fail_sites_in_turn().await;
-    }
     if is_selected(if plan.witness().is_some() { 2 } else { 4 }, 1) {
-        divergence::check(members, plan.settings.seed).await;
-    } else if plan.witness().is_none() {
+        divergence::check(nemesis).await;
+    } else {
         nemesis.run_sleeper_scenario().await;
     }
 }

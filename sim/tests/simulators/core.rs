@@ -31,6 +31,9 @@ fn sweep_keeps_invariants_under_all_faults() {
     assert!(coverage.faults() > 10_000, "{}", coverage.faults());
     assert!(commits > 30_000 && elections > 800 && answered > 40_000);
     assert!(installed > 100, "{installed}");
+    for event in ["outages with progress", "restart: snapshot beyond the log"] {
+        assert!(coverage.others.get(event) > Some(&10), "{event}: {:?}", coverage.others);
+    }
 }
 
 #[test]

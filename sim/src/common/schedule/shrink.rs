@@ -5,6 +5,7 @@
 //! fails. When no change succeeds, it repeats the process and also tries each candidate with other
 //! seeds. The [`Schedule`] trait makes it work for all simulators.
 
+use crate::common::outage::Target;
 use crate::common::outcome::Outcome;
 
 /// The operations that the shrinker needs on a simulator's schedule.
@@ -236,7 +237,8 @@ impl<P: Schedule> Shrinker<'_, P> {
     fn shorten_durations(&mut self, plan: &mut P) {
         for index in 0..plan.happenings().len() {
             let Some(duration) = P::lasting(&plan.happenings()[index].1) else { continue };
-            for shorter in [duration / 4, duration / 2] {
+            let is_transient = |micros: &u64| Target::of_duration(*micros).is_none();
+            for shorter in [duration / 4, duration / 2].into_iter().filter(is_transient) {
                 let shorter = P::shortened(&plan.happenings()[index].1, shorter);
                 if self.try_change(plan, |plan| plan.happenings()[index].1 = shorter) {
                     break;

@@ -13,6 +13,7 @@ use crate::checkers::log_model::LogModel;
 use crate::checkers::{Checkers, Holds, durable, ensure};
 use crate::common::corruption::corrupt_newest_segment;
 use crate::common::random::Random;
+use crate::common::restart_states::Found;
 use crate::core_sim::network;
 use crate::core_sim::plan::{Settings, Variation};
 use holm_raft_core as raft;
@@ -22,13 +23,13 @@ use std::sync::Arc;
 
 impl Member {
     /// Starts the member's process: recovers the log and the snapshots, checks the recovered state,
-    /// and creates the Raft core.
+    /// and creates the Raft core. Returns the states in which it found the files.
     pub(in crate::core_sim) fn start(
         &mut self,
         settings: &Settings,
         seed: u64,
         checkers: &Checkers,
-    ) -> Result<(), StopReason> {
+    ) -> Result<Vec<&'static str>, StopReason> {
         self.boots += 1;
         self.own_settings.sample(settings, self.me.node, seed);
         let settings = &self.own_settings.settings.clone();
@@ -43,8 +44,11 @@ impl Member {
             if is_fast_open { Wal::open_fast(disk, options) } else { Wal::open(disk, options) }
         };
         let pending_jobs = self.jobs.lock().expect("the lock is not poisoned").len();
-        let first = open().map(|(_, first)| Opened::from(&first));
-        let first = first.map_err(|error| self.open_failed(error))?;
+        let names = &attached_disk.list().unwrap_or_default();
+        let (_, mut found_log) = open().map_err(|error| self.open_failed(error))?;
+        let first = Opened::from(&found_log);
+        // The entries would keep their segment mapped.
+        found_log.configurations.iter_mut().for_each(network::copy_data);
         // Discard the disk jobs that the first open submitted.
         self.jobs.lock().expect("the lock is not poisoned").truncate(pending_jobs);
         // Recovery must be idempotent, so a second open must find nothing to repair.
@@ -57,16 +61,20 @@ impl Member {
         let commit_hint = (!is_simplified).then(|| CommitHint::for_wal(&wal)).transpose();
         let commit_hint = commit_hint.map_err(|error| self.open_failed(error))?;
         self.check_recovered(&wal, &recovered, first.tail, newest.as_ref(), checkers)?;
+        let (snapshot, partial) =
+            (meta.as_ref().map_or(EntryId::ZERO, |it| it.last), receiving.as_ref());
+        let states = commit_hint.as_ref().map_or_else(Vec::new, |hint| {
+            let (wal, log, snapshots) = (&wal, &found_log, &snapshots);
+            Found { names, wal, log, hint, snapshots, snapshot, partial, database: None }
+                .states()
+                .collect()
+        });
         let log = recovered.restored(&wal).map_err(|e| self.open_failed(e))?;
         let restored = Restored { snapshot: meta, receiving, ..log };
         let mut raft =
             Raft::new(self.config(settings, seed), restored).expect("the settings are valid");
-        // Tell the core the longest time for which the member has promised not to join an election.
-        self.own_settings.record_promise(&mut raft);
-        if let Some(priority) = self.own_settings.priority {
-            raft.adapt_to_links(Switch::On);
-            raft.set_priority(priority);
-        }
+
+        self.own_settings.apply_to(&mut raft);
         commit_hint.iter().for_each(|commit_hint| commit_hint.recall(&mut raft));
         let guests = self.guests.clone();
         let me = self.me;
@@ -81,12 +89,12 @@ impl Member {
             guests,
             commit_hint,
         };
-        self.running = Some(Box::new(Running::new(parts, settings, &checkers.committed)?));
+        self.running = Some(Box::new(Running::new(parts, settings, seed, &checkers.committed)?));
         (self.ticks, self.lost_power) = (0, false);
-        (self.contact, self.longest_timeout) = (Contact::default(), (0, 0));
+        (self.contact, self.recent_timeouts) = (Contact::default(), Vec::new());
         (self.must_salvage, self.is_salvaged) = (false, false);
         (self.may_be_corrupt, self.failed_repairs, self.proven_after) = (false, 0, 0);
-        Ok(())
+        Ok(states)
     }
 
     /// Builds the Raft core's configuration from the simulator's settings.
@@ -352,11 +360,15 @@ impl MemberSettings {
 
     /// Records the lease promise of a newly started Raft core: the time for which the member
     /// refuses to vote after a heartbeat. If an earlier start recorded a longer promise, that
-    /// promise stays in force. A production node does the same at start.
-    pub(super) fn record_promise(&mut self, raft: &mut Raft) {
+    /// promise stays in force. A production node does the same at start. Also sets the priority.
+    fn apply_to(&mut self, raft: &mut Raft) {
         if self.exchanges_promises {
             self.recorded_millis = self.recorded_millis.max(raft.promise_millis());
             raft.exchange_promises(self.recorded_millis);
+        }
+        if let Some(priority) = self.priority {
+            raft.adapt_to_links(Switch::On);
+            raft.set_priority(priority);
         }
     }
 

@@ -8,6 +8,7 @@ use crate::checkers::machine::StateMachineSafety;
 use crate::checkers::replication::Committed;
 use crate::checkers::{Checkers, durable, ensure, membership};
 use crate::common::machine::Command;
+use crate::common::random::Random;
 use crate::core_sim::guest::{GuestApplied, GuestFactory, GuestState};
 use crate::core_sim::plan::{Settings, Variation};
 use crate::core_sim::witness;
@@ -69,6 +70,8 @@ pub(in crate::core_sim) struct Running {
     /// The commit hint, which saves the commit index for the next start. `None` for simplified
     /// runs.
     commit_hint: Option<CommitHint>,
+    /// Makes the choices that the core's contract leaves to the driver, in an adversarial run.
+    choices: Option<Random>,
     batches: u64,
     batches_synced: u64,
     /// The number of syncs that made at least one batch durable.
@@ -109,6 +112,7 @@ impl Running {
     pub(super) fn new(
         parts: RunningParts,
         settings: &Settings,
+        seed: u64,
         committed: &Committed,
     ) -> Result<Self, StopReason> {
         let RunningParts {
@@ -161,10 +165,21 @@ impl Running {
             truncations: 0,
             snapshot_failed_at: Index(0),
             commit_hint,
+            choices: settings.is_adversarial().then(|| Random::new(seed, 14)),
             batches: 0,
             batches_synced: 0,
             syncs: 0,
         })
+    }
+
+    /// Returns true once in `count` calls of an adversarial run.
+    fn deviates(&mut self, count: u64) -> bool {
+        self.choices.as_mut().is_some_and(|random| random.one_in(count))
+    }
+
+    /// Sometimes ends the process between two steps of an installation.
+    fn crash_point(&mut self, one_in: u64) -> Result<(), StopReason> {
+        if self.deviates(one_in) { Err(StopReason::Disk("crash point".to_owned())) } else { Ok(()) }
     }
 
     /// Only a simplified run has no commit hint.
@@ -248,6 +263,16 @@ impl Running {
                 }
             }
             durable::check_outgoing(&message, log_model)?;
+            if let Body::Append { prev, entries, commit } = &mut message.body
+                && entries.len() > 1
+                && self.deviates(4)
+            {
+                // Entries that exceed a frame are sent in several messages.
+                let head: Vec<_> = entries.drain(..entries.len() / 2).collect();
+                let prev = std::mem::replace(prev, head[head.len() - 1].id);
+                let body = Body::Append { prev, entries: head, commit: *commit };
+                effects.messages.push(Message { body, ..message });
+            }
             effects.messages.push(message);
         }
         if let Some(range) = ready.committed {
@@ -553,9 +578,11 @@ impl Running {
         if log_model.last().index > meta.last.index && !log_model.is_durable() {
             effects.coverage_events.push("snapshot over a longer write");
         }
+        self.crash_point(12)?;
         // Run the job that completes the received snapshot at once, without a simulated delay.
         let result = (self.snapshots.finish_job(meta.last))();
         result.map_err(|error| StopReason::Disk(error.to_string()))?;
+        self.crash_point(if log_model.last().index >= meta.last.index { 2 } else { 12 })?;
         let snapshot = self.snapshots.take_received().expect("the job has completed the snapshot");
         assert_eq!(snapshot.meta, *meta, "the core installed this snapshot");
         self.applied = snapshot.meta.last.index;
@@ -583,6 +610,10 @@ impl Running {
         offset: u64,
         bytes_max: u64,
     ) -> Chunk {
+        // The snapshot may have been deleted.
+        if self.deviates(100) {
+            self.sending.remove(&to.node);
+        }
         let current = self.sending.get(&to.node).filter(|current| Some(current.id()) == snapshot);
         let (source, offset) = match current.cloned() {
             Some(current) => (current, offset),
@@ -603,7 +634,14 @@ impl Running {
 
     /// Queues chunks of the leader's snapshot, and starts a disk job to store them unless one is in
     /// progress.
-    fn store_chunks(&mut self, chunks: Vec<Chunk>) {
+    fn store_chunks(&mut self, mut chunks: Vec<Chunk>) {
+        // A checksum mismatch makes the driver discard the snapshot.
+        if let Some(first) = chunks.first_mut()
+            && first.offset == 0
+            && self.deviates(12)
+        {
+            first.data = first.data.iter().map(|byte| !byte).collect();
+        }
         self.incoming_chunks.extend(chunks);
         if !self.is_storing_chunks && !self.incoming_chunks.is_empty() {
             self.is_storing_chunks = true;
@@ -660,15 +698,17 @@ impl Running {
     }
 
     /// Makes the snapshot that has just become durable the newest one, and compacts the log up to
-    /// the previous snapshot.
+    /// the previous snapshot, or sometimes up to this one.
     fn on_snapshot_saved(&mut self) {
         let saved = self.saving_snapshot.take().expect("a snapshot was being saved");
         // A newer snapshot from the leader may have been installed during the save.
         if self.newest_snapshot.as_ref().is_some_and(|newest| newest.meta.last >= saved.meta.last) {
             return;
         }
-        if let Some(older) = self.newest_snapshot.replace(saved) {
-            self.raft.handle(Event::Compact(older.meta.log_start()));
+        let newest = self.deviates(8).then(|| saved.meta.log_start());
+        let older = self.newest_snapshot.replace(saved).map(|older| older.meta.log_start());
+        if let Some(start) = newest.or(older) {
+            self.raft.handle(Event::Compact(start));
         }
     }
 }

@@ -177,6 +177,13 @@ pub(crate) fn last_entry(node: u64) -> Option<(u64, u64)> {
     ClusterState::with(|cluster| cluster.states.get(&node).map(|it| (it.last_term, it.last)))
 }
 
+/// Returns whether another member has compacted entries that this one may lack.
+pub(crate) fn needs_snapshot(node: u64) -> bool {
+    ClusterState::with(|ClusterState { states, .. }| {
+        states.get(&node).is_some_and(|own| states.values().any(|it| it.start > own.commit))
+    })
+}
+
 /// Returns the highest term among the running members.
 pub(crate) fn highest_term() -> u64 {
     ClusterState::with(|cluster| cluster.states.values().map(|it| it.term).max().unwrap_or(0))

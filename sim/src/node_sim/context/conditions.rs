@@ -2,7 +2,7 @@
 
 use super::{RunState, limits};
 use crate::common::random::Random;
-use crate::common::schedule::Mode;
+
 use crate::node_sim::plan::Plan;
 
 #[derive(Default)]
@@ -15,9 +15,8 @@ struct Conditions {
 impl RunState for Conditions {}
 
 pub(crate) fn choose(plan: &Plan) {
-    let (settings, witness, uses_store) = (&plan.settings, plan.witness(), plan.uses_store());
-    let uses_databases =
-        settings.mode() == Mode::Within && Random::new(settings.seed, 40).one_in(3);
+    let (witness, uses_store, uses_databases) =
+        (plan.witness(), plan.uses_store(), plan.uses_databases());
     Conditions::with(|run| *run = Conditions { witness, uses_store, uses_databases });
     limits::choose(plan);
 }

@@ -65,7 +65,8 @@ pub(crate) fn lower_config(config: Config) -> Config {
     Config {
         idempotency_retention: retention(),
         frame_bytes_max: limit::value("frame_bytes_max", config.frame_bytes_max),
-        inbox_requests_max: limit::value("inbox_requests_max", config.inbox_requests_max),
+        // Clients fill the inbox repeatedly, which at its real size would dominate a run.
+        inbox_requests_max: limit::value("inbox_requests_max", 128),
         snapshot_log_bytes: limit::value("snapshot_log_bytes_max", config.snapshot_log_bytes),
         waiting_bytes_max: limit::value("waiting_bytes_max", config.waiting_bytes_max),
         waiting_requests_max: limit::value("waiting_requests_max", config.waiting_requests_max),

@@ -7,52 +7,97 @@
 
 use super::{Nemesis, Planned};
 use crate::common::random::Random;
+use crate::node_sim::context::conditions::{uses_databases, uses_store};
 use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::context::wait_until;
+use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
-use holm_runtime::Role;
+use crate::node_sim::world::network::ConnectionFailure;
 use holm_runtime::handle::NodeInternals;
+use holm_runtime::{ReadOptions, Role};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Shorter than the delay after which a member that has stopped is restarted.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The longest wait for a new term, and for the disk to reach the crash point.
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest wait for a new leader, and for the disk to reach the crash point.
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of crashes in a row. All but the first interrupt the recovery.
 const CRASHES_MAX: u64 = 3;
 /// The number of entries that are proposed at a time.
 const BURST: u64 = 4;
 
+/// The way to make a member reach a crash point.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trigger {
+    Writes,
+    /// Writes that pile up on a stalled disk.
+    Stall,
+    /// The member is isolated until another leads, so that a leader's log conflicts.
+    Isolation,
+    /// Like `Isolation`, and the leader compacts its log meanwhile.
+    Installation,
+    Backup,
+    /// Writes, with a crash at a call of the database instead of an operation on a file.
+    Transaction,
+}
+
+/// The crash points: a part of a file name, and the most changes of such names and further
+/// operations before the crash. `.holm>` is the rename that installs a received snapshot.
+const POINTS: [(Trigger, &str, u64, u64); 15] = [
+    (Trigger::Stall, "", 0, 60),
+    (Trigger::Writes, "segment-", 1, 3),
+    (Trigger::Writes, ".holm.new", 2, 3),
+    (Trigger::Isolation, "", 3, 4),
+    (Trigger::Isolation, "history.new", 1, 3),
+    (Trigger::Installation, "", 8, 4),
+    (Trigger::Installation, "receiving-", 1, 12),
+    (Trigger::Installation, ".holm>", 1, 0),
+    (Trigger::Installation, ".holm>", 1, 1),
+    (Trigger::Installation, ".holm>", 1, 4),
+    (Trigger::Installation, "database-loading", 1, 2),
+    (Trigger::Installation, "database-loading", 2, 2),
+    (Trigger::Backup, "spool-", 1, 0),
+    (Trigger::Backup, "spool-", 1, 1),
+    (Trigger::Transaction, "no file", 1, 12),
+];
+/// The number of [`POINTS`] that need no database.
+const FILE_POINTS: usize = 10;
+
 impl Nemesis {
-    /// Crashes a member at points that derive from the action's `time`, and so survive shrinking.
-    pub(super) async fn crash_between_steps(&self, planned: &Planned, time: u64) {
+    /// Crashes a member at points that derive from the action's time, and so survive shrinking.
+    pub(super) async fn crash_between_steps(&self, planned: &Planned) {
+        let random = &mut Random::new(self.plan.settings.seed ^ planned.time, 51);
         let Some(member) = self.target(planned) else { return };
         let is_idle = !member.disk_busy.get() && !member.host.is_reserved();
-        if !member.is_formed() || !is_idle || member.is_in_memory() {
+        if !member.is_up() || !is_idle || member.is_in_memory() {
             return;
         }
         member.host.try_reserve();
         member.disk_busy.set(true);
         planned.record_begin();
-        let random = &mut Random::new(self.plan.settings.seed ^ time, 51);
-        madsim::task::spawn_local(self.clone().grow_log(random.pick(&[5, 40, 120, 120])));
-        let has_conflict = append_entries(member, random.pick(&[1, 5, 30, 100])).await;
-        member.expect_disk_errors();
-        // A truncation changes no name.
-        let name_changes = random.below(6);
-        member
-            .disk()
-            .stop_after_name_changes(name_changes, random.below(5) + u64::from(name_changes == 0));
+        let pattern = self.approach_crash_point(member, random).await;
         let crashes = random.between(1, CRASHES_MAX);
         for crash in 1..=crashes {
-            wait_until(TIMEOUT, POLL_INTERVAL, || member.disk().stopped_at().is_some()).await;
-            count_crash(member, crash, has_conflict);
+            let has_stopped =
+                || member.disk().stopped_at().is_some() || crash == 1 && !member.is_up();
+            let timeout = if crash == 1 { TIMEOUT } else { TIMEOUT / 10 };
+            if wait_until(timeout, POLL_INTERVAL, has_stopped).await {
+                trace_note(|| {
+                    format!("member {} reaches crash point {crash} of `{pattern}`", member.node)
+                });
+                count_event(if crash == 1 {
+                    "crash points reached"
+                } else {
+                    "crashes during a recovery"
+                });
+            }
+            member.database().fail_after(None);
             self.record_before_stop(member);
             random.pick(&[Member::kill, Member::power_cut, Member::power_cut])(member);
             sleep(Duration::from_millis(random.between(1, 100))).await;
             if crash < crashes {
-                member.disk().stop_after_name_changes(0, random.between(1, 8));
+                member.disk().stop_after_name_changes(0, random.between(1, 16));
             }
             member.host.restart();
         }
@@ -62,61 +107,76 @@ impl Nemesis {
         planned.record_end();
     }
 
-    /// Commits up to `count` entries, so that snapshots and new segments are due. A member that is
-    /// cut off meanwhile will need a snapshot if the count is large.
-    async fn grow_log(self, count: u64) {
-        // An isolated leader has been replaced by then.
-        sleep(Duration::from_millis(350)).await;
-        for _ in 0..count.div_ceil(BURST) {
-            if let Some(leader) = self.leader() {
-                (0..BURST).for_each(|_| propose_once(leader));
+    /// Sets a crash point, and causes the operation that reaches it. Returns its file name.
+    async fn approach_crash_point(&self, member: &Member, random: &mut Random) -> &'static str {
+        let has_database = uses_databases() && !uses_store();
+        let (trigger, pattern, changes_max, operations_max) =
+            random.pick(if has_database { &POINTS[5..] } else { &POINTS[..FILE_POINTS] });
+        if matches!(trigger, Trigger::Isolation | Trigger::Installation) {
+            let links = self.links_of(|node| node == member.node);
+            links.iter().for_each(|(from, to)| self.net.cut(*from, *to));
+            append_entries(member, random.pick(&[1, 10, 30, 30])).await;
+            let is_replaced = || self.leader().is_some_and(|leader| leader.node != member.node);
+            if wait_until(TIMEOUT, POLL_INTERVAL, is_replaced).await
+                && trigger == Trigger::Installation
+            {
+                self.compact_log().await;
             }
-            sleep(POLL_INTERVAL).await;
+            for (from, to) in links {
+                self.net.heal(from, to);
+                self.net.fail(from, to, ConnectionFailure::Reset);
+            }
+        }
+        member.expect_disk_errors();
+        // A truncation changes no name.
+        let changes = random.between(u64::from(!pattern.is_empty()), changes_max);
+        let operations = random.between(u64::from(changes == 0), operations_max);
+        member.disk().stop_after_changes_of(pattern, changes, operations);
+        match (trigger, member.running()) {
+            (Trigger::Stall, _) => {
+                member.disk().stall();
+                member.disk().tear_in_order();
+            }
+            (Trigger::Transaction, _) => member.database().fail_after(Some(operations)),
+            (Trigger::Backup, Some(node)) => {
+                member.host.spawn(async move { _ = node.backup(ReadOptions::default()).await });
+            }
+            _ => {}
+        }
+        if matches!(trigger, Trigger::Writes | Trigger::Stall)
+            && let Some(leader) = self.leader()
+        {
+            append_entries(leader, 10).await;
+        }
+        pattern
+    }
+
+    /// Makes the leader compact its log, so that a member that is cut off needs a snapshot.
+    pub(super) async fn compact_log(&self) {
+        if let Some(leader) = self.leader()
+            && let Some(node) = leader.any_node()
+        {
+            let snapshot = async move { _ = with_node!(node, node => node.snapshot().await) };
+            _ = timeout(TIMEOUT, leader.host.spawn(snapshot)).await;
         }
     }
 }
 
-/// If the member is the leader, appends `count` entries without effect, and waits until they are
-/// committed or the member has seen a later term. Returns whether they were left uncommitted.
-async fn append_entries(member: &Member, count: u64) -> bool {
-    let Some(node) = member.running().filter(|node| node.status_now().role() == Role::Leader)
-    else {
-        return false;
-    };
-    let term = node.status_now().term;
-    for _ in 0..count {
-        propose_once(member);
-        sleep(Duration::from_micros(500)).await;
+/// If the member is the leader, appends bursts of entries without effect.
+pub(super) async fn append_entries(member: &Member, bursts: u64) {
+    if member.status().is_some_and(|status| status.role() == Role::Leader) {
+        for _ in 0..bursts {
+            (0..BURST).for_each(|_| propose_once(member));
+            sleep(Duration::from_millis(2)).await;
+        }
     }
-    sleep(2 * POLL_INTERVAL).await;
-    let last = node.status_now().last;
-    let status = node.status();
-    let is_decided = || status.borrow().commit >= last || status.borrow().term > term;
-    wait_until(TIMEOUT, POLL_INTERVAL, is_decided).await;
-    status.borrow().term > term
 }
 
 /// Proposes an entry without effect, and does not retry it.
 fn propose_once(member: &Member) {
-    if let Some(node) = member.running() {
+    if let Some(node) = member.any_node() {
+        let proposal = async move { with_node!(node, node => node.propose_no_op().await) };
         // The timeout drops the future after its first poll.
-        member.host.spawn(async move { _ = timeout(Duration::ZERO, node.propose_no_op()).await });
+        member.host.spawn(async move { _ = timeout(Duration::ZERO, proposal).await });
     }
-}
-
-/// Counts the `crash`th crash in a row by the operation that it interrupts.
-fn count_crash(member: &Member, crash: u64, has_conflict: bool) {
-    let Some(file) = member.disk().stopped_at() else { return };
-    let file = if file.is_empty() { "a write" } else { &file };
-    trace_note(|| format!("the disk of member {} stops at {file}", member.node));
-    let kind = file.split(['-', '.']).next().unwrap_or_default();
-    count_event(match (crash, kind, has_conflict) {
-        (2.., ..) => "crashes during a recovery",
-        (_, "snapshot", true) => "crashes at a snapshot, with a conflicting log",
-        (_, "snapshot", false) => "crashes at a snapshot",
-        (_, "segment" | "spare", true) => "crashes at a segment, with a conflicting log",
-        (_, "segment" | "spare", false) => "crashes at a segment",
-        (.., true) => "crashes elsewhere, with a conflicting log",
-        (.., false) => "crashes elsewhere",
-    });
 }

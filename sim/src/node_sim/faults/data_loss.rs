@@ -5,6 +5,7 @@
 
 use super::{Nemesis, Planned};
 use crate::common::corruption::{Corruption, corrupt_newest_segment, older_files};
+use crate::common::excuse::Excuse;
 use crate::common::schedule::Mode;
 use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::sync_count;
@@ -42,7 +43,7 @@ impl Nemesis {
         if !member.is_formed()
             || !is_idle
             || member.is_in_memory()
-            || (is_replaced && !self.is_redundant())
+            || Excuse::SingleCopy.applies_if(is_replaced && !self.is_redundant())
             || !(is_beyond_disks || self.has_quorum_without(member))
         {
             return;
@@ -69,6 +70,7 @@ impl Nemesis {
                     self.restart_corrupted(member, planned).await;
                 } else {
                     // An operator replaces a disk that ignores syncs.
+                    Excuse::IgnoredSync.count();
                     self.replace_disk(member, planned).await;
                 }
             }
@@ -97,7 +99,7 @@ impl Nemesis {
         let initial_syncs = sync_count(member.node);
         planned.record_begin();
         if planned.action.corruption() == Some(Corruption::BitFlip) {
-            self.flip_random_bit(member);
+            self.flip_random_bit(member, "");
         } else {
             // Send the next write to the wrong location.
             member.disk().misdirect(1);
@@ -107,7 +109,7 @@ impl Nemesis {
         wait_until(DISK_TIMEOUT, POLL_INTERVAL, || is_detectable() || !member.is_up()).await;
         // Cancel a misdirected write that has not happened yet.
         member.disk().misdirect(0);
-        if !is_detectable() {
+        if Excuse::CorruptTail.applies_if(!is_detectable()) {
             count_event("disks that nothing bore witness to");
             return self.replace_disk(member, planned).await;
         }
@@ -116,14 +118,26 @@ impl Nemesis {
         self.restart_corrupted(member, planned).await;
     }
 
-    /// Kills a member, corrupts the newest segment of its log, and restarts the member. Reports a
+    /// Kills a member, corrupts its newest segment or a snapshot, and restarts it. Reports a
     /// liveness violation unless the member repairs its log in time or has left the cluster.
     async fn corrupt_log(&self, planned: &Planned, member: &Member) {
         planned.record_begin();
         self.record_before_stop(member);
         member.kill();
+        if planned.time.is_multiple_of(5) {
+            // A running member would soon replace a corrupt snapshot.
+            self.flip_random_bit(member, "snapshot-");
+            return self.restart_corrupted(member, planned).await;
+        }
         corrupt_newest_segment(&member.disk(), &mut self.random.borrow_mut());
-        let is_repaired = self.start_and_repair(member, REPAIR_TIMEOUT).await;
+        if !planned.time.is_multiple_of(4) {
+            // Crash again during the repair.
+            member.host.restart();
+            wait_until(DISK_TIMEOUT, POLL_INTERVAL / 50, || member.is_up()).await;
+            member.kill();
+        }
+        let is_repaired =
+            self.start_and_repair(member, REPAIR_TIMEOUT.max(self.recovery_timeout())).await;
         if !is_repaired && configurations::latest_committed().member(member.node).is_some() {
             report!("liveness", "member {} does not repair its corrupt log", member.node);
         }
@@ -141,6 +155,7 @@ impl Nemesis {
     async fn restart_corrupted(&self, member: &Member, planned: &Planned) {
         if !self.start_and_repair(member, DISK_TIMEOUT).await {
             count_event("disks beyond repair");
+            Excuse::Irreparable.count();
             return self.replace_disk(member, planned).await;
         }
         count_event("starts on a disk that was damaged");
@@ -157,11 +172,12 @@ impl Nemesis {
         count_event("disks that were lost");
     }
 
-    /// Flips a random bit in a snapshot or in any segment except the newest.
-    fn flip_random_bit(&self, member: &Member) {
+    /// Flips a random bit in a snapshot or an older segment whose name has `prefix`.
+    fn flip_random_bit(&self, member: &Member, prefix: &str) {
         let disk = member.disk();
         let attached = disk.attach();
-        let Some(name) = &self.pick(older_files(&*attached).into_iter()) else { return };
+        let names = older_files(&*attached).into_iter().filter(|name| name.starts_with(prefix));
+        let Some(name) = &self.pick(names) else { return };
         let len = attached.open(name).map_or(0, |file| file.len());
         if len > 0 {
             let offset = usize::try_from(self.between(0, len - 1)).expect("the file is small");

@@ -1,6 +1,7 @@
 //! Injects link and connection faults.
 
 use super::{Nemesis, Planned};
+use crate::common::excuse::Excuse;
 use crate::node_sim::action::Action;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::cluster::leader;
@@ -70,7 +71,7 @@ impl Nemesis {
 
     /// Returns both directions of every link between a member that matches `is_inside` and a member
     /// that does not.
-    fn links_of(&self, is_inside: impl Fn(u64) -> bool) -> Vec<(u64, u64)> {
+    pub(super) fn links_of(&self, is_inside: impl Fn(u64) -> bool) -> Vec<(u64, u64)> {
         let links = self.plan.linked_pairs().into_iter();
         let crossing = links.filter(|(one, other)| is_inside(*one) != is_inside(*other));
         crossing.flat_map(|(one, other)| [(one, other), (other, one)]).collect()
@@ -159,7 +160,7 @@ impl Nemesis {
                 continue;
             }
             self.net.cut_link(one, other);
-            if self.quorum().is_some() {
+            if !Excuse::NoMajority.applies_if(self.quorum().is_none()) {
                 cut.push((one, other));
                 continue;
             }

@@ -8,7 +8,7 @@ use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_runtime::cluster::route::Route;
-use holm_wal::SimDisk;
+use holm_wal::{Faults, SimDisk};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -19,14 +19,13 @@ const DETECTION_TIME: Duration = Duration::from_secs(1);
 
 impl Nemesis {
     /// Executes a fault that kills, pauses or cuts the power of a member's process. Skips the fault
-    /// in three cases: another fault already affects the process; the member has a disk but does
-    /// not belong to the cluster yet, so a restart would change its identity; or the member would
-    /// lose its in-memory log and the others have no quorum without it.
+    /// if the process is down or already has a fault, or if the member would lose its in-memory log
+    /// and the others have no quorum without it.
     pub(super) async fn inject_process_fault(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
         let loses_log = member.is_in_memory() && !matches!(planned.action, Action::Pause { .. });
         let is_tolerable = !loses_log || self.has_quorum_without(member);
-        if !is_tolerable || !(member.is_formed() || loses_log) || !member.host.try_reserve() {
+        if !is_tolerable || !(member.is_up() || loses_log) || !member.host.try_reserve() {
             return;
         }
         if loses_log {
@@ -98,14 +97,24 @@ impl Nemesis {
     }
 
     /// Executes a disk fault that loses no acknowledged writes. Skips the fault if the member is
-    /// down or has no configuration yet, has no disk, or already has a disk fault.
+    /// down, has no disk, or already has a disk fault.
     pub(super) async fn inject_disk_fault(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
-        if !member.is_formed() || member.is_in_memory() || member.disk_busy.replace(true) {
+        if !member.is_up() || member.is_in_memory() || member.disk_busy.replace(true) {
             return;
         }
         planned.record_begin();
         match planned.action {
+            // A third of the disks that stall in an outage are only slow.
+            Action::Stall { .. }
+                if planned.is_persisting.get() && planned.time.is_multiple_of(3) =>
+            {
+                while planned.is_persisting.get() {
+                    member.disk().stall();
+                    sleep(Duration::from_millis(self.between(20, 300))).await;
+                    member.disk().resume();
+                }
+            }
             Action::Stall { .. } => {
                 member.disk().stall();
                 planned.sleep_for_duration().await;
@@ -113,8 +122,12 @@ impl Nemesis {
             }
             Action::Fill { .. } => {
                 member.disk().set_capacity(0);
+                // On a copy-on-write file system, a sync needs space too.
+                let full_syncs = if planned.time.is_multiple_of(2) { 1_000_000 } else { 0 };
+                member.disk().set_faults(Faults { full_syncs, ..Faults::default() });
                 planned.sleep_for_duration().await;
                 member.disk().set_capacity(u64::MAX);
+                member.disk().set_faults(Faults::default());
             }
             Action::FailRead { .. } => fail_once(planned, member, SimDisk::fail_reads).await,
             Action::FailSync { .. } | Action::FailSyncAndCut { .. } => {

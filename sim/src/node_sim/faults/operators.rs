@@ -3,6 +3,7 @@
 //! majority of every configuration that may be in force keeps its disks.
 
 use super::{Nemesis, Planned};
+use crate::common::excuse::Excuse;
 use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::configurations;
@@ -25,7 +26,9 @@ const UNKNOWN_OUTCOME_WAIT: Duration = Duration::from_secs(3);
 impl Nemesis {
     /// Executes an operator action, unless another one is in progress.
     pub(super) async fn run_operator_action(&self, planned: &Planned) {
-        if self.is_operating.replace(true) {
+        // A transfer may overlap a membership change.
+        let is_change = !matches!(planned.action, Action::Transfer { .. });
+        if Excuse::ChangePending.applies_if(is_change && self.is_operating.replace(true)) {
             return;
         }
         match planned.action {
@@ -55,14 +58,16 @@ impl Nemesis {
             }
             _ => {}
         }
-        self.is_operating.set(false);
+        if is_change {
+            self.is_operating.set(false);
+        }
     }
 
     /// Requests a membership change through a random member, unless the change would leave too few
     /// healthy voters.
     pub(super) async fn change_members(&self, planned: &Planned, change: Change) {
         let Some(node) = self.any_node() else { return };
-        if !self.is_safe_change(&change) {
+        if Excuse::MajorityLost.applies_if(!self.is_safe_change(&change)) {
             return;
         }
         let leaving = match change {
@@ -101,8 +106,8 @@ impl Nemesis {
         self.pick(configured(&self.members).filter_map(Member::any_node))
     }
 
-    /// Returns whether every configuration that may be in force would still have three voters and a
-    /// healthy majority after a change.
+    /// Returns whether every configuration that may be in force would still have a healthy majority
+    /// after a change.
     fn is_safe_change(&self, change: &Change) -> bool {
         let apply_change = |mut config: Configuration| {
             match change {
@@ -128,10 +133,9 @@ impl Nemesis {
             config
         };
         let configurations = configurations::in_force();
-        configurations.into_iter().all(|config| {
-            let changed = apply_change(config);
-            changed.voters().len() >= 3 && changed.has_quorum(|member| self.is_healthy(member))
-        })
+        configurations
+            .into_iter()
+            .all(|config| apply_change(config).has_quorum(|member| self.is_healthy(member)))
     }
 
     /// Returns whether a configured member still has everything that it acknowledged: it is the
@@ -157,9 +161,9 @@ impl Nemesis {
             .is_some_and(|configured| configured.incarnation == member.incarnation());
         // An in-memory member may also restart while it is waiting to be readmitted.
         let is_eligible = is_member || member.is_in_memory();
-        is_eligible
-            && !self.is_operating.get()
-            && configurations.iter().all(|config| config.has_quorum(remains_healthy))
+        let keeps_quorum = !self.is_operating.get()
+            && configurations.iter().all(|config| config.has_quorum(remains_healthy));
+        is_eligible && !Excuse::MajorityLost.applies_if(!keeps_quorum)
     }
 
     /// Readmits members that have lost their disks, until the run ends. In-memory members are

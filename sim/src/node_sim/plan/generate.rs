@@ -6,9 +6,9 @@ mod calls;
 use super::step::Step;
 use super::topologies::Shape;
 use super::{Directed, Place, Plan, Quality, Settings};
-use crate::common::corruption;
 use crate::common::random::Random;
 use crate::common::schedule::{Mode, has_witness};
+use crate::common::{corruption, outage};
 use crate::node_sim::action::{Action, Class};
 
 impl Plan {
@@ -16,7 +16,7 @@ impl Plan {
     /// requests.
     #[must_use]
     pub fn generate(seed: u64, mode: Mode) -> Self {
-        if mode == Mode::Within && has_witness(seed) {
+        if mode == Mode::Within && (has_witness(seed) || Random::new(seed, 19).one_in(7)) {
             return Self::generate_with_witness(seed, mode);
         }
         Self::generate_varied(seed, mode, |_| {})
@@ -47,6 +47,12 @@ impl Plan {
         plan.qualities = random_qualities(&links, random);
         if mode == Mode::Within {
             plan.vary_membership(random);
+            // Most events of a run with the default timers are idle ticks and heartbeats.
+            let Settings { tick, election_ticks, heartbeat_ticks, .. } = &mut plan.settings;
+            if !random.one_in(6) {
+                (*tick, *election_ticks, *heartbeat_ticks) =
+                    random.pick(&[(30_000, 6, 2), (40_000, 5, 2), (25_000, 8, 3)]);
+            }
         }
         vary(&mut plan);
         if plan.witness().is_some() {
@@ -67,10 +73,17 @@ impl Plan {
                 kill,
             ));
             plan.happenings.extend(crash_points(&plan));
+            // Only corruption leaves a database ahead of its log.
+            for _ in 0..if plan.uses_databases() { 2 } else { u64::from(random.one_in(4)) } {
+                let member = random.between(1, plan.founders());
+                let time = random.between(1_000_000, plan.settings.faults_end);
+                plan.happenings.push((time, Action::corrupt_newest_segment(member)));
+            }
             if let Some(witness) = plan.witness() {
                 plan.add_site_failures(witness);
             }
             plan.vary_distance();
+            plan.add_outages();
             plan.add_calls();
         }
         plan.happenings.sort();
@@ -79,6 +92,26 @@ impl Plan {
 }
 
 impl Plan {
+    /// Adds outages, and keeps every clock within the drift that leases tolerate.
+    fn add_outages(&mut self) {
+        let random = &mut Random::new(self.settings.seed, 54);
+        let islands: Vec<u64> = self.places.iter().map(|place| place.island).collect();
+        let count = if has_few_faults(self) && !self.is_wide_area() { 3 } else { 1 };
+        for _ in 0..count + u64::from(self.witness().is_some()) {
+            let time = random.between(500_000, self.settings.faults_end);
+            let faults = outage::generate(&islands, "hang garble", Action::from_fields, random);
+            self.happenings.extend(faults.into_iter().map(|fault| (time, fault)));
+        }
+        let rates = || self.places.iter().map(|place| place.rate);
+        let lowest = 900_000_000_u64.div_ceil(rates().fold(u64::MAX, u64::min));
+        let highest = 1_100_000_000 / rates().fold(0, u64::max);
+        for (_, action) in &mut self.happenings {
+            if let Action::Rate { permille, .. } = action {
+                *permille = (*permille).clamp(lowest, highest);
+            }
+        }
+    }
+
     /// Varies the initial membership. In most runs only some members (the founders) bootstrap the
     /// cluster and the others join later, provided that the founders form a valid topology. In some
     /// runs a minority of the founders keeps its logs in memory.
@@ -90,10 +123,15 @@ impl Plan {
                 self.settings.voters = 0;
             }
         }
-        if random.one_in(3) {
+        if random.one_in(4) {
             self.settings.in_memory = random.between(1, (self.founders() - 1) / 2);
         }
     }
+}
+
+/// Returns whether a plan has few random faults, so that each meets a working cluster.
+const fn has_few_faults(plan: &Plan) -> bool {
+    Random::new(plan.settings.seed, 55).one_in(2)
 }
 
 /// Generates the settings of a run: cluster size, encryption, relay fault rates, snapshot interval
@@ -104,14 +142,14 @@ fn random_settings(seed: u64, random: &mut Random) -> Settings {
     let [relays_lose, relays_repeat, relays_hold, relays_alter] = [rate(), rate(), rate(), rate()];
     Settings {
         seed,
-        members: random.pick(&[3, 3, 4, 4, 5, 5, 6]),
+        members: random.pick(&[3, 3, 3, 3, 4, 4, 4, 5, 5, 6]),
         sealed: u64::from(!random.one_in(5)),
         relays_lose,
         relays_repeat,
         relays_hold,
         relays_alter,
         snapshot_entries: random.pick(&[8, 8, 20]),
-        faults_end: random.between(3_000_000, 10_000_000),
+        faults_end: random.between(3_000_000, 6_000_000),
         ..Settings::default()
     }
 }
@@ -120,12 +158,13 @@ fn random_settings(seed: u64, random: &mut Random) -> Settings {
 /// member's clock.
 fn random_clock(mode: Mode, member: u64, random: &mut Random) -> (u64, u64) {
     let rate = match mode {
-        // Leases tolerate twice this drift.
+        Mode::Within if random.one_in(4) => random.pick(&[900_000, 1_100_000]),
         Mode::Within | Mode::BeyondDisks => random.between(950_000, 1_050_000),
         Mode::BeyondDrift if member == SLOW_MEMBER => random.between(250_000, 400_000),
         Mode::BeyondDrift => random.between(900_000, 1_500_000),
     };
-    (rate, random.below(1_000_000))
+    // The origin of a clock is arbitrary.
+    (rate, random.pick(&[0, 500_000, (1 << 32) - 4_000, 900_000_000_000]) + random.below(2_000))
 }
 
 /// Generates a random quality for both directions of each link, around a base latency chosen per
@@ -184,7 +223,7 @@ fn random_faults(
         let keyword = random.pick(&["add", "join", "join", "learn"]);
         actions.push((random.below(end), random_action(keyword, plan, links, random)));
     }
-    for _ in 0..random.between(4, 16) {
+    for _ in 0..if has_few_faults(plan) { random.between(1, 4) } else { random.between(4, 14) } {
         if enabled.is_empty() {
             break;
         }
@@ -198,20 +237,18 @@ fn random_faults(
 }
 
 /// Generates crashes between the steps of disk operations. Mostly the member
-/// is first made the leader and then isolated, so that its log conflicts with the next leader's.
+/// is first made the leader.
 fn crash_points(plan: &Plan) -> Actions {
     let random = &mut Random::new(plan.settings.seed, 52);
     let mut actions = Actions::new();
     // Overlapping scenarios would leave no quorum, and so nothing to write.
-    for start in (0..plan.settings.faults_end - 1_000_000).step_by(2_500_000) {
-        if random.one_in(2) {
+    for start in (300_000..plan.settings.faults_end - 700_000).step_by(1_500_000) {
+        if random.one_in(3) {
             continue;
         }
         let (member, time) = (random.between(1, plan.founders()), start + random.below(500_000));
         if !random.one_in(4) {
-            let lasting = random.pick(&[400_000, 800_000, 1_500_000]);
             actions.push((time, Action::Transfer { member }));
-            actions.push((time + 150_000, Action::Isolate { member, lasting }));
         }
         actions.push((time + 150_001, Step::CrashPoint { member }.encode()));
     }
@@ -273,8 +310,7 @@ fn random_action(keyword: &str, plan: &Plan, links: &[(u64, u64)], random: &mut 
             "micros" => random.pick(&[20_000, 80_000]),
             "bytes" => random.pick(&[20_000, 100_000]),
             "millionths" => random.pick(&[20_000, 100_000, 300_000]),
-            // Leases tolerate twice this drift.
-            "permille" => random.between(950, 1_050),
+            "permille" => random.between(900, 1_100),
             "millis" => random.pick(&[25, 300, 3_000]),
             // Actions that add a member usually pick a machine outside the initial cluster.
             "member"
@@ -304,7 +340,7 @@ fn random_requests(plan: &Plan, mode: Mode, random: &mut Random) -> Vec<(u64, Ac
     let is_beyond_drift = mode == Mode::BeyondDrift;
     let mut actions = Vec::new();
     // The mean time between two requests of a client.
-    let gap = if is_beyond_drift { 30_000 } else { random.pick(&[30_000, 75_000, 150_000]) };
+    let gap = if is_beyond_drift { 30_000 } else { random.pick(&[30_000, 60_000, 120_000]) };
     let max_requests = if is_beyond_drift { 250 } else { 60 };
     for client in 1..=if is_beyond_drift { members } else { SESSION_CLIENT } {
         let mut time = random.below(gap * 2);

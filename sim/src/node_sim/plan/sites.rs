@@ -11,7 +11,7 @@ impl Plan {
     /// Makes the last founder the witness or, in some plans, the next member.
     pub(crate) fn add_witness(&mut self) {
         let random = &mut Random::new(self.settings.seed, 43);
-        // An in-memory voter would lose its log at each restart, whatever the witness's state.
+        // An in-memory voter could lose the only copy of a write (`Excuse::SingleCopy`).
         (self.settings.sealed, self.settings.in_memory) = (1, 0);
         let (members, mut founders) = (self.settings.members, self.founders());
         if random.one_in(3) {

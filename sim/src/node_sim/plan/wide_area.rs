@@ -1,5 +1,5 @@
-//! Wide-area plans. One seed in ten turns its links into long, thin or asymmetric ones, with slow
-//! name lookups, and stretches its schedule to match. The members keep the default election
+//! Wide-area plans. One seed in eight turns its links into long, thin or asymmetric ones, with slow
+//! name lookups, and stretches its schedule to match. The members keep a short election
 //! timeout, so they must adapt to the links by themselves.
 
 use super::{Plan, Quality};
@@ -7,7 +7,7 @@ use crate::common::random::Random;
 use crate::node_sim::action::Class;
 
 /// One in this many seeds is a wide-area plan.
-const SHARE: u64 = 10;
+const SHARE: u64 = 8;
 /// The maximum round-trip time of a route through relays, in microseconds.
 const ROUTE_MICROS_MAX: u64 = 4_000_000;
 /// The factor by which the times of actions are stretched, and register requests are thinned out.
@@ -54,7 +54,15 @@ impl Plan {
                 link.quality.lost = 0;
             }
         }
+        // After a manual transfer, a run waits ten minutes for the preferred leader.
+        if self.has_priorities() && !random.one_in(8) {
+            self.happenings.retain(|(_, it)| !["transfer", "cut-at-term"].contains(&it.keyword()));
+        }
         self.stretch_schedule();
+    }
+
+    fn has_priorities(&self) -> bool {
+        self.is_wide_area() && Random::new(self.settings.seed, 43).one_in(2)
     }
 
     /// Returns a member's priority as leader. Priorities differ in half of the wide-area plans,
@@ -62,15 +70,18 @@ impl Plan {
     #[cfg(madsim)]
     pub(crate) fn priority(&self, member: u64) -> u8 {
         let seed = self.settings.seed;
-        let has_priorities = self.is_wide_area() && Random::new(seed, 43).one_in(2);
-        if has_priorities { Random::new(seed, 4_300 + member).pick(&[0, 50, 50, 100]) } else { 50 }
+        if self.has_priorities() {
+            Random::new(seed, 4_300 + member).pick(&[0, 50, 50, 100])
+        } else {
+            50
+        }
     }
 
     /// Stretches the schedule and the checkers' timeouts, and thins out the register workload.
     /// Longer ticks keep the run about as cheap as any other.
     fn stretch_schedule(&mut self) {
         let settings = &mut self.settings;
-        (settings.tick, settings.election_ticks, settings.heartbeat_ticks) = (30_000, 5, 1);
+        (settings.tick, settings.election_ticks, settings.heartbeat_ticks) = (60_000, 4, 1);
         (settings.request_timeout, settings.patience) = (60_000_000, 240_000_000);
         (settings.segment_bytes, settings.snapshot_chunk_bytes) = (256 << 10, 4 << 10);
         settings.faults_end *= STRETCH;

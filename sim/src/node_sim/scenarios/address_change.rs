@@ -3,6 +3,7 @@
 //!
 //! Invariant: no proposal is lost, so none ends with an unknown outcome.
 
+use crate::common::excuse::Excuse;
 use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::world::member::Member;
@@ -50,7 +51,9 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
         is_done.set(true);
     };
     let ((), lost) = tokio::join!(biased; operator, first_lost_proposal(&node, &is_done));
-    if let Some(number) = lost.filter(|_| node.status_now().term == term) {
+    if let Some(number) =
+        lost.filter(|_| !Excuse::UnknownOutcome.applies_if(node.status_now().term != term))
+    {
         let id = member.id;
         report!(NAME, "proposal {number} at member {id} timed out during its move");
     }
@@ -68,8 +71,9 @@ async fn first_lost_proposal(node: &Node<Register>, is_done: &Cell<bool>) -> Opt
         match node.propose(Command::new((CLIENT, number), 0, Change::Put(0))).await {
             Ok(_) => (),
             Err(Error::Unknown { .. }) => return Some(number),
-            Err(_) => break,
+            Err(_) => {}
         }
+        sleep(Duration::from_millis(2)).await;
     }
     None
 }

@@ -4,6 +4,7 @@
 //! Invariant: a member that has been connected does not prevent the first use of a feature.
 
 use super::idle_expiry::wait_for_leader;
+use crate::common::excuse::Excuse;
 use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::world::member::Member;
 use holm_runtime::Error;
@@ -23,7 +24,7 @@ pub(crate) async fn check(members: &[Member]) {
         let peer = peers.members.iter().find(|it| it.node == member.node);
         peer.is_some_and(|it| it.reached_for_ms >= SETTLE_MS)
             && status.members.iter().any(|it| it.node == member.node && it.route().is_direct())
-            && !member.is_in_memory()
+            && !Excuse::LogInMemory.applies_if(member.is_in_memory())
     };
     let Some(follower) = members.iter().find(is_eligible) else { return };
     follower.kill();
@@ -34,7 +35,7 @@ pub(crate) async fn check(members: &[Member]) {
             report!(NAME, "a batch failed after member {node} went down: {error}");
         }
         // The quorum may have depended on the follower.
-        Err(_) => {}
+        Err(_) => Excuse::NoMajority.count(),
     }
     follower.host.restart();
 }

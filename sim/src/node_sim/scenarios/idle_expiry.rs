@@ -4,6 +4,7 @@
 //! Invariant: the entry never expires before its TTL, and does expire once the leaders' tenures add
 //! up to well over the TTL.
 
+use crate::common::excuse::Excuse;
 use crate::node_sim::context::findings::{count_event, has_violation, now, report};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, LATEST_TTL, Register};
@@ -28,14 +29,14 @@ pub(crate) async fn check(members: &[Member]) {
     // with a TTL of `LATEST_TTL`. The command's other fields are irrelevant.
     let write_time = now();
     if node.propose(Command::new((CLIENT, 0), 0, Change::Put(0))).await.is_err() {
-        return;
+        return Excuse::LeaderChange.count();
     }
     let is_present = |state: &Register| state.latest().get(&CLIENT).is_some();
     for _ in 0..TENURES_MAX {
         let Some((member, node)) = wait_for_leader(members).await else { return };
         let term = node.status_now().term;
         sleep(TENURE).await;
-        let Ok(present) = node.read(is_present).await else { return };
+        let Ok(present) = node.read(is_present).await else { return Excuse::LeaderChange.count() };
         if !present {
             // A clock runs at most 10% fast.
             let age = Duration::from_micros(now() - write_time);
@@ -46,7 +47,9 @@ pub(crate) async fn check(members: &[Member]) {
         }
         // Give no verdict if the leader cannot be killed because its log is in memory, or if an
         // election has cut this tenure short.
-        if member.is_in_memory() || node.status_now().term != term {
+        if Excuse::LogInMemory.applies_if(member.is_in_memory())
+            || Excuse::LeaderChange.applies_if(node.status_now().term != term)
+        {
             return;
         }
         member.kill();
@@ -56,8 +59,8 @@ pub(crate) async fn check(members: &[Member]) {
     report!(NAME, "an entry with a TTL of {LATEST_TTL:?} outlived {total_tenure:?} of leadership");
 }
 
-/// Waits about ten seconds for a leader that can serve a read. Returns `None` on timeout, or if an
-/// invariant has been violated.
+/// Waits about ten seconds for a leader that can serve a read. Returns `None` after a violation,
+/// which includes a timeout.
 pub(super) async fn wait_for_leader(members: &[Member]) -> Option<(&Member, Node<Register>)> {
     for _ in 0..200 {
         let running = members.iter().filter_map(|member| Some((member, member.running()?)));
@@ -68,5 +71,6 @@ pub(super) async fn wait_for_leader(members: &[Member]) -> Option<(&Member, Node
         }
         sleep(Duration::from_millis(50)).await;
     }
+    report!("liveness", "no leader serves a read, although all members are running");
     None
 }

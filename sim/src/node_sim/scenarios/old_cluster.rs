@@ -2,6 +2,7 @@
 //! indexes, revisions and fencing tokens. The founders are restored from the backup of a cluster
 //! whose clock has jumped ahead.
 
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::node_sim::context::findings::{count_event, report};
@@ -23,10 +24,13 @@ const LOG_TIMES: [u64; 3] = [(1 << 31) - 3_000, (1 << 32) - 3_000, 630_000_000_0
 /// lets a run cross a multiple of 2³², and the second is the year 2027.
 const WALL_MICROS: [u64; 2] = [(1 << 32) - 100, 1_800_000_000_000_000];
 
-/// In a quarter of the runs, restores the founders before they first start.
+/// In a third of the runs, restores the founders before they first start.
 pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
     let random = &mut Random::new(plan.settings.seed, 53);
-    if !random.one_in(4) || plan.settings.mode() != Mode::Within || plan.settings.in_memory != 0 {
+    if !random.one_in(3)
+        || plan.settings.mode() != Mode::Within
+        || Excuse::LogInMemory.applies_if(plan.settings.in_memory != 0)
+    {
         return;
     }
     let founders = &members[..usize::try_from(plan.founders()).expect("small value")];

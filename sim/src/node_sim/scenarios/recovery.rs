@@ -77,12 +77,10 @@ impl Nemesis {
         }
     }
 
-    /// Waits until each member of the connected quorum serves a linearizable read and has applied
-    /// all committed entries. Reports a liveness violation on timeout.
-    async fn check_liveness(&self) {
-        let quorum = self.quorum().expect("the remaining links connect a quorum");
+    /// Waits until each member of `quorum` serves a linearizable read, or reports a violation.
+    pub(super) async fn check_reads(&self, quorum: &BTreeSet<u64>) {
         let timeout = self.recovery_timeout();
-        let (start_micros, deadline) = (now(), Instant::now() + timeout);
+        let deadline = Instant::now() + timeout;
         for member in self.members.iter().filter(|member| quorum.contains(&member.node)) {
             let mut served = is_witness(member.node);
             while !has_violation() && !served {
@@ -93,12 +91,21 @@ impl Nemesis {
                         "member {} serves no read {timeout:?} after the faults, although {} are \
                          connected",
                         member.node,
-                        describe::members(&quorum)
+                        describe::members(quorum)
                     );
                 }
                 sleep(if served { Duration::ZERO } else { POLL_INTERVAL }).await;
             }
         }
+    }
+
+    /// Waits until each member of the connected quorum serves a linearizable read and has applied
+    /// all committed entries. Reports a liveness violation on timeout.
+    async fn check_liveness(&self) {
+        let quorum = self.quorum().expect("the remaining links connect a quorum");
+        let timeout = self.recovery_timeout();
+        let (start_micros, deadline) = (now(), Instant::now() + timeout);
+        self.check_reads(&quorum).await;
         // A distant member trails the leader for as long as clients write, so the target stops
         // moving shortly before the deadline.
         let mut target = None;
@@ -205,7 +212,7 @@ impl Nemesis {
 
 /// Returns whether a member is running and serves a linearizable read within half of its request
 /// timeout.
-pub(crate) async fn serves_read(member: &Member) -> bool {
+async fn serves_read(member: &Member) -> bool {
     let Some(node) = member.any_node() else { return false };
     with_node!(node, node => node.read_within(member.request_timeout() / 2, |_| ()).await).is_ok()
 }

@@ -3,11 +3,12 @@
 //! fail until only a connected majority is left. That majority includes the first sleeper and as
 //! few members of that sleeper's outdated configuration as possible, and must still elect a leader.
 
-use super::recovery::serves_read;
+use crate::common::excuse::Excuse;
+
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::configurations::Configuration;
-use crate::node_sim::context::findings::{count_event, has_violation, report, trace_note};
+use crate::node_sim::context::findings::{count_event, has_violation, trace_note};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::member::Member;
@@ -15,7 +16,6 @@ use holm_runtime::members::Change;
 use holm_runtime::topology::Topology;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// The time for which operators wait for a membership change to complete.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,8 +45,12 @@ impl Nemesis {
     /// has four to eight machines, all with disks, and the topology allows the changes.
     pub(crate) async fn run_sleeper_scenario(&self) {
         let settings = &self.plan.settings;
-        let is_eligible = settings.mode() == Mode::Within && settings.in_memory == 0;
-        if !is_eligible || !(4..=8).contains(&settings.members) || has_violation() {
+        if settings.mode() != Mode::Within
+            || !(4..=8).contains(&settings.members)
+            || has_violation()
+            || Excuse::LogInMemory.applies_if(settings.in_memory > 0)
+            || Excuse::WitnessIntroducesNobody.applies_if(self.plan.witness().is_some())
+        {
             return;
         }
         let mut sleepers = Vec::new();
@@ -55,7 +59,7 @@ impl Nemesis {
             if sleepers.is_empty() || self.between(0, 1) == 0 {
                 sleepers.extend(self.put_to_sleep(&sleepers));
             }
-            if sleepers.is_empty() {
+            if Excuse::NoMajority.applies_if(sleepers.is_empty()) {
                 return;
             }
             // A replacement needs a machine that is not a member.
@@ -160,8 +164,9 @@ impl Nemesis {
         let reachability = Reachability::new(&topology, links, |node| survivors.contains(&node));
         // Sometimes delete the endorsements, which not every cluster has.
         let loses_endorsements = self.between(0, 4) == 0;
-        let updates_files =
-            loses_endorsements || reachability.quorum(&voters).as_ref() != Some(&survivors);
+        let updates_files = loses_endorsements
+            || Excuse::UnknownAddresses
+                .applies_if(reachability.quorum(&voters).as_ref() != Some(&survivors));
         trace_note(|| {
             format!("only {survivors:?} are left; updated topology files: {updates_files}")
         });
@@ -185,7 +190,7 @@ impl Nemesis {
                 machine.host.restart();
             }
         }
-        self.check_majority(&survivors).await;
+        self.check_reads(&survivors).await;
         // Count coverage if the first sleeper knows no survivor but itself.
         if survivors.iter().filter(|node| sleepers[0].knows(**node)).count() == 1 {
             count_event("sleepers among new members");
@@ -237,26 +242,6 @@ impl Nemesis {
         let majorities: Vec<Nodes> = majorities.collect();
         let fewest = majorities.iter().map(known_count).min()?;
         self.pick(majorities.into_iter().filter(|nodes| known_count(nodes) == fewest))
-    }
-
-    /// Checks liveness: each of the `survivors` must serve a linearizable read within the recovery
-    /// timeout.
-    async fn check_majority(&self, survivors: &Nodes) {
-        let timeout = Duration::from_micros(self.plan.settings.patience);
-        let deadline = Instant::now() + timeout;
-        for node in survivors {
-            while !has_violation() && !serves_read(self.machine(*node)).await {
-                if Instant::now() > deadline {
-                    return report!(
-                        "liveness",
-                        "member {node} serves no read {timeout:?} after sleepers returned; \
-                         {} are a connected majority",
-                        crate::checkers::describe::members(survivors)
-                    );
-                }
-                sleep(10 * POLL_INTERVAL).await;
-            }
-        }
     }
 
     /// Returns whether `nodes` are connected among themselves and contain a majority of `voters`.

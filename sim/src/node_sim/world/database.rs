@@ -1,8 +1,9 @@
 //! The simulated database, in which a third of the runs keep their [`Register`].
 //!
-//! A restart loses the commits since the last sync, apart from some that the operating system
-//! happened to write. The member sometimes crashes while it loads a snapshot, and leaves a mixture
-//! of both states. The register's own checks then show that no command is lost or applied twice.
+//! The database uses all the freedom of [`DurableStateMachine`]. A crash loses any number of the
+//! commits since the last sync, and a power cut may lose those that an earlier restart still saw.
+//! Receipts come in any order, and `save` and `load` keep or drop them. A load is not atomic, and
+//! any call may fail. The register's own checks show that no command is lost or applied twice.
 
 use super::register::{Command, Register};
 use crate::common::random::Random;
@@ -14,10 +15,11 @@ use std::io::{Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// The error with which a load ends its process.
-pub(crate) const CRASH_IN_LOAD: &str = "a simulated crash";
+/// The error with which a call ends its process.
+pub(crate) const CRASH: &str = "a simulated crash";
 
 type Receipts = BTreeMap<u32, Vec<u8>>;
+pub(crate) type Contents = Arc<(Register, Receipts)>;
 
 /// The files of a database, which outlive a process.
 #[derive(Clone, Default)]
@@ -25,8 +27,11 @@ pub(crate) struct Files(Arc<Mutex<Stored>>);
 
 #[derive(Default)]
 struct Stored {
-    register: Register,
-    receipts: Receipts,
+    /// The contents that the next process finds, and those that survive any power cut.
+    written: Contents,
+    synced: Contents,
+    /// The number of calls before one fails.
+    calls_until_failure: Option<u64>,
     /// Decides on write-backs and crashes. Without it, there are none.
     faults: Option<Random>,
 }
@@ -48,14 +53,38 @@ impl Files {
 
     /// Returns the initial state of a process: the stored one, if the run uses databases.
     pub(crate) fn open(&self) -> Register {
-        let stored = self.lock();
-        let connection = || Connection { files: self.clone(), receipts: stored.receipts.clone() };
-        stored.register.clone().connected(uses_databases().then(connection))
+        let (register, receipts) = Arc::unwrap_or_clone(self.contents());
+        register.connected(uses_databases().then(|| Connection { files: self.clone(), receipts }))
+    }
+
+    pub(crate) fn contents(&self) -> Contents {
+        Arc::clone(&self.lock().written)
+    }
+
+    pub(crate) fn replace(&self, contents: Contents) {
+        let mut stored = self.lock();
+        (stored.written, stored.synced) = (Arc::clone(&contents), contents);
     }
 
     pub(crate) fn wipe(&self) {
-        let mut stored = self.lock();
-        (stored.register, stored.receipts) = Default::default();
+        self.replace(Contents::default());
+    }
+
+    pub(crate) fn power_cut(&self) {
+        let contents =
+            if self.happens(2) { Arc::clone(&self.lock().synced) } else { self.contents() };
+        self.replace(contents);
+    }
+
+    /// Makes one call fail after this many others, or cancels the failure.
+    pub(crate) fn fail_after(&self, calls: Option<u64>) {
+        self.lock().calls_until_failure = calls;
+    }
+
+    fn count_call(&self) -> StateResult<()> {
+        let calls = self.lock().calls_until_failure;
+        self.fail_after(calls.and_then(|calls| calls.checked_sub(1)));
+        if calls == Some(0) { Err(CRASH.into()) } else { Ok(()) }
     }
 
     fn happens(&self, one_in: u64) -> bool {
@@ -79,9 +108,7 @@ impl Register {
 
     fn write_back(&mut self) {
         let connection = self.connection.take().expect("the run uses databases");
-        let mut stored = connection.files.lock();
-        (stored.register, stored.receipts) = (self.clone(), connection.receipts.clone());
-        drop(stored);
+        connection.files.lock().written = Arc::new((self.clone(), connection.receipts.clone()));
         self.connection = Some(connection);
     }
 }
@@ -92,10 +119,19 @@ impl DurableStateMachine for Register {
     type View = Self;
 
     fn receipts(&mut self) -> StateResult<Vec<Vec<u8>>> {
-        Ok(self.database().receipts.values().cloned().collect())
+        let Connection { files, receipts } = self.database();
+        files.count_call()?;
+        let mut receipts: Vec<_> = receipts.values().cloned().collect();
+        receipts.sort_by_cached_key(|receipt| crc32fast::hash(receipt));
+        Ok(receipts)
+    }
+
+    fn begin(&mut self) -> StateResult<()> {
+        self.database().files.count_call()
     }
 
     fn apply(&mut self, command: Command) -> StateResult<u64> {
+        self.database().files.count_call()?;
         Ok(StateMachine::apply(self, command))
     }
 
@@ -105,12 +141,15 @@ impl DurableStateMachine for Register {
         if self.database().files.happens(3) {
             self.write_back();
         }
-        Ok(())
+        self.database().files.count_call()
     }
 
     fn sync(&mut self) -> StateResult<()> {
+        let files = self.database().files.clone();
+        files.count_call()?;
         count_event("databases synced");
         self.write_back();
+        files.replace(files.contents());
         Ok(())
     }
 
@@ -118,24 +157,39 @@ impl DurableStateMachine for Register {
         Ok(self.clone())
     }
 
-    /// Includes the receipts, as a copy of a database's file does.
+    /// May include the receipts, as a copy of a database's file does.
     fn save(mut view: Self, to: &mut dyn Write) -> StateResult<()> {
-        let receipts = std::mem::take(&mut view.database().receipts);
+        let mut receipts = std::mem::take(&mut view.database().receipts);
+        if view.database().files.happens(2) {
+            receipts.clear();
+        }
         Ok(to.write_all(&postcard::to_stdvec(&(view, receipts))?)?)
     }
 
     fn load(&mut self, from: &mut dyn Read) -> StateResult<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let (register, receipts): (Self, Receipts) = postcard::from_bytes(&bytes)?;
+        let (register, mut receipts): (Self, Receipts) = postcard::from_bytes(&bytes)?;
         let files = self.database().files.clone();
+        if files.happens(2) {
+            receipts.append(&mut self.database().receipts);
+        }
         if files.happens(6) {
             count_event("crashes while loading a database");
-            files.lock().receipts.extend(receipts);
-            return Err(CRASH_IN_LOAD.into());
+            let (old_register, old_receipts) = Arc::unwrap_or_clone(files.contents());
+            let mixture = if files.happens(2) {
+                (old_register, receipts)
+            } else {
+                (Self::default(), old_receipts)
+            };
+            files.replace(Arc::new(mixture));
+            return Err(CRASH.into());
         }
         count_event("databases loaded");
         *self = Self::restore(register).connected(Some(Connection { files, receipts }));
+        if self.database().files.happens(2) {
+            self.write_back();
+        }
         Ok(())
     }
 
@@ -145,7 +199,7 @@ impl DurableStateMachine for Register {
 
     fn advance(&mut self, to: Position) -> StateResult<()> {
         StateMachine::advance(self, to);
-        Ok(())
+        self.database().files.count_call()
     }
 
     fn due(&self) -> StateResult<Option<Duration>> {

@@ -219,7 +219,9 @@ pub(super) fn base_config(id: u64, topology: &Topology, secret: &Secret, start: 
 fn disk_job_runner((low, high): (u64, u64), random: Random) -> Runner {
     let random = Mutex::new(random);
     Arc::new(move |job| {
-        let micros = random.lock().expect("lock is not poisoned").between(low, high);
+        let mut random = random.lock().expect("lock is not poisoned");
+        // A rare slow job lets many later ones overtake it.
+        let micros = random.between(low, high) * if random.one_in(100) { 20 } else { 1 };
         tokio::task::spawn(async move {
             sleep(Duration::from_micros(micros)).await;
             job();

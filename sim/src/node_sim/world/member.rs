@@ -56,7 +56,7 @@ pub(crate) struct MemberState {
     pub(crate) host: Arc<HostState<AnyNode>>,
     /// Whether the member's log is on disk or in memory.
     pub(crate) storage: StorageKind,
-    database: Files,
+    pub(super) database: Files,
     /// The invitation with which the machine must join before its node starts.
     pub(crate) invitation: Mutex<Option<Invitation>>,
     /// The topology that the machine received when it joined, or that an operator wrote later.
@@ -173,7 +173,10 @@ impl Member {
         self.host.inject(fault);
         match fault {
             ProcessFault::Pause => return,
-            ProcessFault::PowerCut => record_down(self.node, "power cut"),
+            ProcessFault::PowerCut => {
+                self.state.database.power_cut();
+                record_down(self.node, "power cut");
+            }
             ProcessFault::Kill => record_down(self.node, "process killed"),
         }
         if self.is_in_memory() {
@@ -222,6 +225,10 @@ impl Member {
     /// Returns the timeout of client requests at this member.
     pub(crate) fn request_timeout(&self) -> Duration {
         Duration::from_micros(self.state.shared.plan.settings.request_timeout)
+    }
+
+    pub(crate) fn database(&self) -> &Files {
+        &self.state.database
     }
 
     /// Returns the member's simulated disk.
@@ -377,6 +384,9 @@ impl Shared {
 impl MemberState {
     /// Creates the environment for a new process. An in-memory member gets a fresh, empty disk.
     pub(crate) fn env(&self) -> Environment {
+        if Random::new(self.shared.plan.settings.seed, 57).one_in(2) {
+            self.host.disk().make_adversarial();
+        }
         let env = match self.storage {
             StorageKind::Disk => self.host.env(),
             StorageKind::Memory => self.host.env_with_disk(Arc::new(MemoryDisk::new())),

@@ -51,6 +51,8 @@ struct NetworkState {
     next_connection_id: u64,
     /// The time that each dial spends on resolving its address.
     lookup_time: Duration,
+    /// Whether streams may buffer until a flush, and dials and accepts may fail.
+    is_adversarial: bool,
 }
 
 /// One member's view of the network.
@@ -85,6 +87,7 @@ impl Net {
             connections: BTreeMap::new(),
             next_connection_id: 0,
             lookup_time: Duration::ZERO,
+            is_adversarial: false,
         };
         let relays = Relays::new(links, faults, Random::new(seed, 2));
         let (topology, state) = (topology.clone(), Mutex::new(state));
@@ -99,6 +102,10 @@ impl Net {
     /// Makes all further name lookups take this long.
     pub(crate) fn set_lookup_time(&self, time: Duration) {
         self.state().lookup_time = time;
+    }
+
+    pub(crate) fn make_adversarial(&self) {
+        self.state().is_adversarial = true;
     }
 
     pub(crate) fn relays(&self) -> &Relays {
@@ -135,6 +142,9 @@ impl Net {
             if self.state().can_respond(from, to) {
                 break;
             }
+            if self.state().deviates(4) {
+                return Err(ErrorKind::HostUnreachable.into());
+            }
             count_event("connection attempts that nobody answered");
             sleep(SYN_RETRY_INTERVAL).await;
         }
@@ -155,9 +165,11 @@ impl Net {
         state.next_connection_id += 1;
         let boots = [state.hosts[&from].boot, boot];
         state.connections.insert(connection_id, Connection::new([from, to], boots, Instant::now()));
+        let buffer_bytes = if state.deviates(4) { 256 } else { 0 };
         // End 0 of a connection is the dialler, and end 1 the listener.
         let make_stream = |side, peer: u64| {
             let (reader, writer) = split_end(self.clone(), connection_id, side);
+            let writer = tokio::io::BufWriter::with_capacity(buffer_bytes, writer);
             Stream { reader: Box::new(reader), writer: Box::new(writer), from: ip(peer) }
         };
         state.hosts.get_mut(&to).expect("the host exists").enqueue(make_stream(1, from));
@@ -226,6 +238,9 @@ impl Accept for MemberListener {
                 None => Poll::Pending,
             }
         });
+        if self.net.state().deviates(200) {
+            return Box::pin(async { Err(ErrorKind::ConnectionAborted.into()) });
+        }
         Box::pin(accept)
     }
 }
@@ -324,6 +339,11 @@ impl Host {
 }
 
 impl NetworkState {
+    /// Returns true once in `count` calls on an adversarial network.
+    const fn deviates(&mut self, count: u64) -> bool {
+        self.is_adversarial && self.random.one_in(count)
+    }
+
     /// Returns whether a connection attempt gets any response: the target is on, and neither
     /// direction of the link is cut.
     fn can_respond(&self, from: u64, to: u64) -> bool {

@@ -5,19 +5,25 @@
 //! is admitted or the ticket is withdrawn.
 
 use super::any_node::with_node;
-use super::database::CRASH_IN_LOAD;
-use super::host::Exit;
+use super::database;
+use super::host::{CLUSTER_NAME, Exit};
 use super::member::MemberState;
+use crate::common::excuse::Excuse;
+use crate::common::restart_states::Found;
 use crate::compat::targets::PROCESS;
 use crate::node_sim::checkers::{committed_log, promises};
 use crate::node_sim::context::cluster::record_down;
+use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
     count_event, event_count, now, report, report_violation, trace_note,
 };
+use holm_raft_core::EntryId;
 use holm_runtime::join::{JoinError, JoinTicket, join};
 use holm_runtime::members::StorageKind;
 use holm_runtime::{Environment, OpenError, Role, Status, Stop};
+use holm_state::durable::receipts::{Ledger, Owner};
+use holm_wal::{CommitHint, Options, Snapshots, Wal};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,6 +33,12 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
     // A machine that is no founder stays off until an operator adds it.
     if !state.is_founder.load(Ordering::Relaxed) && now() == 0 {
         return Exit::StayOff;
+    }
+    if state.incarnation.load(Ordering::Relaxed) != 0
+        && state.storage == StorageKind::Disk
+        && state.count_restart_states().is_err()
+    {
+        count_event("restart: corrupt log");
     }
     let env = state.env();
     if !try_join(&state, &env).await {
@@ -57,6 +69,28 @@ impl MemberState {
         Exit::RestartAfter(Duration::from_millis(self.host.random().between(50, 500)))
     }
 
+    /// Counts the states of the files before a start. Fails if the log is corrupt.
+    fn count_restart_states(&self) -> Result<(), holm_wal::Error> {
+        let disk = self.host.disk().duplicate().attach();
+        let names = &disk.list().unwrap_or_default();
+        let options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
+        let (wal, log) = &Wal::open(Arc::clone(&disk), options)?;
+        let hint = &CommitHint::for_wal(wal)?;
+        let (snapshots, newest, partial) = &Snapshots::open_checked(disk)?;
+        let (snapshot, partial) =
+            (newest.as_ref().map_or(EntryId::ZERO, |it| it.meta.last), partial.as_ref());
+        let mut ledger = Ledger::new(Owner::new(CLUSTER_NAME, log.identity.member));
+        let has_database = uses_databases()
+            && !uses_store()
+            && !is_witness(self.node)
+            && ledger.resume(self.database.contents().1.values().cloned().collect()).is_ok();
+        let database = has_database.then_some(ledger.stored.index.0);
+        Found { names, wal, log, hint, snapshots, snapshot, partial, database }
+            .states()
+            .for_each(count_event);
+        Ok(())
+    }
+
     /// Checks that a start has recovered everything that the member had acknowledged (Raft paper,
     /// figure 2), unless the member is repairing a corrupt log.
     fn check_start(&self, status: &Status) {
@@ -82,7 +116,7 @@ impl MemberState {
             Stop::Disk(reason) if reason.contains("has lost data that it acknowledged") => {
                 report!(DURABLE, "member {}: {reason}", self.node);
             }
-            Stop::Disk(reason) if reason.contains(CRASH_IN_LOAD) => {}
+            Stop::Disk(reason) if reason.contains(database::CRASH) => {}
             // `is_suspect`: a fault has corrupted the disk, and that fault's task handles the
             // restart.
             Stop::Disk(_) if is_set(&self.is_suspect) => {
@@ -105,9 +139,12 @@ impl MemberState {
     /// Reports a violation unless an injected disk fault explains why the node failed to open.
     pub(crate) fn check_open_error(&self, error: &OpenError) {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
-        let is_disk_full = matches!(error, OpenError::Log(holm_wal::Error::Full { .. }));
-        let is_expected = is_set(&self.has_disk_errors) || is_set(&self.is_suspect) || is_disk_full;
-        if !is_expected && !error.to_string().contains(CRASH_IN_LOAD) {
+        let is_disk_full = matches!(error, OpenError::Log(holm_wal::Error::Full { .. }))
+            || error.to_string().contains("no storage space");
+        let is_expected = is_set(&self.has_disk_errors)
+            || is_set(&self.is_suspect)
+            || Excuse::StartNeedsSpace.applies_if(is_disk_full);
+        if !is_expected && !error.to_string().contains(database::CRASH) {
             report!(NAME, "member {} can't be started: {error}", self.node);
         }
         tracing::info!(target: PROCESS, node = self.node, %error, "not opened");

@@ -228,10 +228,12 @@ impl StateMachine for Register {
         reply
     }
 
-    /// Blocks only when keys are due to expire, like the server's store, so that both inline and
-    /// blocking apply are simulated.
+    /// Blocks when keys are due to expire, like the server's store, and at arbitrary entries, so
+    /// that inline and blocking apply alternate.
     fn may_block(&self, position: Position) -> bool {
-        self.connection.is_some() || self.due().is_some_and(|due| due <= position.time)
+        self.connection.is_some()
+            || position.index.0.is_multiple_of(5)
+            || self.due().is_some_and(|due| due <= position.time)
     }
 
     fn required_version(command: &Command) -> u32 {

@@ -80,7 +80,7 @@ impl Generator {
         }
     }
 
-    /// Adds one call for each fault and operator action: just before it, so that the request is in
+    /// Adds a call to most faults and operator actions: just before it, so that the request is in
     /// flight, or while it lasts. `request` draws the kind, the key and the value.
     fn accompany_faults(
         &mut self,
@@ -90,6 +90,11 @@ impl Generator {
         let is_disruptive =
             |action: &Action| !matches!(action.class(), Class::Client | Class::Clock);
         for (time, fault) in plan.happenings.iter().filter(|(_, action)| is_disruptive(action)) {
+            // Requests are retried every 20 ms while there is no leader, which on long links is for
+            // many seconds. An outage has several faults at once.
+            if (plan.is_wide_area() || fault.persistence().is_some()) && !self.random.one_in(5) {
+                continue;
+            }
             let time = match fault.duration().filter(|_| self.random.one_in(3)) {
                 Some(duration) => time + self.random.below(duration),
                 None => time.saturating_sub(self.random.below(5_000)),

@@ -213,6 +213,13 @@ impl NetworkState {
             return ReadResult::Nothing;
         }
         let now = Instant::now();
+        // One read may return the bytes of several writes.
+        while self.is_adversarial
+            && pipe.segments.get(1).is_some_and(|(time, _)| *time <= now)
+            && let Some((_, next)) = pipe.segments.remove(1)
+        {
+            pipe.segments[0].1.extend(next);
+        }
         let Some((time, segment)) = pipe.segments.front_mut() else {
             return match pipe.eof_at {
                 None => ReadResult::Nothing,

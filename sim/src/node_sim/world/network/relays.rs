@@ -7,6 +7,7 @@ use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, report};
 use holm_runtime::RelayedFrame;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::{Mutex, MutexGuard};
 
 /// The maximum number of frames that one relay holds back.
@@ -30,6 +31,8 @@ struct RelayState {
     faults: RelayFaults,
     random: Random,
     held: BTreeMap<u64, Vec<RelayedFrame>>,
+    /// For each relay, source and destination, a frame that waits for their next handshake.
+    stale: BTreeMap<(u64, u64, u64), RelayedFrame>,
     paths: BTreeMap<FrameId, FramePath>,
 }
 
@@ -74,8 +77,8 @@ const NAME: &str = "relay paths";
 
 impl Relays {
     pub(super) fn new(security: LinkSecurity, faults: RelayFaults, random: Random) -> Self {
-        let (held, paths) = (BTreeMap::new(), BTreeMap::new());
-        Self(Mutex::new(RelayState { security, faults, random, held, paths }))
+        let (held, stale, paths) = Default::default();
+        Self(Mutex::new(RelayState { security, faults, random, held, stale, paths }))
     }
 
     /// Stops injecting relay faults. Frames that are still held back may be released later.
@@ -86,6 +89,7 @@ impl Relays {
     /// Drops the frames that a member held back, because its process has ended.
     pub(super) fn forget(&self, host: u64) {
         self.state().held.remove(&host);
+        self.state().stale.retain(|(relay, ..), _| *relay != host);
     }
 
     fn state(&self) -> MutexGuard<'_, RelayState> {
@@ -101,11 +105,17 @@ impl Relays {
         forward: &mut dyn FnMut(RelayedFrame),
     ) {
         count_event("frames passed on for others");
+        let route = (host, frame.source().0, frame.destination().0);
         // Release the lock before forwarding, because the receiver of a frame may call this method
         // again.
         let (outcome, released) = {
             let mut state = self.state();
             state.check_path(host, &frame);
+            if frame.is_handshake()
+                && let Some(stale) = state.stale.remove(&route)
+            {
+                state.held.entry(host).or_default().push(stale);
+            }
             (state.choose_outcome(host, &frame), state.release(host))
         };
         match outcome {
@@ -113,7 +123,11 @@ impl Relays {
             RelayOutcome::Lost => count_event("frames that a relay lost"),
             RelayOutcome::Held => {
                 count_event("frames that a relay held back");
-                self.state().held.entry(host).or_default().push(frame);
+                let state = &mut *self.state();
+                match state.stale.entry(route) {
+                    Entry::Vacant(entry) => _ = entry.insert(frame),
+                    Entry::Occupied(_) => state.held.entry(host).or_default().push(frame),
+                }
             }
             RelayOutcome::Repeated => {
                 count_event("frames that a relay repeated");

@@ -1,0 +1,124 @@
+//! Outages: faults that persist until the cluster has made progress despite them.
+//!
+//! Invariant, while a majority of the voters is running and connected:
+//! - A leader serves a write and a linearizable read within the time of a failover.
+//! - So does each healthy member that is connected to that leader, within the plan's `patience`.
+//!
+//! The persistent faults with the same time form one outage. It begins when all other faults have
+//! ended, without a pause in which members could catch up.
+
+use super::excuse::Excuse;
+use super::random::Random;
+
+/// The election timeouts that a failover may take: seven until a leader with a stalled disk steps
+/// down, two to activate the witness, and two for each of eight elections, because votes can split.
+pub(crate) const FAILOVER_TIMEOUTS: u64 = 25;
+/// The election timeouts for which progress must continue, because a faulty member disrupts the
+/// others only once its own timer has expired.
+pub(crate) const DURATION_TIMEOUTS: u64 = 3;
+
+/// The faults that can persist in both simulators. Repetitions are weights.
+const KINDS: &str = "kill power-cut pause isolate slow-start stall stall stall fill fill rate cut \
+                     cut cut part half-open lossy slow narrow island-off";
+
+/// The meaning of the member numbers in a persistent fault.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Target {
+    Member,
+    /// Member 1 and the current leader exchange their numbers.
+    Leader,
+}
+
+/// Builds a simulator's action from its keyword and the value of each key.
+pub(crate) type Build<A> = fn(&str, &dyn Fn(&str) -> u64) -> A;
+
+/// Generates the faults of one outage. `own_kinds` are the link faults of only one simulator.
+pub(crate) fn generate<A>(
+    islands: &[u64],
+    own_kinds: &str,
+    build: Build<A>,
+    random: &mut Random,
+) -> Vec<A> {
+    let kinds: Vec<_> = KINDS.split(' ').chain(own_kinds.split(' ')).collect();
+    let (members, mut faults) = (islands.len() as u64, Vec::new());
+    let target = random.pick(&[Target::Member, Target::Leader]);
+    let mut member = if target == Target::Leader { 1 } else { random.between(1, members) };
+    let (island, permille) = (random.pick(islands), random.pick(&[900, 1_100]));
+    let mut add = |kind, from, to| {
+        faults.push(build(kind, &|key| match key {
+            "lasting" => target.duration(),
+            "to" | "b" => to,
+            "island" => island,
+            "permille" => permille,
+            "millionths" if ["repeat", "reorder"].contains(&kind) => 300_000,
+            "millionths" | "micros" | "bytes" => 20_000,
+            "factor" => 2,
+            "period" => 150_000,
+            _ => from,
+        }));
+    };
+    for _ in 0..random.between(1, (members - 1) / 2) {
+        let other = 1 + (member + random.below(members - 1)) % members;
+        let (is_wide, is_outbound) = (random.one_in(2), random.one_in(2));
+        match random.pick(&kinds) {
+            "power-cut" if target == Target::Member => {
+                let site = (1..).zip(islands).filter(|(_, of)| **of == island);
+                site.for_each(|(member, _)| add("power-cut", member, 0));
+            }
+            kind @ ("kill" | "power-cut" | "pause" | "isolate" | "slow-start" | "stall"
+            | "fill" | "rate" | "island-off") => add(kind, member, 0),
+            kind => {
+                for peer in (1..=members).filter(|it| *it == other || is_wide && *it != member) {
+                    if is_outbound { add(kind, member, peer) } else { add(kind, peer, member) }
+                }
+                // A failed connection has no duration, so another fault marks the outage.
+                if ["hang", "half-open"].contains(&kind) {
+                    add("rate", other, 0);
+                }
+            }
+        }
+        member = other;
+    }
+    faults
+}
+
+/// A running member of the cluster whose disk works. Entries are pairs of term and index.
+#[derive(Clone, Copy)]
+pub(crate) struct Survivor {
+    pub(crate) node: u64,
+    pub(crate) is_witness: bool,
+    pub(crate) is_voter: bool,
+    pub(crate) last: (u64, u64),
+    /// The last entry that the member has lost to corruption.
+    pub(crate) lost: (u64, u64),
+}
+
+/// Returns the limit under which the survivors need not make progress, if one applies.
+pub(crate) fn find_excuse(
+    survivors: &[Survivor],
+    are_connected: impl Fn(u64, u64) -> bool,
+    is_quorum: impl Fn(&[Survivor]) -> bool,
+) -> Option<Excuse> {
+    let mut excuse = Excuse::NoMajority;
+    for first in survivors {
+        let mut group = vec![*first];
+        for next in survivors.iter().filter(|it| it.node != first.node) {
+            if group.iter().all(|member| are_connected(member.node, next.node)) {
+                group.push(*next);
+            }
+        }
+        if !is_quorum(&group) {
+            continue;
+        }
+        let candidates =
+            group.iter().filter(|it| it.is_voter && !it.is_witness && it.last >= it.lost);
+        let newest = candidates.map(|it| it.last).max().unwrap_or_default();
+        group.retain(|it| it.lost <= newest);
+        excuse = if is_quorum(&group) { Excuse::OnlyWitnessUpToDate } else { Excuse::LostEntries };
+        group.retain(|it| !it.is_witness || it.last <= newest);
+        if is_quorum(&group) {
+            return None;
+        }
+    }
+    Some(excuse)
+}

@@ -1,0 +1,214 @@
+//! Executes the [outages](crate::common::outage) of a plan, and requires progress during each.
+//!
+//! With a witness, also checks that any majority has an up-to-date data voter if the leader has
+//! just reported redundancy.
+
+use super::crash_points::append_entries;
+use super::{Nemesis, Planned};
+use crate::checkers::describe;
+use crate::common::excuse::Excuse;
+use crate::common::outage::{DURATION_TIMEOUTS, FAILOVER_TIMEOUTS, Survivor, Target, find_excuse};
+use crate::node_sim::action::Class;
+use crate::node_sim::checkers::reachability::{Reachability, Route};
+use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::findings::{count_event, has_violation, now, report};
+use crate::node_sim::context::{cluster, configurations, wait_until};
+use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::member::{Member, configured};
+use holm_runtime::Role;
+use holm_runtime::handle::NodeInternals;
+use madsim::task::{JoinHandle, spawn_local};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::sleep;
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The time in which members find a new route, in microseconds: 2 s to detect a silent link, 1 s of
+/// backoff, 5 s for its advertisement to expire, and 2 s for a new relayed session.
+const RECONNECT_MICROS: u64 = 10_000_000;
+/// Longer than any bound, so that only Holm's own retries can replace a lost request.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The reason why a cluster has made no progress.
+pub(crate) enum NoProgress {
+    Excused(Excuse),
+    Violation(String),
+}
+
+impl Nemesis {
+    /// Injects the faults of an outage, and ends them once the cluster has made progress.
+    pub(super) async fn run_outage(&self, mut faults: Vec<Planned>) {
+        wait_until(PROBE_TIMEOUT, POLL_INTERVAL, || self.transient_faults.get() == 0).await;
+        let is_redundant = self.plan.witness().is_some()
+            && wait_until(Duration::from_secs(1), POLL_INTERVAL / 10, || self.is_redundant()).await
+            && self.transient_faults.get() == 0;
+        if faults.iter().any(|it| it.action.persistence() == Some(Target::Leader)) {
+            let leader = cluster::leader().unwrap_or(1);
+            faults.iter_mut().for_each(|it| it.action = it.action.aimed_at(leader));
+        }
+        let names = describe::list(faults.iter().map(|it| it.action.text()));
+        let affects_links =
+            faults.iter().any(|it| matches!(it.action.class(), Class::Link | Class::Process));
+        let ends: Vec<_> = faults.iter().map(|it| it.is_persisting.clone()).collect();
+        ends.iter().for_each(|it| it.set(true));
+        let tasks: Vec<_> =
+            faults.into_iter().map(|it| spawn_local(self.clone().inject(it))).collect();
+
+        sleep(Duration::from_millis(1)).await;
+        if is_redundant {
+            count_event("outages while redundant");
+            if self.survey().err() == Some(Excuse::OnlyWitnessUpToDate) {
+                report!(
+                    "redundancy",
+                    "only the witness of a redundant cluster is up to date after {names}"
+                );
+            }
+        }
+        let record_change = || affects_links.then(|| self.disturbed_at.set(now()));
+        record_change();
+        let rounds = async {
+            let last_round_at = now() + DURATION_TIMEOUTS * self.election_timeout();
+            self.wait_for_progress().await?;
+            // Use up the space in a full disk's log, and leave absent members behind a snapshot.
+            if self.between(0, 2) == 0
+                && let Some(leader) = self.leader()
+            {
+                append_entries(leader, 10).await;
+                self.compact_log().await;
+            }
+            sleep(Duration::from_micros(last_round_at.saturating_sub(now()))).await;
+            self.wait_for_progress().await
+        };
+        match rounds.await {
+            Ok(()) => count_event("outages with progress"),
+            Err(NoProgress::Excused(excuse)) => excuse.count(),
+            Err(NoProgress::Violation(message)) => report!("liveness", "during {names}, {message}"),
+        }
+        ends.iter().for_each(|it| it.set(false));
+        for task in tasks {
+            task.await.expect("no fault panics");
+        }
+        record_change();
+    }
+
+    /// Waits until the leader and the healthy members that are connected to it have each served a
+    /// write and a read.
+    pub(crate) async fn wait_for_progress(&self) -> Result<(), NoProgress> {
+        let (settings, mut began_at, mut timeout) = (&self.plan.settings, now(), 0);
+        // Retransmissions and snapshot transfers have no bound in election timeouts.
+        let mut has_more_time = settings.relays_lose + settings.relays_alter > 0
+            && self.plan.linked_pairs().len() as u64
+                != settings.members * (settings.members - 1) / 2;
+        let mut probes: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
+        let result = loop {
+            let mut waiting = match self.survey() {
+                Ok(members) => members,
+                Err(excuse) => break Err(NoProgress::Excused(excuse)),
+            };
+            let leader = cluster::leader();
+            has_more_time |= waiting.iter().any(|member| cluster::needs_snapshot(*member));
+            waiting.retain(|&node| {
+                !probes
+                    .entry(node)
+                    .or_insert_with(|| spawn_local(self.clone().probe(node)))
+                    .is_finished()
+            });
+            if leader.is_some() && waiting.is_empty() || has_violation() {
+                break Ok(());
+            }
+            has_more_time |= leader.is_some_and(|leader| !waiting.contains(&leader));
+            timeout = timeout.max(self.election_timeout());
+            if self.transient_faults.get() > 0 {
+                began_at = now();
+            }
+            let reconnected_at = Some(self.disturbed_at.get())
+                .filter(|at| *at > 0)
+                .map_or(0, |at| at + RECONNECT_MICROS);
+            let start = reconnected_at.max(began_at + u64::from(has_more_time) * settings.patience);
+            if now() > start + FAILOVER_TIMEOUTS * timeout {
+                break Err(NoProgress::Violation(format!(
+                    "a majority is connected, but after {} ms requests wait at {}",
+                    (now() - began_at) / 1_000,
+                    describe::members(waiting)
+                )));
+            }
+            sleep(POLL_INTERVAL.max(Duration::from_micros(timeout / 4))).await;
+        };
+        probes.values().for_each(JoinHandle::abort);
+        result
+    }
+
+    /// Returns once a member has served a write and a linearizable read.
+    async fn probe(self, member: u64) {
+        loop {
+            if let Some(node) = self.member(member).and_then(Member::any_node)
+                && with_node!(node, node => {
+                    let node = node.with_request_timeout(PROBE_TIMEOUT);
+                    node.propose_no_op().await.is_ok() && node.read(|_| ()).await.is_ok()
+                })
+            {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the members that must serve requests now, or the limit under which none must.
+    fn survey(&self) -> Result<BTreeSet<u64>, Excuse> {
+        let (topology, committed) = (self.plan.layout(), configurations::latest_committed());
+        let is_current = |it: &&Member| {
+            committed.member(it.node).is_some_and(|listed| listed.incarnation == it.incarnation())
+        };
+        let running = self.members.iter().filter(is_current).filter(|it| !it.host.is_reserved());
+        let statuses: BTreeMap<_, _> =
+            running.filter_map(|it| Some((it.node, it.status()?))).collect();
+        // A member that has missed a change can't dial the members that have joined since.
+        let dials = |from, to| {
+            topology.may_dial(from, to)
+                && statuses
+                    .get(&from)
+                    .is_some_and(|it| it.members.iter().any(|peer| peer.node == to))
+        };
+        let links = self
+            .plan
+            .linked_pairs()
+            .into_iter()
+            .filter(|&(a, b)| self.net.is_open(a, b) && (dials(a, b) || dials(b, a)));
+        let graph = Reachability::new(&topology, links, |node| statuses.contains_key(&node));
+        let are_connected = |a, b| graph.contains(b) && graph.route(a, b) != Route::None;
+        let survivor = |member: &Member| {
+            let (node, status) = (member.node, statuses.get(&member.node)?);
+            let is_healthy =
+                status.formed && status.role() != Role::Diverged && !member.disk_busy.get();
+            let last = cluster::last_entry(node).filter(|_| is_healthy)?;
+            // The status does not show how many entries are lost.
+            let lost = (if status.role() == Role::Repairing { u64::MAX } else { 0 }, 0);
+            let is_voter = committed.voters().contains(&node);
+            Some(Survivor { node, is_witness: is_witness(node), is_voter, last, lost })
+        };
+        let survivors: Vec<_> = self.members.iter().filter_map(survivor).collect();
+        let is_quorum = |group: &[Survivor]| {
+            configurations::in_force().iter().all(|configuration| {
+                configuration.has_quorum(|member| group.iter().any(|it| it.node == member.node))
+            })
+        };
+        find_excuse(&survivors, are_connected, is_quorum).map_or(Ok(()), Err)?;
+        let leader = cluster::leader();
+        let followers = survivors.iter().filter(|it| !it.is_witness).map(|it| it.node);
+        Ok(followers
+            .filter(|it| leader.is_some_and(|to| are_connected(*it, to)))
+            .chain(leader)
+            .collect())
+    }
+
+    /// Returns the longest election timeout in effect among the voters, in microseconds.
+    fn election_timeout(&self) -> u64 {
+        let voters = configurations::latest_committed().voters();
+        let nodes = configured(&self.members)
+            .filter(|it| voters.contains(&it.node))
+            .filter_map(|it| it.host.state.handle());
+        let millis =
+            nodes.map(|node| with_node!(node, node => node.timeouts().election_timeout_ms));
+        1_000 * millis.max().unwrap_or(0)
+    }
+}
