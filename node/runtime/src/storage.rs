@@ -52,6 +52,7 @@ async fn save_epoch_start(
     meta: SnapshotMeta,
     start: EpochStart,
 ) -> Result<(), holm_wal::Error> {
+    let start = start.without_tickets(&meta);
     let length = start.encoded_len();
     save_snapshot(disk, snapshots, meta, length, move |writer| start.write(writer)).await
 }

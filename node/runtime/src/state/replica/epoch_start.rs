@@ -20,10 +20,13 @@
 
 use super::frozen::uncompressed_bytes;
 use super::{Replica, ReplicaError};
-use crate::state::envelope::Envelope;
+use crate::state::envelope::{Body, Dedup, Envelope};
+use crate::state::system::{self, tickets};
 use bytes::{Buf, Bytes};
 use holm_raft_core::probe::{self, Probe};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term, bug};
+use holm_raft_core::{
+    Boot, Entry, EntryId, EntryKind, Index, LogTime, RequestNumber, SnapshotMeta, Term, bug,
+};
 use holm_state::machine::StateMachine;
 use std::io::{self, Write};
 
@@ -82,6 +85,23 @@ impl EpochStart {
     /// Extends the base by `length` bytes, which `write` produces while the snapshot is written.
     pub(crate) fn with_base_rest(self, length: u64, write: WriteRest) -> Self {
         Self { base_rest: Some((length, write)), ..self }
+    }
+
+    /// Drops all tickets, because the lost history may have consumed them. `start` describes this
+    /// snapshot.
+    ///
+    /// Members of all versions must load the same state, so this uses an existing command. Any
+    /// ticket command drops the tickets that have expired by its time. The first one has the
+    /// highest time, and the second one restores the true time.
+    pub(crate) fn without_tickets(mut self, start: &SnapshotMeta) -> Self {
+        let none =
+            tickets::Command::Withdraw { name: tickets::TicketHash([0; 32]), purpose: Vec::new() };
+        let (body, dedup) =
+            (Body::System(system::Command::Ticket(none).encode()), Dedup::Idempotent);
+        let data = Envelope { boot: Boot(0), number: RequestNumber(0), dedup, body }.encode();
+        let record = |time| Record { index: start.last.index, time, data: data.clone() };
+        self.commands.extend([LogTime(u64::MAX), start.time].map(record));
+        self
     }
 
     fn rest_bytes(&self) -> u64 {
@@ -185,9 +205,7 @@ fn read_record<'a>(bytes: &mut &'a [u8]) -> Result<Record<&'a [u8]>, ReplicaErro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::envelope::{Body, Dedup};
     use crate::state::system::SharedState;
-    use holm_raft_core::{Boot, RequestNumber};
     use holm_store::store::{Command, Store};
 
     fn put(index: u64, key: &str) -> Entry {
@@ -232,6 +250,29 @@ mod tests {
         let store = load(&encode(Some((100, first)), vec![put(102, "b")]), 900).unwrap();
         let revisions = ["a", "b"].map(|key| store.get(key).unwrap().revision);
         assert_eq!((revisions, store.revision()), ([1, 101], 900));
+    }
+
+    #[test]
+    fn new_epoch_drops_tickets_and_keeps_log_time() {
+        let name = tickets::TicketHash([1; 32]);
+        let (purpose, payload, ttl) = (Vec::new(), Vec::new(), 1_000);
+        let issue = tickets::Command::Issue {
+            name,
+            purpose,
+            payload,
+            ttl,
+            retention_ms: 0,
+            void_after: ttl,
+        };
+        let mut replica = Replica::new(Store::default(), SharedState::for_test());
+        replica.system.apply(system::Command::Ticket(issue), Index(1), LogTime(5));
+        assert!(replica.system.freeze().tickets.contains(&name));
+        let mut bytes = Vec::new();
+        let start = EpochStart::new(None, Vec::new()).without_tickets(&SnapshotMeta::default());
+        start.write(&mut bytes).unwrap();
+        replica.restore(&bytes, Index(100), LogTime(5)).unwrap();
+        let after = replica.system.with_state(|state, at| (state.tickets.count(), at.time));
+        assert_eq!(after, (0, LogTime(5)));
     }
 
     #[test]
