@@ -223,6 +223,10 @@ mutations! {
     WitnessAlwaysActive,
     /// The witness stays on standby while the data voters have no quorum.
     WitnessNeverActive,
+    /// The witness becomes active after one election timeout.
+    WitnessActiveEarly,
+    /// The witness stays on standby while data voters respond, but store nothing.
+    WitnessIgnoresStalls,
     /// The witness campaigns, and the other members vote for it.
     WitnessMayCampaign,
     /// The witness receives uncommitted entries on standby.

@@ -242,7 +242,9 @@ impl Core {
                 } else {
                     stalled_ticks += 1;
                 }
-                let waited_ticks = stalled_ticks.max(witness.silent_ticks);
+                let mut waited_ticks = stalled_ticks.max(witness.silent_ticks);
+                bug!(WitnessActiveEarly => waited_ticks *= 2);
+                bug!(WitnessIgnoresStalls => waited_ticks = witness.silent_ticks);
                 if !is_in_transit && waited_ticks / ACTIVATION_TIMEOUTS >= timeout_ticks {
                     Mode::active(last)
                 } else {

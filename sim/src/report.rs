@@ -279,6 +279,8 @@ const NODE_EVENTS: &[&str] = &[
     "crashes while loading a database",
     "databases loaded",
     "databases synced",
+    "disaster recoveries compared",
+    "disaster recoveries interrupted",
     "disks that were lost",
     "effects despite a timeout",
     "effects in a claim's name",

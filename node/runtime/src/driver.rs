@@ -333,6 +333,8 @@ impl Driver {
         // These messages can make this member timestamp a log entry, as the leader or on becoming
         // the leader. The core needs the current time for that.
         if let Body::Propose { .. } | Body::Voted(_) | Body::TimeoutNow = message.body {
+            bug!(ForwardedProposalBackdated =>
+                self.rollbacks.on_message(&mut self.cx, message); return Ok(()));
             self.cx.read_clock();
         }
         self.rollbacks.on_message(&mut self.cx, message);

@@ -325,7 +325,8 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Fails on a witness.
-    pub(crate) const fn require_data(&self) -> Result<(), Error> {
+    pub(crate) fn require_data(&self) -> Result<(), Error> {
+        bug!(WitnessBlamesItsDisk => if self.is_witness() { return Err(Error::DiskFull) });
         if self.is_witness() { Err(Error::Witness) } else { Ok(()) }
     }
 
@@ -362,6 +363,7 @@ impl<S: StateMachine> Node<S> {
     pub async fn epoch(&self) -> Result<u64, Error> {
         // A new member learns the epoch only when it applies an entry, so catch up first.
         self.read(|_| ()).await?;
+        bug!(EpochNotReported => return Ok(0));
         Ok(self.system.epoch())
     }
 
@@ -432,6 +434,7 @@ impl<S: StateMachine> Node<S> {
     pub async fn shutdown(&self) -> Stop {
         // Sending fails only if the member has already stopped.
         let _ = self.requests.send(DriverRequest::Shutdown).await;
+        bug!(ShutdownReturnsEarly => return Stop::Shutdown);
         self.stopped().await
     }
 
@@ -471,6 +474,7 @@ impl<S: StateMachine> Node<S> {
     /// Waits before a retry, until the leader changes or [`RETRY_PAUSE`] elapses. Returns `false`
     /// if the deadline has passed.
     pub(crate) async fn pause_before_retry(&self, deadline: &Deadline) -> bool {
+        bug!(RetryPauseOverruns => tokio::time::sleep(RETRY_PAUSE).await);
         deadline.at_most(RETRY_PAUSE).run(self.leader_changed.notified()).await;
         Instant::now() < deadline.expires_at
     }

@@ -150,6 +150,62 @@ holm_raft_core::mutations! {
     StoreCursorSkipsRevision,
     /// A watcher misses the first revision after its cursor.
     StoreWatcherMissesChange,
+    /// A forwarded proposal gets the log time of the leader's last tick.
+    ForwardedProposalBackdated,
+    /// An idle leader waits twice as long between clock entries.
+    ClockEntriesTooRare,
+    /// The cluster ends a claim a millisecond early.
+    ClaimExpiresEarly,
+    /// A fence accepts an expired claim until a later entry removes the claim.
+    FenceIgnoresExpiry,
+    /// Claims keep their tokens in a new epoch.
+    RestoreKeepsFencingTokens,
+    /// A holder allows only for its own clock's drift.
+    ClaimMarginTooSmall,
+    /// A consumed ticket is dropped at the end of its TTL.
+    TicketRetryForgotten,
+    /// A revocation is dropped before the revoked sessions have expired.
+    RevocationExpiresEarly,
+    /// Resealing restarts a session's lifetime.
+    ResealExtendsSession,
+    /// Another command under the same idempotency key counts as a retry.
+    ReusedKeyAccepted,
+    /// A recovery omits the last entry of the survivor's log from the state.
+    RecoveryDropsLastEntry,
+    /// After a recovery, the other members keep their incarnations.
+    RecoveryKeepsIncarnations,
+    /// A restored cluster starts at log time 0.
+    RestoreResetsLogTime,
+    /// Tickets stay valid in a new epoch.
+    RestoreKeepsTickets,
+    /// A linearizable backup copies the local state at once.
+    BackupSkipsReadIndex,
+    /// `read_from` does not wait for its index.
+    ReadIgnoresIndex,
+    /// A deduplicated proposal that is lost in transit waits for its timeout.
+    KeyedProposalNotRetried,
+    /// The pause before a retry ignores the caller's timeout.
+    RetryPauseOverruns,
+    /// The witness refuses requests with the wrong error.
+    WitnessBlamesItsDisk,
+    /// A membership change is reported as committed without being made.
+    ChangeReturnsEarly,
+    /// A membership change ignores the expected configuration.
+    StaleChangeAccepted,
+    /// Writes are admitted beyond the store's size limit.
+    StoreLimitIgnored,
+    /// `Node::snapshot` reports a complete compaction without a quorum.
+    SnapshotRequestSkipsCatchUp,
+    /// A call is reported as refused although it was sent.
+    SentCallRefused,
+    /// A member that is down counts as diverged.
+    VerifyRaisesFalseAlarm,
+    /// A learner's ticket admits a voter.
+    LearnerTicketGrantsVote,
+    /// `Node::epoch` returns 0 after a restore.
+    EpochNotReported,
+    /// `Node::shutdown` returns before the member has stopped.
+    ShutdownReturnsEarly,
     /// Courier rule 1: snapshots omit the couriers' state.
     CourierNotInSnapshots,
     /// Courier rule 2: changes outside the exported prefixes are exported.
@@ -198,4 +254,8 @@ holm_raft_core::mutations! {
     CourierExpectsAcrossHistories,
     /// Courier rule 14: a reset replaces the imported history with an older one.
     CourierResetsToOlder,
+    /// Courier rule 15: a replaced key counts as unknown.
+    CourierForgetsReplacedKey,
+    /// Courier rule 16: the import time is taken from the sender's clock.
+    CourierTrustsExportTime,
 }

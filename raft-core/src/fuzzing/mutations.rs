@@ -29,6 +29,8 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::StaleAppendResetsTheTimer,
     Mutation::TimeoutIgnoresRoundTrips,
     Mutation::WithdrawalIgnored,
+    Mutation::WitnessActiveEarly,
+    Mutation::WitnessIgnoresStalls,
 ];
 
 /// The mutations that the random schedules must detect, each with the seed at which the search

@@ -22,6 +22,41 @@ macro_rules! excuses {
 excuses! {
     // Limits on the results of operations.
     ClockDrift: "docs/guide/guarantees.md", "no monotonic clock runs more than 10 % fast or slow";
+    CourierClock: "docs/guide/guarantees.md", "the older branch may be taken for the newer one";
+    CourierEffectLost: "docs/guide/couriers.md",
+        "A reset does not bring back the requests, or their effects, that the recovery lost.";
+    CourierGap: "docs/guide/couriers.md",
+        "If A > C, the bundle is rejected, and the sender must `export --whole`.";
+    CourierResponseLost: "docs/guide/couriers.md",
+        "If a request was applied before the reset, its response may be lost";
+    CourierTooOld: "docs/guide/couriers.md",
+        "Version 0.1.1 cannot decode `Step::Checkpoint`, `Step::TakeChecked`, \
+         `Step::RequestWithId` and `Step::ReplaceKey`";
+    DatabaseNotSaved: "node/runtime/src/handle/backup.rs",
+        "[`Error::Write`] if a database cannot be saved to temporary files";
+    DiskFull: "node/runtime/src/cluster/error.rs",
+        "The member's disk is full, so it accepts no proposals.";
+    EntriesInTransit: "docs/guide/sites.md",
+        "Entries that are still in transit on a slow link postpone the activation by up to 10 s.";
+    InsecureRelay: "node/runtime/src/handle/calls.rs",
+        "Only encrypted links protect against a faulty relay that duplicates the call.";
+    LimitReached: "docs/guide/guarantees.md",
+        "A request that finds a queue or a table full fails with an error that names the limit.";
+    MemberStopped: "node/runtime/src/cluster/error.rs",
+        "The node has stopped. A proposal that was in flight may or may not take effect.";
+    RetentionOver: "docs/guide/guarantees.md",
+        "for as long as the cluster retains the key or the client's session";
+    SameChange: "docs/guide/members.md",
+        "it also succeeds if someone else has made the same change meanwhile";
+    SlowMaintenance: "node/runtime/src/handle/maintenance.rs",
+        "Only the wait for a quorum has a timeout.";
+    Timeout: "node/runtime/src/handle.rs",
+        "Operations that depend on other members fail after [`Config::request_timeout`]";
+    TombstonesEvicted: "docs/guide/data.md",
+        "after more removals than the store keeps tombstones for";
+    UncommittedRecovered: "docs/guide/backups.md", "keeps every entry in its log, committed or not";
+    Unconfirmed: "node/runtime/src/cluster/error.rs",
+        "A member has not confirmed that it supports the command";
 
     // Limits on faults, and on progress during faults.
     OnlyWitnessUpToDate: "docs/guide/guarantees.md",

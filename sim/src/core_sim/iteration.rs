@@ -201,6 +201,7 @@ impl Simulation {
         let result = self.members[member_idx].run_iteration(&mut effects, &mut self.checkers);
         let result = result.and_then(|()| {
             self.check_member(member_idx)?;
+            self.check_activation(member_idx)?;
             Ok(self.check_redundancy(member_idx)?)
         });
         for message in effects.messages.drain(..) {

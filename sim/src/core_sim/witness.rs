@@ -3,6 +3,7 @@
 //! - The witness receives no command and no snapshot data, and sends only responses.
 //! - The witness receives uncommitted entries only while it is active, and only once its
 //!   acknowledgement would complete a quorum.
+//! - A leader activates the witness after two election timeouts without a quorum of data voters.
 //! - While the leader reports redundancy, a quorum of data voters holds every entry that is
 //!   committed or was sent to the witness. A leader is then elected after the loss of any island.
 //! - Once the faults have ended, a quorum of data voters makes the cluster redundant again.
@@ -13,13 +14,17 @@ use crate::checkers::log_model::LogModel;
 use crate::checkers::membership::is_response;
 use crate::checkers::replication::is_quorum;
 use crate::checkers::{Check, describe, ensure};
-use holm_raft_core::{Body, EntryId, EntryKind, Index, MemberId, Message, Raft, Term};
+use crate::common::excuse::Excuse;
+use holm_raft_core::{
+    Body, Configuration, EntryId, EntryKind, Index, MemberId, Message, Raft, Term,
+};
 use std::collections::BTreeMap;
 
 const NO_DATA: &str = "witness receives no data";
 const RESPONDS: &str = "witness only responds";
 const STANDBY: &str = "standby witness receives only committed entries";
 const STORED: &str = "witness is behind a data member";
+const ACTIVATION: &str = "witness becomes active on time";
 const REDUNDANCY: &str = "redundancy";
 
 /// The history that the invariants of the witness are checked against.
@@ -35,6 +40,16 @@ pub(super) struct WitnessHistory {
     was_active: bool,
     /// Whether an island was shut down permanently while the leader reported redundancy.
     has_lost_site: bool,
+    standby: Option<Standby>,
+}
+
+/// A period in which one leader with one configuration keeps the witness on standby.
+struct Standby {
+    leadership: (Term, Configuration),
+    /// The leader's tick at the start of its term.
+    since: u64,
+    /// The commit index, and the tick since which later entries have been waiting.
+    waiting: (Index, u64),
 }
 
 impl WitnessHistory {
@@ -109,6 +124,48 @@ impl Simulation {
     fn latest_leader(&self, member_idx: usize) -> Option<&Raft> {
         let raft = &self.members[member_idx].running.as_ref()?.raft;
         (raft.status_summary().term >= self.checkers.election.latest_term()).then_some(raft)
+    }
+
+    /// Checks that the latest leader activates the witness neither early nor late.
+    pub(super) fn check_activation(&mut self, member_idx: usize) -> Check {
+        /// The ticks by which this check may lag behind the core.
+        const SLACK: u64 = 3;
+        let member = &self.members[member_idx];
+        let (Some(history), Some(running)) = (&mut self.witness, &member.running) else {
+            return Ok(());
+        };
+        let (raft, now, status) = (&running.raft, member.ticks, running.raft.status_summary());
+        let is_latest = status.term >= self.checkers.election.latest_term();
+        let Some(witness) = raft.witness_status().filter(|_| is_latest) else { return Ok(()) };
+        let limit = 2 * u64::from(raft.effective_election_ticks());
+        let (leadership, waiting) =
+            ((status.term, raft.configuration().clone()), (status.committed, now));
+        let previous = history.standby.take().filter(|it| it.leadership.0 == status.term);
+        let since = previous.as_ref().map_or(now, |it| it.since);
+        // A new configuration may need the witness at once.
+        let previous = previous.filter(|it| it.leadership == leadership);
+        if witness.is_active {
+            history.standby = Some(Standby {
+                leadership: (status.term, Configuration::default()),
+                since,
+                waiting,
+            });
+            let is_due = previous.is_none() || now - since + SLACK >= limit;
+            return ensure(is_due.into(), ACTIVATION, || {
+                format!("the witness is active after only {} of {limit} ticks", now - since)
+            });
+        }
+        let is_waiting =
+            status.committed < status.last.index && leadership.1.is_voter(witness.member);
+        let earlier = previous.map(|it| it.waiting).filter(|it| is_waiting && it.0 == waiting.0);
+        let waiting = earlier.unwrap_or(waiting);
+        history.standby = Some(Standby { leadership, since, waiting });
+        // Only a member with a priority measures its links.
+        let holds = now - waiting.1 <= limit + SLACK
+            || Excuse::EntriesInTransit.applies_if(member.own_settings.priority.is_some());
+        ensure(holds.into(), ACTIVATION, || {
+            format!("the witness is on standby after {} ticks without a commit", now - waiting.1)
+        })
     }
 
     /// If the member is the latest leader and reports redundancy, checks the report against the

@@ -1,8 +1,10 @@
 //! The checkers of what members do. Each workload checks the responses to its own clients.
 
 pub(crate) mod committed_log;
+pub(crate) mod log_time;
 pub(crate) mod outcomes;
 pub(crate) mod promises;
 pub(crate) mod reachability;
 pub(crate) mod relay_sessions;
+pub(crate) mod system_model;
 pub(crate) mod witness;

@@ -176,12 +176,7 @@ async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
     wait_for_clients(&clients, recovery_timeout).await;
     Findings::with(|findings| findings.operations = observations.history.borrow().counts());
     if !has_violation() {
-        if nemesis.plan.is_wide_area() {
-            // The other final checks use TTLs that are shorter than a round trip.
-            workloads::backups::check_at_end(&observations);
-        } else {
-            workloads::check_at_end(&members, &observations).await;
-        }
+        workloads::check_at_end(&nemesis.plan, &nemesis.net, &members).await;
         check_final_state(&members, &observations).await;
     }
     run_closing_scenarios(&nemesis).await;

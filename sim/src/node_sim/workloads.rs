@@ -6,8 +6,10 @@ mod batches;
 pub(crate) mod claims;
 pub(crate) mod clients;
 mod leaders;
+mod lifetimes;
 pub(crate) mod operations;
 mod proposals;
+mod recoveries;
 mod rpc;
 mod server_calls;
 pub(crate) mod snapshots;
@@ -21,10 +23,12 @@ use crate::checkers::reads::ReadMethod;
 use crate::node_sim::action::Action;
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::count_action;
+use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::{Call, CallKind};
 use crate::node_sim::world::member::Member;
+use crate::node_sim::world::network::Net;
 use crate::node_sim::world::register::Change;
-use clients::{ClientSession, NodeClient, Observations};
+use clients::{ClientSession, NodeClient};
 
 impl NodeClient {
     /// Performs a request. Some actions drive several workloads at once. Here and in all workloads,
@@ -84,13 +88,17 @@ impl NodeClient {
 
 /// Runs the final checks of all service workloads. Call it after all faults have ended and all
 /// clients have finished.
-pub(crate) async fn check_at_end(members: &[Member], observations: &Observations) {
-    if uses_store() {
-        return store::check_at_end(members).await;
-    }
-    proposals::check_at_end(members).await;
-    tickets::check_at_end(members).await;
-    claims::check_at_end(members).await;
-    tokens::check_at_end(members).await;
-    backups::check_at_end(observations);
+pub(crate) async fn check_at_end(plan: &Plan, net: &Net, members: &[Member]) {
+    let services = async {
+        operations::check_at_end(members).await;
+        if uses_store() {
+            return store::check_at_end(members).await;
+        }
+        proposals::check_at_end(members).await;
+        proposals::check_disconnection(net, members).await;
+        claims::check_at_end(members).await;
+        tokens::check_at_end(members).await;
+    };
+    let seed = plan.settings.seed;
+    tokio::join!(biased; backups::check_at_end(seed), lifetimes::check(seed), services);
 }

@@ -4,6 +4,18 @@ use holm_state::error::ErrorMessage;
 use std::fmt;
 use std::time::Duration;
 
+/// Marks the `Stop::Disk` of a rollback. That released type can't get another variant.
+pub const LOST_DATA: &str = "has lost data that it acknowledged";
+/// The reasons for refusing a join ticket that is unknown, expired or used, as sent to the peer.
+pub const TICKET_REFUSALS: [&str; 3] = [
+    "the ticket is unknown: it belongs to another cluster, or was used or expired \
+     long ago; request a new ticket (`Node::invite`, or `holm members invite`)",
+    "the ticket has expired; request a new ticket with a longer TTL (`Node::invite`, \
+     or `holm members invite`)",
+    "the ticket was used already, and is valid for only one join; request a new \
+     ticket (`Node::invite`, or `holm members invite`)",
+];
+
 /// The error of a proposal or a read.
 ///
 /// Each variant states whether the command may have taken effect. After [`Unknown`](Self::Unknown)

@@ -8,7 +8,7 @@ use super::context::Context;
 use super::log_writer::LogWriter;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::system::Command;
-use holm_raft_core::Event;
+use holm_raft_core::{Event, bug};
 
 /// The minimum number of ticks between two proposals of system commands.
 const PAUSE_TICKS: u64 = 20;
@@ -50,6 +50,7 @@ impl ClockEntries {
         let requested = std::mem::take(&mut self.is_requested).then_some(Command::AdvanceClock);
         let Some(command) = needed.or(requested) else { return };
         self.next_tick = cx.ticks + PAUSE_TICKS;
+        bug!(ClockEntriesTooRare => self.next_tick += PAUSE_TICKS);
         let number = cx.next_request_number();
         let body = Body::System(command.encode());
         // The command is idempotent, so it needs no deduplication. No caller waits for its reply.

@@ -304,6 +304,7 @@ impl PendingRequests {
         deadline_ms: u64,
         serve: BoxedRead,
     ) {
+        bug!(ReadIgnoresIndex => return applier.read(serve));
         let from = from.max(applier.read_floor());
         if from > applier.sent() {
             let number = cx.next_request_number();
@@ -342,7 +343,8 @@ impl PendingRequests {
         let mut buffer = BytesMut::with_capacity(proposals.iter().map(encoded_bytes_max).sum());
         for Proposal { command, deduplication, deadline, reply, .. } in proposals {
             let number = cx.next_request_number();
-            let retry = if deduplication.is_retryable() { Retry::Safe } else { Retry::Never };
+            let mut retry = if deduplication.is_retryable() { Retry::Safe } else { Retry::Never };
+            bug!(KeyedProposalNotRetried => retry = Retry::Never);
             let deadline_ms =
                 now.saturating_add(millis(deadline.saturating_duration_since(now_instant)));
             let pending =

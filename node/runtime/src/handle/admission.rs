@@ -15,6 +15,7 @@ use crate::handle::store_limits::Announcer;
 use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
 use crate::state::capacity::{Capacity, Charge};
 use crate::state::envelope::{Body, Dedup};
+use holm_raft_core::bug;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ impl<S: StateMachine> Node<S> {
     /// Admits a command without reading the store. Returns `None` if the command may not fit.
     pub(super) fn admit_quickly(&self, body: &Body) -> Option<Charge<'_>> {
         let capacity = &self.system.capacity;
+        bug!(StoreLimitIgnored => return Some(capacity.no_charge()));
         let growth_max = if capacity.has_limit() {
             body.commands().map(S::HOLM_HOOKS.growth_max).sum()
         } else {

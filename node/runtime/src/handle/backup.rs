@@ -13,7 +13,7 @@ use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::Encoded;
 use crate::storage::backup::{Backup, BackupWriter};
 use bytes::Bytes;
-use holm_raft_core::{Index, MemberId};
+use holm_raft_core::{Index, MemberId, bug};
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -126,10 +126,14 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Returns a frozen copy of the state, and a reservation that excludes other backups.
-    async fn copy_state(&self, options: ReadOptions) -> Result<(StateCopy, Reservation), Error> {
+    async fn copy_state(
+        &self,
+        mut options: ReadOptions,
+    ) -> Result<(StateCopy, Reservation), Error> {
         let reservation = self.backups.budget.reserve(1);
         let reservation = reservation.ok_or(Error::Busy { limit: "backups_max" })?;
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+        bug!(BackupSkipsReadIndex => options.consistency = crate::Consistency::Local);
         // The read waits until the local state satisfies the requested consistency.
         self.read_with(options, |_| ()).await?;
         let (reply, response) = oneshot::channel();

@@ -5,7 +5,7 @@ use crate::cluster::control::Call;
 use crate::driver::{CallError, CallId, DriverRequest, INCOMING_CALLS_MAX, IncomingCall, Service};
 use crate::handle::{Deadline, Node};
 use bytes::Bytes;
-use holm_raft_core::{NodeId, limit};
+use holm_raft_core::{NodeId, bug, limit};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -81,6 +81,7 @@ impl<S: StateMachine> Node<S> {
         let until = self.clock_deadline_ms(&deadline);
         let driver_request = DriverRequest::Call { to: NodeId(to), call, deadline: until, reply };
         self.send_request(driver_request).map_err(|_| RpcError::Refused(CallError::Busy))?;
+        bug!(SentCallRefused => return Err(RpcError::Refused(CallError::Busy)));
         match deadline.run(response).await {
             Some(Ok(Ok(response))) => Ok(response),
             // The request was sent, but the connection broke, this member stopped, or the call

@@ -26,7 +26,7 @@ use crate::driver::non_member_identity;
 use crate::handle::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError};
 use crate::handle::{Deadline, Node};
 use crate::storage::open::{OpenError, durable_state, open_or_create};
-use holm_raft_core::MemberId;
+use holm_raft_core::{MemberId, bug};
 use holm_state::digest;
 use holm_state::extension::Extension;
 use holm_transport::{self as transport, PublicKey, Timing};
@@ -141,6 +141,7 @@ impl<S: StateMachine> Node<S> {
         node: Option<u64>,
         ttl: Duration,
     ) -> Result<JoinTicket, TicketError> {
+        bug!(LearnerTicketGrantsVote => return self.invite(node, ttl).await);
         self.issue_join_ticket(node, ttl, TicketKind::Learner).await
     }
 

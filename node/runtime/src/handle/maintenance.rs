@@ -10,6 +10,7 @@ use crate::handle::store_limits::Announcement;
 use crate::handle::{Node, RpcError, WeakNode};
 use crate::state::system::Command;
 use bytes::Bytes;
+use holm_raft_core::bug;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::future::poll_fn;
@@ -76,6 +77,8 @@ impl<S: StateMachine> Node<S> {
         let disk_bytes_before = self.ask_driver(DriverRequest::MeasureDisk).await?;
         let (mut complete, mut newest) = (true, Default::default());
         for _ in 0..holm_wal::Snapshots::KEPT {
+            bug!(SnapshotRequestSkipsCatchUp =>
+                newest = self.ask_driver(DriverRequest::Snapshot).await??; break);
             // The entry gives the snapshot an index of its own, and makes a follower catch up.
             complete &=
                 self.is_witness() || self.propose_system(&Command::AdvanceClock).await.is_ok();

@@ -14,7 +14,7 @@ use crate::cluster::members::{
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{Deadline, Effect, Node};
-use holm_raft_core::Index;
+use holm_raft_core::{Index, bug};
 use tokio::sync::oneshot;
 
 impl<S: StateMachine> Node<S> {
@@ -67,6 +67,7 @@ impl<S: StateMachine> Node<S> {
         change: Change,
         expect: Option<Index>,
     ) -> Result<Index, MembershipError> {
+        bug!(ChangeReturnsEarly => return Ok(Index(self.members_local().await?.index)));
         self.change_members_with(change, ChangeOptions { expect, ..Default::default() }).await
     }
 
@@ -79,8 +80,9 @@ impl<S: StateMachine> Node<S> {
     pub async fn change_members_with(
         &self,
         change: Change,
-        options: ChangeOptions,
+        mut options: ChangeOptions,
     ) -> Result<Index, MembershipError> {
+        bug!(StaleChangeAccepted => options.expect = None);
         let expect = match options.expect {
             Some(index) => index,
             None => Index(self.members_local().await?.index),

@@ -9,6 +9,7 @@ use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::handle::{Node, NodeInternals};
 use bytes::Bytes;
+use holm_raft_core::bug;
 use holm_state::hash::StateHash;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -149,10 +150,11 @@ fn compare(mut hashes: BTreeMap<u64, Hashed>) -> Verification {
     }
     let all: Vec<&StateHash> = hashes.values().flatten().map(|(_, hash)| hash).collect();
     let members = hashes.iter().map(|(node, hashed)| {
-        let (verdict, reason) = match hashed {
+        let (mut verdict, reason) = match hashed {
             Ok((_, hash)) => judge(hash, &all),
             Err(reason) => (Verdict::Unavailable, Some(reason.as_str())),
         };
+        bug!(VerifyRaisesFalseAlarm => if hashed.is_err() { verdict = Verdict::Differs });
         let hash = hashed.as_ref().ok().map(|(_, hash)| format!("{:016x}", hash.exact()));
         MemberVerdict { node: *node, verdict, hash, reason: reason.map(str::to_owned) }
     });

@@ -101,6 +101,7 @@ impl Lease {
     /// which the request was sent. Never shortens the lease.
     fn extend(&self, mut requested_at: u64, duration_ms: u64) {
         bug!(ClaimCountedFromItsAnswer => requested_at = self.clock.now());
+        bug!(ClaimMarginTooSmall => requested_at += duration_ms / 12);
         // `ENDED` (`u64::MAX`) marks a released or lost claim, so a real expiry must stay below it.
         let granted = requested_at.saturating_add(usable_ms(duration_ms)).min(ENDED - 1);
         let extend_expiry = |expires_at| (expires_at != ENDED).then_some(granted.max(expires_at));

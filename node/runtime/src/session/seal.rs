@@ -15,6 +15,7 @@ use crate::state::system;
 use crate::state::system::epochs::{REVOKED_SUBJECTS_MAX, Reply, Subject};
 use crate::state::system::wrapping::{NONCE_BYTES, fill_random};
 use crate::state::system::{SharedState, keys};
+use holm_raft_core::bug;
 use holm_state::digest;
 use orion::hazardous::aead::xchacha20poly1305::SecretKey;
 use serde::Serialize;
@@ -271,6 +272,7 @@ impl Sealer {
         if self.0.is_revoked(&opened.origin) {
             return Err(SealError::Revoked);
         }
+        bug!(ResealExtendsSession => return self.seal(&opened.state));
         self.seal_with(opened.origin.metadata, &opened.state)
     }
 

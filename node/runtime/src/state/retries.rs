@@ -14,7 +14,7 @@
 use crate::state::envelope::{Dedup, IdempotencyKey, SessionPosition};
 use crate::state::reply::RequestError;
 use bytes::Bytes;
-use holm_raft_core::{Index, LogTime, limit};
+use holm_raft_core::{Index, LogTime, bug, limit};
 use holm_state::collections::expiring::{Entry, Expiring};
 use holm_state::collections::tree::Tree;
 use serde::{Deserialize, Serialize};
@@ -117,6 +117,9 @@ impl RetryCache {
     /// belongs to another command, or if the key is new and the cache is full.
     pub(crate) fn find(&mut self, key: &IdempotencyKey, now: LogTime) -> Lookup {
         limit::is_hit("idempotency_retention", self.keys.expire(now) > 0);
+        bug!(ReusedKeyAccepted => if let Some(entry) = self.keys.get(&key.bytes[..]) {
+            return Ok(Some(entry.cached.clone()));
+        });
         match self.keys.get(&key.bytes[..]) {
             Some(entry) if entry.fingerprint == key.fingerprint => Ok(Some(entry.cached.clone())),
             Some(_) => Err(RequestError::KeyReused),

@@ -2,6 +2,7 @@
 //! which data to keep. The peer that revealed the fault may be gone after a restart.
 
 use super::record_file::remove_if_present;
+use crate::cluster::error::LOST_DATA;
 use holm_wal::Disk;
 use std::io;
 
@@ -46,7 +47,7 @@ impl Alarm {
         let evidence = evidence.unwrap_or_else(|| format!("see the file `{}`", self.file_name()));
         let problem = match self {
             Self::RolledBack => format!(
-                "has lost data that it acknowledged: {evidence}. Its disk holds an older copy, or \
+                "{LOST_DATA}: {evidence}. Its disk holds an older copy, or \
                  lost synced data. Start it on the newest copy of its storage"
             ),
             Self::Diverged => format!(

@@ -25,7 +25,7 @@ use crate::storage::open::{
 use crate::storage::{append_and_sync, save_epoch_start};
 use holm_raft_core::{
     Boot, Configuration, Entry, EntryId, HardState, Incarnation, Index, LogStart, Member, MemberId,
-    MemberRole, SnapshotMeta, Term,
+    MemberRole, SnapshotMeta, Term, bug,
 };
 use holm_transport::Epoch;
 use holm_wal::{Batch, Disk, Error, Options, Salvage, Snapshot, Snapshots, Wal};
@@ -349,6 +349,8 @@ fn recovered_configuration(
         if node == me.node {
             return (Member { id: me, info }, MemberRole::Voter);
         }
+        bug!(RecoveryKeepsIncarnations =>
+            return (Member { id: member.id, info }, MemberRole::Learner));
         let placeholder = MemberId::new(node, Incarnation(next_random()));
         (Member { id: placeholder, info }, MemberRole::Learner)
     })))
@@ -444,10 +446,11 @@ impl Files {
 /// Returns the id and time of the last entry, and the state after it, given a snapshot and the
 /// entries that follow the snapshot. The state (`EpochStart`) holds the snapshot's data and the
 /// entries, from which the recovered cluster starts.
-fn final_state(snapshot: Option<Snapshot>, entries: Vec<Entry>) -> (LogStart, EpochStart) {
+fn final_state(snapshot: Option<Snapshot>, mut entries: Vec<Entry>) -> (LogStart, EpochStart) {
     let base = snapshot.as_ref().map(|snapshot| (&snapshot.meta, &snapshot.data));
     let start = base.map_or_else(LogStart::default, |(meta, _)| meta.log_start());
     let end = entries.last().map_or(start, |entry| LogStart { id: entry.id, time: entry.time });
+    bug!(RecoveryDropsLastEntry => entries.pop(););
     (end, EpochStart::new(base, entries))
 }
 

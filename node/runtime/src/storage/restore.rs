@@ -14,7 +14,7 @@ use crate::state::witness::SNAPSHOT_DATA;
 use crate::storage::backup::{Backup, BackupFile, BackupHeader};
 use crate::storage::index_jump::first_entry_of_epoch;
 use crate::storage::{FIRST_SEGMENT_BYTES, append_and_sync, save_epoch_start, save_snapshot};
-use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta};
+use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta, bug};
 use holm_state::digest::digest;
 use holm_wal::{Batch, Identity, Options, Snapshots, Wal};
 use std::collections::BTreeSet;
@@ -141,12 +141,13 @@ async fn restore_members(
         holm_raft_core::Member { id, info: info.encode() }
     };
     let configuration = mark_witness(Configuration::new(members.iter().map(new_member)));
-    let meta = SnapshotMeta {
+    let mut meta = SnapshotMeta {
         last,
         time: backup.meta().time,
         configuration: configuration.clone(),
         configuration_index: last.index,
     };
+    bug!(RestoreResetsLogTime => meta.time.0 = 0);
     for (config, env) in members {
         let storage_error = |error| RestoreError::Storage { node: config.node, error };
         let member_id = configuration

@@ -6,6 +6,7 @@ use super::chunk::Manifest;
 use super::import::ImportStatus;
 use super::limits::{CLOCK_SKEW_MS_MAX, OUTLINE_BYTES_KEPT, REPLACED_KEYS_KEPT, REPLIES_KEPT};
 use super::queue::Queue;
+use holm_raft_core::bug;
 use holm_transport::PublicKey;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -40,8 +41,9 @@ pub(super) struct ImportRecord {
 }
 
 impl ImportRecord {
-    pub(super) fn new(manifest: &Manifest, imported_at_ms: u64) -> Self {
+    pub(super) fn new(manifest: &Manifest, mut imported_at_ms: u64) -> Self {
         let Manifest { packed_at_ms, to, .. } = *manifest;
+        bug!(CourierTrustsExportTime => imported_at_ms = packed_at_ms);
         Self {
             packed_at_ms,
             highest_ms: packed_at_ms,
@@ -68,6 +70,7 @@ impl ImportRecord {
 impl<Q: Payload> Activity<Q> {
     /// Records that the remote cluster's key changes from `old` to `new`.
     pub(super) fn replace_key(&mut self, old: PublicKey, new: PublicKey) {
+        bug!(CourierForgetsReplacedKey => return);
         self.replaced_keys.retain(|key| *key != new);
         self.replaced_keys.push(old);
         if self.replaced_keys.len() > REPLACED_KEYS_KEPT {

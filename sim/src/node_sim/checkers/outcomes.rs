@@ -23,6 +23,8 @@ struct Outcomes {
     applied: BTreeMap<CommandId, Applied<u64>>,
     /// The commands that must never be applied, each with a description of its error.
     failed: BTreeMap<CommandId, String>,
+    /// The index at which each command first took effect, in ascending order.
+    indexes: Vec<u64>,
     late_retries: BTreeSet<CommandId>,
     /// The first and the last command of each batch.
     batches: Vec<[CommandId; 2]>,
@@ -65,9 +67,17 @@ pub(crate) fn was_retried_late(id: CommandId) -> bool {
 /// Records that a replica has applied a command.
 pub(crate) fn record_applied(id: CommandId, applied: Applied<u64>) {
     Outcomes::with(|outcomes| {
-        outcomes.applied.insert(id, applied);
+        let index = applied.index.0;
+        if outcomes.applied.insert(id, applied).is_none() {
+            outcomes.indexes.push(index);
+        }
         outcomes.check_no_effect(id);
     });
+}
+
+/// Returns the number of commands that have taken effect up to the entry `index`.
+pub(crate) fn count_up_to(index: u64) -> u64 {
+    Outcomes::with(|outcomes| outcomes.indexes.partition_point(|first| *first <= index) as u64)
 }
 
 /// Returns whether any replica has applied a command.

@@ -5,6 +5,7 @@ use super::rules::{COURIER_NAME, KeysAtRevision, ensure};
 use super::side::Side;
 use super::{messages, rules};
 use crate::checkers::{Check, Violation, describe};
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, now, trace_note};
 use holm_runtime::courier::{
@@ -228,7 +229,7 @@ pub(super) async fn import(
             // A gap is possible only if the courier is one-way, or if either cluster has changed
             // its history. Otherwise the receiver still holds everything that it has acknowledged.
             let may_have_gap = side.policy.one_way || side.model().history > 1 || is_other_history;
-            ensure(may_have_gap, rules::LOSS_RECOVERY, message)?;
+            ensure(Excuse::CourierGap.applies_if(may_have_gap), rules::LOSS_RECOVERY, message)?;
         }
         Err(ImportError::Refused(
             CourierError::OtherOrigin { .. } | CourierError::OldOrigin { .. },
@@ -280,7 +281,7 @@ fn describe_import(
 }
 
 /// Checks the time of the last import after `side` has imported `bundle`. Whatever the sender's
-/// clock says, that time is not before the true export time, and a repeated import keeps it.
+/// clock says, that time lies between the true export time and now, and a repetition keeps it.
 async fn check_import_time(bundle: &ExportedBundle, (from, side): (&Side, &Side)) -> Check {
     let (imported_at_ms, exported_at_ms) = (side.model().imported_at_ms(), bundle.exported_at_ms);
     let time = |millis: Option<u64>| {
@@ -290,7 +291,9 @@ async fn check_import_time(bundle: &ExportedBundle, (from, side): (&Side, &Side)
         let [exported, imported] = [Some(exported_at_ms), imported_at_ms].map(time);
         format!("a bundle was exported at {exported}, but the time of its import is {imported}")
     };
-    ensure(imported_at_ms >= Some(exported_at_ms), rules::IMPORT_TIME, message)?;
+    let is_possible =
+        imported_at_ms.is_some_and(|it| (exported_at_ms..=now() / 1000).contains(&it));
+    ensure(is_possible, rules::IMPORT_TIME, message)?;
     if exported_at_ms.is_multiple_of(4) {
         _ = deliver(bundle, &bundle.files, side, Flags::None, None).await?;
         let after = side.model().imported_at_ms();

@@ -5,6 +5,7 @@ use super::bundles::{ExportedBundle, Extent, Flags, ImportError, import};
 use super::side::Side;
 use super::{bundles, edits, messages, rules};
 use crate::checkers::Check;
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::courier_plan::Action;
@@ -76,6 +77,7 @@ impl<'a> Operator<'a> {
             Action::Restore { .. } => side.restore_backup(&mut self.random).await?,
             Action::Recover { member, .. } => side.recover(member, &mut self.random).await?,
             Action::CopyDisks { .. } if side.can_roll_back => side.take_image().await?,
+            Action::CopyDisks { .. } | Action::ReplaceKey { .. } => Excuse::CourierTooOld.count(),
             Action::RollBack { .. } => side.roll_back().await?,
             Action::RollBackRequest { .. } if side.image.borrow().is_some() => {
                 side.queue_request(random).await?;
@@ -127,6 +129,8 @@ impl<'a> Operator<'a> {
         } else if (reset || force) && (is_current || from.has_clock && to.has_checkpoints) {
             Flags::Reset
         } else {
+            let excuse = if from.has_clock { Excuse::CourierTooOld } else { Excuse::CourierClock };
+            excuse.applies_if(reset || force);
             Flags::None
         };
         let cut_at = (cut_at > 0).then_some(cut_at);

@@ -4,6 +4,7 @@
 use super::messages;
 use super::side::Side;
 use crate::checkers::{Check, Violation, describe};
+use crate::common::excuse::Excuse;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::workloads::backups::UNIQUE_INDEXES;
 use bytes::Bytes;
@@ -274,6 +275,7 @@ impl ClusterModel {
         if self.history > 1 && generation(&store) != generation(&self.store) {
             // Both clusters were rolled back, so a request that this cluster has lost may be open
             // again in the other one.
+            Excuse::CourierEffectLost.count();
             self.ordered_after = self.store.revision();
         }
         let mut latest_by_history = BTreeMap::new();
@@ -384,12 +386,12 @@ pub(super) fn check_converged(side: &Side, other: &Side) -> Check {
             }
             Outcome::Answered(RemoteReply::Changed { changed, .. }) => {
                 let is_applied = matches!(changed, Changed::Applied { .. });
-                // A remote cluster that has left its first history may have lost the effect.
-                remote.history > 1 || is_applied == remote.store.get(key).is_some()
+                is_applied == remote.store.get(key).is_some()
+                    || Excuse::CourierEffectLost.applies_if(remote.history > 1)
             }
-            // A response may be lost only if a cluster has left its first history, for example
-            // through a restore or a rollback.
-            Outcome::Forgotten => local.history > 1 || remote.history > 1,
+            Outcome::Forgotten => {
+                Excuse::CourierResponseLost.applies_if(local.history > 1 || remote.history > 1)
+            }
             _ => false,
         };
         ensure(is_correct, REQUEST_VALIDATION, message)?;

@@ -5,12 +5,14 @@ use super::bundles::random_key_pair;
 use super::rules::{COURIER_NAME, ClusterModel, HISTORY_KEY, HistoryCause, ensure};
 use super::{messages, rules};
 use crate::checkers::{Check, Violation, describe};
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::courier_plan::Settings;
 use crate::node_sim::disk_image::copy_files;
 use crate::node_sim::plan::address;
 use crate::node_sim::workloads::backups::RISING_TERMS;
+use crate::node_sim::workloads::clients::check_error;
 use crate::node_sim::world::host::{CLUSTER_NAME, ProcessFault};
 use crate::node_sim::world::machines::{Machine, Machines};
 use bytes::Bytes;
@@ -149,10 +151,13 @@ impl Side {
             ProposeOptions { key: Some(self.unique_suffix().into()), timeout: Some(timeout) };
         loop {
             let node = self.machines.any().await.with_request_timeout(timeout);
+            let member = node.id();
             match request(node, options.clone()).await {
                 Ok(response) => return response,
-                Err(_) => sleep(PAUSE).await,
+                Err(Error::OldMember { .. }) => Excuse::Unconfirmed.count(),
+                Err(error) => check_error(0, member, &error),
             }
+            sleep(PAUSE).await;
         }
     }
 

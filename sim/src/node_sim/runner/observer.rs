@@ -1,25 +1,22 @@
 //! Routes the members' [`Probe`]s to the checkers, the coverage counters and the trace.
 
 use super::log_line::current_member;
-use crate::node_sim::checkers::{committed_log, promises, relay_sessions, witness};
+use crate::node_sim::checkers::{
+    committed_log, log_time, promises, relay_sessions, system_model, witness,
+};
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{cluster, configurations};
-use crate::node_sim::workloads::backups::RESTORED_NODE_ID;
 use crate::node_sim::workloads::store;
-use crate::node_sim::world::host::CLUSTER_NAME;
-use holm_raft_core::MemberId;
 use holm_raft_core::probe::Probe;
 
 pub(super) fn observe(probe: Probe<'_>) {
+    // The separate clusters of restores and recoveries run outside the members' machines.
+    if current_member() == 0 {
+        return;
+    }
     match probe {
-        // Ignore the separate clusters that backups are restored into.
-        Probe::Iteration { member: MemberId { node, .. }, .. }
-        | Probe::Synced { node, .. }
-        | Probe::Committed { node, .. }
-            if node.0 == RESTORED_NODE_ID => {}
-        Probe::Applying { cluster, .. } | Probe::EpochStarted { cluster, .. }
-            if cluster != CLUSTER_NAME || !uses_store() => {}
+        Probe::Applying { .. } | Probe::EpochStarted { .. } if !uses_store() => {}
         Probe::Sent(message) => {
             witness::check_sent(message);
             promises::check_message(message);
@@ -30,10 +27,14 @@ pub(super) fn observe(probe: Probe<'_>) {
             configurations::record_latest(member.node.0, newest);
             configurations::record_commit(member.node.0, status.committed.0);
             promises::check_iteration(member.node.0, status.term.0, status.durable.0);
+            log_time::record_iteration(member.node.0, status, applied);
             cluster::record_iteration(member, status, applied);
         }
         Probe::Synced { node, last } => promises::record_synced(node.0, last.0),
-        Probe::Committed { node, entry } => committed_log::record(node.0, entry),
+        Probe::Committed { node, entry } => {
+            committed_log::record(node.0, entry);
+            system_model::record_committed(node.0, entry);
+        }
         Probe::Applying { index, time, command, .. } => {
             store::record_entry(index.0, time.0, command)
         }

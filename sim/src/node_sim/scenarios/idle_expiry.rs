@@ -5,6 +5,7 @@
 //! up to well over the TTL.
 
 use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::findings::{count_event, has_violation, now, report};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, LATEST_TTL, Register};
@@ -28,9 +29,10 @@ pub(crate) async fn check(members: &[Member]) {
     // Applying any command also writes an entry under the client's number to the table `latest`,
     // with a TTL of `LATEST_TTL`. The command's other fields are irrelevant.
     let write_time = now();
-    if node.propose(Command::new((CLIENT, 0), 0, Change::Put(0))).await.is_err() {
+    let Ok(applied) = node.propose(Command::new((CLIENT, 0), 0, Change::Put(0))).await else {
         return Excuse::LeaderChange.count();
-    }
+    };
+    log_time::expect_expiry(applied.index, LATEST_TTL);
     let is_present = |state: &Register| state.latest().get(&CLIENT).is_some();
     for _ in 0..TENURES_MAX {
         let Some((member, node)) = wait_for_leader(members).await else { return };

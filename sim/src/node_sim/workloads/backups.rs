@@ -2,36 +2,46 @@
 //! restored as a separate single-member cluster.
 //!
 //! Invariants:
-//! - The restored state contains exactly the committed commands up to the backup's index.
-//!   (`Register` compares its hash with that of the other replicas.)
+//! - A linearizable backup includes every earlier write.
+//! - After a power cut, the restored cluster has exactly the state and the log time at the backup's
+//!   index. Its claims have new tokens, and its sessions and tickets are invalid.
 //! - A command that is retried on the restored cluster under its idempotency key gets its original
 //!   reply and has no effect.
 //! - Terms, log indexes and revisions after a restore exceed all earlier ones and stay below 2⁵³,
 //!   even if the wall clock is far off. Each backup is restored twice to check this.
 
 use super::clients::{NodeClient, Observations};
-use super::store;
-use crate::node_sim::context::RunState;
+use super::recoveries::{self, Survivor};
+use super::{store, tokens};
+use crate::common::excuse::Excuse;
+use crate::common::random::Random;
+use crate::node_sim::checkers::system_model::SystemModel;
+use crate::node_sim::checkers::{log_time, outcomes};
 use crate::node_sim::context::cluster::highest_term;
-use crate::node_sim::context::conditions::uses_store;
-use crate::node_sim::context::findings::{count_event, has_violation, now, report};
-use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::context::conditions::{uses_databases, uses_store};
+use crate::node_sim::context::findings::{count_event, ensure, now, report};
+use crate::node_sim::context::{RunState, limits};
+use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::host::CLUSTER_NAME;
 use crate::node_sim::world::register::{Command, Register};
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::Store;
 use holm_runtime::topology::{Island, Member, Topology};
 use holm_runtime::{
-    Applied, Backup, BoxFuture, Clock, Config, Consistency, Entropy, Environment, Error, Listener,
-    Network, Node, ProposeOptions, ReadOptions, ReadResult, Security, StateMachine, Stream,
+    Accept, Applied, Backup, BoxFuture, Clock, Config, Consistency, Entropy, Environment, Error,
+    KeyRing, Listener, Network, Node, ProposeOptions, ReadOptions, Secret, Security, StateMachine,
+    Stream,
 };
-use holm_wal::MemoryDisk;
+use holm_wal::{MemoryDisk, SimDisk};
+use madsim::task::spawn_local;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 const BACKUP_STATE: &str = "backup matches its index";
+const CREDENTIALS: &str = "a new epoch invalidates credentials";
 const BACKUP_IDEMPOTENCY: &str = "backup keeps idempotency keys";
 pub(crate) const UNIQUE_INDEXES: &str = "indexes and revisions never repeat";
 pub(crate) const RISING_TERMS: &str = "terms rise across a restore or recovery";
@@ -40,8 +50,8 @@ pub(crate) const RISING_TERMS: &str = "terms rise across a restore or recovery";
 /// and far ahead.
 const WALL_YEARS: [u64; 3] = [0, 57, 8_000];
 
-/// The node id of the restored member. Its log lines are not part of the cluster's trace.
-pub(crate) const RESTORED_NODE_ID: u64 = 1_000;
+/// The node id of the restored member.
+const RESTORED_NODE_ID: u64 = 1_000;
 
 /// A command that got a response, with its idempotency key if it had one.
 #[derive(Clone)]
@@ -51,51 +61,44 @@ pub(crate) struct CompletedCommand {
     pub(crate) applied: Applied<u64>,
 }
 
-/// Restored states, with the index of their backup.
-#[derive(Default)]
-struct Restored(Vec<(u64, Register)>);
+/// The error of a separate cluster, which has no faults to explain one.
+pub(super) type Failure = Box<dyn std::error::Error>;
 
-impl RunState for Restored {}
+/// The copies from which clusters are started at the end of the run, when the models are complete.
+#[derive(Default)]
+struct Copies {
+    /// Each backup, with a command in it that has an idempotency key.
+    backups: Vec<(Backup, Option<CompletedCommand>)>,
+    survivors: Vec<Survivor>,
+}
+
+impl RunState for Copies {}
 
 impl NodeClient {
-    /// Backs up a member, then restores the backup twice and checks each restored cluster. The
-    /// second restore must produce higher terms and log indexes than the first.
+    /// Copies a member's storage, and takes a backup there.
     pub(crate) async fn back_up(&self, member_id: u64) {
         let member = self.member(member_id);
+        Copies::with(|copies| copies.survivors.extend(Survivor::copy(member)));
         let Some(node) = member.any_node() else { return };
         let operation = self.trace_request("back-up", 0, 0, member_id);
-        let consistency = if self.next_random().is_multiple_of(2) {
-            Consistency::Local
+        let (consistency, required) = if self.next_random().is_multiple_of(2) {
+            (Consistency::Local, node.status().borrow().applied)
         } else {
-            Consistency::Linearizable
+            (Consistency::Linearizable, log_time::last_index())
         };
         let options = ReadOptions { consistency, timeout: None };
         match with_node!(node, node => take_backup(node, options, operation).await) {
-            Ok(backup) if uses_store() => {
-                self.trace_response(operation, backup.index().0);
-                let clock = WallClock::from_random(self.next_random());
-                restore_store(&backup, restore_env(self.next_random(), clock)).await;
-            }
             Ok(backup) => {
                 count_event("backups taken");
                 let index = backup.index().0;
                 self.trace_response(operation, index);
-                // Each restored cluster gets a retry of this command, and must recognize the retry.
-                let earlier_command = self.observations().pick_completed(index, self.next_random());
-                let random_value = self.next_random();
-                let mut highest = (highest_term(), self.observations().highest_index());
-                let clock = WallClock::from_random(random_value);
-                // Inverting the bits gives the second restore different entropy.
-                for random_value in [random_value, !random_value] {
-                    let env = restore_env(random_value, clock);
-                    highest =
-                        restore_and_check(&backup, earlier_command.clone(), env, highest).await;
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
+                ensure(index >= required, "a backup is current", || {
+                    format!("the backup of member {member_id} ends at {index}, before {required}")
+                });
+                let command = self.observations().pick_completed(index, self.next_random());
+                Copies::with(|copies| copies.backups.push((backup, command)));
             }
-            // A database is first saved to temporary files, on a disk that may be full or stopped.
-            Err(Error::Write(reason))
-                if reason.contains("no storage space") || reason.contains("disk has stopped") => {}
+            Err(Error::Write(_)) if Excuse::DatabaseNotSaved.applies_if(uses_databases()) => {}
             Err(error) => self.check_error(member.node, &error),
         }
     }
@@ -120,27 +123,7 @@ async fn take_backup<S: StateMachine>(
     Err(holm_runtime::Error::Write(problem))
 }
 
-/// Restores a backup of the built-in store, and compares the result with the store's model.
-async fn restore_store(backup: &Backup, env: Environment) {
-    let result = match restore_and_read(backup, env, Store::default()).await {
-        Ok((node, read)) => {
-            node.shutdown().await;
-            store::check_restored(&read.value, backup.index().0)
-        }
-        Err(error) => Err(error.to_string()),
-    };
-    if let Err(problem) = result {
-        let index = backup.index();
-        report!(BACKUP_STATE, "after restoring index {index}, {problem}");
-    }
-}
-
 impl Observations {
-    /// The highest log index that a client has seen in a reply.
-    pub(super) fn highest_index(&self) -> u64 {
-        self.completed.borrow().iter().map(|completed| completed.applied.index.0).max().unwrap_or(0)
-    }
-
     /// Uses `random_value` to pick a completed command that has an idempotency key and a log index
     /// up to `index`.
     fn pick_completed(&self, index: u64, random_value: u64) -> Option<CompletedCommand> {
@@ -155,68 +138,130 @@ impl Observations {
     }
 }
 
-/// Restores a backup and checks that its term, log index and revision exceed the highest ones so
-/// far, and that retrying `earlier_command` returns the original reply. Returns the term and the
-/// index of the restored cluster.
-async fn restore_and_check(
-    backup: &Backup,
-    earlier_command: Option<CompletedCommand>,
-    env: Environment,
-    (highest_term, highest_index): (u64, u64),
-) -> (u64, u64) {
-    let (node, ReadResult { value: state, index }) =
-        match restore_and_read(backup, env, Files::default().open()).await {
-            Ok(restored) => restored,
-            Err(error) => {
-                report!(BACKUP_STATE, "restoring, opening or reading the backup failed: {error}");
-                return (highest_term, highest_index);
+/// Restores all backups, and recovers all copied storages.
+pub(super) async fn check_at_end(seed: u64) {
+    let (Copies { backups, survivors }, mut tasks) = (Copies::take(), Vec::new());
+    for (stream, (backup, command)) in (3_000_000..).zip(backups) {
+        tasks.push(spawn_local(async move {
+            if let Err(error) = restore_twice(&backup, command, Random::new(seed, stream)).await {
+                report!(BACKUP_STATE, "after restoring index {}: {error}", backup.index());
             }
-        };
-    for (label, number) in [("index", index.0), ("revision", state.latest().revision())] {
-        // Numbers must stay below 2⁵³, so that a double, as in JavaScript, holds them exactly.
-        if number <= highest_index || number >= 1 << 53 {
-            report!(
-                UNIQUE_INDEXES,
-                "a restored cluster has {label} {number}, after index {highest_index}"
-            );
-        }
+        }));
     }
-    let term = node.lead().await.map_or(0, |leadership| leadership.term());
-    if term <= highest_term || term >= 1 << 53 {
-        report!(RISING_TERMS, "a restored cluster has term {term}, after term {highest_term}");
+    for (stream, survivor) in (4_000_000..).zip(survivors) {
+        tasks.push(spawn_local(recoveries::check(survivor, Random::new(seed, stream))));
     }
-    // Keep the state, which the end of the run compares with the completed commands.
-    Restored::with(|Restored(states)| states.push((backup.index().0, state)));
-    if let Some(CompletedCommand { command, key: Some(key), applied }) = earlier_command {
-        let options = ProposeOptions { key: Some(key.into()), timeout: None };
-        let retry = node.propose_with(command.clone(), options).await;
-        if retry.as_ref() == Ok(&applied) {
-            count_event("commands asked for again of a backup");
-        } else if !command.was_retried_late() && !matches!(retry, Err(Error::KeysFull { .. })) {
-            let describe =
-                |it: holm_runtime::Applied<u64>| format!("{} from entry {}", it.reply, it.index);
-            let (retry, first) =
-                (retry.map_or_else(|it| format!("`{it}`"), describe), describe(applied));
-            report!(
-                BACKUP_IDEMPOTENCY,
-                "after a restore, a retry returns {retry} instead of {first}"
-            );
-        }
+    for task in tasks {
+        task.await.expect("the task runs outside the members");
     }
-    node.shutdown().await;
-    (term, index.0)
 }
 
-/// Restores a backup as a single-member cluster, opens the node, and reads its whole state.
-async fn restore_and_read<S: StateMachine + Clone>(
+/// Restores a backup twice. A retry of `command` must get its original reply each time.
+async fn restore_twice(
     backup: &Backup,
-    env: Environment,
-    state: S,
-) -> Result<(Node<S>, ReadResult<S>), Box<dyn std::error::Error>> {
-    holm_runtime::restore(backup, CLUSTER_NAME, &[(single_member_config(), env.clone())]).await?;
-    let node = Node::open_with(single_member_config(), env, state).await?;
-    let seen = node.read_with(ReadOptions::default(), S::clone).await?;
-    Ok((node, seen))
+    command: Option<CompletedCommand>,
+    mut random: Random,
+) -> Result<(), Failure> {
+    let (clock, mut highest) = (WallClock::from_random(random.next()), 0);
+    for _ in 0..2 {
+        let disk = SimDisk::new(random.next(), SimDisk::inline_runner());
+        let mut env = || Environment { disk: disk.attach(), ..restore_env(random.next(), clock) };
+        holm_runtime::restore(backup, CLUSTER_NAME, &[(single_member_config(), env())]).await?;
+        disk.power_cut();
+        let storage = (single_member_config(), env(), Files::default());
+        let node = open_epoch(storage, backup.index().0, highest).await?;
+        if let (AnyNode::Registers(node), Some(command)) = (&node, &command) {
+            check_retry(node, command).await;
+        }
+        with_node!(node, node => node.shutdown().await);
+        highest = node.status().borrow().last;
+    }
+    Ok(())
+}
+
+async fn check_retry(node: &Node<Register>, first: &CompletedCommand) {
+    let CompletedCommand { command, key, applied } = first;
+    let age = node.system().now().0.saturating_sub(log_time::time_at(applied.index.0));
+    if Excuse::RetentionOver.applies_if(Duration::from_millis(age) >= limits::retention()) {
+        return;
+    }
+    let options = ProposeOptions { key: key.clone().map(Into::into), timeout: None };
+    let retry = node.propose_with(command.clone(), options).await;
+    count_event("commands asked for again of a backup");
+    ensure(retry.as_ref() == Ok(applied), BACKUP_IDEMPOTENCY, || {
+        let retry = retry.as_ref().map_or_else(|it| format!("`{it}`"), outcomes::describe);
+        format!(
+            "after a restore, a retry returns {retry} instead of {}",
+            outcomes::describe(applied)
+        )
+    });
+}
+
+/// Opens a restored or recovered member, and compares it with the models at the entry `index`. Its
+/// numbers must exceed those of the run's cluster, and `highest`.
+pub(super) async fn open_epoch(
+    (config, env, database): (Config, Environment, Files),
+    index: u64,
+    highest: u64,
+) -> Result<AnyNode, Failure> {
+    let highest = highest.max(log_time::last_index()).max(highest_term());
+    let (node, revision) = if uses_store() {
+        let node = Node::open_with(config, env, Store::default()).await?;
+        let store = node.read(Store::clone).await?;
+        store::check_restored(&store, index)?;
+        (AnyNode::Store(node), store.revision())
+    } else {
+        // A database keeps the commands that its log has lost to corruption.
+        let expected = outcomes::count_up_to(index).max(database.open().applied());
+        let node = Node::open_with(config, env, database.open()).await?;
+        let state = node.read(Register::clone).await?;
+        if state.applied() != expected {
+            return Err(format!("{} commands are applied, not {expected}", state.applied()).into());
+        }
+        state.check_hash();
+        check_credentials(&node, index, highest).await?;
+        (AnyNode::Registers(node), state.latest().revision())
+    };
+    let term = with_node!(node, node => node.lead().await?.term());
+    let applied = with_node!(node, node => node.read_local(|_| ()).await?.index.0);
+    for (checker, label, number) in [
+        (UNIQUE_INDEXES, "index", applied),
+        (UNIQUE_INDEXES, "revision", revision),
+        (RISING_TERMS, "term", term),
+    ] {
+        // A double, as in JavaScript, holds numbers below 2⁵³ exactly.
+        ensure(highest < number && number < 1 << 53, checker, || {
+            format!("a new epoch begins with {label} {number}, after {highest}")
+        });
+    }
+    let (time, expected) =
+        (with_node!(node, node => node.system().now().0), log_time::time_at(index));
+    if time != expected {
+        return Err(format!("log time continues at {time} ms instead of {expected} ms").into());
+    }
+    Ok(node)
+}
+
+/// Checks the claims, tickets and sessions of an epoch that continues from the entry `index`.
+async fn check_credentials(node: &Node<Register>, index: u64, highest: u64) -> Result<(), Failure> {
+    SystemModel::with(|model| {
+        for (token, grant) in model.grants.iter().filter(|it| it.1.remaining_at(index).is_some()) {
+            ensure(
+                node.holder(&grant.key).is_some_and(|it| it.token > highest),
+                CREDENTIALS,
+                || format!("claim {token} does not block its key under a new token"),
+            );
+        }
+    });
+    let valid = node.tickets("visit").count_valid().await?;
+    ensure(valid == 0, CREDENTIALS, || format!("{valid} tickets of the old epoch are still valid"));
+    if let Some(token) = tokens::first_token() {
+        let opener = node.sessions(tokens::options()).await?.opener();
+        ensure(opener.open::<u64>(&token).await.is_err(), CREDENTIALS, || {
+            "a session of the old epoch is still valid".to_owned()
+        });
+    }
+    Ok(())
 }
 
 /// Returns the configuration of the single-member, in-memory cluster that backups are restored
@@ -229,7 +274,14 @@ pub(crate) fn single_member_config() -> Config {
         links: Vec::new(),
     };
     let config = Config::new("restored", RESTORED_NODE_ID, topology, Security::Insecure);
-    Config { allow_memory_majority: true, ..config }
+    let secret = Secret::generate(&mut |bytes| bytes.fill(1));
+    Config {
+        allow_memory_majority: true,
+        session_secrets: Some(KeyRing::from_secret(secret)),
+        segment_bytes: 128 << 10,
+        command_bytes_max: 64 << 10,
+        ..config
+    }
 }
 
 /// Creates an environment with an empty in-memory disk, the given wall clock and no network.
@@ -242,27 +294,8 @@ pub(crate) fn restore_env(random_value: u64, clock: WallClock) -> Environment {
     }
 }
 
-/// Checks at the end of a run that each restored state contains exactly the completed commands up
-/// to its backup's index.
-pub(crate) fn check_at_end(observed: &Observations) {
-    for (index, state) in Restored::take().0 {
-        let completed = observed.completed.borrow();
-        for completed in completed.iter().filter(|it| !it.command.was_retried_late()) {
-            let Command { client, number, .. } = completed.command;
-            let command_index = completed.applied.index.0;
-            if state.has_applied(client, number) != (command_index <= index) && !has_violation() {
-                report!(
-                    BACKUP_STATE,
-                    "command {number} of client {client} is entry {command_index}, which does not match the \
-                     backup at {index}"
-                );
-            }
-        }
-    }
-}
-
-/// A clock that follows simulated time. The field is the wall clock reading at the start of the
-/// run.
+/// A wall clock that follows simulated time from the reading in the field. Its monotonic clock
+/// stands still, so that nothing expires before it has been compared with the models.
 #[derive(Clone, Copy)]
 pub(crate) struct WallClock(Duration);
 
@@ -276,7 +309,7 @@ impl WallClock {
 
 impl Clock for WallClock {
     fn now(&self) -> u64 {
-        now() / 1_000
+        1
     }
 
     fn wall_time(&self) -> Duration {
@@ -294,7 +327,7 @@ impl Entropy for Counter {
     }
 }
 
-/// A network on which every dial and listen fails.
+/// A network on which every dial fails, and no connection arrives.
 #[derive(Debug)]
 struct NoNetwork;
 
@@ -304,6 +337,12 @@ impl Network for NoNetwork {
     }
 
     fn listen(&self, _: &str) -> BoxFuture<'_, Listener> {
-        Box::pin(async { Err(io::ErrorKind::AddrNotAvailable.into()) })
+        Box::pin(async { Ok(Box::new(Self) as Listener) })
+    }
+}
+
+impl Accept for NoNetwork {
+    fn accept(&mut self) -> BoxFuture<'_, Stream> {
+        Box::pin(std::future::pending())
     }
 }

@@ -5,9 +5,12 @@
 //!   batch or none. (`outcomes` checks this, and that the replies are true and in order.)
 //! - A retry under the batch's idempotency key gets the same replies.
 
-use super::clients::NodeClient;
+use super::clients::{NodeClient, tolerate};
+use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::log_time::time_at;
 use crate::node_sim::checkers::outcomes::{REPLY_MATCHES, track_batch};
 use crate::node_sim::context::findings::{count_event, ensure};
+use crate::node_sim::context::limits;
 use crate::node_sim::plan::step::{BatchApi, Call, REPETITIONS_MAX};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
@@ -40,8 +43,8 @@ impl NodeClient {
                     self.retry_batch(call.at, commands, options, &applied).await;
                 }
             }
-            // A member may never have confirmed its capabilities, and a leadership may end.
-            Err(Error::OldMember { .. } | Error::NotLeader { .. }) => {}
+            Err(Error::OldMember { .. }) => Excuse::Unconfirmed.count(),
+            Err(Error::NotLeader { .. }) if api == BatchApi::Leadership => {}
             Err(error) => self.check_error(node.id(), &error),
         }
     }
@@ -55,10 +58,12 @@ impl NodeClient {
         first: &Applied<Vec<u64>>,
     ) {
         let Some(node) = self.member_after(member_id, 1).running() else { return };
-        let Ok(retry) = node.propose_batch_with(commands.clone(), options).await else { return };
+        let retry = node.propose_batch_with(commands.clone(), options).await;
+        let Some(retry) = tolerate(node.id(), retry) else { return };
         count_event("batches retried");
-        let is_late = commands.is_empty() || commands.iter().any(Command::was_retried_late);
-        ensure(retry == *first || is_late, REPLY_MATCHES, || {
+        let age = time_at(retry.index.0).saturating_sub(time_at(first.index.0));
+        let is_late = Duration::from_millis(age) >= limits::retention();
+        ensure(retry == *first || Excuse::RetentionOver.applies_if(is_late), REPLY_MATCHES, || {
             let (member, index) = (node.id(), first.index);
             format!("member {member} answered a retry of the batch at index {index} differently")
         });

@@ -8,17 +8,22 @@
 //! - A fenced command from a former owner is rejected. (`Register` compares the fencing tokens.)
 //! - A former owner cannot renew its claim once another holder has the key.
 //! - `Claim::keep_alive` returns before another member holds the key.
-//! - Every claim eventually ends.
+//! - Each grant, refusal, renewal and fenced command agrees with the model, to the millisecond.
+//! - A holder relies on 9/11 of the duration minus 2 ms, counted from before its request.
 
 use super::clients::{NodeClient, check_error};
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
+use crate::node_sim::checkers::log_time::{last_index, time_at};
 use crate::node_sim::checkers::outcomes::track;
+use crate::node_sim::checkers::system_model::{SystemModel, is_claim_valid};
 use crate::node_sim::context::findings::{
     action_count, count_event, ensure, has_violation, now, report,
 };
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
 use holm_runtime::{Node, ProposeOptions};
 use std::collections::BTreeSet;
@@ -27,7 +32,8 @@ use tokio::time::{Instant, sleep};
 
 const ONE_OWNER: &str = "claims have one owner";
 const FENCING: &str = "stale fencing tokens are rejected";
-const CLAIMS_EXPIRE: &str = "claims expire";
+const MODEL: &str = "claims match their model";
+const MARGIN: &str = "a holder allows for clock drift";
 
 /// The first register that fenced commands write to. No other command uses these registers.
 const FIRST_FENCED_REGISTER: u64 = 1_000;
@@ -37,7 +43,7 @@ const COMMANDS_MAX: u64 = 1_000;
 #[derive(Default)]
 struct Claims {
     keys: BTreeSet<u64>,
-    /// Granted claims that have not ended.
+    /// Granted claims that have not ended, each with `Holder::jumps`.
     held: Vec<(u64, Claim<Register>)>,
 }
 
@@ -77,6 +83,7 @@ impl NodeClient {
             node,
             key,
             ttl_millis,
+            jumps: 0,
             deadline: now() + duration,
             // Each request gets its own range of sequence numbers for its commands.
             number: number * COMMANDS_MAX,
@@ -95,6 +102,8 @@ struct Holder {
     node: Node<Register>,
     key: u64,
     ttl_millis: u64,
+    /// The number of clock jumps before the claim was requested.
+    jumps: u64,
     deadline: u64,
     /// The sequence number of the latest fenced command.
     number: u64,
@@ -112,7 +121,7 @@ impl Holder {
         // Register the claim, so that other holders can detect overlapping ownership.
         Claims::with(|claims| {
             claims.held.retain(|(_, claim)| claim.is_held());
-            claims.held.push((self.key, claim.clone()));
+            claims.held.push((self.jumps, claim.clone()));
         });
         if self.random.one_in(3) {
             self.work_while_kept(&claim).await;
@@ -138,6 +147,7 @@ impl Holder {
                 self.sleep_between(1_000, 5_000).await;
             }
             // The claim has expired locally, but its expiry may not be committed yet.
+            self.sleep_between(0, self.ttl_millis * 400).await;
             self.run_fenced(claim.fence(), None).await;
         }
         if let Some(successor) = self.wait_for_successor(&claim).await {
@@ -235,8 +245,8 @@ impl Holder {
     /// Tries to claim the key until it succeeds. Returns `None` if the deadline passes first.
     async fn acquire(&mut self) -> Option<Claim<Register>> {
         while self.should_continue() {
-            let ttl = Duration::from_millis(self.ttl_millis);
-            match self.node.claim(key_bytes(self.key), ttl).await {
+            self.jumps = action_count("jump");
+            match claim_checked(&self.node, self.key, self.ttl_millis).await {
                 Ok(claim) => return Some(claim),
                 Err(ClaimError::Taken { .. }) => count_event("claims refused"),
                 Err(error) => self.check_error(error),
@@ -250,7 +260,9 @@ impl Holder {
     fn check_error(&self, error: ClaimError) {
         match error {
             ClaimError::Node(error) => check_error(self.client, self.member, &error),
-            ClaimError::Full { .. } if limits::is_lowered("claims_max") => {}
+            ClaimError::Full { .. } if limits::is_lowered("claims_max") => {
+                Excuse::LimitReached.count()
+            }
             other => {
                 report!("expected errors", "a claim at member {} failed: {other}", self.member)
             }
@@ -271,14 +283,15 @@ impl Holder {
     fn check_sole_owner(&self, claim: &Claim<Register>) {
         let (key, token) = (self.key, claim.token());
         let other = Claims::with(|claims| {
-            let others =
-                claims.held.iter().filter(|(held, _)| *held == key).map(|(_, claim)| claim);
-            let mut others = others.filter(|other| other.token() != token && other.is_held());
-            others.next().map(|other| (other.member(), other.token()))
+            let others = claims.held.iter().filter(|(_, other)| other.key() == claim.key());
+            let mut others = others.filter(|(_, other)| other.token() != token && other.is_held());
+            others
+                .next()
+                .map(|(jumps, other)| (other.member(), other.token(), self.jumps.min(*jumps)))
         });
-        // A clock jump on the leader ends other members' claims early, so overlaps are then
-        // tolerated.
-        if let Some((member, other_token)) = other.filter(|_| action_count("jump") == 0) {
+        if let Some((member, other_token, jumps)) = other
+            && !Excuse::ClockDrift.applies_if(action_count("jump") > jumps)
+        {
             report!(
                 ONE_OWNER,
                 "member {} serves key {key} with claim {token}, and member {member} with \
@@ -293,11 +306,17 @@ impl Holder {
         // A renewal for less than the remaining time must not shorten the claim. The choice draws
         // no random number, so that recorded schedules keep their other draws.
         let is_short = claim.token().is_multiple_of(4);
+        let duration = if is_short { CLAIM_TIME_MIN } else { claim.duration() };
+        let duration = u64::try_from(duration.as_millis()).expect("claims are short");
+        let (index, start) = (last_index(), (self.node.clock().now(), claim.remaining()));
         let result =
             if is_short { claim.renew_for(CLAIM_TIME_MIN).await } else { claim.renew().await };
         match result {
-            Ok(()) => count_event("claims renewed"),
-            Err(ClaimError::Lost) => {}
+            Ok(()) => {
+                count_event("claims renewed");
+                check_extension(&self.node, claim, (index, start), duration);
+            }
+            Err(ClaimError::Lost) => check_validity(claim.token(), None),
             Err(error) => self.check_error(error),
         }
     }
@@ -308,6 +327,7 @@ impl Holder {
         match claim.release().await {
             Ok(()) => {
                 count_event("claims released");
+                check_validity(fence.token, None);
                 if self.run_fenced(&fence, None).await.is_some() {
                     report!(FENCING, "claim {} had an effect after its release", fence.token);
                 }
@@ -330,6 +350,7 @@ impl Holder {
         // Half of the writes also carry an idempotency key.
         let key = self.random.one_in(2).then(|| format!("claim {client} {number}").into());
         let options = ProposeOptions { key, timeout: None };
+        let is_refused_locally = claim.is_some_and(|claim| !claim.is_held());
         let proposal = async {
             match claim.filter(|_| options.key.is_none()) {
                 Some(claim) => claim.propose(command).await,
@@ -339,41 +360,78 @@ impl Holder {
         match track(self.member, (client, number), proposal).await {
             Ok(applied) => {
                 count_event("effects in a claim's name");
+                check_validity(fence.token, Some(applied.index.0));
                 return Some(applied.index.0);
             }
-            Err(ClaimError::Lost) => count_event("effects of late owners refused"),
+            Err(ClaimError::Lost) if is_refused_locally => {}
+            Err(ClaimError::Lost) => {
+                count_event("effects of late owners refused");
+                check_validity(fence.token, None);
+            }
             Err(error) => self.check_error(error),
         }
         None
     }
 }
 
-/// The maximum time for which an abandoned claim may block a key.
-const EXPIRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Claims a key, and compares the result with the model.
+async fn claim_checked(
+    node: &Node<Register>,
+    key: u64,
+    ttl_ms: u64,
+) -> Result<Claim<Register>, ClaimError> {
+    let before = (last_index(), (node.clock().now(), Duration::ZERO));
+    let result = node.claim(key_bytes(key), Duration::from_millis(ttl_ms)).await;
+    match result {
+        Ok(ref claim) => check_extension(node, claim, before, ttl_ms),
+        Err(ClaimError::Taken { member, token, left }) => {
+            let refusal = (member, token, u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+            ensure(SystemModel::with(|model| model.refusals.contains(&refusal)), MODEL, || {
+                format!("key {key} is wrongly reported as held by claim {token} for {left:?}")
+            });
+        }
+        Err(_) => {}
+    }
+    result
+}
 
-/// Checks at the end of a run that abandoned claims expire: every key that clients have used must
-/// become claimable within `EXPIRY_TIMEOUT`.
+/// Checks a grant or a renewal for `ttl_ms`. It was requested after the entry `index`, at the clock
+/// reading `start_ms`, when the claim had `previous` remaining.
+fn check_extension(
+    node: &Node<Register>,
+    claim: &Claim<Register>,
+    (index, (start_ms, previous)): (u64, (u64, Duration)),
+    ttl_ms: u64,
+) {
+    let (member, token) = (node.id(), claim.token());
+    let is_granted = SystemModel::with(|model| {
+        let mut expiries = model.grants.get(&token).into_iter().flat_map(|it| &it.expiries);
+        expiries.any(|(at, expiry)| *at > index && *expiry >= time_at(*at) + ttl_ms)
+    });
+    ensure(is_granted, MODEL, || format!("the log does not grant claim {token} for {ttl_ms} ms"));
+    let usable = Duration::from_millis(ttl_ms * 9 / 11 - 2).max(previous);
+    let expected = usable.saturating_sub(Duration::from_millis(node.clock().now() - start_ms));
+    let actual = claim.remaining();
+    ensure(actual == expected, MARGIN, || {
+        format!("member {member} relies on claim {token} for {actual:?} instead of {expected:?}")
+    });
+}
+
+/// Checks that a claim was valid at the entry where it was `used`, or else that it has ended.
+pub(super) fn check_validity(token: u64, used: Option<u64>) {
+    let index = used.unwrap_or_else(last_index);
+    ensure(is_claim_valid(token, index) == used.is_some(), MODEL, || {
+        let state = if used.is_some() { "valid" } else { "ended" };
+        format!("claim {token} wrongly counts as {state} at entry {index}")
+    });
+}
+
+/// Claims each key once more at the end of a run, which shows whether abandoned claims have ended.
 pub(crate) async fn check_at_end(members: &[Member]) {
     let Some(node) = configured(members).find_map(Member::running) else { return };
     for key in Claims::with(|claims| claims.keys.clone()) {
-        let deadline = Instant::now() + EXPIRY_TIMEOUT;
-        while !has_violation() {
-            let error = match node.claim(key_bytes(key), Duration::from_millis(100)).await {
-                Ok(claim) => {
-                    // If the release fails, the claim expires on its own.
-                    let _ = claim.release().await;
-                    break;
-                }
-                Err(error) => error,
-            };
-            if Instant::now() > deadline {
-                report!(
-                    CLAIMS_EXPIRE,
-                    "no one holds key {key}, but member {} can't claim it: {error}",
-                    node.id()
-                );
-            }
-            sleep(Duration::from_millis(50)).await;
+        if let Err(ClaimError::Node(error)) = claim_checked(&node, key, 100).await {
+            check_error(0, node.id(), &error);
         }
     }
 }

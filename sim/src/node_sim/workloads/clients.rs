@@ -6,20 +6,25 @@ use super::backups::CompletedCommand;
 use crate::checkers::linearizable;
 use crate::checkers::linearizable::{Handle, History, OperationKind};
 use crate::checkers::reads::ReadMethod;
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::compat::targets::CLIENTS;
 use crate::node_sim::action::Action;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::context::conditions::is_witness;
-use crate::node_sim::context::configurations;
-use crate::node_sim::context::findings::{count_event, has_violation, now, report, trace_event};
+use crate::node_sim::context::findings::{
+    count_event, ensure, has_violation, now, report, trace_event,
+};
+use crate::node_sim::context::{configurations, limits};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::{Call, Step};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use crate::trace::TraceEvent as Line;
-use holm_runtime::{Applied, Error, Index, ProposeOptions};
+use holm_runtime::handle::NodeInternals;
+use holm_runtime::{Applied, Error, Index, Node, ProposeOptions};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -58,8 +63,6 @@ pub(crate) struct NodeClient {
     members: Rc<Vec<Member>>,
     observations: Rc<Observations>,
     random: RefCell<Random>,
-    /// The highest log index at which this client has read the state.
-    last_read_index: Cell<u64>,
 }
 
 /// An operation in progress.
@@ -129,7 +132,6 @@ impl NodeClient {
                 observations: Rc::clone(observations),
                 // The offset keeps the clients' random streams apart from the run's other streams.
                 random: RefCell::new(Random::new(plan.settings.seed, 1_000_000 + id)),
-                last_read_index: Cell::new(0),
             }
         };
         plan.clients().into_iter().map(client).collect()
@@ -229,9 +231,11 @@ impl NodeClient {
             let member = self.member(member_id);
             if let Some(node) = member.running() {
                 let options = ProposeOptions { key: Some(key.clone().into()), timeout: None };
-                match node.propose_with(command.clone(), options).await {
+                let proposal = node.propose_with(command.clone(), options);
+                match timed(&node, proposal).await {
                     Ok(applied) => {
                         self.end_operation(operation, member.node, applied.reply);
+                        check_acknowledged(&node, &command, &applied).await;
                         self.observations.record_completed(command, Some(key), applied);
                         return;
                     }
@@ -250,7 +254,7 @@ impl NodeClient {
         let command = self.command(number, key, Change::Put(value));
         let request = Request { keyword: kind.keyword(), key, value, member_id: at };
         let operation = self.begin_operation(&request, command.change.operation(), None);
-        match outcomes::track(at, command.id(), node.propose(command)).await {
+        match outcomes::track(at, command.id(), timed(&node, node.propose(command))).await {
             Ok(applied) => {
                 count_event("plain proposals");
                 self.end_operation(operation, at, applied.reply);
@@ -304,12 +308,12 @@ impl NodeClient {
     }
 
     /// Reads a member's local state with `read_from`, and checks that the state is at least as new
-    /// as the last one that this client read.
+    /// as the latest commit, and is the state at the reported index.
     pub(super) async fn read_from_last_index(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
-        let min_index = self.last_read_index.get();
-        match node.read_from(Index(min_index), Register::applied).await {
+        let min_index = log_time::last_index();
+        match timed(&node, node.read_from(Index(min_index), Register::applied)).await {
             Ok(result) if result.index.0 < min_index => {
                 let (client, member, index) = (self.id, member.node, result.index);
                 report!(
@@ -320,7 +324,11 @@ impl NodeClient {
             }
             Ok(result) => {
                 count_event("reads from an index");
-                self.last_read_index.set(result.index.0);
+                let (index, actual) = (result.index.0, result.value);
+                let expected = outcomes::count_up_to(index);
+                ensure(actual == expected, "reads from an index", || {
+                    format!("member {member_id} has {actual} of {expected} commands at {index}")
+                });
             }
             Err(error) => self.check_error(member.node, &error),
         }
@@ -333,11 +341,17 @@ impl NodeClient {
         let is_lease_read = method == ReadMethod::Lease;
         let operation = self.begin_operation(&request, OperationKind::Read, Some(method));
         let register_id = request.key;
-        let query = move |register: &Register| register.value(register_id);
-        let read =
-            if is_lease_read { node.read_lease(query).await } else { node.read(query).await };
-        match read {
-            Ok(value) => {
+        let query = move |register: &Register| (register.value(register_id), register.applied());
+        let read = async {
+            if is_lease_read { node.read_lease(query).await } else { node.read(query).await }
+        };
+        // The history can reveal a stale read only if a missing write concerns the same register.
+        let required = operation.handles[0].as_ref().map_or(0, |_| outcomes::count_up_to(u64::MAX));
+        match timed(&node, read).await {
+            Ok((value, applied)) => {
+                ensure(applied >= required, "linearizability", || {
+                    format!("member {} reads {applied} of {required} earlier commands", node.id())
+                });
                 if is_lease_read {
                     count_event("reads by lease");
                 }
@@ -402,22 +416,62 @@ impl NodeClient {
     }
 }
 
-/// Reports a violation unless the error is one that a member may return to a client under faults.
-pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
-    match error {
-        Error::Unavailable { .. }
-        | Error::Unknown { .. }
-        | Error::Stopped { .. }
-        | Error::Busy { .. }
-        | Error::KeysFull { .. }
-        | Error::SessionsFull { .. }
-        | Error::SessionExpired
-        | Error::DiskFull => {
-            tracing::debug!(target: CLIENTS, client, member, %error, "not answered")
-        }
-        unexpected => report!(
-            "expected errors",
-            "member {member} responded to client {client} with: {unexpected}"
-        ),
+/// Checks the reply to a write, and that a local read on its member includes the write.
+async fn check_acknowledged(node: &Node<Register>, command: &Command, applied: &Applied<u64>) {
+    let id @ (client, number) = command.id();
+    if !command.was_retried_late() {
+        outcomes::check_result(node.id(), id, &Ok::<_, Error>(applied.clone()));
     }
+    let read = node.read_local(move |state| state.has_applied(client, number)).await;
+    ensure(tolerate(node.id(), read).is_none_or(|it| it.value), "read your writes", || {
+        format!("member {} lacks entry {}, which it has acknowledged", node.id(), applied.index)
+    });
+}
+
+/// Awaits a request outside the members' machines. The request must end by the handle's timeout,
+/// and must not fail with `Unavailable` earlier.
+pub(super) async fn timed<T>(
+    node: &Node<Register>,
+    request: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    const TIMER_RESOLUTION: Duration = Duration::from_millis(3);
+    let (start, reading, timeout) = (Instant::now(), node.clock().now(), node.request_timeout());
+    let (result, elapsed) = (request.await, start.elapsed());
+    // The member may also measure the timeout with its own clock.
+    let longest = elapsed.max(Duration::from_millis(node.clock().now() - reading));
+    let is_early =
+        longest + TIMER_RESOLUTION < timeout && matches!(result, Err(Error::Unavailable { .. }));
+    ensure(!is_early && elapsed <= timeout + TIMER_RESOLUTION, "requests time out on time", || {
+        format!("member {} ends a request after {elapsed:?} of {timeout:?}", node.id())
+    });
+    result
+}
+
+/// Returns the value of a request, or `None` after an error that [`check_error`] accepts.
+pub(super) fn tolerate<T>(member: u64, result: Result<T, Error>) -> Option<T> {
+    result.inspect_err(|error| check_error(0, member, error)).ok()
+}
+
+/// Reports a violation unless the error's documented cause can exist in this run.
+pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
+    let is_expected = match error {
+        Error::Unavailable { .. } | Error::Unknown { .. } => Excuse::Timeout.applies_if(true),
+        Error::Stopped { .. } => Excuse::MemberStopped.applies_if(true),
+        Error::DiskFull => Excuse::DiskFull.applies_if(true),
+        // The workloads reach these two limits at their real values.
+        Error::Busy { limit: "inbox_requests_max" | "backups_max" } => {
+            Excuse::LimitReached.applies_if(true)
+        }
+        Error::Busy { limit } | Error::KeysFull { limit } | Error::SessionsFull { limit } => {
+            Excuse::LimitReached.applies_if(limits::is_lowered(limit))
+        }
+        Error::SessionExpired => {
+            Excuse::RetentionOver.applies_if(limits::is_lowered("idempotency_retention"))
+        }
+        _ => false,
+    };
+    tracing::debug!(target: CLIENTS, client, member, %error, "not answered");
+    ensure(is_expected, "expected errors", || {
+        format!("member {member} responded to client {client} with: {error}")
+    });
 }

@@ -8,11 +8,12 @@
 
 use super::clients::{NodeClient, check_error};
 use crate::common::random::Random;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes::track;
 use crate::node_sim::context::cluster::first_index_of;
 use crate::node_sim::context::findings::{count_event, now, report};
 use crate::node_sim::world::register::{Change, Command, Register};
-use holm_runtime::{Error, Node, ProposeOptions, ReadResult};
+use holm_runtime::{Applied, Error, Node, ProposeOptions, ReadResult};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -23,8 +24,8 @@ const REGISTER: u64 = 999;
 const CLIENT_OFFSET: u64 = 100_000;
 /// The number of command numbers that are reserved for one job.
 const COMMANDS_MAX: u64 = 1_000;
-/// Longer than any pause of a machine.
-const ENDED_TIMEOUT: Duration = Duration::from_secs(10);
+/// The status may lag by a tick.
+const ENDED_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl NodeClient {
     /// Runs a job on a member for `duration` microseconds.
@@ -64,10 +65,15 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
             }
         };
         match track(node.id(), (client, number), proposal).await {
+            Ok(Applied { index, .. }) if log_time::term_at(index.0) != Some(term) => {
+                report!(NAME, "entry {index} is not of term {term}, whose leadership proposed it");
+            }
             Ok(_) => count_event("commands of leaders' jobs"),
             Err(Error::NotLeader { .. }) => {
                 count_event("commands of deposed leaders refused");
-                if timeout(ENDED_TIMEOUT, leadership.ended()).await.is_err() {
+                // A pause of the machine may use up the first timeout.
+                let has_ended = async || timeout(ENDED_TIMEOUT, leadership.ended()).await.is_ok();
+                if !has_ended().await && !has_ended().await {
                     report!(NAME, "the leadership of term {term} never ended");
                 }
                 return;

@@ -7,14 +7,17 @@
 //! - A member reports the secrets that it was given.
 //! - A member that was shut down says so, and accepts no further request.
 
-use super::clients::NodeClient;
+use super::clients::{NodeClient, tolerate};
 use super::server_calls::{check_record, check_remote_calls};
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::action::Class;
+use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{action_count, count_event, ensure, event_count, report};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::SHUTDOWNS;
 use crate::node_sim::world::register::Register;
 use holm_raft_core::MemberRole;
@@ -119,6 +122,20 @@ impl NodeClient {
     }
 }
 
+/// Inspects the cluster at the end of a run, and checks that the witness refuses a read.
+pub(super) async fn check_at_end(members: &[Member]) {
+    if let Some(node) = configured(members).find_map(Member::running) {
+        tolerate(node.id(), inspect_cluster(&node).await);
+    }
+    let witness = members.iter().find(|member| is_witness(member.node));
+    if let Some(node) = witness.and_then(|member| member.host.state.handle()) {
+        let error = with_node!(node, node => node.read_local(|_| ()).await.err());
+        ensure(error == Some(Error::Witness), "a witness serves no data", || {
+            "the witness does not refuse a read".to_owned()
+        });
+    }
+}
+
 /// Checks the member list, the placement, the epoch and the version.
 async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
     let (id, min_index) = (node.id(), configurations::latest_committed().index);
@@ -169,8 +186,8 @@ async fn check_stale_change(node: &Node<Register>) {
     let Some(stale) = committed.index.checked_sub(1).filter(|_| is_voter) else { return };
     let options = ChangeOptions { expect: Some(Index(stale)), ..ChangeOptions::default() };
     let result = node.change_members_with(Change::Demote { node: id }, options).await;
-    // A repeated attempt succeeds if an operator has made the same change meanwhile.
-    ensure(result.is_err() || action_count("demote") > 0, "a stale change is refused", || {
+    let holds = result.is_err() || Excuse::SameChange.applies_if(action_count("demote") > 0);
+    ensure(holds, "a stale change is refused", || {
         let current = committed.index;
         format!("member {id} was demoted under configuration {stale}, although {current} is newer")
     });
@@ -178,6 +195,9 @@ async fn check_stale_change(node: &Node<Register>) {
 
 async fn check_shutdown<S: StateMachine>(node: &Node<S>) {
     let (id, stop) = (node.id(), node.shutdown().await);
+    ensure(node.status_now().stopped.is_some(), SHUTDOWN, || {
+        format!("member {id} is still running after its shutdown")
+    });
     // A removal or a disk fault may stop the member first, and `process` checks the reason.
     let reported: Stop = node.stopped().await;
     ensure(reported.to_string() == stop.to_string(), SHUTDOWN, || {

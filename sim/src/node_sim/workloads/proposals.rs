@@ -6,12 +6,14 @@
 //!   leader. (`Register` checks this.)
 //! - Each result is true. (`outcomes` checks this.)
 //! - A proposal that has ended no longer counts as pending.
+//! - A proposal with an idempotency key is retried if it is lost with its connection.
 
-use super::clients::{NodeClient, check_error};
+use super::clients::{NodeClient, check_error, timed, tolerate};
 use crate::node_sim::checkers::outcomes::{is_applied, track};
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::plan::step::{Call, CallKind, REPETITIONS_MAX};
-use crate::node_sim::world::member::Member;
+use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::network::{ConnectionFailure, Net};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Applied, Client, Error, Node, ProposeOptions};
 use std::future::poll_fn;
@@ -92,7 +94,8 @@ impl Proposer {
         let proposal = track(member, id, async {
             match (&self, limit) {
                 (Self::Node(node), Limit::Timeout(duration)) => {
-                    node.with_request_timeout(duration).propose(command).await
+                    let node = node.with_request_timeout(duration);
+                    timed(&node, node.propose(command)).await
                 }
                 (Self::Node(node), Limit::Overload) => propose_overloaded(node, command).await,
                 (Self::Node(node), _) => node.propose(command).await,
@@ -147,4 +150,31 @@ pub(super) async fn check_at_end(members: &[Member]) {
             });
         }
     }
+}
+
+/// Resets a follower's connection to its leader while a proposal with an idempotency key is in
+/// flight. No election follows, so only the follower's own retry can complete the proposal.
+pub(super) async fn check_disconnection(net: &Net, members: &[Member]) {
+    let follower = configured(members).filter_map(Member::running).find_map(|node| {
+        let status = node.status_now();
+        let leader = status.members.iter().find(|peer| Some(peer.node) == status.leader)?;
+        leader.route().is_direct().then_some((node, leader.node))
+    });
+    let Some((node, leader)) = follower else { return };
+    let (member, command) = (node.id(), Command::new((0, u64::MAX), REGISTER, Change::Put(0)));
+    let timeout = Some(node.request_timeout() * 5);
+    let options = ProposeOptions { key: Some("disconnection".into()), timeout };
+    net.cut(member, leader);
+    let reset = async {
+        sleep(5 * INTERVAL).await;
+        net.fail(member, leader, ConnectionFailure::Reset);
+        net.heal(member, leader);
+    };
+    let start = tokio::time::Instant::now();
+    let proposal = track(member, command.id(), node.propose_with(command, options));
+    tolerate(member, tokio::join!(biased; proposal, reset).0);
+    // A fast clock ends the wait up to 10% early.
+    ensure(Some(start.elapsed() * 11 / 10) < timeout, "a lost proposal is retried", || {
+        format!("a proposal at member {member} timed out after a reset of its link to {leader}")
+    });
 }

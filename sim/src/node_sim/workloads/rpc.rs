@@ -6,6 +6,7 @@
 //! - The caller gets the response to its own call.
 
 use super::clients::NodeClient;
+use crate::common::excuse::Excuse;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::plan::step::Call;
@@ -33,7 +34,9 @@ impl RunState for Calls {}
 /// Records that a call was delivered or refused, and checks that neither has happened before.
 fn settle(request: &str, outcome: &'static str) {
     let earlier = Calls::with(|calls| calls.settled.insert(request.to_owned(), outcome));
-    if let Some(earlier) = earlier.filter(|_| !Calls::with(|calls| calls.may_repeat)) {
+    if let Some(earlier) = earlier
+        && !Excuse::InsecureRelay.applies_if(Calls::with(|calls| calls.may_repeat))
+    {
         report!(NAME, "{request} was {earlier}, and then {outcome}");
     }
 }
@@ -79,7 +82,7 @@ async fn send(node: Node<Register>, to: u64, request: String) {
             count_event("calls refused");
             settle(&request, "refused");
         }
-        Err(_) => {}
+        Err(_) => Excuse::Timeout.count(),
     }
 }
 

@@ -4,6 +4,8 @@
 //! - A remote status comes from the member that was asked.
 //! - A record keeps its first value, which only the key that encrypted it can decrypt.
 
+use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::log_time::{last_index, time_at};
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::limits;
 use crate::node_sim::world::register::Register;
@@ -17,7 +19,9 @@ const RECORDS: &str = "records are written once";
 /// Requests the status and a snapshot of the member `other`. Any fault may make the request fail.
 pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     let id = node.id();
-    let Ok((status, _)) = node.remote_status(other, Duration::from_secs(1)).await else { return };
+    let Ok((status, _)) = node.remote_status(other, Duration::from_secs(1)).await else {
+        return Excuse::Timeout.count();
+    };
     ensure(status.node == other, REMOTE, || {
         format!("member {id} asked member {other}, but got the status of member {}", status.node)
     });
@@ -36,13 +40,16 @@ pub(super) async fn check_record(node: &Node<Register>, operation: u64) -> Resul
     ensure(plaintexts == [Some(b"first".to_vec()), None], RECORDS, || {
         format!("member {id} does not decrypt record {operation} with exactly its own key")
     });
+    let start = time_at(last_index());
     for value in [&first[..], b"second"] {
         let stored = node.put_record_if_absent(&[&name], value).await?;
         let is_first = stored == first && node.record(&[&name]).is_none_or(|it| it == first);
-        // A record expires after the retention, which some seeds shorten to seconds.
-        ensure(is_first || limits::retention() < Duration::from_secs(60), RECORDS, || {
-            format!("member {id} has replaced the value of record {operation}")
-        });
+        let age = Duration::from_millis(time_at(last_index()) - start);
+        ensure(
+            is_first || Excuse::RetentionOver.applies_if(age >= limits::retention()),
+            RECORDS,
+            || format!("member {id} has replaced the value of record {operation}"),
+        );
     }
     count_event("records written");
     Ok(())

@@ -2,9 +2,11 @@
 //! other checkers then show that compaction loses nothing, whatever fault follows.
 //!
 //! Invariant: the reported snapshot includes every entry that the member had applied before the
-//! request. After a complete compaction, it includes every command that any client saw completed.
+//! request. After a complete compaction, it includes every entry that any member had applied.
 
 use super::clients::NodeClient;
+use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::world::any_node::with_node;
 use std::time::Duration;
@@ -18,8 +20,7 @@ impl NodeClient {
     pub(crate) async fn request_snapshot(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.any_node() else { return };
-        let (applied, completed) =
-            (node.status().borrow().applied, self.observations().highest_index());
+        let (applied, completed) = (node.status().borrow().applied, log_time::last_index());
         match with_node!(node, node => tokio::time::timeout(TIMEOUT, node.snapshot()).await) {
             Ok(Ok(report)) => {
                 count_event("snapshots on request");
@@ -33,7 +34,7 @@ impl NodeClient {
                 }
             }
             Ok(Err(error)) => self.check_error(member.node, &error),
-            Err(_) => count_event("snapshot requests abandoned"),
+            Err(_) => Excuse::SlowMaintenance.count(),
         }
     }
 }

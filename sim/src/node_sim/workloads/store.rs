@@ -18,8 +18,11 @@ mod write;
 
 pub(super) use reads::check_restored;
 
-use super::clients::NodeClient;
+use super::claims::check_validity;
+use super::clients::{NodeClient, check_error, tolerate};
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes::{NO_EFFECT, ProposalError, REPLY_MATCHES};
 use crate::node_sim::context::conditions::store_bytes_max;
 use crate::node_sim::context::findings::{
@@ -43,9 +46,8 @@ const EXPIRY: &str = "store keys expire on time";
 
 /// The number of attempts of a write with an idempotency key.
 const ATTEMPTS_MAX: u32 = 4;
-/// The TTL of the key in the final check, and the time within which that key must expire.
-const PROBE_TTL: Duration = Duration::from_millis(200);
-const EXPIRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The TTL of the key in the final check.
+const PROBE_TTL: Duration = Duration::from_secs(1);
 
 /// The checker's state in a run that uses the store.
 #[derive(Default)]
@@ -101,12 +103,11 @@ impl Checker {
         let (Some(first), Some(last)) = (counts.effects.first(), counts.effects.last()) else {
             return;
         };
-        // Holm guarantees nothing for a retry after the retention.
         let is_late = Duration::from_millis(last.1 - first.1) >= limits::retention();
         let may_repeat = counts.has_idempotency_key && is_late;
         let (effects, allowed) = (counts.effects.len(), counts.allowed);
         let checker = if allowed == 0 { NO_EFFECT } else { "exactly once" };
-        ensure(effects <= allowed || may_repeat, checker, || {
+        ensure(effects <= allowed || Excuse::RetentionOver.applies_if(may_repeat), checker, || {
             format!(
                 "{write} has {effects} effects, the last at index {}, but only {allowed} such \
                  requests may take effect",
@@ -245,6 +246,9 @@ impl NodeClient {
                 Ok(applied) => {
                     count_event("store writes");
                     check_reply(node.id(), write, &applied, min_index);
+                    if let Some(fence) = &method.fence {
+                        check_validity(fence.token, Some(applied.index.0));
+                    }
                     if let Some(from) = applied_before.filter(|_| !is_uncertain) {
                         self.check_admission(node.id(), write, from..applied.index.0);
                     }
@@ -277,9 +281,14 @@ impl NodeClient {
                 });
             }
             Error::TooLarge { bytes, limit, .. } if bytes > limit => {}
-            Error::ClaimOver if method.fence.is_some() => count_event("store writes fenced off"),
-            // A member may never have confirmed its capabilities.
-            Error::OldMember { .. } => return self.should_continue(),
+            Error::ClaimOver if let Some(fence) = &method.fence => {
+                count_event("store writes fenced off");
+                check_validity(fence.token, None);
+            }
+            Error::OldMember { .. } => {
+                Excuse::Unconfirmed.count();
+                return self.should_continue();
+            }
             _ => {
                 self.check_error(member, error);
                 return self.should_continue();
@@ -357,21 +366,22 @@ async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
     transaction.change.put.insert(generate::PROBE_KEY.to_owned(), put);
     let (write, started_at) = (Write::Transaction(transaction), Instant::now());
     Checker::with(|checker| checker.update(&write, |counts| counts.allowed += 1));
-    // A full store rejects the key.
-    let Ok(applied) = propose(writer, &write, Method::default()).await else { return };
+    let applied = match propose(writer, &write, Method::default()).await {
+        Ok(applied) => applied,
+        Err(Error::StoreFull { .. }) => return Excuse::LimitReached.count(),
+        Err(error) => return check_error(0, writer.id(), &error),
+    };
+    log_time::expect_expiry(applied.index, PROBE_TTL);
     let Response::Applied { revision, .. } = applied.reply else { return };
     let is_gone = move |store: &Store| {
         (store.revision() >= revision && store.get(generate::PROBE_KEY).is_none()).then_some(())
     };
-    let Ok(mut watch) = node.watch(is_gone) else { return };
-    let result = timeout(EXPIRY_TIMEOUT, watch.next()).await;
+    let Some(mut watch) = tolerate(node.id(), node.watch(is_gone)) else { return };
+    let result = timeout(node.request_timeout() * 5, watch.next()).await;
     let (key, age) = (Quoted(generate::PROBE_KEY), started_at.elapsed());
-    let state = match result {
-        // A clock runs at most 10% fast, and log time has whole milliseconds.
-        Ok(Some(())) if age * 12 / 10 < PROBE_TTL => "has removed",
-        Ok(_) => return count_event("store keys that expired while idle"),
-        Err(_) => "still has",
-    };
-    let member = node.id();
-    report!(EXPIRY, "member {member} {state} {key} after {age:?} of {PROBE_TTL:?}");
+    count_event("store keys that expired while idle");
+    // The model and `log_time` check the exact time.
+    ensure(result.is_ok(), EXPIRY, || {
+        format!("member {} still has {key} after {age:?}", node.id())
+    });
 }

@@ -2,43 +2,29 @@
 //! Several clients share each ticket. Each retries until it gets a response, and then presents the
 //! ticket once more.
 //!
-//! A [`Ledger`] of the responses checks the invariants:
-//! - A ticket has at most one consumer, which always gets the same response.
-//! - An unused ticket is not rejected before it expires.
-//! - After its first rejection or its expiry, a ticket is rejected for every new consumer.
+//! Invariant: the first consumer in the log gets the payload, also on each retry, if and only if
+//! its entry lies within the TTL. All other consumers are refused.
 
 use super::clients::NodeClient;
-use crate::node_sim::context::findings::{
-    action_count, count_event, has_violation, now, report, report_violation,
-};
+use crate::checkers::describe;
+use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::system_model::SystemModel;
+use crate::node_sim::context::findings::{count_event, ensure, has_violation, report};
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::plan::step::Call;
-use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::Register;
+use holm_runtime::Node;
 use holm_runtime::session::{TicketError, Tickets};
-use holm_runtime::{Error, Node};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::sleep;
 
 const NAME: &str = "tickets are consumed once";
+const EXPIRY: &str = "tickets expire on time";
 
-/// The observed history of one ticket.
-struct Ticket {
-    text: Rc<str>,
-    /// The time at which the ticket was requested, in microseconds.
-    requested_at: u64,
-    ttl_millis: u64,
-    /// The time at which each client first presented the ticket.
-    presented: BTreeMap<u64, u64>,
-    consumer: Option<u64>,
-    /// The time at which the ticket was first rejected.
-    refused: Option<u64>,
-}
-
+/// The text and the TTL in milliseconds of each issued ticket, by its number.
 #[derive(Default)]
-struct Ledger(BTreeMap<u64, Ticket>);
+struct Ledger(BTreeMap<u64, (Rc<str>, u64)>);
 
 impl RunState for Ledger {}
 
@@ -62,7 +48,6 @@ impl NodeClient {
         while self.should_continue() {
             let member = self.member(member_id);
             if let Some(node) = member.running() {
-                let requested_at = now();
                 let (ttl, payload) = (Duration::from_millis(ttl_millis), ticket.to_le_bytes());
                 match tickets_of(&node).issue(ttl, &payload).await {
                     Ok(issued) => {
@@ -70,14 +55,14 @@ impl NodeClient {
                         // In the trace, 1 means success.
                         self.trace_response(operation, 1);
                         let text = issued.reveal().as_str().into();
-                        let (presented, consumer, refused) = (BTreeMap::new(), None, None);
-                        let record =
-                            Ticket { text, requested_at, ttl_millis, presented, consumer, refused };
+                        let record = (text, ttl_millis);
                         Ledger::with(|Ledger(ledger)| _ = ledger.entry(ticket).or_insert(record));
                         return;
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
-                    Err(TicketError::Full { .. }) if limits::is_lowered("tickets_max") => return,
+                    Err(TicketError::Full { .. }) if limits::is_lowered("tickets_max") => {
+                        return Excuse::LimitReached.count();
+                    }
                     Err(other) => report!(
                         "expected errors",
                         "member {} issues no ticket: {other}",
@@ -93,7 +78,7 @@ impl NodeClient {
     /// tries again at a random member. `present_with_retries` checks each response; this function
     /// only counts repeated responses for coverage.
     pub(crate) async fn present(&self, ticket: u64, member_id: u64) {
-        let text = Ledger::with(|Ledger(ledger)| Some(Rc::clone(&ledger.get(&ticket)?.text)));
+        let text = Ledger::with(|Ledger(ledger)| Some(Rc::clone(&ledger.get(&ticket)?.0)));
         let Some(text) = text else { return };
         let first = self.present_with_retries(ticket, &text, member_id).await;
         let member_id = self.back_off_and_pick_member().await;
@@ -113,7 +98,6 @@ impl NodeClient {
     ) -> Option<TicketResponse> {
         // In the trace, the response is 1 if the ticket was consumed, and 0 if it was refused.
         let operation = self.trace_request("present", ticket, self.id(), member_id);
-        record_presented(ticket, self.id());
         while !has_violation() {
             let member = self.member(member_id);
             if let Some(node) = member.running() {
@@ -121,12 +105,12 @@ impl NodeClient {
                 match tickets_of(&node).consume(text, &consumer).await {
                     Ok(payload) => {
                         self.trace_response(operation, 1);
-                        record_consumed(ticket, self.id(), &payload);
+                        check_response(ticket, self.id(), Some(&payload));
                         return Some(TicketResponse::Consumed);
                     }
                     Err(TicketError::Refused) => {
                         self.trace_response(operation, 0);
-                        record_refused(ticket, self.id());
+                        check_response(ticket, self.id(), None);
                         return Some(TicketResponse::Refused);
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
@@ -152,7 +136,10 @@ impl NodeClient {
         let result = race_withdrawal(&node.tickets(&purpose), &other.tickets(&purpose)).await;
         self.trace_response(operation, u64::from(result.is_ok()));
         match result {
-            Ok(None) | Err(TicketError::Full { .. }) => {}
+            Ok(None) => {}
+            Err(TicketError::Full { .. }) if limits::is_lowered("tickets_max") => {
+                Excuse::LimitReached.count()
+            }
             Ok(Some(problem)) => {
                 let (issuer, other) = (node.id(), other.id());
                 let ticket =
@@ -191,100 +178,26 @@ async fn race_withdrawal(
         .then(|| format!("counts {before} times before its use, and {after} times afterwards")))
 }
 
-fn record_presented(ticket: u64, consumer: u64) {
-    with_ticket(ticket, |record| _ = record.presented.entry(consumer).or_insert_with(now));
-}
-
-/// Records that a client consumed a ticket. Checks the payload, that no other client consumed the
-/// ticket, and that it was not rejected before this client first presented it.
-fn record_consumed(ticket: u64, consumer: u64, payload: &[u8]) {
-    count_event("tickets consumed");
-    with_ticket(ticket, |record| {
-        let first = *record.consumer.get_or_insert(consumer);
-        let presented_at = record.presented.get(&consumer).copied().unwrap_or(0);
-        if payload != ticket.to_le_bytes() {
-            report!(NAME, "client {consumer} gets the wrong payload for ticket {ticket}");
-        } else if first != consumer {
-            report!(NAME, "ticket {ticket} was consumed by client {first}, and by {consumer}");
-        } else if record.refused.is_some_and(|refused| refused < presented_at) {
-            report!(NAME, "client {consumer} consumed ticket {ticket} after a refusal");
-        }
-    });
-}
-
-/// Records that a ticket was rejected, and checks that this client had not consumed it earlier.
-fn record_refused(ticket: u64, consumer: u64) {
-    count_event("tickets refused");
-    with_ticket(ticket, |record| {
-        record.refused.get_or_insert_with(now);
-        if record.consumer == Some(consumer) {
-            report!(NAME, "client {consumer} consumed ticket {ticket}, but is now refused");
-        }
-    });
-}
-
-/// Updates the ledger entry of a ticket, if the ticket has been issued.
-fn with_ticket(ticket: u64, change: impl FnOnce(&mut Ticket)) {
-    Ledger::with(|Ledger(ledger)| {
-        if let Some(record) = ledger.get_mut(&ticket) {
-            change(record);
-        }
-    });
-}
-
-/// Checks at the end of a run that no unused ticket was rejected before its TTL, and that tickets
-/// do expire.
-pub(crate) async fn check_at_end(members: &[Member]) {
-    // Tickets expire by log time, which runs at most 10% fast unless a clock jumps.
-    let clock_jumped = action_count("jump") > 0;
-    let violation = Ledger::with(|Ledger(ledger)| {
-        ledger.iter().find_map(|(ticket, record)| {
-            let age = record.refused?.saturating_sub(record.requested_at);
-            let is_early = record.consumer.is_none() && age * 11 / 10 < record.ttl_millis * 1_000;
-            is_early.then(|| format!("unused ticket {ticket} was refused after only {age} us"))
+/// Compares the payload that a consumer got, or its refusal, with the model.
+fn check_response(ticket: u64, consumer: u64, payload: Option<&[u8]>) {
+    count_event(if payload.is_some() { "tickets consumed" } else { "tickets refused" });
+    let (own_payload, ttl) = (ticket.to_le_bytes(), Ledger::with(|Ledger(all)| all[&ticket].1));
+    let age_if_first = SystemModel::with(|model| {
+        model.tickets.values().filter(|it| it.payload == own_payload).find_map(|it| {
+            let (time, first) = it.first_use.as_ref()?;
+            (*first == consumer.to_le_bytes()).then(|| time - it.issued_at)
         })
     });
-    match violation {
-        Some(message) if !clock_jumped => report_violation("tickets expire on time", message),
-        _ => {}
+    let has_expired = age_if_first.is_some_and(|age| age >= ttl);
+    if has_expired {
+        count_event("tickets that expired");
     }
-    let has_tickets = Ledger::with(|Ledger(ledger)| !ledger.is_empty());
-    if has_tickets && !has_violation() {
-        check_expiry(members).await;
-    }
-}
-
-/// The TTL of the ticket in the expiry check.
-const SHORT_TTL: Duration = Duration::from_secs(1);
-/// The time after which the expiry check presents its ticket.
-const EXPIRY_WAIT: Duration = Duration::from_secs(2);
-
-/// Issues a ticket, waits until it has expired, and checks that it is rejected. Gives no verdict if
-/// the term changed in between.
-async fn check_expiry(members: &[Member]) {
-    let mut nodes = configured(members).filter_map(Member::running);
-    let Some(node) = nodes.next() else { return };
-    let term = |node: &Node<Register>| node.status().borrow().term;
-    let initial_term = term(&node);
-    // The payload and the consumer's name (both "late") are arbitrary.
-    let Ok(ticket) = tickets_of(&node).issue(SHORT_TTL, b"late").await else { return };
-    sleep(EXPIRY_WAIT).await;
-    let other_node = nodes.last().unwrap_or_else(|| node.clone());
-    let response = tickets_of(&other_node).consume(&ticket.reveal(), b"late").await;
-    if initial_term != term(&node) {
-        return;
-    }
-    match response {
-        Err(TicketError::Refused) => count_event("tickets that expired"),
-        Err(TicketError::Node(Error::Unknown { .. } | Error::Unavailable { .. })) => {}
-        other => {
-            let result =
-                other.map_or_else(|it| format!("fails with `{it}`"), |_| "is valid".into());
-            report!(
-                "tickets expire on time",
-                "after {EXPIRY_WAIT:?}, a ticket with a TTL of {SHORT_TTL:?} {result} at member {}",
-                other_node.id()
-            );
-        }
-    }
+    let expected = age_if_first.filter(|_| !has_expired).map(|_| &own_payload[..]);
+    ensure(payload == expected, if has_expired { EXPIRY } else { NAME }, || {
+        let actual =
+            payload.map_or("is refused".into(), |it| format!("gets {}", describe::bytes(it)));
+        let first = age_if_first.map(|age| format!("it came first, after {age} of {ttl} ms"));
+        let first = describe::or_else(first, "another client came first");
+        format!("client {consumer} {actual} for ticket {ticket}, although {first}")
+    });
 }

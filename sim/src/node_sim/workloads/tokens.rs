@@ -8,6 +8,7 @@
 //! - After a linearizable read, no member opens a token that was revoked earlier.
 
 use super::clients::NodeClient;
+use crate::common::excuse::Excuse;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
@@ -57,8 +58,18 @@ struct Tokens(BTreeMap<u64, ClientTokens>);
 
 impl RunState for Tokens {}
 
+/// The first token that was sealed in the run.
+#[derive(Default)]
+struct FirstToken(Option<String>);
+
+impl RunState for FirstToken {}
+
+pub(super) fn first_token() -> Option<String> {
+    FirstToken::with(|FirstToken(token)| token.clone())
+}
+
 /// Returns session options under which keys rotate during a run but sessions never expire.
-fn options() -> SessionOptions {
+pub(super) fn options() -> SessionOptions {
     let hour = Duration::from_secs(3_600);
     SessionOptions {
         life: hour,
@@ -273,6 +284,7 @@ impl MemberSessions<'_> {
     fn seal(&self, subject: &[u8], value: u64) -> Option<Session> {
         let token = self.sessions.sealer().seal_for(subject, &value).ok()?;
         count_event("sessions sealed");
+        FirstToken::with(|FirstToken(first)| _ = first.get_or_insert_with(|| token.clone()));
         Some(Session { token, value })
     }
 
@@ -289,9 +301,17 @@ impl MemberSessions<'_> {
             Ok(opened) => OpenResult::Opened(opened.state),
             // A member that gets no response from a leader rejects the token after the request
             // timeout.
-            Err(_) if start.elapsed() >= self.member.request_timeout() => OpenResult::Inconclusive,
-            Err(_) if limits::overload_count() > overloads => OpenResult::Inconclusive,
-            Err(_) if !self.serves_reads().await => OpenResult::Inconclusive,
+            Err(_)
+                if Excuse::Timeout.applies_if(start.elapsed() >= self.member.request_timeout()) =>
+            {
+                OpenResult::Inconclusive
+            }
+            Err(_) if Excuse::LimitReached.applies_if(limits::overload_count() > overloads) => {
+                OpenResult::Inconclusive
+            }
+            Err(_) if Excuse::MemberStopped.applies_if(!self.serves_reads().await) => {
+                OpenResult::Inconclusive
+            }
             Err(_) => OpenResult::Refused,
         }
     }
@@ -358,9 +378,11 @@ pub(crate) async fn check_at_end(members: &[Member]) {
     let (Ok(sessions), Ok(_)) =
         (node.sessions(options()).await, node.session_keys().rotate().await)
     else {
-        return;
+        return Excuse::Timeout.count();
     };
-    let Ok(token) = sessions.sealer().seal(&0_u64) else { return };
+    let Ok(token) = sessions.sealer().seal(&0_u64) else {
+        return report!(VALID_ACCEPTED, "member {} can't seal with its new key", node.id());
+    };
     let current_sessions = all_tokens.into_values().filter_map(|tokens| tokens.session);
     let tokens: Vec<(String, u64)> = [(token, 0)]
         .into_iter()

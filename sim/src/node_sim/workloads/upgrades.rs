@@ -5,9 +5,10 @@
 //!   is applied before the version that it needs. (`Register` checks both.)
 //! - A verification never reports a difference, whatever faults occur meanwhile.
 
-use super::clients::{NodeClient, check_error};
+use super::clients::{NodeClient, check_error, tolerate};
+use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::outcomes::track;
-use crate::node_sim::context::findings::{count_event, report_violation};
+use crate::node_sim::context::findings::{count_event, ensure, report_violation};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Error, Node, StateMachine, Verdict};
@@ -48,7 +49,7 @@ impl NodeClient {
                     }
                 }
                 Ok(Err(error)) => check_error(client, member_id, &error),
-                Err(_) => {}
+                Err(_) => Excuse::Timeout.count(),
             }
         };
         let _ = member.host.spawn(verify).await;
@@ -67,7 +68,20 @@ async fn use_version(node: Node<Register>, client: u64, number: u64) {
         Err(error) => Err(error),
     };
     match result {
-        Ok(()) | Err(Error::NotUpgraded { .. }) => {}
+        Ok(()) => {
+            let reached = tolerate(node.id(), node.read(Register::version).await);
+            ensure(
+                reached.is_none_or(|it| it >= version),
+                "versions rise once and in order",
+                || {
+                    format!(
+                        "member {} has not reached version {version} after raising it",
+                        node.id()
+                    )
+                },
+            );
+        }
+        Err(Error::NotUpgraded { .. }) => Excuse::Unconfirmed.count(),
         Err(error) => check_error(client, node.id(), &error),
     }
 }

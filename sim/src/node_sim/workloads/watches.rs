@@ -2,12 +2,14 @@
 //! member's changes must make the mirror equal to that member's table, regardless of which members
 //! served earlier updates and of any kills, partitions or installed snapshots in between.
 
-use super::clients::{NodeClient, Observations};
+use super::clients::{NodeClient, Observations, tolerate};
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
 };
+use crate::node_sim::context::limits;
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Latest, Register};
@@ -93,7 +95,7 @@ impl NodeClient {
             let count = register.applied();
             (last.replace(count) != Some(count) && sender.send(count).is_ok()).then_some(count)
         };
-        let Ok(mut watch) = node.watch(select) else { return };
+        let Some(mut watch) = tolerate(node.id(), node.watch(select)) else { return };
         let (operation, mut previous) = (self.trace_call(call), None);
         for _ in 0..call.value {
             let limit = Duration::from_millis([0, 1, 50, 50][(self.next_random() % 4) as usize]);
@@ -127,7 +129,7 @@ impl Mirror {
     async fn poll(&mut self, node: &Node<Register>, member_id: u64, acknowledged: u64) {
         let revision = self.revision;
         let watch = node.watch(move |register: &Register| Update::since(register, revision));
-        let Ok(mut watch) = watch else { return };
+        let Some(mut watch) = tolerate(member_id, watch) else { return };
         match timeout(WATCH_TIMEOUT, watch.next()).await {
             Ok(Some(update)) => self.apply(update, member_id),
             // The member has stopped.
@@ -153,8 +155,8 @@ impl Mirror {
         let revision = self.revision;
         let query =
             move |register: &Register| (register.applied(), Update::since(register, revision));
-        let Ok(ReadResult { value: (applied, update), .. }) =
-            node.read_with(confirmation(), query).await
+        let Some(ReadResult { value: (applied, update), .. }) =
+            tolerate(member_id, node.read_with(confirmation(), query).await)
         else {
             return;
         };
@@ -185,7 +187,14 @@ impl Mirror {
                 }
             }
         } else {
-            // The member no longer has the changes, so copy its whole table.
+            let may_evict =
+                ["tombstones_max", "tombstone_bytes_max"].into_iter().any(limits::is_lowered);
+            // A restored cluster has no changes since revision 0.
+            ensure(
+                self.revision == 0 || Excuse::TombstonesEvicted.applies_if(may_evict),
+                MIRROR_MATCHES,
+                || format!("member {member_id} has forgotten the changes since {}", self.revision),
+            );
             self.commands.clone_from(&commands);
         }
         if self.commands != commands {

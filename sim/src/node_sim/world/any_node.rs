@@ -1,6 +1,7 @@
 //! [`AnyNode`], the handle to a member's node in code that works with both state machines.
 
 use super::register::Register;
+use crate::node_sim::checkers::system_model::check_change;
 use holm_runtime::members::{Change, MembershipError};
 use holm_runtime::store::Store;
 use holm_runtime::{Index, Node, Status};
@@ -39,6 +40,7 @@ impl AnyNode {
         change: Change,
         expect: Option<Index>,
     ) -> Result<Index, MembershipError> {
-        with_node!(self, node => node.change_members(change, expect).await)
+        let result = with_node!(self, node => node.change_members(change.clone(), expect).await);
+        result.inspect(|index| check_change(&change, *index))
     }
 }

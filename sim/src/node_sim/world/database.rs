@@ -66,6 +66,13 @@ impl Files {
         (stored.written, stored.synced) = (Arc::clone(&contents), contents);
     }
 
+    /// Returns an independent copy without faults.
+    pub(crate) fn copy(&self) -> Self {
+        let copy = Self::default();
+        copy.replace(self.contents());
+        copy
+    }
+
     pub(crate) fn wipe(&self) {
         self.replace(Contents::default());
     }

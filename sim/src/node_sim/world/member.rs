@@ -9,7 +9,7 @@ use super::process::{Invitation, serve};
 use super::register::Register;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::node_sim::checkers::promises;
+use crate::node_sim::checkers::{log_time, promises};
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
 use crate::node_sim::context::findings::count_event;
@@ -290,6 +290,12 @@ impl Member {
         (config, Environment { disk: Arc::new(MemoryDisk::new()), ..self.state.env() })
     }
 
+    /// Returns the settings and a copy of the database with which a copy of the disk is opened.
+    pub(crate) fn copy_settings(&self) -> (Box<dyn Fn() -> Config>, Files) {
+        let (shared, node) = (Arc::clone(&self.state.shared), self.node);
+        (Box::new(move || shared.config(node, Start::Join)), self.state.database.copy())
+    }
+
     /// Returns the configuration with which the member founds the cluster.
     pub(crate) fn founding_config(&self) -> Config {
         self.state.shared.config(self.node, Start::Bootstrap)
@@ -434,6 +440,7 @@ impl MemberState {
                 config.topology.clone_from(topology);
             }
             vary_settings(&mut config, &shared.plan.settings, || env.entropy.draw());
+            log_time::record_start(*node, Arc::clone(&env.clock), config.tick);
             if self.storage == StorageKind::Memory {
                 self.database.wipe();
             }

@@ -19,6 +19,7 @@ use crate::node_sim::context::findings::{
     count_event, event_count, now, report, report_violation, trace_note,
 };
 use holm_raft_core::EntryId;
+use holm_runtime::cluster::error::{LOST_DATA, TICKET_REFUSALS};
 use holm_runtime::join::{JoinError, JoinTicket, join};
 use holm_runtime::members::StorageKind;
 use holm_runtime::{Environment, OpenError, Role, Status, Stop};
@@ -113,7 +114,7 @@ impl MemberState {
     fn after_stop(&self, stop: &Stop) -> Exit {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         match stop {
-            Stop::Disk(reason) if reason.contains("has lost data that it acknowledged") => {
+            Stop::Disk(reason) if reason.contains(LOST_DATA) => {
                 report!(DURABLE, "member {}: {reason}", self.node);
             }
             Stop::Disk(reason) if reason.contains(database::CRASH) => {}
@@ -174,6 +175,7 @@ pub(crate) async fn try_join(state: &MemberState, env: &Environment) -> bool {
         Ok(()) => format!("member {} was admitted", state.node),
         Err(reason) => format!("member {} was not admitted: {reason}", state.node),
     });
+    let [_, _, used] = TICKET_REFUSALS;
     match result {
         Ok(()) => {
             *state.joined_topology.lock().expect("lock is not poisoned") = Some(config.topology);
@@ -184,13 +186,13 @@ pub(crate) async fn try_join(state: &MemberState, env: &Environment) -> bool {
         Err(JoinError::Open(error)) => state.check_open_error(&error),
         // The machine was admitted, missed the response, and was removed again before this retry.
         Err(JoinError::Refused { why: reason })
-            if reason.contains("used already")
+            if reason == used
                 && configurations::last_index_as_member(state.node) > issued_at_index =>
         {
             count_event("tickets spent by members that were removed");
         }
         // A ticket must admit its holder again on a retry, even if it has been used.
-        Err(JoinError::Refused { why: reason }) if reason.contains("ticket") => {
+        Err(JoinError::Refused { why: reason }) if TICKET_REFUSALS.contains(&&*reason) => {
             let message =
                 format!("member {} has a valid ticket, but was refused: {reason}", state.node);
             report_violation("a ticket admits its holder", message);

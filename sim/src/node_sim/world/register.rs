@@ -5,9 +5,10 @@
 
 use super::database::Connection;
 use crate::checkers::linearizable::OperationKind;
+use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::outcomes::CommandId;
-use crate::node_sim::context::findings::{count_event, report};
+use crate::node_sim::context::findings::report;
 use crate::node_sim::context::{RunState, limits};
 use holm_runtime::{Applied, Index, Position, StateMachine, Table};
 use serde::{Deserialize, Serialize};
@@ -154,7 +155,7 @@ impl Register {
 
     /// Reports a violation if another replica had a different hash after the same number of
     /// commands.
-    fn check_hash(&self) {
+    pub(crate) fn check_hash(&self) {
         let Self { applied, hash, .. } = self;
         let expected = Hashes::with(|Hashes(hashes)| *hashes.entry(*applied).or_insert(*hash));
         if expected != *hash {
@@ -178,9 +179,7 @@ impl StateMachine for Register {
     /// applied or if its fencing token is outdated.
     fn apply(&mut self, command: Command) -> u64 {
         if let Some((applied_at, reply)) = self.commands.get(&(command.client, command.number)) {
-            // Holm guarantees nothing for a retry after the retention.
-            if self.now >= *applied_at + limits::retention() {
-                count_event("retries after the retention");
+            if Excuse::RetentionOver.applies_if(self.now >= *applied_at + limits::retention()) {
                 outcomes::record_late_retry(command.id());
                 let applied = Applied { reply: *reply, index: self.index };
                 outcomes::record_applied(command.id(), applied);

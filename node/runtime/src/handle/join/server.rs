@@ -307,19 +307,11 @@ pub(crate) async fn check_build<S: StateMachine>(
 /// Explains why a join ticket was refused. The peer has proved that it knows the cluster's secret,
 /// so revealing the reason is safe.
 const fn ticket_refusal_message(reason: RejectReason) -> &'static str {
+    let [unknown, expired, used] = crate::cluster::error::TICKET_REFUSALS;
     match reason {
-        RejectReason::Unknown => {
-            "the ticket is unknown: it belongs to another cluster, or was used or expired \
-             long ago; request a new ticket (`Node::invite`, or `holm members invite`)"
-        }
-        RejectReason::Expired => {
-            "the ticket has expired; request a new ticket with a longer TTL (`Node::invite`, \
-             or `holm members invite`)"
-        }
-        RejectReason::Used => {
-            "the ticket was used already, and is valid for only one join; request a new \
-             ticket (`Node::invite`, or `holm members invite`)"
-        }
+        RejectReason::Unknown => unknown,
+        RejectReason::Expired => expired,
+        RejectReason::Used => used,
     }
 }
 

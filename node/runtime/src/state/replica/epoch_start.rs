@@ -94,6 +94,7 @@ impl EpochStart {
     /// ticket command drops the tickets that have expired by its time. The first one has the
     /// highest time, and the second one restores the true time.
     pub(crate) fn without_tickets(mut self, start: &SnapshotMeta) -> Self {
+        bug!(RestoreKeepsTickets => return self);
         let none =
             tickets::Command::Withdraw { name: tickets::TicketHash([0; 32]), purpose: Vec::new() };
         let (body, dedup) =

@@ -159,6 +159,7 @@ impl ClaimTable {
     /// Stores `grant` for `key`, valid until at least `duration_ms` after `now`.
     fn extend(&mut self, key: Vec<u8>, grant: Grant, now: LogTime, mut duration_ms: u64) -> Reply {
         bug!(ClaimNeverEnds => duration_ms = u64::MAX);
+        bug!(ClaimExpiresEarly => duration_ms -= 1);
         let token = grant.token;
         // Never shorten a claim, because its holder relies on the granted duration.
         let expires = now.0.saturating_add(duration_ms).max(grant.expires);
@@ -171,6 +172,7 @@ impl ClaimTable {
     /// another holder, so no old token may stay valid. Each claim still blocks its key until it
     /// expires, because the holder may rely on that.
     pub(crate) fn replace_tokens(&mut self, index: Index) {
+        bug!(RestoreKeepsFencingTokens => return);
         for (key, grant) in self.claims.clone().iter() {
             self.claims.insert(key.clone(), Grant { token: index.0, ..grant.clone() });
         }
@@ -186,6 +188,7 @@ impl ClaimTable {
 
     /// Returns whether the claim on `key` has this token and is unexpired at log time `now`.
     pub(crate) fn is_valid(&self, key: &[u8], token: u64, now: LogTime) -> bool {
+        bug!(FenceIgnoresExpiry => return self.get(key).is_some_and(|it| it.token == token));
         self.claims.get(key).is_some_and(|grant| grant.token == token && now.0 < grant.expires)
     }
 

@@ -5,7 +5,7 @@
 //! An epoch is dropped once all sessions from before it have expired. The subject's next epoch is
 //! still higher, because log indexes only increase.
 
-use holm_raft_core::{Index, LogTime};
+use holm_raft_core::{Index, LogTime, bug};
 use holm_state::collections::expiring::{Entry, Expiring};
 use serde::{Deserialize, Serialize};
 
@@ -54,8 +54,9 @@ impl EpochTable {
         subject: Subject,
         index: Index,
         now: LogTime,
-        retention_ms: u64,
+        mut retention_ms: u64,
     ) -> Reply {
+        bug!(RevocationExpiresEarly => retention_ms = 1_000);
         self.expire(now);
         if !self.revoked.contains_key(&subject) && self.revoked.len() >= REVOKED_SUBJECTS_MAX {
             return Reply::Full;

@@ -219,7 +219,8 @@ impl TicketTable {
         }
         let payload = ticket.payload.clone();
         // Keep the consumed ticket for at least `RETRY_MS`, so that the consumer can retry.
-        let drop_at = ticket.drop_at.max(now.0.saturating_add(RETRY_MS));
+        let mut drop_at = ticket.drop_at.max(now.0.saturating_add(RETRY_MS));
+        bug!(TicketRetryForgotten => drop_at = ticket.drop_at);
         let consumer = Some(consumer);
         self.tickets.insert(name, TicketRecord { consumer, drop_at, ..ticket.clone() });
         Reply::Consumed { payload }

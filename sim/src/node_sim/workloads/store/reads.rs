@@ -9,7 +9,9 @@
 use super::model::{Model, Point, Version};
 use super::write::Quoted;
 use super::{generate, with_model};
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::limits;
 use crate::node_sim::plan::step::Call;
@@ -129,7 +131,7 @@ fn compare_state(store: &Store, model: &Model, index: u64, key: &str) -> Result<
     let table = store.keys_of(None).expect("the store's own keys");
     let since = table.evicted_up_to();
     let may_forget = ["tombstones_max", "tombstone_bytes_max"].into_iter().any(limits::is_lowered);
-    if since > model.epoch_start && !may_forget {
+    if since > model.epoch_start && !Excuse::TombstonesEvicted.applies_if(may_forget) {
         return Err(format!("the changes up to revision {since} are forgotten without need"));
     }
     rows.retain(|row| row.revision > since);
@@ -206,13 +208,15 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
     }
 }
 
-/// Checks the store of a cluster that was restored from a backup at `index`. Keys with a TTL may
-/// have expired since the restore.
+/// Checks the store of a cluster that was restored from a backup at `index`. A clock entry may have
+/// removed the keys that were already due.
 pub(crate) fn check_restored(store: &Store, index: u64) -> Result<(), String> {
     count_event("stores restored from a backup");
     with_model(|model| {
         let rows = model.keys_at(Point::Index(index)).map(Row::of_model);
-        let has_expired = |row: &Row| row.expiry_ms.is_some() && store.get(&row.key).is_none();
+        let is_due = |expiry| expiry <= log_time::time_at(index);
+        let has_expired =
+            |row: &Row| row.expiry_ms.is_some_and(is_due) && store.get(&row.key).is_none();
         let expected = rows.filter(|row| row.value.is_some() && !has_expired(row));
         compare("the list of keys", live_rows(store), expected)?;
         compare_counters(store, model, index, "")?;

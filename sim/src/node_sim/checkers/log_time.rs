@@ -1,0 +1,110 @@
+//! Compares log time with the leaders' clocks. All other checks of expiry use log time, and can
+//! therefore be exact.
+//!
+//! Invariants:
+//! - A new leader continues from the time of the last entry.
+//! - Between two commands of a term, log time advances exactly as the leader's clock does.
+//! - While an expiry is near, an idle leader appends an entry every 200 ms or 20 ticks.
+
+use crate::node_sim::context::RunState;
+use crate::node_sim::context::findings::{ensure, now};
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, StatusSummary};
+use holm_runtime::Clock;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const FOLLOWS_CLOCK: &str = "log time follows the leader's clock";
+const CLOCK_ENTRIES: &str = "an idle leader advances log time";
+
+#[derive(Default)]
+struct Times {
+    /// The clock and the tick of each member, and the reading at its latest iteration as leader.
+    clocks: BTreeMap<u64, (Arc<dyn Clock>, Duration, u64)>,
+    /// The leader's clock readings before and after each append, by the last appended entry.
+    appended: BTreeMap<EntryId, [u64; 2]>,
+    /// The id and the log time of each committed entry.
+    committed: BTreeMap<u64, (EntryId, u64)>,
+    /// The bounds on log time minus the leader's clock that fit all commands of the latest term.
+    offset: Option<[i128; 2]>,
+    /// The log time that must be reached without any request.
+    due_ms: u64,
+    /// The latest entry that a leader has applied as its last, and the simulated time of that.
+    idle_since: (EntryId, u64),
+}
+
+impl RunState for Times {}
+
+pub(crate) fn record_start(node: u64, clock: Arc<dyn Clock>, tick: Duration) {
+    Times::with(|times| times.clocks.insert(node, (clock, tick, 0)));
+}
+
+/// Requires clock entries until `ttl` after the entry `index`. The TTL must be at most 2 s, and the
+/// leaders must have no faults but crashes.
+pub(crate) fn expect_expiry(index: Index, ttl: Duration) {
+    let due_ms = time_at(index.0) + u64::try_from(ttl.as_millis()).expect("the TTL is short");
+    Times::with(|times| (times.due_ms, times.idle_since.1) = (due_ms, now()));
+}
+
+pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index) {
+    if status.role != "leader" {
+        return;
+    }
+    Times::with(|times| {
+        let (clock, tick, reading) = times.clocks.get_mut(&node).expect("the member has started");
+        let before = std::mem::replace(reading, clock.now());
+        times.appended.entry(status.last).or_insert([before, *reading]);
+        if applied < status.last.index || status.last < times.idle_since.0 {
+            return;
+        }
+        times.idle_since =
+            if status.last == times.idle_since.0 { times.idle_since } else { (status.last, now()) };
+        let idle = Duration::from_micros(now() - times.idle_since.1);
+        // The clock may run 10% slow, and the leader acts at its next tick.
+        let limit = (Duration::from_millis(200) * 10 / 9).max(*tick * 20) + *tick * 2;
+        let is_over = || times.committed.get(&applied.0).is_none_or(|it| it.1 >= times.due_ms);
+        ensure(idle <= limit || is_over(), CLOCK_ENTRIES, || {
+            format!("member {node} has appended nothing for {idle:?}, although an expiry is near")
+        });
+    });
+}
+
+/// Checks the next committed entry.
+pub(crate) fn record_committed(&Entry { id, time, kind, .. }: &Entry) {
+    Times::with(|times| {
+        let previous = times.committed.values().next_back();
+        if let Some((_, before)) = previous.filter(|(previous, _)| previous.term < id.term) {
+            ensure(time.0 == *before, FOLLOWS_CLOCK, || {
+                format!("entry {id} begins its term at log time {time} ms, after {before} ms")
+            });
+            times.offset = None;
+        }
+        times.committed.insert(id.index.0, (id, time.0));
+        let append = times.appended.range(id..).next().filter(|(last, _)| last.term == id.term);
+        if let (Some((_, readings)), EntryKind::Command) = (append, kind) {
+            let [high, low] = readings.map(|reading| i128::from(time.0) - i128::from(reading));
+            let [min, max] = times.offset.get_or_insert([low, high]);
+            (*min, *max) = (low.max(*min), high.min(*max));
+            let error = *min - *max;
+            ensure(error <= 0, FOLLOWS_CLOCK, || {
+                format!("by entry {id}, log time and the leader's clock differ by {error} ms")
+            });
+        }
+    });
+}
+
+/// Returns the highest index that any member may have applied.
+pub(crate) fn last_index() -> u64 {
+    Times::with(|times| times.committed.keys().next_back().copied().unwrap_or(0))
+}
+
+/// Returns the term of a committed entry.
+pub(crate) fn term_at(index: u64) -> Option<u64> {
+    Times::with(|times| times.committed.get(&index).map(|(id, _)| id.term.0))
+}
+
+/// Returns the log time of a committed entry, in milliseconds.
+pub(crate) fn time_at(index: u64) -> u64 {
+    // The snapshot of a restored cluster has the time of the following entry.
+    Times::with(|times| times.committed.range(index..).next().map_or(0, |(_, (_, time))| *time))
+}

@@ -1,0 +1,120 @@
+//! Checks lifetimes that are longer than a run, in a separate cluster of one member whose clock
+//! only this module moves. The seed chooses the lifetimes.
+//!
+//! Invariant: each item is valid one millisecond before its documented expiry, and not afterwards.
+
+use super::backups::{Failure, WallClock, restore_env, single_member_config};
+use crate::common::random::Random;
+use crate::node_sim::context::findings::{ensure, report};
+use holm_runtime::handle::NodeInternals;
+use holm_runtime::session::{KeyState, SessionOptions};
+use holm_runtime::store::{Command, Store};
+use holm_runtime::{Clock, Config, Environment, Error, Node, ProposeOptions, Start};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const NAME: &str = "lifetimes are exact";
+/// The time for which a ticket's consumer can repeat its call, in milliseconds.
+const TICKET_RETRY_MS: u64 = 600_000;
+const TICK: Duration = Duration::from_millis(2);
+
+struct ManualClock(AtomicU64);
+
+impl Clock for ManualClock {
+    fn now(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
+/// Runs the checks in a quarter of the seeds.
+pub(super) async fn check(seed: u64) {
+    if seed.is_multiple_of(4)
+        && let Err(error) = run(&mut Random::new(seed, 70)).await
+    {
+        report!(NAME, "a request to a single member without faults failed: {error}");
+    }
+}
+
+async fn run(random: &mut Random) -> Result<(), Failure> {
+    let lifetimes = [(); 6].map(|()| random.between(1, 100) * random.pick(&[3_000, 600_000]));
+    let clock = Arc::new(ManualClock(AtomicU64::new(1)));
+    let env = restore_env(random.next(), WallClock::from_random(0));
+    let env = Environment { clock: Arc::<ManualClock>::clone(&clock), ..env };
+    let (start, idempotency_retention) = (Start::Bootstrap, Duration::from_millis(lifetimes[0]));
+    let config = Config { start, idempotency_retention, tick: TICK, ..single_member_config() };
+    let node = Node::open_with(config, env, Store::default()).await?;
+    let claim = node.claim("key", Duration::from_millis(lifetimes[1])).await?;
+    let full = claim.remaining();
+    for (step, is_due) in [(lifetimes[1] / 3 - 1, false), (1, true)] {
+        clock.0.fetch_add(step, Relaxed);
+        let is_kept = timeout(20 * TICK, claim.keep_alive()).await.is_err();
+        ensure(is_kept && (claim.remaining() == full) == is_due, NAME, || {
+            "`keep_alive` does not renew its claim after a third of the duration".to_owned()
+        });
+    }
+    check_items(&node, &clock, lifetimes).await?;
+    node.shutdown().await;
+    Ok(())
+}
+
+/// Creates the items, and inspects all of them just before and at each expiry.
+async fn check_items(
+    node: &Node<Store>,
+    clock: &ManualClock,
+    [retention, claim, ticket, life, extra, rotation]: [u64; 6],
+) -> Result<(), Failure> {
+    let (start, ms, grace) = (clock.now(), Duration::from_millis, life + extra);
+    let mut options = SessionOptions::new("visit");
+    (options.life, options.rotation, options.grace) = (ms(life), ms(rotation), ms(grace));
+    let sessions = node.sessions(options.clone()).await?;
+    let other = node.sessions(SessionOptions { purpose: "other".into(), ..options }).await?;
+    let (sealer, tickets) = (sessions.sealer(), node.tickets("visit"));
+    let open = |token: &str| sessions.opener().open_local::<u8>(token);
+    let (token, revoked) = (sealer.seal_for(b"ada", &0_u8)?, sealer.seal_for(b"bob", &0_u8)?);
+    let (mut resealed, foreign) = (token.clone(), other.sealer().seal(&0_u8)?);
+    node.revoke_sessions(b"bob").await?;
+    let active = node.session_keys().rotate().await?;
+    let unused = tickets.issue(ms(ticket), b"").await?.reveal();
+    let used = tickets.issue(ms(1_000), b"").await?.reveal();
+    tickets.consume(&used, b"ada").await?;
+    let keyed = ProposeOptions { key: Some("key".into()), timeout: None };
+    let add = |by| node.propose_with(Command::Add { name: "sum".into(), by }, keyed.clone());
+    let first = add(1).await?;
+    let mut expiries = vec![retention, claim, ticket, life, grace, rotation, TICKET_RETRY_MS];
+    expiries.sort_unstable();
+    expiries.dedup();
+    for age in expiries.into_iter().flat_map(|expiry| [expiry - 1, expiry]) {
+        clock.0.store(start + age, Relaxed);
+        // The leader proposes a new key or a clock entry at most every 20 ticks.
+        sleep(if age == rotation || age + 1 == rotation { 40 * TICK } else { TICK }).await;
+        node.propose_no_op().await?;
+        let keys = node.session_keys().list().await?;
+        let has_key = |key, state| keys.iter().any(|it| (it.key, it.state) == (key, state));
+        if let Ok(opened) = open(&resealed) {
+            resealed = sealer.reseal(&opened)?;
+        }
+        let is_late_use = age >= ticket && tickets.consume(&unused, b"").await.is_ok();
+        let is_other_use = node.tickets("other").consume(&unused, b"").await.is_ok();
+        for (item, lifetime, is_valid) in [
+            ("a claim", claim, node.holder(b"key").is_some()),
+            ("a session", life, open(&token).is_ok()),
+            ("a resealed session", life, open(&resealed).is_ok()),
+            ("a revoked session", 0, open(&revoked).is_ok()),
+            ("a credential for another purpose", 0, open(&foreign).is_ok() || is_other_use),
+            ("an active session key", rotation, has_key(active, KeyState::Active)),
+            ("a retiring session key", grace, has_key(active - 1, KeyState::Retiring)),
+            ("a ticket", ticket, is_late_use || tickets.count_valid().await? == 1),
+            ("a ticket's retry", TICKET_RETRY_MS, tickets.consume(&used, b"ada").await.is_ok()),
+            ("an idempotency key", retention, add(1).await? == first),
+            ("another command's idempotency key", 0, add(2).await != Err(Error::KeyReused)),
+        ] {
+            ensure(is_valid == (age < lifetime), NAME, || {
+                let state = if is_valid { "valid" } else { "invalid" };
+                format!("{item} is {state} after {age} ms, with a lifetime of {lifetime} ms")
+            });
+        }
+    }
+    Ok(())
+}

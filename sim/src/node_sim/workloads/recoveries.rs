@@ -1,0 +1,131 @@
+//! The disaster recovery workload: the storage of a running or crashed member is copied at an
+//! arbitrary time, and recovered as a separate cluster. Some copies are corrupted first.
+//!
+//! Invariants:
+//! - The recovery keeps every intact entry, committed or not, and then behaves like a restore.
+//! - The survivor is the only voter. The other listed members need new storage.
+//! - A recovery is durable when it returns, and can be repeated if a power cut interrupts it.
+
+use super::backups::{Failure, WallClock, open_epoch, restore_env};
+use crate::common::corruption::corrupt_newest_segment;
+use crate::common::excuse::Excuse;
+use crate::common::random::Random;
+use crate::node_sim::checkers::log_time;
+use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::configurations;
+use crate::node_sim::context::findings::{count_event, ensure, report};
+use crate::node_sim::disk_image::{copy_files, restore_files};
+use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::database::Files;
+use crate::node_sim::world::member::Member;
+use bytes::Bytes;
+use holm_raft_core::EntryId;
+use holm_runtime::{Config, Environment, RecoverError, Recovery, RecoverySummary};
+use holm_wal::{Options, SimDisk, Snapshots, Wal};
+use std::time::Duration;
+
+const NAME: &str = "a recovery keeps the survivor's log";
+const MEMBERS: &str = "a recovery leaves one voter";
+
+/// A copy of a member's storage.
+pub(super) struct Survivor {
+    /// Returns the member's settings.
+    config: Box<dyn Fn() -> Config>,
+    files: Vec<(String, Bytes)>,
+    database: Files,
+    is_corrupt: bool,
+}
+
+impl Survivor {
+    /// Returns `None` if the member has no readable disk with data.
+    pub(super) fn copy(member: &Member) -> Option<Self> {
+        let files = copy_files(&member.disk())
+            .ok()
+            .filter(|it| !it.is_empty() && !is_witness(member.node))?;
+        let (config, database) = member.copy_settings();
+        Some(Self { config, files, database, is_corrupt: member.is_suspect() })
+    }
+
+    fn to_disk(&self, seed: u64) -> Result<SimDisk, Failure> {
+        let disk = SimDisk::new(seed, SimDisk::inline_runner());
+        restore_files(&disk, &self.files)?;
+        Ok(disk)
+    }
+
+    /// Returns the last entry of the log, or that of a snapshot that has superseded the log.
+    fn last_entry(&self) -> Result<EntryId, Failure> {
+        let disk = self.to_disk(0)?;
+        let (wal, _) =
+            Wal::open(disk.attach(), Options { segment_bytes: Options::SEGMENT_BYTES_MIN })?;
+        let snapshot = Snapshots::open(disk.attach())?.1.map(|snapshot| snapshot.meta.last);
+        Ok(snapshot.filter(|id| wal.term(id.index) != Some(id.term)).unwrap_or(wal.last()))
+    }
+}
+
+pub(super) async fn check(survivor: Survivor, mut random: Random) {
+    let member = (survivor.config)().node;
+    if let Err(error) = recover(survivor, &mut random).await {
+        report!(NAME, "in a recovery from member {member}: {error}");
+    }
+}
+
+async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Failure> {
+    let (disk, clock) = (survivor.to_disk(random.next())?, WallClock::from_random(random.next()));
+    if random.one_in(4) {
+        corrupt_newest_segment(&disk, random);
+        survivor.is_corrupt = true;
+    }
+    let (config, entropy) = (&survivor.config, random.next());
+    let env = || Environment { disk: disk.attach(), ..restore_env(entropy, clock) };
+    let plan = async |kept: &[u64]| Recovery::plan(config(), env(), kept, Duration::ZERO).await;
+    let mut kept = vec![config().node];
+    let RecoverySummary { member, last, term, drops, .. } = match plan(&kept).await {
+        Ok(recovery) => recovery.summary().clone(),
+        // The member has not joined yet, has been removed, or is a quorum by itself.
+        Err(RecoverError::Empty { .. } | RecoverError::NoSuchMember { .. }) => return Ok(()),
+        Err(RecoverError::Quorum { voters, .. }) if voters.0 == kept => return Ok(()),
+        Err(RecoverError::Open(_)) if Excuse::Irreparable.applies_if(survivor.is_corrupt) => {
+            return Ok(());
+        }
+        Err(error) => return Err(error.into()),
+    };
+    if !survivor.is_corrupt
+        && let expected = survivor.last_entry()?
+        && expected.index != last
+    {
+        return Err(format!("the log is kept up to index {last}, but ends at {expected}").into());
+    }
+    kept.extend(drops.into_iter().filter(|_| random.one_in(2)));
+    let recovery = plan(&kept).await?;
+    disk.stop_after(disk.operations() + random.below(60));
+    let result = recovery.execute().await;
+    disk.power_cut();
+    if result.is_err() {
+        count_event("disaster recoveries interrupted");
+        match plan(&kept).await {
+            // The first attempt has taken effect.
+            Err(RecoverError::Quorum { .. }) => {}
+            repeated => drop(repeated?.execute().await?),
+        }
+        disk.power_cut();
+    }
+    // The models have no state for entries that the cluster has replaced.
+    if Excuse::UncommittedRecovered.applies_if(log_time::term_at(last.0) != Some(term)) {
+        return Ok(());
+    }
+    let node = open_epoch((config(), env(), survivor.database), last.0, 0).await?;
+    count_event("disaster recoveries compared");
+    let (old, new) = (
+        configurations::latest_committed(),
+        with_node!(node, node => node.members().await?).members,
+    );
+    let is_new = |id, incarnation| old.member(id).is_none_or(|it| it.incarnation != incarnation);
+    let are_fenced = new.iter().all(|it| it.node == member || is_new(it.node, it.incarnation.0));
+    kept.sort_unstable();
+    // The member has served a linearizable read without a network, so no other member votes.
+    ensure(are_fenced && new.iter().map(|it| it.node).eq(kept), MEMBERS, || {
+        format!("a recovery from member {member} keeps the wrong members, or their old storage")
+    });
+    with_node!(node, node => node.shutdown().await);
+    Ok(())
+}
