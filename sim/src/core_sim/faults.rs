@@ -222,7 +222,11 @@ impl Simulation {
                 Phase::Begin
             };
             self.change_links(action_idx, &action, phase);
-            self.schedule_after(period.max(1_000), SimEvent::RepeatAction(action_idx));
+            // An exact period can coincide with the latency, so that the link loses every
+            // retransmission but no heartbeat. Progress assumes that some retransmission arrives.
+            let jitter =
+                action.persistence().map_or(0, |_| self.streams.stream(0, self.now).below(period));
+            self.schedule_after(period.max(1_000) + jitter, SimEvent::RepeatAction(action_idx));
         }
     }
 
