@@ -12,13 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-pub(super) const EXPERIMENTS: [Experiment; 12] = [
+pub(super) const EXPERIMENTS: [Experiment; 13] = [
     Experiment::light("lossy", "600 ms, 1 % loss", |it| lossy(it, it.holm())),
     Experiment::light("etcd-lossy", "600 ms, 1 % loss, etcd", |it| lossy(it, System::Etcd)),
     Experiment::light("thin", "256 kbit/s", |it| thin(it, it.holm(), &THREE_SITES)),
     Experiment::light("relayed", "256 kbit/s, relayed", |it| thin(it, it.holm(), &RELAYED)),
     Experiment::light("etcd-thin", "256 kbit/s, etcd", |it| thin(it, System::Etcd, &THREE_SITES)),
     Experiment::heavy("load", "600 ms, 1,000 writes/s", load),
+    Experiment::heavy("congested", "22 ms, 2 Mbit/s, 1 % loss", congested),
     Experiment::heavy("snapshot", "600 ms, 100 Mbit/s", snapshot),
     Experiment::heavy("idle", "idle, 3 voters and 60 learners", idle),
     Experiment::heavy("local", "no delay", local),
@@ -188,6 +189,43 @@ fn thin(setup: &Setup<'_>, system: System<'_>, machines: &[Machine]) -> Figures 
         figure("elections meanwhile", elections.to_string(), Some(("0", elections == 0))),
     ];
     Ok(for_system(system, figures))
+}
+
+/// Measures the scenarios of `sim/experiments/loss.toml` that have 1 % loss, to check the
+/// simulator's network model. Each client writes once per second.
+fn congested(setup: &Setup<'_>) -> Figures {
+    const ROUNDS: u32 = 10;
+    let round_trip = Duration::from_millis(22);
+    let shape = Shape { round_trip, bytes_per_second: 250_000, loss_percent: 1 };
+    let testbed = Testbed::new(setup.prefix, &THREE_SITES, shape)?;
+    let cluster = Cluster::start(&testbed, setup.holm(), setup.directory, 3)?;
+    let measure = |clients: u32| {
+        sleep(SETTLE_TIME);
+        let leader = cluster.leader()?;
+        let connections = (0..clients).map(|_| cluster.connect(leader));
+        let connections: Vec<_> = connections.collect::<Result<_, _>>()?;
+        let (term, start) = (cluster.term(), Instant::now() + SECOND);
+        let run_client = |number: u32, mut connection: Connection| {
+            let write = |round| {
+                let due = start + SECOND * number / clients + SECOND * round;
+                sleep(due.saturating_duration_since(Instant::now()));
+                let response = connection.request("PUT /v1/kv/k", &[7; 512]);
+                response.map_or(f64::INFINITY, |_| due.elapsed().as_secs_f64() * 1e3)
+            };
+            (0..ROUNDS).map(write).collect::<Vec<_>>()
+        };
+        let latencies: Vec<_> = std::thread::scope(|scope| {
+            let spawn = |(number, connection)| scope.spawn(move || run_client(number, connection));
+            let clients: Vec<_> = (0..).zip(connections).map(spawn).collect();
+            clients.into_iter().flat_map(|client| client.join().expect("no panic")).collect()
+        });
+        let commits = latencies.iter().filter(|latency| latency.is_finite()).count();
+        let rate = commits as f64 / start.elapsed().as_secs_f64();
+        let (median, elections) = (percentile(&latencies, 50), cluster.term() - term);
+        let result = format!("{rate:.0} commits/s, median {median:.0} ms, {elections} elections");
+        Ok(figure(&format!("{clients} writes/s"), result, Some(("no election", elections == 0))))
+    };
+    [100, 400, 1_000].into_iter().map(measure).collect()
 }
 
 /// Writes 1,000 values per second at the leader, and adds a fourth voter meanwhile.
