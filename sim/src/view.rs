@@ -12,8 +12,12 @@ use serde_json::{Value, json};
 const TEMPLATE: &str = include_str!("view/page.html");
 const STYLE: &str = include_str!("view/view.css");
 /// The viewer's JavaScript modules. Each imports only from those before it.
-const MODULES: [&str; 3] =
-    [picture::SCRIPT, include_str!("view/index.js"), include_str!("view/view.js")];
+const MODULES: [&str; 4] = [
+    picture::SCRIPT,
+    include_str!("view/index.js"),
+    include_str!("view/timeline.js"),
+    include_str!("view/view.js"),
+];
 
 /// Returns the HTML page for a trace in the format of [`Trace::json`](crate::trace::Trace::json).
 ///
@@ -23,7 +27,10 @@ pub fn page(trace: &str) -> Result<String, TraceError> {
     check(trace)?;
     let header = trace.lines().next().unwrap_or_default();
     let header: Value = serde_json::from_str(header).unwrap_or_default();
-    let title = format!("holm-sim, {} simulator, seed {}", text(&header["world"]), header["seed"]);
+    let title = match text(&header["world"]) {
+        "experiment" => format!("holm-sim, experiment, seed {}", header["seed"]),
+        world => format!("holm-sim, {world} simulator, seed {}", header["seed"]),
+    };
     let keywords = World::Core.keywords().iter().chain(World::Node.keywords());
     let classes: serde_json::Map<String, Value> = keywords
         .map(|(keyword, class, _)| ((*keyword).to_owned(), json!(class_name(*class))))

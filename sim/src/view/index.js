@@ -39,6 +39,8 @@
 
 /** The number of lines between two checkpoints. */
 const CHECKPOINT_LINES = 512;
+/** The island number that marks the witness, as in `Site::island`. */
+const WITNESS_ISLAND = 100;
 
 /** The state of the cluster after a trace line. */
 export class ClusterState {
@@ -117,6 +119,11 @@ export class TraceIndex {
     this.operations = new Map();
     /** @type {Map<number, Span<"begin">>} */
     this.actions = new Map();
+    /** @type {Span<"member" | "down">[]} The periods in which a member keeps its role. */
+    this.roles = [];
+    /** @type {Map<number, string>} The names of an experiment's sites, by their island numbers. */
+    this.sites = new Map();
+    this.boundaries = lines.filter(({ e, t }) => e === "violation" || (e === "phase" && t > 0));
     this.violation = /** @type {{ line: Line, position: number } | null} */ (null);
     /** The last message before the violation, if both have the same timestamp. */
     this.cause = /** @type {Line<"sent"> | null} */ (null);
@@ -128,6 +135,18 @@ export class TraceIndex {
       cluster.apply(line);
     });
     if (this.violation) this.cause = this.causeOf(this.violation);
+  }
+
+  /** @param {number} node */
+  isWitness(node) {
+    return this.header.members.some((it) => it.node === node && it.island === WITNESS_ISLAND);
+  }
+
+  /** @param {number} island */
+  islandName(island) {
+    const site = this.sites.get(island);
+    if (island === WITNESS_ISLAND) return site ? `${site} (witness)` : "witness";
+    return site ?? `island ${island}`;
   }
 
   /**
@@ -154,7 +173,8 @@ export class TraceIndex {
   isMajorEvent(line, cluster) {
     if (line.e === "member") {
       const before = cluster.members.get(line.node);
-      return before?.e !== "member" || before.role !== line.role;
+      if (before?.e !== "member" || before.role !== line.role) return true;
+      return line.role === "leader" && before.term !== line.term;
     }
     return ["down", "begin", "end", "note", "phase", "configured", "violation"].includes(line.e);
   }
@@ -166,6 +186,20 @@ export class TraceIndex {
    */
   record(line, position) {
     switch (line.e) {
+      case "member":
+      case "down":
+        if (this.major.at(-1) !== position) break;
+        this.close(
+          this.roles.findLast((span) => span.line.node === line.node),
+          line,
+        );
+        this.roles.push({ line, from: line.t, to: null });
+        break;
+      case "note": {
+        const [, island, site] = /^island (\d+) is the site (.+)$/.exec(line.says) ?? [];
+        if (site) this.sites.set(Number(island), site);
+        break;
+      }
       case "lost":
         this.lost.push({ line, position });
         break;
@@ -188,7 +222,7 @@ export class TraceIndex {
     }
   }
 
-  /** @type {(span: Span<"asks"> | Span<"begin"> | undefined, line: Line) => void} */
+  /** @type {(span: { to: number | null, endLine?: Line } | undefined, line: Line) => void} */
   close(span, line) {
     if (span) [span.to, span.endLine] = [line.t, line];
   }
@@ -259,7 +293,7 @@ export function describe(line) {
   /** @param {Record<string, number>} map */
   const keys = (map) =>
     Object.entries(map)
-      .map(([key, value]) => ` ${key}=${value}`)
+      .map(([key, value]) => ` ${key}=${key === "lasting" && value >= 2 ** 63 ? "forever" : value}`)
       .join("");
   switch (line.e) {
     case "holm":

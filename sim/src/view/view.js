@@ -3,6 +3,7 @@
 
 import { put, Ring } from "../../../node/runtime/src/picture/picture.js";
 import { describe, describeConfiguration, describeState, membership, TraceIndex } from "./index.js";
+import { Timeline } from "./timeline.js";
 
 /** @import { ClusterState, Line } from "./index.js" */
 
@@ -34,8 +35,8 @@ const KINDS = {
   read: "read",
   "read-at": "read",
 };
-/** @type {Record<string, number>} */
-const CLASS_HUES = { link: 210, process: 0, disk: 28, clock: 280, operator: 140 };
+/** The number of active faults or requests that are listed. */
+const LISTED_MAX = 40;
 
 /** @param {string} id */
 const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -52,7 +53,7 @@ class Diagram {
     this.index = index;
     const members = index.header.members.map(({ node, island }) => ({
       node,
-      island: `island ${island}`,
+      island: index.islandName(island),
     }));
     this.ring = new Ring(this.svg, members);
     this.island = new Map(index.header.members.map((member) => [member.node, member.island]));
@@ -119,6 +120,8 @@ class Diagram {
    * @param {number} b
    */
   affectsLink({ what, with: keys }, a, b) {
+    // In an experiment, bandwidth and loss are permanent properties of a link.
+    if (this.index.header.world === "experiment" && what !== "part") return false;
     const ends = [keys.from ?? keys.a, keys.to ?? keys.b];
     if (ends.includes(a) && ends.includes(b)) return true;
     if (what === "isolate") return keys.member === a || keys.member === b;
@@ -281,119 +284,6 @@ class Logs {
   }
 }
 
-/** The timeline: operations above, faults below. */
-class Timeline {
-  /**
-   * @param {TraceIndex} index
-   * @param {Record<string, string>} classes
-   * @param {(t: number) => void} seek
-   */
-  constructor(index, classes, seek) {
-    this.index = index;
-    this.classes = classes;
-    this.canvas = /** @type {HTMLCanvasElement} */ (byId("timeline"));
-    this.height = 0;
-    const clientIds = new Set([...index.operations.values()].map(({ line }) => line.client));
-    const clients = [...clientIds].sort((a, b) => a - b);
-    const height = clients.length > 12 ? 5 : 10;
-    const operations = [...index.operations.values()].map((span) => ({
-      ...span,
-      y: clients.indexOf(span.line.client) * height,
-      height: height - 2,
-      hue: 210,
-      label: "",
-    }));
-    this.faultsFrom = clients.length * height + 8;
-    this.faults = [...index.actions.values()].map((span) => {
-      const to = span.to ?? ("lasting" in span.line.with ? index.end : span.from);
-      const label = span.line.what;
-      return { ...span, to, y: 0, height: 12, hue: CLASS_HUES[classes[label]] ?? 0, label };
-    });
-    this.spans = [...operations, ...this.faults];
-    this.canvas.addEventListener("mousemove", (event) => this.showDetails(event));
-    this.canvas.addEventListener("click", (event) => seek(this.time(event)));
-    const draw = () => this.draw();
-    new ResizeObserver(draw).observe(byId("timeline-frame"));
-    matchMedia("(prefers-color-scheme: dark)").addEventListener("change", draw);
-    draw();
-  }
-
-  /**
-   * Assigns each fault to the first lane in which its bar and label overlap no other fault.
-   * @param {CanvasRenderingContext2D} context
-   * @param {(t: number) => number} x
-   */
-  arrange(context, x) {
-    /** @type {number[]} */
-    const lanes = [];
-    for (const span of this.faults) {
-      const from = x(span.from);
-      let lane = lanes.findIndex((free) => free <= from);
-      if (lane < 0) lane = lanes.length;
-      lanes[lane] = Math.max(x(span.to), from + context.measureText(span.label).width) + 6;
-      span.y = this.faultsFrom + lane * 14;
-    }
-    this.height = this.faultsFrom + Math.max(1, lanes.length) * 14 + 4;
-  }
-
-  draw() {
-    const width = byId("timeline-frame").clientWidth;
-    const scale = window.devicePixelRatio || 1;
-    /** @param {number} t */
-    const x = (t) => (t / this.index.end) * width;
-    const font = "10px system-ui, sans-serif";
-    const context = /** @type {CanvasRenderingContext2D} */ (this.canvas.getContext("2d"));
-    context.font = font;
-    this.arrange(context, x);
-    [this.canvas.width, this.canvas.height] = [width * scale, this.height * scale];
-    this.canvas.style.height = `${this.height}px`;
-    const css = getComputedStyle(document.documentElement);
-    /** @param {string} name */
-    const colour = (name) => css.getPropertyValue(name).trim();
-    context.scale(scale, scale);
-    const [saturation, lightness, text] = ["--dot-s", "--dot-l", "--text"].map(colour);
-    context.font = font;
-    for (const { from, to, y, height, hue, label } of this.spans) {
-      const barWidth = Math.max(2, x(to ?? this.index.end) - x(from));
-      context.globalAlpha = to === null ? 0.3 : 0.75;
-      context.fillStyle = `hsl(${hue} ${saturation} ${lightness})`;
-      context.fillRect(x(from), y + 1, barWidth, height);
-      context.globalAlpha = 1;
-      context.fillStyle = text;
-      if (label) context.fillText(label, x(from) + 2, y + height - 2);
-    }
-    /** @type {(t: number, name: string) => void} */
-    const mark = (t, name) => {
-      context.fillStyle = colour(name);
-      context.fillRect(Math.min(x(t), width - 2), 0, 2, this.height);
-    };
-    mark(this.index.header.faults_end, "--faint");
-    if (this.index.violation) mark(this.index.violation.line.t, "--bad");
-  }
-
-  /** @param {MouseEvent} event */
-  time(event) {
-    return Math.max(0, Math.min(1, event.offsetX / this.canvas.clientWidth)) * this.index.end;
-  }
-
-  /** @param {MouseEvent} event */
-  showDetails(event) {
-    const [t, slack] = [this.time(event), (3 * this.index.end) / this.canvas.clientWidth];
-    /** @type {(min: number, value: number, max: number) => boolean} */
-    const within = (min, value, max) => min <= value && value <= max;
-    const hovered = this.spans.filter(
-      ({ from, to, y, height }) =>
-        within(y, event.offsetY, y + height + 1) &&
-        within(from - slack, t, (to ?? this.index.end) + slack),
-    );
-    const text = hovered.slice(0, 3).map(({ line, endLine }) => {
-      const end = endLine ? describe(endLine) : "unfinished";
-      return `${describe(line)} → ${end}`;
-    });
-    byId("timeline-details").textContent = `${seconds(t)} s  ${text.join(" | ")}`;
-  }
-}
-
 /** The current position in the trace, and the controls that change it. */
 class View {
   /** @type {{ position: number, cluster: ClusterState } | undefined} */
@@ -415,6 +305,9 @@ class View {
     slider.max = String(this.index.end);
     const speeds = SPEEDS.map((speed, i) => new Option(`${speed / 1000} ms/s`, String(i)));
     speedMenu.replaceChildren(...speeds);
+    if (this.index.header.world === "experiment" && lines[1]?.e === "note") {
+      byId("scenario").textContent = lines[1].says;
+    }
     const { violation } = this.index;
     byId("verdict").textContent = violation
       ? describe(violation.line)
@@ -432,6 +325,8 @@ class View {
       back: () => this.show(this.position - 1),
       forward: () => this.show(this.position + 1),
       play: () => this.toggle(),
+      "zoom-in": () => this.timeline.zoom(2),
+      "zoom-out": () => this.timeline.zoom(0.5),
       "to-violation": () => this.violation(),
     };
     for (const [id, handler] of Object.entries(clicks)) byId(id).addEventListener("click", handler);
@@ -455,6 +350,8 @@ class View {
       Home: () => this.show(0),
       End: () => this.show(this.index.lines.length - 1),
       v: () => this.violation(),
+      i: () => this.timeline.zoom(2),
+      o: () => this.timeline.zoom(0.5),
       "+": () => this.setSpeed(this.speed + 1),
       "-": () => this.setSpeed(this.speed - 1),
       " ": event.target instanceof HTMLButtonElement ? undefined : () => this.toggle(),
@@ -526,14 +423,21 @@ class View {
     [this.position, this.t, this.cached] = [position, t, { position, cluster }];
     this.diagram.draw(cluster, t, position, SPEEDS[this.speed]);
     slider.value = String(t);
-    byId("cursor").style.left = `${(t / this.index.end) * 100}%`;
+    this.timeline.moveCursor(t);
     byId("clock").textContent =
       `${seconds(t)} s, ${cluster.phase} phase, line ${position + 1} of ${this.index.lines.length}`;
     document.body.dataset.line = String(position + 1);
     if (!moved) return;
     this.logs.draw(cluster);
     /** @param {Map<number, Line>} map */
-    const list = (map) => [...map.values()].map((line) => describe(line)).join(" | ") || "none";
+    const list = (map) => {
+      const listed = [...map.values()].slice(0, LISTED_MAX).map((line) => describe(line));
+      return map.size ? `${map.size}: ${listed.join(" | ")}` : "none";
+    };
+    const leaders = [...cluster.members.values()].flatMap((line) =>
+      line.e === "member" && line.role === "leader" ? [`${line.node} in term ${line.term}`] : [],
+    );
+    byId("leader").textContent = leaders.join(", ") || "none";
     byId("faults").textContent = list(cluster.faults);
     byId("pending").textContent = list(cluster.pending);
     const { configured } = cluster;

@@ -190,6 +190,7 @@ fn browser_shows_members_and_violation() {
         assert!(document.contains(&format!("id=\"log-{member}\"")));
     }
     assert!(document.contains("commit-line"));
+    assert!(document.contains("Timeline: leader, member 1, "));
     // Only the visible lines are in the document.
     assert!(document.matches("<li").count() < 20);
     let sent = lines.iter().position(|line| line["e"] == "sent").expect("a message is sent");
