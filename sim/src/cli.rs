@@ -88,6 +88,12 @@ enum Command {
         /// Output directory [default: the file's name without `.toml`, in the current directory].
         #[arg(long)]
         out: Option<PathBuf>,
+        /// Instead of the report, write the trace of this seed, as JSON and for the trace viewer.
+        #[arg(long, value_name = "SEED")]
+        view: Option<u64>,
+        /// The scenario to view, by its name or its number from 1.
+        #[arg(long, requires = "view")]
+        scenario: Option<String>,
     },
     /// Merge the JSON lines of several sweeps, and print the totals.
     Merge {
@@ -336,7 +342,9 @@ impl Cli {
             Command::Search { seed, runs, jobs, out } => search::search(seed, runs, jobs, &out),
             #[cfg(madsim)]
             Command::Couriers { seeds } => couriers::sweep(seeds),
-            Command::Experiment { file, out } => experiment::run(&file, out),
+            Command::Experiment { file, out, view, scenario } => {
+                experiment::run(&file, out, view, scenario.as_deref())
+            }
             Command::Merge { seeds, files } => sweep::merge(seeds, &files),
             Command::Replay { source, options } => single::replay(&source, &options),
             Command::Schedule { source, options } => single::schedule(&source, &options),

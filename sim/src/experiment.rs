@@ -21,18 +21,21 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod clients;
 mod file;
 mod html;
 mod plot;
 mod report;
 mod run;
 mod scenario;
+mod statistics;
 mod units;
 
 pub use report::{Report, Summary};
 
 use crate::common::violation::Violation;
 use crate::protocol::Protocol;
+use crate::trace::Trace;
 use holm_runtime::topology::FileError;
 use indicatif::{ProgressBar, ProgressStyle};
 use report::Series;
@@ -59,7 +62,7 @@ pub struct Experiment {
 #[derive(Clone, Copy)]
 pub struct Subject {
     name: &'static str,
-    measure: fn(&Scenario, u64) -> Result<Measurements, Violation>,
+    measure: fn(&Scenario, u64, &mut Trace) -> Result<Measurements, Violation>,
 }
 
 impl Subject {
@@ -116,11 +119,26 @@ impl Experiment {
         self
     }
 
+    /// Returns the names of the scenarios, in the order of the report.
+    pub fn scenarios(&self) -> impl Iterator<Item = &str> {
+        self.scenarios.iter().map(|(name, _)| name.as_str())
+    }
+
+    /// Repeats one run, and returns its trace for the [viewer](crate::view). `scenario` is an index
+    /// into [`scenarios`](Self::scenarios); the result is `None` if it is out of range.
+    #[must_use]
+    pub fn trace(&self, subject: Subject, scenario: usize, seed: u64) -> Option<Trace> {
+        let mut trace = Trace::recording();
+        // A violation becomes the last line of the trace.
+        let _ = (subject.measure)(&self.scenarios.get(scenario)?.1, seed, &mut trace);
+        Some(trace)
+    }
+
     /// Runs each scenario with each subject and seed, on all processor cores. Shows the progress if
     /// the standard error is a terminal.
     ///
     /// # Errors
-    /// Returns the first run that violates agreement, validity or election safety, or panics.
+    /// Returns the first run that violates a safety invariant, or panics.
     pub fn run(&self, subjects: &[Subject]) -> Result<Report, FailedRun> {
         let seeds: u64 = self.scenarios.iter().map(|(_, scenario)| scenario.seeds).sum();
         let style = ProgressStyle::with_template("{bar:40} {pos}/{len} runs, {eta} {wide_msg}");
@@ -132,13 +150,14 @@ impl Experiment {
             for subject in subjects {
                 let mut series = Series::new(name, subject.name, subjects.len(), scenario);
                 bar.set_message(series.label.clone());
-                for first in (0..scenario.seeds).step_by(BATCH_SEEDS.into()) {
-                    let seeds = first..scenario.seeds.min(first + u64::from(BATCH_SEEDS));
+                let end = scenario.first_seed + scenario.seeds;
+                for first in (scenario.first_seed..end).step_by(BATCH_SEEDS.into()) {
+                    let seeds = first..end.min(first + u64::from(BATCH_SEEDS));
                     for (seed, result) in measure_in_parallel(subject, scenario, seeds, &bar) {
                         let failed =
                             |violation| FailedRun { series: series.label.clone(), seed, violation };
                         let measurements = result.map_err(failed)?;
-                        series.add(seed, measurements);
+                        series.add(scenario, seed, &measurements);
                     }
                 }
                 all.push(series);
@@ -159,7 +178,7 @@ fn measure_in_parallel(
     let work = || {
         let claimed = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         let results = claimed.take_while(|seed| seeds.contains(seed)).map(|seed| {
-            let result = (subject.measure)(scenario, seed);
+            let result = (subject.measure)(scenario, seed, &mut Trace::default());
             bar.inc(1);
             (seed, result)
         });

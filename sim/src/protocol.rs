@@ -19,6 +19,7 @@
 //!
 //! [`Holm`] is the adapter for Holm's own core, and serves as an example.
 
+#[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "parts serve only experiments"))]
 pub(crate) mod black_box;
 mod holm;
 
@@ -27,7 +28,9 @@ pub use self::holm::Holm;
 use crate::common::schedule::shrink::Shrunk;
 use crate::common::violation::Violation;
 use crate::core_sim::plan::Plan;
+use crate::trace::State;
 use black_box::Cluster;
+use holm_raft_core::PeerLink;
 use std::fmt;
 use std::ops::Range;
 
@@ -57,6 +60,12 @@ pub trait Protocol: Sized {
     /// Proposes a command of at least 8 bytes. Called only on a leader, which may drop the command.
     fn propose(&mut self, command: Vec<u8>, out: &mut Output<Self>);
 
+    /// Starts a linearizable read, which ends with [`Output::finish_read`]. Called only in
+    /// experiments, on a leader, which may drop the read. By default, all reads time out.
+    fn start_read(&mut self, number: u64, now_millis: u64, out: &mut Output<Self>) {
+        let _ = (number, now_millis, out);
+    }
+
     /// Reports that the oldest outstanding write is durable.
     fn persisted(&mut self, out: &mut Output<Self>) {
         let _ = out;
@@ -68,9 +77,29 @@ pub trait Protocol: Sized {
         let _ = peers;
     }
 
+    /// Reports all measurements of the path to each reachable member. By default, passes the
+    /// round-trip times to [`connected`](Self::connected).
+    fn links_measured(&mut self, links: &[(u64, PeerLink)]) {
+        let peers = links.iter().map(|(peer, link)| (*peer, link.round_trip_millis));
+        self.connected(&peers.collect::<Vec<_>>());
+    }
+
     /// Returns the term, ballot or view in which this member is the leader, if it is. A later
     /// leader has a higher number.
     fn leadership(&self) -> Option<u64>;
+
+    /// Returns a message's kind, term and content, for traces.
+    fn trace_message(message: &Self::Message) -> (&'static str, u64, String) {
+        let _ = message;
+        ("message", 0, String::new())
+    }
+
+    /// Returns the member's state for traces, and each term of its log as the first index and the
+    /// term. The simulator sets [`State::node`]. By default, traces show only the leadership.
+    fn trace_state(&self) -> (State, Vec<(u64, u64)>) {
+        let (role, term) = self.leadership().map_or(("follower", 0), |term| ("leader", term));
+        (State { role, term, ..State::default() }, Vec::new())
+    }
 }
 
 /// The identity and settings of a starting member.
@@ -95,14 +124,17 @@ pub struct Setup {
     pub pre_vote: bool,
     /// Whether timeouts should follow the [round-trip times](Protocol::connected).
     pub adaptive: bool,
+    /// Whether reads may rely on a leader lease.
+    pub lease_reads: bool,
 }
 
 /// The effects of one call of a [`Protocol`], in order.
 pub struct Output<P: Protocol>(pub(crate) Vec<Effect<P>>);
 
 pub(crate) enum Effect<P: Protocol> {
-    Send { to: u64, message: P::Message, payload_bytes: u64 },
+    Send { to: u64, message: P::Message, payload_bytes: u64, is_urgent: bool },
     Commit(Vec<u8>),
+    FinishRead(u64),
     Persist(P::Write),
     WaitForDisk,
 }
@@ -111,7 +143,19 @@ impl<P: Protocol> Output<P> {
     /// Sends a message. `payload_bytes` is the size of its commands or other bulk data, to which
     /// the network adds a header of 64 bytes.
     pub fn send(&mut self, to: u64, message: P::Message, payload_bytes: usize) {
-        self.0.push(Effect::Send { to, message, payload_bytes: payload_bytes as u64 });
+        let payload_bytes = payload_bytes as u64;
+        self.0.push(Effect::Send { to, message, payload_bytes, is_urgent: false });
+    }
+
+    /// Sends a message without bulk data. On the TCP connections of an experiment, it overtakes the
+    /// queued messages of [`send`](Self::send).
+    pub fn send_urgent(&mut self, to: u64, message: P::Message) {
+        self.0.push(Effect::Send { to, message, payload_bytes: 0, is_urgent: true });
+    }
+
+    /// Responds to a read with the state after the commands that this member has committed so far.
+    pub fn finish_read(&mut self, number: u64) {
+        self.0.push(Effect::FinishRead(number));
     }
 
     /// Reports the next command of the log as committed.

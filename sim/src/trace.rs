@@ -43,7 +43,7 @@ pub enum TraceEvent {
     Holm {
         /// [`VERSION`].
         version: u32,
-        /// The simulator: `core` or `node`.
+        /// The simulator: `core`, `node`, `couriers` or `experiment`.
         world: &'static str,
         /// The seed.
         seed: u64,
@@ -245,7 +245,6 @@ impl Trace {
     }
 
     /// Sets the delivery time of the message whose `Sent` event is at index `line`.
-    #[cfg(madsim)]
     pub(crate) fn set_delivery_time(&mut self, line: usize, time: u64) {
         let line = self.lines.as_mut().and_then(|lines| lines.get_mut(line));
         if let Some(Line { what: TraceEvent::Sent { due, .. }, .. }) = line {

@@ -19,11 +19,11 @@ use holm_raft_core::{Body, Entry, EntryId, Event, Message, PeerLink};
 /// The maximum number of relays on a path.
 const HOPS_MAX: usize = 16;
 /// The latency that a relay adds, in microseconds.
-const RELAY_MICROS: u64 = 100;
+pub(crate) const RELAY_MICROS: u64 = 100;
 /// The size of a message without entries or other data, in bytes.
 pub(crate) const HEADER_BYTES: u64 = 64;
 /// On wide-area links, the longest wait of a message without data behind data, in microseconds.
-const OVERTAKING_MICROS: u64 = 50_000;
+pub(crate) const OVERTAKING_MICROS: u64 = 50_000;
 /// The window that a measurement reports, in bytes.
 const WINDOW_BYTES: u64 = 4_096;
 
@@ -92,7 +92,7 @@ pub(crate) enum Loss {
 
 impl Loss {
     /// Returns the reason's name in traces and coverage tables.
-    const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::NoRoute => "no way",
             Self::HalfOpen => "half-open",
@@ -276,9 +276,26 @@ impl Network {
         pairs.filter(delivers).map(|(from, to)| (from as u64 + 1, to as u64 + 1)).collect()
     }
 
+    /// Returns the members on the shortest path from `from` to `to`, including both.
+    pub(crate) fn route(&mut self, from: usize, to: usize) -> Option<Vec<usize>> {
+        let mut route = vec![from];
+        while let Some(&last) = route.last().filter(|last| **last != to) {
+            route.push(self.next_hop(last, to)?);
+        }
+        Some(route).filter(|route| route.len() <= HOPS_MAX + 2)
+    }
+
+    /// Samples the latency of one packet on a direct link, and whether the packet is lost.
+    pub(crate) fn sample_packet(&mut self, now: u64, (from, to): (usize, usize)) -> (u64, bool) {
+        let link_idx = from * self.member_count + to;
+        let (link, random) = (&self.links[link_idx], self.streams.stream(link_idx, now));
+        let is_lost = random.happens(link.loss);
+        (sample_latency(random, self.latency, link.low, link.high), is_lost)
+    }
+
     /// Returns whether a direct link exists and is not cut. A half-open link still counts as
     /// usable.
-    fn is_usable(&self, from: usize, to: usize) -> bool {
+    pub(crate) fn is_usable(&self, from: usize, to: usize) -> bool {
         let link = &self.links[from * self.member_count + to];
         link.exists && link.cuts == 0
     }

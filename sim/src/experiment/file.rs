@@ -2,7 +2,7 @@
 //! `[vary]`. Both override the keys of the rest of the file.
 
 use super::Experiment;
-use super::scenario::Scenario;
+use super::scenario::{Choice, Scenario};
 use holm_runtime::topology::FileError;
 use serde::Deserialize;
 use toml::{Table, Value};
@@ -23,8 +23,8 @@ struct Head {
     base: Table,
 }
 
-/// The parts of a scenario's name, and its keys.
-type Combination = (Vec<String>, Table);
+/// The choices that lead to a scenario, and its keys.
+type Combination = (Vec<Choice>, Table);
 /// The path of a key, and its values.
 type VariedKey = (Vec<String>, Vec<Value>);
 
@@ -34,31 +34,33 @@ pub(super) fn parse(text: &str) -> Result<Experiment, FileError> {
     if !head.variants.is_empty() {
         let variants = (1..).zip(head.variants).map(|(number, mut variant)| {
             let name = variant.remove("name").map(|name| describe(&name));
-            (name.unwrap_or_else(|| format!("variant {number}")), variant)
+            let value = name.unwrap_or_else(|| format!("variant {number}"));
+            (Choice { key: Choice::VARIANT.into(), value }, variant)
         });
         combinations = multiply(combinations, &variants.collect::<Vec<_>>(), "variants")?;
     }
     for (path, values) in varied_keys(head.vary, &[])? {
-        let (key, last) = (format!("vary.{}", path.join(".")), &path[path.len() - 1]);
+        let key = without_controls(&path.join("."));
         let choice = |value: Value| {
-            let name = format!("{last} = {}", describe(&value));
+            let name = Choice { key: key.clone(), value: describe(&value) };
             let nest = |value, key: &String| Value::Table(Table::from_iter([(key.clone(), value)]));
             (name, path.iter().rev().fold(value, nest).try_into().expect("the path is not empty"))
         };
         let choices: Vec<_> = values.into_iter().map(choice).collect();
-        combinations = multiply(combinations, &choices, &key)?;
+        combinations = multiply(combinations, &choices, &format!("vary.{key}"))?;
     }
-    let scenario = |(parts, table): Combination| {
-        let name = without_controls(&parts.join(", "));
-        let scenario = Scenario::from_table(table).map_err(|mut error| {
+    let scenario = |(choices, table): Combination| {
+        let name = Choice::name(&choices);
+        let mut scenario = Scenario::from_table(table).map_err(|mut error| {
             if !name.is_empty() {
                 error.problem = format!("{} (in the scenario `{name}`)", error.problem);
             }
             (error.key, error.problem) =
                 (without_controls(&error.key), without_controls(&error.problem));
             error
-        });
-        Ok((name, scenario?))
+        })?;
+        scenario.choices = choices;
+        Ok((name, scenario))
     };
     Ok(Experiment {
         title: without_controls(head.title.as_deref().unwrap_or("Experiment")),
@@ -94,14 +96,14 @@ fn varied_keys(table: Table, prefix: &[String]) -> Result<Vec<VariedKey>, FileEr
 /// Combines each combination with each named choice.
 fn multiply(
     combinations: Vec<Combination>,
-    choices: &[(String, Table)],
+    choices: &[(Choice, Table)],
     key: &str,
 ) -> Result<Vec<Combination>, FileError> {
     if combinations.len() * choices.len() > SCENARIOS_MAX {
         let problem = format!("gives more than {SCENARIOS_MAX} scenarios");
-        return Err(FileError::new(without_controls(key), problem, "split the experiment"));
+        return Err(FileError::new(key, problem, "split the experiment"));
     }
-    let combine = |(names, table): &Combination, (name, overrides): &(String, Table)| {
+    let combine = |(names, table): &Combination, (name, overrides): &(Choice, Table)| {
         let (mut names, mut table) = (names.clone(), table.clone());
         names.push(name.clone());
         merge(&mut table, overrides);
@@ -123,7 +125,7 @@ fn merge(table: &mut Table, overrides: &Table) {
 fn describe(value: &Value) -> String {
     let list = |parts: Vec<String>| parts.join(" ");
     match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => without_controls(text),
         Value::Integer(number) => number.to_string(),
         Value::Float(number) => number.to_string(),
         Value::Boolean(is_on) => is_on.to_string(),

@@ -1,10 +1,13 @@
 //! The report of an experiment as one HTML page without scripts.
 
-use super::plot;
-use super::report::{Metric, Report};
+use super::plot::{self, Line};
+use super::report::{Distribution, Metric, Report, Series, VERSION};
+use super::scenario::Choice;
+use super::statistics::Estimate;
 
-const STYLE: &str = "body{font:15px/1.5 sans-serif;max-width:62em;margin:2em auto;padding:0 1em;\
-    color:#111;background:#fff}svg{display:block;max-width:100%;height:auto;margin:1em 0}\
+const STYLE: &str = "body{font:15px/1.5 sans-serif;max-width:68em;margin:2em auto;padding:0 1em;\
+    color:#111;background:#fff}svg{vertical-align:top;margin:1em 0;max-width:100%;height:auto}\
+    figure{margin:0}div svg{min-width:58em}table{font-size:13px}td:first-child{min-width:13em}\
     div,pre{overflow-x:auto}pre{background:#f4f4f4;padding:1em}table{border-collapse:collapse}\
     td,th{padding:.2em .7em;text-align:right;border-bottom:1px solid #ddd}\
     td:first-child,th:first-child{text-align:left}";
@@ -22,15 +25,22 @@ pub(super) fn render(report: &Report) -> String {
     let introduction: Vec<_> =
         introduction.map(|text| format!("<p>{}</p>\n", escape(&text))).collect();
     let sections: Vec<_> = report.metrics.iter().map(|metric| section(report, metric)).collect();
+    let seeds = report.series.iter().map(|Series { label, seeds, .. }| {
+        format!("<li>{}: seeds {} to {}\n", escape(label), seeds.start(), seeds.end())
+    });
     format!(
         "<!doctype html>\n<html lang='en'><meta charset='utf-8'>\n\
          <meta name='viewport' content='width=device-width'>\n\
          <title>{title}</title>\n<style>{STYLE}</style>\n<h1>{title}</h1>\n{}\
-         <p>In each row of a plot, the line spans all values, the dot is the median, the bar ends \
-         at p90, and the mark is p99. All times are simulated.</p>\n\
-         {}<h2>The experiment file</h2>\n<pre>{}</pre>\n</html>\n",
+         <p>Simulated with Holm {VERSION}. In each row of a plot, the line spans all values, the \
+         dot is the median, the bar ends at p90, and the mark is p99. Plots against a setting or \
+         time show the mean across the seeds, with its 95% confidence interval.</p>\n\
+         {}<h2>Runs</h2>\n<p>To open a run of Holm in the trace viewer: \
+         <code>holm-sim experiment FILE --scenario NAME --view SEED</code></p>\n<ul>{}</ul>\n\
+         <h2>The experiment file</h2>\n<pre>{}</pre>\n</html>\n",
         introduction.concat(),
         sections.concat(),
+        seeds.collect::<String>(),
         escape(&report.text),
         title = escape(&report.title),
     )
@@ -38,32 +48,75 @@ pub(super) fn render(report: &Report) -> String {
 
 /// Renders the plots and the table of one metric.
 fn section(report: &Report, metric: &Metric) -> String {
-    let mut plots = report.plot(&metric.name).unwrap_or_default();
-    let distributions = report.distributions(&metric.name);
-    let measured = distributions.iter().filter(|(series, it)| it.summary(series).count > 0);
-    let lines: Vec<(&str, Vec<f64>)> = measured
-        .map(|(series, it)| (&*series.label, (0..=100).map(|p| it.quantile(p * 10)).collect()))
-        .collect();
-    if metric.unit == "ms" && (1..=plot::LINES_MAX).contains(&lines.len()) {
-        plots += &plot::cumulative(metric, &lines);
+    let Metric { name, unit, meaning } = metric;
+    let (all, title) = (report.distributions(name), format!("{name} ({unit})"));
+    let heading = title[..1].to_uppercase() + &escape(&title[1..]);
+    let is_latency = all[0].1.throughput.is_some();
+    let is_zero = |it: &Distribution| it.values.count() > 0 && it.values.mean() == 0.0;
+    if !is_latency && all.iter().all(|(_, it)| is_zero(it) && it.unrecovered == 0) {
+        return format!("<h2>{heading}</h2>\n<p>{meaning} It is 0 in every run.</p>\n");
     }
-    let rows = report.summary(&metric.name).map(|row| {
-        let never = if row.unrecovered > 0 {
-            format!(" (and {} never)", row.unrecovered)
-        } else {
-            String::new()
-        };
-        let (series, figures) = (escape(&row.series), row.figures().join("<td>"));
-        format!("<tr><td>{series}<td>{}{never}<td>{figures}\n", row.count)
+    let mut plots = String::new();
+    let statistics: &[_] = if is_latency { &[(1, "p50"), (2, "p99")] } else { &[(0, "mean")] };
+    let choices = &all[0].0.choices;
+    // The variants form the axis only if no setting varies.
+    let has_settings = choices.iter().any(|choice| choice.key != Choice::VARIANT);
+    let is_axis =
+        |at: &usize| if has_settings { choices[*at].key != Choice::VARIANT } else { *at == 0 };
+    for axis in (0..choices.len()).filter(is_axis) {
+        for (statistic, label) in statistics {
+            plots += &against_setting(&all, axis, *statistic, &format!("{label} {title}"));
+        }
+    }
+    let timelines = all.iter().map(|(series, it)| {
+        let times = (0..).map(|number| (f64::from(number) + 0.5) * series.interval);
+        (series.label.clone(), times.zip(&it.timeline).map(|(x, y)| point(x, *y)).collect())
     });
-    let (first, rest) = metric.name.split_at(1);
-    format!(
-        "<h2>{}{} ({})</h2>\n<p>{}</p>\n{plots}<div><table>\n\
-         <tr><th>series<th>values<th>mean<th>min<th>p50<th>p90<th>p99<th>max\n{}</table></div>\n",
-        first.to_uppercase(),
-        escape(rest),
-        metric.unit,
-        metric.meaning,
-        rows.collect::<String>(),
-    )
+    let titles = ["time after the warm-up (s)", &format!("mean {title}")];
+    plots += &plot::lines(titles, &[], &timelines.collect::<Vec<_>>());
+    let times = all.iter().filter(|(_, it)| *unit == "ms" && it.values.count() > 0);
+    let cumulative = times.map(|(series, it)| {
+        let recovered = it.values.count() as f64 / (it.values.count() + it.unrecovered) as f64;
+        let point = |rank: u64| Some([it.values.quantile(rank * 10), rank as f64 * recovered, 0.0]);
+        (series.label.clone(), (0..=100).map(point).collect())
+    });
+    plots += &plot::lines([&title, "cumulative share (%)"], &[], &cumulative.collect::<Vec<_>>());
+    let plots =
+        format!("<div>{}</div><figure>{plots}</figure>", report.plot(name).unwrap_or_default());
+    let rows = report.table(name).into_iter().enumerate().map(|(number, cells)| {
+        let tag = if number == 0 { "<th>" } else { "<td>" };
+        cells.iter().fold("\n<tr>".to_owned(), |row, cell| row + tag + &escape(cell))
+    });
+    let rows: String = rows.collect();
+    format!("<h2>{heading}</h2>\n<p>{meaning}</p>\n<div><table>{rows}</table></div>\n{plots}\n")
+}
+
+fn point(x: f64, y: Estimate) -> Option<[f64; 3]> {
+    Some([x, y.mean()?, y.margin().unwrap_or(0.0)])
+}
+
+/// Plots a statistic of the runs against the choice at the index `axis`, with one line for each
+/// combination of the other choices.
+fn against_setting(
+    all: &[(&Series, &Distribution)],
+    axis: usize,
+    statistic: usize,
+    title: &str,
+) -> String {
+    let (mut values, mut lines) = (Vec::new(), Vec::<Line>::new());
+    for (series, distribution) in all {
+        let value = series.choices[axis].value.as_str();
+        let x = values.iter().position(|known| *known == value).unwrap_or(values.len());
+        values.extend((x == values.len()).then_some(value));
+        // The mean of only the runs that recovered would be too low.
+        let point = point(x as f64, distribution.per_run[statistic]);
+        let point = point.filter(|_| distribution.unrecovered == 0);
+        let label = Choice::name(&[&series.choices[..axis], &series.choices[axis + 1..]].concat());
+        match lines.iter_mut().find(|line| line.0 == label) {
+            Some((_, points)) => points.push(point),
+            None => lines.push((label, vec![point])),
+        }
+    }
+    let key = &all[0].0.choices[axis].key;
+    if values.len() > 1 { plot::lines([key, title], &values, &lines) } else { String::new() }
 }

@@ -1,10 +1,10 @@
-//! Plots distributions as SVG: percentiles in rows, and cumulative distributions.
+//! Plots as SVG: percentiles in rows, and lines with confidence intervals.
 
 use super::html::escape;
 use super::report::{Metric, Summary};
 
-/// The maximum number of lines in a plot of cumulative distributions.
-pub(super) const LINES_MAX: usize = COLORS.len();
+/// The maximum number of lines in one plot.
+const LINES_MAX: usize = COLORS.len();
 /// The palette of Okabe and Ito, which people with color blindness can tell apart.
 const COLORS: [&str; 7] =
     ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000"];
@@ -19,15 +19,14 @@ pub(super) fn figure(value: f64) -> String {
     if decimals == 0 { text } else { text.trim_end_matches('0').trim_end_matches('.').to_owned() }
 }
 
-/// A horizontal axis that begins at `left`. It is logarithmic if the values span two decades, and
-/// otherwise starts at zero.
+/// The ticks of an axis. It is logarithmic if the values span two decades, and otherwise starts at
+/// zero.
 struct Axis {
-    left: f64,
     ticks: Vec<f64>,
 }
 
 impl Axis {
-    fn new(left: f64, values: &[f64]) -> Self {
+    fn new(values: &[f64]) -> Self {
         let min = values.iter().copied().fold(f64::MAX, f64::min);
         let max = values.iter().copied().fold(0.0, f64::max);
         let decades = || std::iter::successors(Some(0.001), |decade| Some(decade * 10.0));
@@ -43,36 +42,35 @@ impl Axis {
         if ticks.len() < 2 {
             ticks.push(1.0);
         }
-        Self { left, ticks }
+        Self { ticks }
     }
 
-    fn x(&self, value: f64) -> f64 {
+    /// Returns the position of a value, from 0 to 1.
+    fn share(&self, value: f64) -> f64 {
         let (first, last) = (self.ticks[0], self.ticks[self.ticks.len() - 1]);
-        let share =
-            if first > 0.0 { (value / first).ln() / (last / first).ln() } else { value / last };
-        self.left + WIDTH * share
+        let value = value.max(first);
+        if first > 0.0 { (value / first).ln() / (last / first).ln() } else { value / last }
     }
 
-    /// Wraps `content` in a document with the grid, which ends at the height `bottom`.
-    fn document(&self, metric: &Metric, (width, bottom): (f64, f64), content: &str) -> String {
-        let grid = self.ticks.iter().map(|tick| {
-            let x = self.x(*tick);
-            let label = text((x, bottom + 15.0), "middle", &figure(*tick));
-            format!("<path d='M{x:.1} 10V{bottom}' stroke='#ddd'/>{label}")
-        });
-        let scale = if self.ticks[0] > 0.0 { ", logarithmic" } else { "" };
-        let title = format!("{} ({}{scale})", metric.name, metric.unit);
-        let height = bottom + 42.0;
-        format!(
-            "<svg xmlns='http://www.w3.org/2000/svg' role='img' width='{width:.0}' \
-             height='{height}' viewBox='0 0 {width:.0} {height}' font-family='sans-serif' \
-             font-size='12'>\n<title>{}</title><rect width='100%' height='100%' fill='#fff'/>\n\
-             {}{}{content}</svg>\n",
-            escape(&title),
-            grid.collect::<String>(),
-            text((self.left + WIDTH / 2.0, bottom + 34.0), "middle", &title),
-        )
+    fn title(&self, name: &str) -> String {
+        format!("{name}{}", if self.ticks[0] > 0.0 { ", logarithmic" } else { "" })
     }
+}
+
+fn document(title: &str, (width, height): (f64, f64), content: &str) -> String {
+    format!(
+        "<svg xmlns='http://www.w3.org/2000/svg' role='img' width='{width:.0}' \
+         height='{height:.0}' viewBox='0 0 {width:.0} {height:.0}' font-family='sans-serif' \
+         font-size='12'>\n<title>{}</title><rect width='100%' height='100%' fill='#fff'/>\n\
+         {content}</svg>\n",
+        escape(title),
+    )
+}
+
+/// Draws a vertical line of the grid, with its label below.
+fn grid_line(x: f64, (top, bottom): (f64, f64), label: &str) -> String {
+    let label = text((x, bottom + 15.0), "middle", label);
+    format!("<path d='M{x:.1} {top}V{bottom}' stroke='#ddd'/>{label}")
 }
 
 fn text((x, y): (f64, f64), anchor: &str, content: &str) -> String {
@@ -89,12 +87,15 @@ fn label_width<'a>(labels: impl Iterator<Item = &'a str>) -> f64 {
 pub(super) fn percentiles(metric: &Metric, rows: &[Summary]) -> String {
     let left = label_width(rows.iter().map(|row| row.series.as_str())) + 20.0;
     let measured = rows.iter().filter(|row| row.count > 0);
-    let axis = Axis::new(left, &measured.flat_map(|row| row.percentiles).collect::<Vec<_>>());
-    let (mut content, mut y, color) = (String::new(), 24.0, COLORS[0]);
+    let axis = Axis::new(&measured.flat_map(|row| row.percentiles).collect::<Vec<_>>());
+    let x = |value| left + WIDTH * axis.share(value);
+    let bottom = 18.0 + ROW_HEIGHT * rows.len() as f64;
+    let grid = axis.ticks.iter().map(|tick| grid_line(x(*tick), (10.0, bottom), &figure(*tick)));
+    let (mut content, mut y, color) = (grid.collect::<String>(), 24.0, COLORS[0]);
     for row in rows {
         content += &text((left - 10.0, y + 4.0), "end", &row.series);
         if row.count > 0 {
-            let [min, p50, p90, p99, max] = row.percentiles.map(|value| axis.x(value));
+            let [min, p50, p90, p99, max] = row.percentiles.map(x);
             content += &format!(
                 "<g stroke='{color}'><path d='M{min:.1} {y}H{max:.1}M{p99:.1} {}v10'/>\
                  <path d='M{p50:.1} {y}H{p90:.1}' stroke-width='6'/>\
@@ -102,38 +103,77 @@ pub(super) fn percentiles(metric: &Metric, rows: &[Summary]) -> String {
                 y - 5.0
             );
         }
-        if row.unrecovered > 0 {
-            let remark = format!("never in {} of {}", row.unrecovered, row.unrecovered + row.count);
-            content += &text((left + WIDTH + 10.0, y + 4.0), "start", &remark);
-        }
+        let remark = match (row.unrecovered, row.failed) {
+            (0, 0) => None,
+            (0, failed) => {
+                Some(format!("{}% failed", figure(1e2 * failed as f64 / row.count as f64)))
+            }
+            (never, _) => Some(format!("never in {never} of {}", never + row.count)),
+        };
+        content.extend(remark.map(|it| text((left + WIDTH + 10.0, y + 4.0), "start", &it)));
         y += ROW_HEIGHT;
     }
-    axis.document(metric, (left + WIDTH + 140.0, y - 6.0), &content)
+    let title = axis.title(&format!("{} ({})", metric.name, metric.unit));
+    content += &text((left + WIDTH / 2.0, bottom + 34.0), "middle", &title);
+    document(&title, (left + WIDTH + 140.0, bottom + 42.0), &content)
 }
 
-/// Plots cumulative distributions. Each line has a label, and its percentiles from 0 to 100.
-pub(super) fn cumulative(metric: &Metric, lines: &[(&str, Vec<f64>)]) -> String {
-    let (left, top, height) = (45.0, 10.0, 220.0);
-    let axis = Axis::new(left, &lines.iter().flat_map(|line| line.1.clone()).collect::<Vec<_>>());
-    let y = |percent: u8| top + height * (1.0 - f64::from(percent) / 100.0);
-    let mut content = String::new();
-    for percent in [0, 25, 50, 75, 100] {
-        content += &format!("<path d='M{left} {:.1}h{WIDTH}' stroke='#ddd'/>", y(percent));
-        content += &text((left - 6.0, y(percent) + 4.0), "end", &format!("{percent}%"));
+/// A label and its points: x, y and the margin of error of y. `None` is a gap.
+pub(super) type Line = (String, Vec<Option<[f64; 3]>>);
+
+/// Plots lines, in several plots with equal axes if there are more lines than colors. `titles` are
+/// those of x and y. With `categories`, each x is an index into them.
+pub(super) fn lines(titles: [&str; 2], categories: &[&str], lines: &[Line]) -> String {
+    let points = || lines.iter().flat_map(|(_, points)| points).flatten();
+    if points().next().is_none() {
+        return String::new();
     }
-    let (legend_x, mut legend_y) = (left + WIDTH + 16.0, top + 10.0);
-    for ((label, percentiles), color) in lines.iter().zip(COLORS) {
-        let point =
-            |(percent, value): (u8, &f64)| format!("{:.1},{:.1}", axis.x(*value), y(percent));
-        let points: Vec<String> = (0..).zip(percentiles).map(point).collect();
-        content += &format!(
-            "<path d='M{}M{legend_x} {legend_y}h18' fill='none' stroke='{color}' \
-             stroke-width='2'/>",
-            points.join(" ")
-        );
-        content += &text((legend_x + 24.0, legend_y + 4.0), "start", label);
-        legend_y += ROW_HEIGHT;
+    let x_axis = Axis::new(&points().map(|[x, ..]| *x).collect::<Vec<_>>());
+    let y_axis = Axis::new(&points().flat_map(|[_, y, it]| [*y, y + it]).collect::<Vec<_>>());
+    let (left, top, bottom, count) = (52.0, 28.0, 208.0, categories.len() as f64);
+    let width = (count * (label_width(categories.iter().copied()) + 8.0)).max(390.0);
+    let x =
+        |it: f64| left + width * if count > 0.0 { (it + 0.5) / count } else { x_axis.share(it) };
+    let y = |it: f64| bottom - (bottom - top) * y_axis.share(it);
+    let mut grid = text((4.0, 14.0), "start", &y_axis.title(titles[1]));
+    let x_title = if count > 0.0 { titles[0].to_owned() } else { x_axis.title(titles[0]) };
+    grid += &text((left + width / 2.0, bottom + 32.0), "middle", &x_title);
+    let numbers = x_axis.ticks.iter().filter(|_| count == 0.0).map(|tick| (*tick, figure(*tick)));
+    let names = (0..).zip(categories).map(|(tick, name)| (f64::from(tick), (*name).to_owned()));
+    grid.extend(numbers.chain(names).map(|(at, label)| grid_line(x(at), (top, bottom), &label)));
+    for &tick in &y_axis.ticks {
+        grid += &format!("<path d='M{left} {:.1}h{width:.0}' stroke='#ddd'/>", y(tick));
+        grid += &text((left - 6.0, y(tick) + 4.0), "end", &figure(tick));
     }
-    let width = legend_x + 34.0 + label_width(lines.iter().map(|line| line.0));
-    axis.document(metric, (width, top + height), &content)
+    let opacity = if count > 0.0 { 1.0 } else { 0.35 };
+    let plot = |lines: &[Line]| {
+        let (mut content, mut legend_y) = (grid.clone(), bottom + 48.0);
+        for ((label, points), color) in lines.iter().zip(COLORS) {
+            let (mut path, mut marks) = (String::new(), String::new());
+            for run in points.split(Option::is_none) {
+                for (number, &[at, mean, margin]) in run.iter().flatten().enumerate() {
+                    let (x, [low, y, high]) = (x(at), [mean - margin, mean, mean + margin].map(y));
+                    path += &format!("{}{x:.1} {y:.1}", if number == 0 { 'M' } else { 'L' });
+                    if low - high >= 1.0 {
+                        marks += &format!("<path d='M{x:.1} {low:.1}h2h-4h2V{high:.1}h2h-4'/>");
+                    }
+                    if count > 0.0 || run.len() == 1 {
+                        marks += &format!("<circle cx='{x:.1}' cy='{y:.1}' r='2.5'/>");
+                    }
+                }
+            }
+            if !label.is_empty() {
+                path += &format!("M{left} {legend_y}h18");
+                content += &text((left + 24.0, legend_y + 4.0), "start", label);
+                legend_y += 16.0;
+            }
+            content += &format!(
+                "<g stroke='{color}' fill='none'><path d='{path}' stroke-width='2'/>\
+                 <g opacity='{opacity}'>{marks}</g></g>\n"
+            );
+        }
+        let width = left + 24.0 + width.max(label_width(lines.iter().map(|line| &*line.0)));
+        document(&format!("{} against {}", titles[1], titles[0]), (width, legend_y), &content)
+    };
+    lines.chunks(lines.len().div_ceil(lines.len().div_ceil(LINES_MAX))).map(plot).collect()
 }

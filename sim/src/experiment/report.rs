@@ -1,13 +1,18 @@
 //! The results of an experiment: distributions of each metric, as text and as CSV.
 
+use super::clients::{Kind, Request};
 use super::file::without_controls;
 use super::run::Measurements;
-use super::scenario::Scenario;
+use super::scenario::{Choice, Scenario};
+use super::statistics::{Estimate, Histogram};
 use super::{Experiment, html, plot};
-use std::collections::BTreeMap;
-use std::fmt::{self, Write};
+use std::fmt;
 use std::io;
 use std::path::Path;
+
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The number of intervals into which a timeline divides the measured time.
+const INTERVALS: usize = 50;
 
 /// The results of [`Experiment::run`]. `Display` shows the percentiles of all metrics.
 pub struct Report {
@@ -26,8 +31,10 @@ pub struct Report {
 pub struct Summary {
     /// The name of the scenario, and that of the protocol if there are several.
     pub series: String,
-    /// The number of values.
+    /// The number of values. For a latency, the number of offered requests.
     pub count: u64,
+    /// The number of requests that timed out. Each has the timeout as its latency.
+    pub failed: u64,
     /// The number of faults after which nothing was committed. They have no value.
     pub unrecovered: u64,
     /// The mean, or 0 without values.
@@ -48,51 +55,61 @@ pub(super) struct Metric {
 pub(super) struct Series {
     pub(super) label: String,
     pub(super) note: String,
+    /// The scenario's choices, and the protocol if there are several.
+    pub(super) choices: Vec<Choice>,
+    pub(super) seeds: std::ops::RangeInclusive<u64>,
+    /// The length of an interval of the timelines, in seconds.
+    pub(super) interval: f64,
     /// The first two columns of the CSV files.
     csv_prefix: String,
-    sites: Vec<String>,
     distributions: Vec<(Metric, Distribution)>,
     /// The rows of `runs.csv`.
     rows: String,
 }
 
-/// A histogram whose memory does not grow with the number of values.
+/// The values of one metric in one series.
 #[derive(Default)]
 pub(super) struct Distribution {
-    /// The number of occurrences of each value, rounded to four significant digits.
-    counts: BTreeMap<u64, u64>,
-    sum: u128,
-    unrecovered: u64,
+    pub(super) values: Histogram,
+    pub(super) unrecovered: u64,
+    failed: u64,
+    /// The mean, p50 and p99 of a run, across the seeds.
+    pub(super) per_run: [Estimate; 3],
+    /// The mean in each interval, across the seeds. Only the metrics of requests have a timeline.
+    pub(super) timeline: Vec<Estimate>,
+    /// For a latency, the throughput of the same requests.
+    pub(super) throughput: Option<Estimate>,
 }
 
 impl Distribution {
-    fn add(&mut self, value: u64) {
-        let step = 10_u64.pow(value.checked_ilog10().unwrap_or(0).saturating_sub(3));
-        *self.counts.entry((value + step / 2) / step * step).or_default() += 1;
-        self.sum += u128::from(value);
+    /// Adds the values of one run, and returns their mean, p50 and p99.
+    fn add(&mut self, values: impl IntoIterator<Item = u64>) -> Option<[f64; 3]> {
+        let mut run = Histogram::default();
+        for value in values {
+            run.add(value);
+            self.values.add(value);
+        }
+        let figures =
+            (run.count() > 0).then(|| [run.mean(), run.quantile(500), run.quantile(990)])?;
+        self.per_run.iter_mut().zip(figures).for_each(|(estimate, figure)| estimate.add(figure));
+        Some(figures)
     }
 
-    fn count(&self) -> u64 {
-        self.counts.values().sum()
+    fn add_timeline(&mut self, run: [Option<f64>; INTERVALS]) {
+        self.timeline.resize(INTERVALS, Estimate::default());
+        for (estimate, value) in self.timeline.iter_mut().zip(run) {
+            value.inspect(|value| estimate.add(*value));
+        }
     }
 
-    /// Returns the lowest value that at least `permille` thousandths of the values do not exceed.
-    pub(super) fn quantile(&self, permille: u64) -> f64 {
-        let mut missing = (self.count() * permille).div_ceil(1_000);
-        let is_enough = |(_, count): &(&u64, &u64)| {
-            missing = missing.saturating_sub(**count);
-            missing == 0
-        };
-        self.counts.iter().find(is_enough).map_or(0.0, |(value, _)| *value as f64 / 1e3)
-    }
-
-    pub(super) fn summary(&self, series: &Series) -> Summary {
+    fn summary(&self, series: &Series) -> Summary {
         Summary {
             series: series.label.clone(),
-            count: self.count(),
+            count: self.values.count(),
+            failed: self.failed,
             unrecovered: self.unrecovered,
-            mean: self.sum as f64 / self.count().max(1) as f64 / 1e3,
-            percentiles: [0, 500, 900, 990, 1_000].map(|permille| self.quantile(permille)),
+            mean: self.values.mean(),
+            percentiles: [0, 500, 900, 990, 1_000].map(|permille| self.values.quantile(permille)),
         }
     }
 }
@@ -105,11 +122,15 @@ impl Series {
             _ if subjects == 1 => name.to_owned(),
             _ => format!("{name}: {protocol}"),
         };
+        let subject =
+            (subjects > 1).then(|| Choice { key: Choice::VARIANT.into(), value: protocol.into() });
         Self {
             label,
             note: scenario.note.clone(),
             csv_prefix: format!("{},{}", csv_field(name), csv_field(protocol)),
-            sites: scenario.sites.keys().map(|name| without_controls(name)).collect(),
+            choices: scenario.choices.iter().cloned().chain(subject).collect(),
+            seeds: scenario.first_seed..=scenario.first_seed + scenario.seeds - 1,
+            interval: scenario.duration.0 as f64 / 1e6 / INTERVALS as f64,
             distributions: Vec::new(),
             rows: String::new(),
         }
@@ -131,60 +152,92 @@ impl Series {
     }
 
     /// Adds the measurements of one run.
-    pub(super) fn add(&mut self, seed: u64, run: Measurements) {
-        let meaning = "From a fault to the first commit of a command proposed after it.";
-        for failover in &run.failovers {
+    pub(super) fn add(&mut self, scenario: &Scenario, seed: u64, run: &Measurements) {
+        let failovers = run.failovers.iter().flatten().copied();
+        let unrecovered = run.failovers.iter().filter(|failover| failover.is_none()).count();
+        if !run.failovers.is_empty() {
+            let meaning = "From a fault to the first commit of a command proposed after it.";
             let distribution = self.distribution("failover", "ms", meaning);
-            match failover {
-                Some(micros) => distribution.add(*micros),
-                None => distribution.unrecovered += 1,
-            }
+            distribution.add(failovers.clone());
+            distribution.unrecovered += unrecovered as u64;
         }
         let meaning = "The total time per run in which the newest leader is down or has resigned.";
-        self.distribution("time without a leader", "ms", meaning).add(run.leaderless);
-        let (mut own, meaning) =
-            (Distribution::default(), "From a proposal at the leader to its commit there.");
-        let all = self.distribution("commit latency", "ms", meaning);
-        for latency in &run.latencies {
-            all.add(*latency);
-            own.add(*latency);
-        }
+        self.distribution("time without a leader", "ms", meaning).add([run.leaderless]);
+        let commands = self.add_requests(scenario, Kind::Command, &run.requests);
+        let has_reads = scenario.workload.read_rate > 0;
+        let reads = has_reads.then(|| self.add_requests(scenario, Kind::Read, &run.requests));
         let meaning = "The number of leaders that were elected per run.";
-        self.distribution("elections", "leaders", meaning).add(run.elections * 1_000);
+        self.distribution("elections", "leaders", meaning).add([run.elections * 1_000]);
         let bytes = run.bytes_to_sites.iter().sum();
         let meaning = "Per run: the commands, and 64 bytes per message. Relaying counts once.";
-        self.distribution("bytes sent", "kB", meaning).add(bytes);
-        for (site, bytes) in self
-            .sites
-            .clone()
-            .iter()
-            .zip(&run.bytes_to_sites)
-            .filter(|_| run.bytes_to_sites.len() > 1)
-        {
+        self.distribution("bytes sent", "kB", meaning).add([bytes]);
+        let sites = scenario.sites.keys().map(|name| without_controls(name));
+        for (site, bytes) in sites.zip(&run.bytes_to_sites).filter(|_| scenario.sites.len() > 1) {
             let meaning = "The part of the bytes that is addressed to the site's members.";
-            self.distribution(&format!("bytes sent to {site}"), "kB", meaning).add(*bytes);
+            self.distribution(&format!("bytes sent to {site}"), "kB", meaning).add([*bytes]);
         }
         let millis = |micros: u64| (micros as f64 / 1e3).to_string();
-        let latency = |permille| {
-            if run.latencies.is_empty() {
-                String::new()
-            } else {
-                own.quantile(permille).to_string()
-            }
-        };
         let columns = [
             self.csv_prefix.clone(),
             seed.to_string(),
-            run.latencies.len().to_string(),
-            latency(500),
-            latency(990),
-            run.failovers.iter().flatten().max().copied().map(millis).unwrap_or_default(),
-            run.failovers.iter().filter(|failover| failover.is_none()).count().to_string(),
+            commands[..3].join(","),
+            failovers.max().map(millis).unwrap_or_default(),
+            unrecovered.to_string(),
             millis(run.leaderless),
             run.elections.to_string(),
             bytes.to_string(),
+            commands[3..].join(","),
+            reads.unwrap_or_default().join(","),
+            VERSION.to_owned(),
         ];
         self.rows += &(columns.join(",") + "\n");
+    }
+
+    /// Adds one run's requests of one kind. Returns their columns of `runs.csv`: completed, p50,
+    /// p99, offered, failed and throughput.
+    fn add_requests(&mut self, scenario: &Scenario, kind: Kind, all: &[Request]) -> [String; 6] {
+        let (duration, timeout) = (scenario.duration.0, scenario.workload.timeout.0);
+        let interval_of = |time: u64| {
+            let interval = time.checked_sub(scenario.warmup.0)? * INTERVALS as u64 / duration;
+            usize::try_from(interval).ok().filter(|interval| *interval < INTERVALS)
+        };
+        let (mut latencies, mut failed, mut responses) = (Vec::new(), 0, [0; INTERVALS]);
+        let [mut mean_latencies, mut failure_rates] = [[Estimate::default(); INTERVALS]; 2];
+        for request in all.iter().filter(|request| request.kind == kind) {
+            request.completed_at.and_then(interval_of).inspect(|it| responses[*it] += 1);
+            let Some(interval) = interval_of(request.offered_at) else { continue };
+            let latency = request.completed_at.map_or(u64::MAX, |at| at - request.offered_at);
+            failed += u64::from(latency > timeout);
+            failure_rates[interval].add(if latency > timeout { 100.0 } else { 0.0 });
+            // A failure counts as the timeout, so that it can't improve any figure.
+            latencies.push(latency.min(timeout));
+            mean_latencies[interval].add(latency.min(timeout) as f64 / 1e3);
+        }
+        let (offered, seconds) = (latencies.len() as u64, self.interval);
+        let thousandths = responses.iter().sum::<u64>() * 1_000_000_000 / duration;
+        let rate = thousandths as f64 / 1e3;
+        let [latency, throughput, failures] = match kind {
+            Kind::Command => ["commit latency", "throughput", "failed commands"],
+            Kind::Read => ["read latency", "read throughput", "failed reads"],
+        };
+        let meaning = "From the time a request is due to its response, including elections and \
+                       retries. A failed request counts as the timeout, and ≥ marks a lower bound.";
+        let latency = self.distribution(latency, "ms", meaning);
+        let figures = latency.add(latencies);
+        latency.add_timeline(mean_latencies.map(Estimate::mean));
+        latency.failed += failed;
+        latency.throughput.get_or_insert_default().add(rate);
+        let meaning = "The responses per second of the measured time, including late ones.";
+        let throughput = self.distribution(throughput, "1/s", meaning);
+        throughput.add([thousandths]);
+        throughput.add_timeline(responses.map(|count| Some(count as f64 / seconds)));
+        let meaning = "The share of a run's requests that got no response within the timeout.";
+        let failures = self.distribution(failures, "%", meaning);
+        failures.add((offered > 0).then(|| (failed * 100_000).div_ceil(offered)));
+        failures.add_timeline(failure_rates.map(Estimate::mean));
+        let [_, p50, p99] = figures.map(|all| all.map(|it| it.to_string())).unwrap_or_default();
+        let completed = (offered - failed).to_string();
+        [completed, p50, p99, offered.to_string(), failed.to_string(), rate.to_string()]
     }
 }
 
@@ -220,8 +273,8 @@ impl Report {
     }
 
     /// Returns the distribution of a metric in each series that has it. The metrics are `failover`,
-    /// `time without a leader`, `commit latency`, `elections`, `bytes sent` and `bytes sent to
-    /// SITE`.
+    /// `time without a leader`, `commit latency`, `throughput`, `failed commands`, `read latency`,
+    /// `read throughput`, `failed reads`, `elections`, `bytes sent` and `bytes sent to SITE`.
     pub fn summary(&self, metric: &str) -> impl Iterator<Item = Summary> {
         self.distributions(metric).into_iter().map(|(series, values)| values.summary(series))
     }
@@ -234,41 +287,78 @@ impl Report {
         Some(plot::percentiles(metric, &self.summary(&metric.name).collect::<Vec<_>>()))
     }
 
-    /// Writes `report.html`, `summary.csv` and `runs.csv` into `directory`, which is created if
-    /// necessary.
+    /// Returns the table of a metric, beginning with its header.
+    pub(super) fn table(&self, metric: &str) -> Vec<Vec<String>> {
+        let counts: &[_] = match metric {
+            "commit latency" => &["offered", "committed", "failed", "commits/s"],
+            "read latency" => &["offered", "served", "failed", "reads/s"],
+            "failover" => &["recovered", "never"],
+            _ => &["runs"],
+        };
+        let header = [&["", "mean", "min", "p50", "p90", "p99", "max"], counts].concat();
+        let rows = self.distributions(metric).into_iter().map(|(series, distribution)| {
+            let row = distribution.summary(series);
+            let mut cells = [vec![series.label.clone()], row.figures()].concat();
+            let is_timeout = row.percentiles.map(|value| value >= row.percentiles[4]);
+            for (cell, is_bound) in cells[1..].iter_mut().zip([true].iter().chain(&is_timeout)) {
+                if row.failed > 0 && *is_bound {
+                    cell.insert(0, '≥');
+                }
+            }
+            cells.push(row.count.to_string());
+            if let Some(throughput) = distribution.throughput.and_then(Estimate::mean) {
+                cells.extend([row.count - row.failed, row.failed].map(|count| count.to_string()));
+                cells.push(plot::figure(throughput));
+            }
+            cells.extend((metric == "failover").then(|| row.unrecovered.to_string()));
+            cells
+        });
+        [header.into_iter().map(Into::into).collect()].into_iter().chain(rows).collect()
+    }
+
+    /// Writes `report.html`, `summary.csv`, `runs.csv` and `timeline.csv` into `directory`, which
+    /// is created if necessary.
     ///
     /// # Errors
     /// Fails if a file can't be written.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
-        let mut summary =
-            "scenario,protocol,metric,unit,count,unrecovered,mean,min,p50,p90,p99,max\n".to_owned();
-        let mut runs = "scenario,protocol,seed,commits,latency_p50_ms,latency_p99_ms,\
-                        failover_max_ms,unrecovered,leaderless_ms,elections,bytes_sent\n"
-            .to_owned();
+        let [mut summary, mut runs, mut timeline] = [
+            "metric,unit,count,unrecovered,mean,min,p50,p90,p99,max,failed,ci95,version",
+            "seed,commits,latency_p50_ms,latency_p99_ms,failover_max_ms,unrecovered,leaderless_ms,\
+             elections,bytes_sent,offered,failed,commits_per_s,reads,read_p50_ms,read_p99_ms,\
+             reads_offered,reads_failed,reads_per_s,version",
+            "metric,unit,start_s,mean,ci95",
+        ]
+        .map(|columns| format!("scenario,protocol,{columns}\n"));
+        let figure = |value: Option<f64>| value.map(plot::figure).unwrap_or_default();
         for series in &self.series {
             runs += &series.rows;
             for (Metric { name, unit, .. }, distribution) in &series.distributions {
-                let row = distribution.summary(series);
-                let (prefix, name, figures) =
-                    (&series.csv_prefix, csv_field(name), row.figures().join(","));
-                // Writing to a string can't fail.
-                let _ = writeln!(
-                    summary,
-                    "{prefix},{name},{unit},{},{},{figures}",
-                    row.count, row.unrecovered
-                );
+                let key = format!("{},{},{unit}", series.csv_prefix, csv_field(name));
+                let row @ Summary { count, unrecovered, failed, .. } =
+                    &distribution.summary(series);
+                let figures = row.figures().join(",");
+                let margin = figure(distribution.per_run[0].margin());
+                summary +=
+                    &format!("{key},{count},{unrecovered},{figures},{failed},{margin},{VERSION}\n");
+                for (number, estimate) in (0..).zip(&distribution.timeline) {
+                    let start = f64::from(number) * series.interval;
+                    let figures = [Some(start), estimate.mean(), estimate.margin()].map(figure);
+                    timeline += &format!("{key},{}\n", figures.join(","));
+                }
             }
         }
         std::fs::create_dir_all(directory)?;
         std::fs::write(directory.join("summary.csv"), summary)?;
         std::fs::write(directory.join("runs.csv"), runs)?;
+        std::fs::write(directory.join("timeline.csv"), timeline)?;
         std::fs::write(directory.join("report.html"), html::render(self))
     }
 }
 
 impl Summary {
     /// Formats the mean and the percentiles, which are empty without values.
-    pub(super) fn figures(&self) -> Vec<String> {
+    fn figures(&self) -> Vec<String> {
         let values = [self.mean].into_iter().chain(self.percentiles);
         values
             .map(|value| if self.count == 0 { String::new() } else { plot::figure(value) })
@@ -278,21 +368,15 @@ impl Summary {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.title)?;
+        writeln!(f, "{}\nHolm {VERSION}", self.title)?;
         let width = self.series.iter().map(|it| it.label.chars().count()).max().unwrap_or(0);
-        let columns =
-            |cells: &[&str]| cells.iter().fold(String::new(), |line, it| format!("{line} {it:>8}"));
         for Metric { name, unit, .. } in &self.metrics {
-            let header = columns(&["mean", "min", "p50", "p90", "p99", "max"]);
-            writeln!(f, "\n{name} ({unit})\n  {:width$}{header}", "")?;
-            for row in self.summary(name) {
-                let figures = row.figures();
-                let figures: Vec<_> = figures.iter().map(String::as_str).collect();
-                write!(f, "  {:width$}{}", row.series, columns(&figures))?;
-                match row.unrecovered {
-                    0 => writeln!(f)?,
-                    count => writeln!(f, "  no recovery in {count} of {}", count + row.count)?,
-                }
+            writeln!(f, "\n{name} ({unit})")?;
+            for row in self.table(name) {
+                write!(f, "  {:width$}", row[0])?;
+                row[1..7].iter().try_for_each(|figure| write!(f, " {figure:>6}"))?;
+                row[7..].iter().try_for_each(|count| write!(f, " {count:>9}"))?;
+                writeln!(f)?;
             }
         }
         Ok(())
@@ -306,19 +390,5 @@ fn csv_field(text: &str) -> String {
         format!("\"{guard}{}\"", text.replace('"', "\"\""))
     } else {
         format!("{guard}{text}")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quantiles_use_nearest_rank() {
-        let mut distribution = Distribution::default();
-        (1..=200).for_each(|value| distribution.add(value * 1_000));
-        distribution.add(1_234_567);
-        let quantiles = [0, 500, 990, 1_000].map(|permille| distribution.quantile(permille));
-        assert_eq!(quantiles, [1.0, 101.0, 199.0, 1_235.0]);
     }
 }

@@ -1,13 +1,15 @@
 //! Runs one seed of a scenario, and extracts the measurements.
 
-use super::scenario::{Fault, FaultKind, Names, Scenario};
+use super::clients::{Clients, Request};
+use super::scenario::{Choice, Fault, FaultKind, Names, Scenario};
 use crate::Random;
 use crate::common::outcome::catch_panic;
 use crate::common::violation::Violation;
 use crate::core_sim::action::Action;
+use crate::core_sim::plan::Plan;
 use crate::protocol::Protocol;
 use crate::protocol::black_box::Cluster;
-use crate::protocol::black_box::observer::Observer;
+use crate::trace::{Place, Trace, TraceEvent, VERSION};
 use std::collections::BTreeSet;
 
 /// The interval at which a fault that is due checks for a leader, in microseconds.
@@ -15,8 +17,8 @@ const POSTPONE_MICROS: u64 = 1_000;
 
 /// The results of one run, after its warm-up. Times are in microseconds.
 pub(super) struct Measurements {
-    /// The time from each proposal to its commit on the same member.
-    pub(super) latencies: Vec<u64>,
+    /// All requests, including those of the warm-up.
+    pub(super) requests: Vec<Request>,
     /// The time from each measured fault to the first commit of a later proposal, if any.
     pub(super) failovers: Vec<Option<u64>>,
     pub(super) leaderless: u64,
@@ -30,38 +32,63 @@ struct Run<'a, P: Protocol> {
     scenario: &'a Scenario,
     cluster: Cluster<P>,
     random: Random,
-    commands: u64,
+    clients: Clients<'a>,
 }
 
+/// Runs one seed, and records its events in `trace`.
 pub(super) fn measure<P: Protocol>(
     scenario: &Scenario,
     seed: u64,
+    trace: &mut Trace,
 ) -> Result<Measurements, Violation> {
-    let cluster = Cluster::<P>::new(scenario.plan(seed), scenario.witness());
+    let plan = scenario.plan(seed);
+    trace_header(scenario, &plan, trace);
+    let mut cluster = Cluster::<P>::new(plan, scenario.options());
+    cluster.trace = std::mem::take(trace);
     // 12 distinguishes the times of the faults from other uses of the seed.
-    let mut run = Run { scenario, cluster, random: Random::new(seed, 12), commands: 0 };
-    let (start, end) = (scenario.warmup.0, scenario.warmup.0 + scenario.duration.0);
-    let result = catch_panic(|| {
-        run.advance(start)?;
-        run.cluster.observer.bytes_to.fill(0);
-        let fault_times = run.inject_faults(start, end)?;
-        run.advance(end).map(|()| fault_times)
+    let (random, clients) = (Random::new(seed, 12), Clients::new(scenario));
+    let mut run = Run { scenario, cluster, random, clients };
+    let result = catch_panic(|| run.measure()).flatten();
+    *trace = run.cluster.trace;
+    if let Err(Violation { checker, says }) = &result {
+        trace.record(run.cluster.now, || TraceEvent::Violation { checker, says: says.clone() });
+    }
+    result
+}
+
+fn trace_header(scenario: &Scenario, plan: &Plan, trace: &mut Trace) {
+    trace.record(0, || TraceEvent::Holm {
+        version: VERSION,
+        world: "experiment",
+        seed: plan.settings.run_seed(),
+        members: (1..).zip(&plan.islands).map(|(node, &island)| Place { node, island }).collect(),
+        links: plan.links.iter().map(|link| (link.from, link.to)).collect(),
+        faults_end: scenario.warmup.0 + scenario.duration.0,
     });
-    Ok(extract(&run.cluster.observer, scenario, (start, end), &result.flatten()?))
+    trace.record(0, || TraceEvent::Note { says: Choice::name(&scenario.choices) });
+    for site in BTreeSet::from_iter(scenario.member_sites()) {
+        let says = || format!("island {} is the site {site}", scenario.island(site));
+        trace.record(0, || TraceEvent::Note { says: says() });
+    }
+    let voters = (1..=plan.settings.members).collect();
+    let (outgoing, learners) = Default::default();
+    trace.record(0, || TraceEvent::Configured { index: 1, voters, outgoing, learners });
+    trace.record(0, || TraceEvent::Phase { phase: "warm-up" });
 }
 
 impl<P: Protocol> Run<'_, P> {
-    /// Runs the cluster until the time `end`, and proposes commands at the workload's rate.
-    fn advance(&mut self, end: u64) -> Result<(), Violation> {
-        let workload = &self.scenario.workload;
-        while let Some(due) = (self.commands * 1_000_000).checked_div(workload.rate)
-            && due < end
-        {
-            self.cluster.run_until(due)?;
-            self.cluster.propose(None, workload.bytes)?;
-            self.commands += 1;
-        }
-        self.cluster.run_until(end)
+    fn measure(&mut self) -> Result<Measurements, Violation> {
+        let Scenario { warmup, duration, .. } = self.scenario;
+        let (start, end) = (warmup.0, warmup.0 + duration.0);
+        self.clients.advance(&mut self.cluster, start)?;
+        self.cluster.observer.bytes_to.fill(0);
+        self.cluster.trace.record(start, || TraceEvent::Phase { phase: "measurement" });
+        let fault_times = self.inject_faults(start, end)?;
+        self.clients.advance(&mut self.cluster, end)?;
+        let measurements = self.extract((start, end), &fault_times);
+        self.cluster.trace.record(end, || TraceEvent::Phase { phase: "drain" });
+        self.clients.drain(&mut self.cluster)?;
+        Ok(Measurements { requests: std::mem::take(&mut self.clients.requests), ..measurements })
     }
 
     /// Injects the scenario's faults, and returns the times of the measured ones. A fault with `at`
@@ -74,7 +101,7 @@ impl<P: Protocol> Run<'_, P> {
             queue.extend(fault.at.map(|at| (start + at.sample(&mut self.random), index, None)));
         }
         while let Some((time, index, leader)) = queue.pop_first().filter(|(time, ..)| *time < end) {
-            self.advance(time)?;
+            self.clients.advance(&mut self.cluster, time)?;
             let Some(leader) = leader.or_else(|| self.cluster.observer.leader()) else {
                 queue.insert((time + POSTPONE_MICROS, index, None));
                 continue;
@@ -112,30 +139,26 @@ impl<P: Protocol> Run<'_, P> {
         });
         actions.into_iter().try_for_each(|action| self.cluster.begin(action))
     }
-}
 
-fn extract(
-    observer: &Observer,
-    scenario: &Scenario,
-    (start, end): (u64, u64),
-    fault_times: &BTreeSet<u64>,
-) -> Measurements {
-    let since = |time: u64| {
-        let first = observer.proposals.partition_point(|proposal| proposal.proposed_at < time);
-        observer.proposals[first..].iter()
-    };
-    let failover = |time: &u64| Some(since(*time).filter_map(|it| it.committed_at).min()? - time);
-    let overlap = |(from, to): &(u64, u64)| end.min(*to).saturating_sub(start.max(*from));
-    let member_sites = scenario.member_sites();
-    let bytes_to = |site: &String| {
-        let members = member_sites.iter().zip(&observer.bytes_to);
-        members.filter(|(name, _)| *name == site).map(|(_, bytes)| bytes).sum()
-    };
-    Measurements {
-        latencies: since(start).filter_map(|it| Some(it.committed_at? - it.proposed_at)).collect(),
-        failovers: fault_times.iter().map(failover).collect(),
-        leaderless: observer.leaderless.iter().map(overlap).sum(),
-        elections: observer.elections.values().filter(|(_, time)| *time > start).count() as u64,
-        bytes_to_sites: scenario.sites.keys().map(bytes_to).collect(),
+    /// Returns the measurements that end with the measured time: all but the requests.
+    fn extract(&self, (start, end): (u64, u64), fault_times: &BTreeSet<u64>) -> Measurements {
+        let (scenario, observer) = (self.scenario, &self.cluster.observer);
+        let failover = |time: &u64| {
+            let first = self.clients.commits.iter().find(|(proposed_at, _)| proposed_at >= time);
+            first.map(|(_, committed_at)| committed_at - time)
+        };
+        let overlap = |(from, to): &(u64, u64)| end.min(*to).saturating_sub(start.max(*from));
+        let member_sites = scenario.member_sites();
+        let bytes_to = |site: &String| {
+            let members = member_sites.iter().zip(&observer.bytes_to);
+            members.filter(|(name, _)| *name == site).map(|(_, bytes)| bytes).sum()
+        };
+        Measurements {
+            requests: Vec::new(),
+            failovers: fault_times.iter().map(failover).collect(),
+            leaderless: observer.leaderless.iter().map(overlap).sum(),
+            elections: observer.elections.values().filter(|(_, time)| *time > start).count() as u64,
+            bytes_to_sites: scenario.sites.keys().map(bytes_to).collect(),
+        }
     }
 }

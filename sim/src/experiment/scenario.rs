@@ -1,14 +1,18 @@
 //! One scenario of an experiment: its keys, their validation, and its conversion into a plan.
 
 use super::units::{Bandwidth, Micros, Millionths, Span};
+use crate::common::schedule;
 use crate::core_sim::action::Action;
 use crate::core_sim::plan;
 use crate::core_sim::plan::{Plan, Variation};
+use crate::protocol::black_box::{Options, Transport};
 use holm_runtime::topology::FileError;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
 const SEEDS_MAX: u64 = 100_000;
+const FIRST_SEED_MAX: u64 = 1_000_000_000_000_000_000;
+const READS_MAX: u64 = 10_000_000;
 const MEMBERS_MAX: u64 = 64;
 const ELECTION_TICKS_MAX: u64 = 100_000;
 /// The limit on the memory for the logs of one run, which are never compacted.
@@ -19,7 +23,11 @@ const COMMAND_OVERHEAD_BYTES: u64 = 512;
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Scenario {
+    /// The variant and the varied settings that distinguish this scenario.
+    #[serde(skip)]
+    pub(super) choices: Vec<Choice>,
     pub(super) seeds: u64,
+    pub(super) first_seed: u64,
     /// The time before the measurements, in which the cluster elects its first leader.
     pub(super) warmup: Micros,
     pub(super) duration: Micros,
@@ -32,6 +40,27 @@ pub(super) struct Scenario {
     pub(super) faults: Vec<Fault>,
 }
 
+/// One value of a varied key, or one variant.
+#[derive(Clone, PartialEq)]
+pub(super) struct Choice {
+    /// The path of the key, or [`Choice::VARIANT`].
+    pub(super) key: String,
+    pub(super) value: String,
+}
+
+impl Choice {
+    pub(super) const VARIANT: &str = "variant";
+
+    /// Returns the name of a combination of choices.
+    pub(super) fn name(choices: &[Self]) -> String {
+        let part = |Self { key, value }: &Self| match key.rsplit('.').next() {
+            Some(last) if key != Self::VARIANT => format!("{last} = {value}"),
+            _ => value.clone(),
+        };
+        choices.iter().map(part).collect::<Vec<_>>().join(", ")
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Settings {
@@ -41,6 +70,8 @@ struct Settings {
     pre_vote: bool,
     adaptive: bool,
     relay: bool,
+    lease_reads: bool,
+    transport: Transport,
     disk: Span,
 }
 
@@ -69,6 +100,10 @@ pub(super) struct Workload {
     /// Commands per second.
     pub(super) rate: u64,
     pub(super) bytes: u64,
+    /// Reads per second.
+    pub(super) read_rate: u64,
+    /// The time after which a request without a response has failed.
+    pub(super) timeout: Micros,
 }
 
 #[derive(Deserialize)]
@@ -120,9 +155,22 @@ impl TryFrom<toml::Value> for Names {
 
 impl Default for Scenario {
     fn default() -> Self {
-        let (note, settings, sites, links, workload, faults) = Default::default();
+        let (choices, note, settings, sites, links, workload, faults) = Default::default();
         let (warmup, duration) = (Micros(2_000_000), Micros(10_000_000));
-        Self { seeds: 100, warmup, duration, note, settings, sites, links, workload, faults }
+        let (seeds, first_seed) = (100, 0);
+        Self {
+            choices,
+            seeds,
+            first_seed,
+            warmup,
+            duration,
+            note,
+            settings,
+            sites,
+            links,
+            workload,
+            faults,
+        }
     }
 }
 
@@ -137,6 +185,8 @@ impl Default for Settings {
             pre_vote: true,
             adaptive: true,
             relay: true,
+            lease_reads: false,
+            transport: Transport::Tcp,
             disk,
         }
     }
@@ -151,7 +201,7 @@ impl Default for Site {
 
 impl Default for Workload {
     fn default() -> Self {
-        Self { rate: 100, bytes: 128 }
+        Self { rate: 100, bytes: 128, read_rate: 0, timeout: Micros(5_000_000) }
     }
 }
 
@@ -204,6 +254,7 @@ impl Scenario {
     fn check_settings(&self) -> Result<(), FileError> {
         let problem = format!("expected 1 to {SEEDS_MAX}");
         require((1..=SEEDS_MAX).contains(&self.seeds), "seeds", &problem)?;
+        require(self.first_seed <= FIRST_SEED_MAX, "first_seed", "expected at most 10^18")?;
         require(self.duration.0 > 0, "duration", "expected more than 0s")?;
         let Settings { tick: Micros(tick), election_timeout, heartbeat, .. } = self.settings;
         require(tick > 0 && tick % 1_000 == 0, "settings.tick", "expected whole milliseconds")?;
@@ -221,11 +272,14 @@ impl Scenario {
         let (election_ticks, heartbeat_ticks) = self.ticks();
         let problem = "must be longer than the heartbeat interval, which is at least one tick";
         require(heartbeat_ticks < election_ticks, "settings.election_timeout", problem)?;
-        let Workload { rate, bytes } = self.workload;
+        let Workload { rate, bytes, read_rate, timeout } = self.workload;
+        require(timeout.0 > 0, "workload.timeout", "expected more than 0s")?;
         require(rate <= 1_000_000, "workload.rate", "expected at most 1000000 commands a second")?;
         require(bytes >= 8, "workload.bytes", "a command has at least 8 bytes")?;
-        let commands = rate * (self.warmup.0 + self.duration.0).div_ceil(1_000_000);
-        let copies = commands * self.member_sites().len() as u64;
+        let seconds = (self.warmup.0 + self.duration.0).div_ceil(1_000_000);
+        let problem = format!("one run would exceed {READS_MAX} reads; lower the rate or duration");
+        require(read_rate.saturating_mul(seconds) <= READS_MAX, "workload.read_rate", &problem)?;
+        let copies = rate * seconds * self.member_sites().len() as u64;
         let log_bytes = copies.max(1).saturating_mul(bytes.saturating_add(COMMAND_OVERHEAD_BYTES));
         let problem = "the logs of one run would exceed 4 GiB; lower the rate, size or duration";
         require(log_bytes <= LOG_BYTES_MAX, "workload", problem)
@@ -270,7 +324,19 @@ impl Scenario {
         sites.flat_map(|(name, site)| (0..site.members).map(move |_| name.as_str())).collect()
     }
 
-    pub(super) fn witness(&self) -> Option<u64> {
+    pub(super) fn options(&self) -> Options {
+        let Settings { lease_reads, transport, .. } = self.settings;
+        Options { witness: self.witness(), lease_reads, transport }
+    }
+
+    /// Returns the island number of a site that has members.
+    pub(super) fn island(&self, site: &str) -> u64 {
+        let earlier = self.sites.iter().filter(|(name, it)| name.as_str() < site && it.members > 0);
+        let data = schedule::Site::Data(earlier.count() as u64 + 1);
+        if self.sites[site].witness { schedule::Site::Witness } else { data }.island()
+    }
+
+    fn witness(&self) -> Option<u64> {
         let mut members = (1..).zip(self.member_sites());
         members.find(|(_, site)| self.sites[*site].witness).map(|(id, _)| id)
     }
@@ -338,6 +404,7 @@ impl Scenario {
             ..plan::Settings::default()
         };
         settings.set_variation(variation);
-        Plan { settings, islands: vec![1; sites.len()], links, happenings }
+        let islands = sites.iter().map(|site| self.island(site)).collect();
+        Plan { settings, islands, links, happenings }
     }
 }

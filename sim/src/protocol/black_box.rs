@@ -3,8 +3,10 @@
 
 mod faults;
 pub(crate) mod observer;
+mod transport;
 
 pub(crate) use faults::generate;
+pub(crate) use transport::Transport;
 
 use super::{Effect, Output, Protocol, Setup};
 use crate::checkers::describe::seconds;
@@ -13,12 +15,13 @@ use crate::common::coverage::Coverage;
 use crate::common::outcome::{Outcome, catch_panic};
 use crate::common::violation::Violation;
 use crate::core_sim::action::Action;
-use crate::core_sim::network::{HEADER_BYTES, Network, SendOutcome, index_of_member};
+use crate::core_sim::network::{HEADER_BYTES, Network, index_of_member};
 use crate::core_sim::plan::{Plan, Variation};
 use crate::core_sim::random::RandomStreams;
-use crate::trace::Trace;
+use crate::trace::{State, Trace, TraceEvent};
 use observer::Observer;
 use std::collections::{BTreeMap, VecDeque};
+use transport::{Connection, Envelope, Hop};
 
 /// The number of ticks between two reports of the reachable members.
 const CONNECTED_TICKS: u64 = 8;
@@ -34,13 +37,14 @@ enum Event<M> {
     /// The second value of `Tick` and `Synced` is the number of the member's process.
     Tick(usize, u64),
     Synced(usize, u64),
-    Deliver {
-        from: usize,
-        to: usize,
-        message: M,
-    },
+    Deliver(Envelope<M>),
+    /// A relay passes a message on.
+    Forward(Envelope<M>),
+    /// A connection has room for more data, or its segment with this number is due.
+    Poll(Hop, Option<u64>),
     Begin(Action),
-    End(Action),
+    /// The first value is the action's number in the trace, or 0 for the first start of a member.
+    End(u64, Action),
 }
 
 /// One member's machine.
@@ -67,26 +71,43 @@ struct Process<P: Protocol> {
     syncing: usize,
     /// The effects that wait until the disk holds the given number of writes.
     held: VecDeque<(usize, Effect<P>)>,
+    /// The latest result of [`Protocol::trace_state`].
+    traced: (State, Vec<(u64, u64)>),
+}
+
+/// The settings of a run that its plan can't express.
+#[derive(Default)]
+pub(crate) struct Options {
+    pub(crate) witness: Option<u64>,
+    pub(crate) lease_reads: bool,
+    pub(crate) transport: Transport,
 }
 
 /// The complete state of one run.
 pub(crate) struct Cluster<P: Protocol> {
     plan: Plan,
-    witness: Option<u64>,
+    options: Options,
     /// The simulated time, in microseconds.
-    now: u64,
+    pub(crate) now: u64,
+    /// The number of events at that time so far.
+    instant_events: u64,
     streams: RandomStreams,
     /// The events by their time and the order of their scheduling.
     queue: BTreeMap<(u64, u64), Event<P::Message>>,
     scheduled: u64,
+    /// The number of actions that have begun.
+    actions: u64,
     network: Network,
+    /// The TCP connections by their sender and receiver.
+    connections: Vec<Vec<Connection<P::Message>>>,
+    pub(crate) trace: Trace,
     machines: Vec<Machine<P>>,
     pub(crate) observer: Observer,
 }
 
 impl<P: Protocol> Cluster<P> {
     /// Creates the cluster, and schedules the start of its members and the plan's actions.
-    pub(crate) fn new(plan: Plan, witness: Option<u64>) -> Self {
+    pub(crate) fn new(plan: Plan, options: Options) -> Self {
         let count = plan.islands.len();
         let machine = |_| Machine {
             process: None,
@@ -98,19 +119,24 @@ impl<P: Protocol> Cluster<P> {
             planned_cuts: 0,
             deferred: Vec::new(),
         };
+        let connections = |_| (0..count).map(|_| Connection::new()).collect();
         let mut cluster = Self {
-            witness,
+            options,
             now: 0,
+            instant_events: 0,
             streams: RandomStreams::new(&plan, 3, count),
             queue: BTreeMap::new(),
             scheduled: 0,
+            actions: 0,
             network: Network::new(&plan),
+            connections: (0..count).map(connections).collect(),
+            trace: Trace::default(),
             machines: (0..count).map(machine).collect(),
             observer: Observer::new(count),
             plan,
         };
         for member in 1..=count as u64 {
-            cluster.schedule(0, Event::End(Action::PowerCut { member, lasting: 0 }));
+            cluster.schedule(0, Event::End(0, Action::PowerCut { member, lasting: 0 }));
         }
         for (time, action) in std::mem::take(&mut cluster.plan.happenings) {
             cluster.schedule(time, Event::Begin(action));
@@ -120,7 +146,7 @@ impl<P: Protocol> Cluster<P> {
 
     /// Runs the plan's faults, and then checks that the cluster recovers.
     pub(crate) fn replay(plan: Plan) -> Outcome {
-        let mut cluster = Self::new(plan, None);
+        let mut cluster = Self::new(plan, Options::default());
         let result = catch_panic(|| {
             cluster.run_until(cluster.plan.settings.faults_end)?;
             cluster.end_faults()?;
@@ -160,21 +186,38 @@ impl<P: Protocol> Cluster<P> {
     }
 
     /// Processes all events up to the time `end`, in microseconds.
-    pub(crate) fn run_until(&mut self, end: u64) -> Result<(), Violation> {
-        let mut instant_events = 0;
-        while let Some(first) = self.queue.first_entry().filter(|first| first.key().0 <= end) {
-            let ((time, _), event) = first.remove_entry();
-            instant_events = if time == self.now { instant_events + 1 } else { 0 };
-            if instant_events > INSTANT_EVENTS_MAX {
-                let says =
-                    format!("the members exchange messages without end at {}", seconds(time));
-                return Err(self.observer.violation("liveness", &says));
-            }
-            self.now = time;
-            self.dispatch(event)?;
-        }
-        self.now = end;
+    fn run_until(&mut self, end: u64) -> Result<(), Violation> {
+        while self.run_next(end)? {}
         Ok(())
+    }
+
+    /// Processes the next event up to the time `end`. If there is none, advances the time to `end`
+    /// and returns false.
+    pub(crate) fn run_next(&mut self, end: u64) -> Result<bool, Violation> {
+        let Some(first) = self.queue.first_entry().filter(|first| first.key().0 <= end) else {
+            (self.now, self.instant_events) = (end, 0);
+            return Ok(false);
+        };
+        let ((time, _), event) = first.remove_entry();
+        self.instant_events = if time == self.now { self.instant_events + 1 } else { 0 };
+        if self.instant_events > INSTANT_EVENTS_MAX {
+            let says = format!("the members exchange messages without end at {}", seconds(time));
+            return Err(self.observer.violation("liveness", &says));
+        }
+        self.now = time;
+        self.dispatch(event).map(|()| true)
+    }
+
+    /// Returns the id of the newest leader, unless it is down or paused, or has resigned.
+    pub(crate) fn available_leader(&self) -> Option<u64> {
+        self.observer.leader().filter(|id| self.machines[index_of_member(*id)].paused == 0)
+    }
+
+    /// Starts a read at the [available leader](Self::available_leader).
+    pub(crate) fn read(&mut self, leader: u64) -> Result<(), Violation> {
+        let (member, now_millis) = (index_of_member(leader), self.now / 1_000);
+        let number = self.observer.new_read(member);
+        self.step(member, |protocol, out| protocol.start_read(number, now_millis, out))
     }
 
     /// Gives a new command of `bytes` bytes to the member `preferred` if that member considers
@@ -185,7 +228,7 @@ impl<P: Protocol> Cluster<P> {
         let Some(leader) = leader.filter(|leader| self.machines[*leader].paused == 0) else {
             return Ok(());
         };
-        let command = self.observer.new_command(self.now, leader, bytes);
+        let command = self.observer.new_command(leader, bytes);
         self.step(leader, |protocol, out| protocol.propose(command, out))
     }
 
@@ -197,17 +240,32 @@ impl<P: Protocol> Cluster<P> {
     fn dispatch(&mut self, event: Event<P::Message>) -> Result<(), Violation> {
         let member = match event {
             Event::Begin(action) => return self.begin(action),
-            Event::End(action) => return self.end(&action),
+            Event::End(0, action) => return self.end(&action),
+            Event::End(n, action) => {
+                self.trace.record(self.now, || TraceEvent::End { n, what: action.keyword() });
+                return self.end(&action);
+            }
+            Event::Forward(envelope) => {
+                self.enqueue(envelope);
+                return Ok(());
+            }
+            Event::Poll(hop, segment) => {
+                self.poll(hop, segment);
+                return Ok(());
+            }
             Event::Tick(member, start) | Event::Synced(member, start) => {
                 if self.machines[member].starts != start {
                     return Ok(());
                 }
                 member
             }
-            Event::Deliver { to, .. } => to,
+            Event::Deliver(Envelope { to, .. }) => to,
         };
         let machine = &mut self.machines[member];
         if machine.process.is_none() {
+            if let Event::Deliver(envelope) = event {
+                self.trace_loss(&envelope, "the receiver is down");
+            }
             return Ok(());
         }
         if machine.paused > 0 || (machine.stalled > 0 && matches!(event, Event::Synced(..))) {
@@ -215,7 +273,10 @@ impl<P: Protocol> Cluster<P> {
             return Ok(());
         }
         match event {
-            Event::Deliver { from, message, .. } => {
+            Event::Deliver(Envelope { line, from, message, .. }) => {
+                self.connections[from][member].delivered_at = self.now;
+                self.trace.set_delivery_time(line, self.now);
+                self.trace.record(self.now, || TraceEvent::Delivered { id: line as u64 });
                 self.step(member, |protocol, out| protocol.receive(from as u64 + 1, message, out))
             }
             Event::Synced(..) => self.finish_sync(member),
@@ -232,19 +293,20 @@ impl<P: Protocol> Cluster<P> {
         let setup = Setup {
             id: member as u64 + 1,
             members: self.machines.len() as u64,
-            witness: self.witness,
+            witness: self.options.witness,
             seed: random.next(),
             tick_millis: settings.tick / 1_000,
             election_ticks: ticks(settings.election_ticks),
             heartbeat_ticks: ticks(settings.heartbeat_ticks),
             pre_vote: settings.pre_vote == 1,
             adaptive: settings.variation() >= Variation::Adaptive,
+            lease_reads: self.options.lease_reads,
         };
         let first_tick = self.now + random.between(1, settings.tick);
         let (machine, mut out) = (&mut self.machines[member], Output(Vec::new()));
         let protocol = P::start(&setup, &machine.disk, &mut out);
-        let (pending, held) = Default::default();
-        machine.process = Some(Process { protocol, ticks: 0, pending, syncing: 0, held });
+        let (pending, held, traced) = Default::default();
+        machine.process = Some(Process { protocol, ticks: 0, pending, syncing: 0, held, traced });
         machine.starts += 1;
         let tick = Event::Tick(member, machine.starts);
         self.schedule(first_tick, tick);
@@ -258,16 +320,16 @@ impl<P: Protocol> Cluster<P> {
         let (now, next) = (self.now, Event::Tick(member, self.machines[member].starts));
         self.schedule(now + self.plan.settings.tick, next);
         let process = self.machines[member].process.as_mut().expect("the member is running");
-        if process.ticks.is_multiple_of(CONNECTED_TICKS) {
-            let peers = (0..self.network.up.len()).filter(|peer| *peer != member);
-            let peers = peers.filter_map(|peer| {
-                let link = self.network.measure(now, member, peer)?;
-                self.network.up[peer].then_some((peer as u64 + 1, link.round_trip_millis))
-            });
-            process.protocol.connected(&peers.collect::<Vec<_>>());
-        }
+        let is_measurement_due = process.ticks.is_multiple_of(CONNECTED_TICKS);
         process.ticks += 1;
-        self.step(member, |protocol, out| protocol.tick(now / 1_000, out))
+        let links: Option<Vec<_>> = is_measurement_due.then(|| {
+            let peers = (0..self.machines.len()).filter(|peer| *peer != member);
+            peers.filter_map(|peer| Some((peer as u64 + 1, self.measure(member, peer)?))).collect()
+        });
+        self.step(member, |protocol, out| {
+            links.inspect(|links| protocol.links_measured(links));
+            protocol.tick(now / 1_000, out);
+        })
     }
 
     /// Calls a running member, and executes the effects.
@@ -281,6 +343,16 @@ impl<P: Protocol> Cluster<P> {
         let process = machine.process.as_mut().expect("the member is running");
         let (mut out, mut immediate, mut awaited_writes) = (Output(Vec::new()), Vec::new(), 0);
         call(&mut process.protocol, &mut out);
+        if self.trace.is_recording() {
+            let (node, (state, terms)) = (member as u64 + 1, process.protocol.trace_state());
+            if terms != process.traced.1 {
+                self.trace.record(self.now, || TraceEvent::Log { node, terms: terms.clone() });
+            }
+            if state != process.traced.0 {
+                self.trace.record(self.now, || TraceEvent::Member(State { node, ..state }));
+            }
+            process.traced = (state, terms);
+        }
         self.observer.on_leadership(self.now, member, process.protocol.leadership())?;
         let is_commit = |effect: &Effect<P>| matches!(effect, Effect::Commit(_));
         for effect in out.0 {
@@ -291,8 +363,10 @@ impl<P: Protocol> Cluster<P> {
                 _ if awaited_writes > machine.disk.len() => {
                     process.held.push_back((awaited_writes, effect));
                 }
-                // Commits keep their order.
-                Effect::Commit(_) if process.held.iter().any(|(_, held)| is_commit(held)) => {
+                // Commits keep their order, and reads follow them.
+                Effect::Commit(_) | Effect::FinishRead(_)
+                    if process.held.iter().any(|(_, held)| is_commit(held)) =>
+                {
                     process.held.push_back((0, effect));
                 }
                 _ => immediate.push(effect),
@@ -304,22 +378,14 @@ impl<P: Protocol> Cluster<P> {
 
     fn execute(&mut self, from: usize, effect: Effect<P>) -> Result<(), Violation> {
         match effect {
-            Effect::Commit(command) => return self.observer.on_commit(self.now, from, &command),
-            Effect::Send { to, message, payload_bytes } => {
+            Effect::Commit(command) => return self.observer.on_commit(from, &command),
+            Effect::FinishRead(number) => return self.observer.on_read(from, number),
+            Effect::Send { to, message, payload_bytes, is_urgent } => {
                 assert!((1..=self.machines.len() as u64).contains(&to), "there is no member {to}");
                 let (to, bytes) = (index_of_member(to), HEADER_BYTES + payload_bytes);
                 self.observer.bytes_to[to] += bytes;
-                let outcome = if to == from {
-                    SendOutcome::Arrives { arrives_at: self.now, duplicate_at: None }
-                } else {
-                    self.network.send(self.now, (from, to), bytes, &mut Vec::new())
-                };
-                if let SendOutcome::Arrives { arrives_at, duplicate_at } = outcome {
-                    if let Some(time) = duplicate_at {
-                        self.schedule(time, Event::Deliver { from, to, message: message.clone() });
-                    }
-                    self.schedule(arrives_at, Event::Deliver { from, to, message });
-                }
+                let (line, route) = (self.trace.lines().len(), Vec::new());
+                self.send(Envelope { line, from, to, message, bytes, is_urgent, route });
             }
             Effect::Persist(_) | Effect::WaitForDisk => unreachable!("`step` has handled these"),
         }

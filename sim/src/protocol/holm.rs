@@ -1,6 +1,7 @@
 //! Holm's Raft core as a [`Protocol`], with its log in a vector and without compaction.
 
 use super::{Output, Protocol, Setup};
+use crate::trace::State;
 use bytes::Bytes;
 use holm_raft_core::{
     Body, Boot, Config, Configuration, Entry, EntryKind, Event, Incarnation, Index, LogStart,
@@ -16,6 +17,9 @@ pub struct Holm {
     /// The outstanding writes, each with the messages that wait for it.
     writes: VecDeque<(WriteNumber, Vec<Message>)>,
     proposals: u64,
+    lease_reads: bool,
+    /// The confirmed reads that wait until their read index is applied.
+    reads: Vec<(u64, Index)>,
 }
 
 fn member_id(node: u64) -> MemberId {
@@ -34,12 +38,12 @@ fn apply(write: &Persist, entries: &mut Vec<Entry>) {
     entries.extend_from_slice(&write.entries);
 }
 
+/// Sends a message with the priority that Holm's transport gives it.
 fn send(message: Message, out: &mut Output<Holm>) {
-    let payload_bytes = match &message.body {
-        Body::Append { entries, .. } => entries.iter().map(|entry| entry.data.len()).sum(),
-        _ => 0,
-    };
-    out.send(message.to.node.0, message, payload_bytes);
+    let to = message.to.node.0;
+    let Body::Append { entries, .. } = &message.body else { return out.send_urgent(to, message) };
+    let payload_bytes = entries.iter().map(|entry| entry.data.len()).sum();
+    out.send(to, message, payload_bytes);
 }
 
 impl Holm {
@@ -49,8 +53,9 @@ impl Holm {
         loop {
             let ready = self.raft.ready();
             if ready.is_empty() {
-                return;
+                break;
             }
+            self.reads.extend(ready.reads.iter().filter_map(|(read, at)| Some((read.0, (*at)?))));
             if let Some(mut write) = ready.persist {
                 apply(&write, &mut self.entries);
                 self.writes.push_back((write.number, std::mem::take(&mut write.then)));
@@ -65,6 +70,9 @@ impl Holm {
                 out.commit(entry.data.to_vec());
             }
         }
+        let is_applied =
+            |(_, index): &mut (u64, Index)| *index <= self.raft.status_summary().handed;
+        self.reads.extract_if(.., is_applied).for_each(|(number, _)| out.finish_read(number));
     }
 
     /// Reads the entries of an append from the log.
@@ -108,7 +116,8 @@ impl Protocol for Holm {
         };
         let mut raft = Raft::new(config, restored).expect("the settings are valid");
         raft.adapt_to_links(switch(setup.adaptive));
-        let mut holm = Self { raft, entries, writes: VecDeque::new(), proposals: 0 };
+        let (writes, reads, lease_reads) = (VecDeque::new(), Vec::new(), setup.lease_reads);
+        let mut holm = Self { raft, entries, writes, proposals: 0, lease_reads, reads };
         if holm.entries.is_empty() {
             let voter = |node| Member { id: member_id(node), info: Bytes::new() };
             let voters = Configuration::new((1..=setup.members).map(voter));
@@ -132,6 +141,12 @@ impl Protocol for Holm {
         self.handle(Event::Propose { number, data }, out);
     }
 
+    fn start_read(&mut self, number: u64, now: u64, out: &mut Output<Self>) {
+        let number = RequestNumber(number);
+        let by_lease = self.lease_reads.then_some(Event::ReadByLease { number, now });
+        self.handle(by_lease.unwrap_or(Event::Read { number }), out);
+    }
+
     fn persisted(&mut self, out: &mut Output<Self>) {
         let (number, messages) = self.writes.pop_front().expect("a write is outstanding");
         messages.into_iter().for_each(|message| send(message, out));
@@ -147,8 +162,37 @@ impl Protocol for Holm {
         }));
     }
 
+    fn links_measured(&mut self, links: &[(u64, PeerLink)]) {
+        self.raft.set_links(links.iter().map(|(node, link)| (NodeId(*node), *link)));
+    }
+
     fn leadership(&self) -> Option<u64> {
         let summary = self.raft.status_summary();
         (summary.role == "leader").then_some(summary.term.0)
+    }
+
+    fn trace_message(message: &Message) -> (&'static str, u64, String) {
+        (message.body.name(), message.term.0, message.body.to_string())
+    }
+
+    fn trace_state(&self) -> (State, Vec<(u64, u64)>) {
+        let (mut terms, mut rest) = (Vec::new(), &self.entries[..]);
+        while let Some(Entry { id, .. }) = rest.first() {
+            terms.push((id.index.0, id.term.0));
+            rest = &rest[rest.partition_point(|entry| entry.id.term == id.term)..];
+        }
+        let summary = self.raft.status_summary();
+        let state = State {
+            role: summary.role,
+            term: summary.term.0,
+            leader: summary.leader.map_or(0, |leader| leader.node.0),
+            last: summary.last.index.0,
+            last_term: summary.last.term.0,
+            durable: summary.durable.0,
+            commit: summary.committed.0,
+            applied: summary.handed.0,
+            ..State::default()
+        };
+        (state, terms)
     }
 }

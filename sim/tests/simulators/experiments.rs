@@ -43,12 +43,100 @@ fn latency_and_bytes_follow_the_link() {
 }
 
 #[test]
+fn outages_raise_the_latency() {
+    let text = r#"
+        duration = "2s"
+        sites.a.members = 3
+        workload.timeout = "1s"
+        variants = [
+            { name = "stall", faults = [{ kind = "stall", target = "leader", at = "1.9s" }] },
+            { name = "down", faults = [{ kind = "crash", target = "a", at = "0.5s" }] },
+        ]"#;
+    let report = run(text, 2);
+    // The leader transfers its leadership after 600 ms, which is after the measured time.
+    let stall = row(&report, "commit latency", "stall");
+    assert!((stall.count, stall.failed) == (400, 0) && stall.percentiles[4] > 590.0, "{stall:?}");
+    let down = row(&report, "commit latency", "down");
+    assert_eq!((down.count, down.failed, down.percentiles[1]), (400, 300, 1_000.0));
+    assert_eq!(row(&report, "failed commands", "down").mean, 75.0);
+    let text = report.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(text.contains("≥1000 ≥1000 400 100 300 25 "), "{report}");
+}
+
+#[test]
+fn tcp_turns_loss_into_delay_and_keeps_the_leader() {
+    let text = r#"
+        duration = "3s"
+        sites.a = { members = 3, delay = "10ms", bandwidth = "2Mbit/s", loss = "1%" }
+        workload = { rate = 100, bytes = 2300, timeout = "1s" }
+        variants = [
+            { name = "tcp" },
+            { name = "datagram", settings.transport = "datagram", sites.a.loss = "5%" },
+            { name = "overload", workload.rate = 300 },
+            { name = "pair", sites.a.members = 2, workload.bytes = 8 },
+            { name = "dead", sites.a.loss = "100%" },
+        ]"#;
+    let report = run(text, 2);
+    let mean = |metric, series| row(&report, metric, series).mean;
+    assert!(mean("elections", "datagram") > 0.0);
+    assert_eq!(["tcp", "overload"].map(|it| mean("elections", it)), [0.0; 2]);
+    assert_eq!(["tcp", "dead"].map(|it| mean("failed commands", it)), [0.0, 100.0]);
+    // The link carries 108 commands per second, without headers and retransmissions.
+    assert!((100.0..108.0).contains(&mean("throughput", "overload")), "{report}");
+    // A retransmission takes more than a round trip, and much less than a timeout.
+    let [_, p50, _, p99, _] = row(&report, "commit latency", "pair").percentiles;
+    assert!(p50 < 23.0 && (45.0..100.0).contains(&p99), "{report}");
+}
+
+#[test]
+fn reads_take_a_round_trip_without_a_lease() {
+    let text = r#"
+        duration = "1s"
+        sites.a = { members = 3, delay = "10ms" }
+        workload = { rate = 10, read_rate = 20 }
+        vary.settings.lease_reads = [false, true]"#;
+    let report = run(text, 1);
+    let reads = report.summary("read latency").map(|row| (row.count, row.percentiles[1]));
+    assert_eq!(reads.collect::<Vec<_>>(), [(20, 20.0), (20, 0.0)]);
+}
+
+#[test]
+fn viewed_run_is_the_reported_run() {
+    let text = r#"
+        first_seed = 70
+        seeds = 2
+        duration = "1s"
+        sites.a.members = 3
+        faults = [{ kind = "crash", target = "leader", at = "0.1s" }]
+        vary.workload.rate = [10, 20]"#;
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("viewed-experiment");
+    run(text, 2).write(&directory).unwrap();
+    std::fs::write(directory.join("a.toml"), text).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_holm-sim"));
+    command.args(["experiment", "a.toml", "--view", "71"]).current_dir(&directory);
+    assert!(command.output().unwrap().stderr.ends_with(b"2  rate = 20\n"));
+    assert!(command.args(["--scenario", "rate = 20"]).output().unwrap().status.success());
+    let read = |name| std::fs::read_to_string(directory.join(name)).unwrap();
+    let trace = read("a/scenario-2-seed-71.jsonl");
+    let mut after_crash = trace.lines().skip_while(|line| !line.contains(r#""down""#));
+    let response = after_crash.find(|line| line.contains("answered")).unwrap();
+    let time = serde_json::from_str::<serde_json::Value>(response).unwrap()["t"].as_f64().unwrap();
+    let runs = read("runs.csv");
+    let row = runs.lines().find(|line| line.starts_with("rate = 20,Holm,71,")).unwrap();
+    assert_eq!(row.split(',').nth(6).unwrap().parse(), Ok((time - 2.1e6) / 1e3));
+    let html = read("report.html");
+    for text in ["(ms) against workload.rate", "(1/s) against time", env!("CARGO_PKG_VERSION")] {
+        assert!(html.contains(text), "{text}");
+    }
+}
+
+#[test]
 fn witness_is_sent_no_commands() {
     let report = run(include_str!("../../experiments/witness.toml"), 4);
     let to_cloud = |series| row(&report, "bytes sent to cloud", series).percentiles[4];
     assert!(to_cloud("no fault, witness") < 200.0, "the commands alone have 1,200 kB");
     let latency = row(&report, "commit latency", "north fails, witness");
-    assert!(latency.percentiles[4] < 1_000.0, "the replay after a restart is no response");
+    assert!((300.0..1_000.0).contains(&latency.percentiles[4]), "{latency:?}");
     let failover = row(&report, "failover", "north fails, witness");
     assert_eq!((failover.count, failover.unrecovered), (4, 0));
 }
@@ -94,6 +182,9 @@ fn partial_partitions_without_pre_vote_or_routes() {
 fn invalid_files_name_the_cause() {
     for (line, expected) in [
         ("seeds = 0", "seeds: expected 1 to 100000"),
+        ("first_seed = 9000000000000000000", "first_seed: expected at most"),
+        ("workload.timeout = \"0s\"", "workload.timeout: expected more than 0s"),
+        ("workload.read_rate = 9000000000000000000", "would exceed 10000000 reads"),
         ("sede = 1", "unknown field `sede`"),
         ("duration = 10", "duration: expected a quoted value with a unit"),
         ("settings.election_timeout = \"12ms\"", "times settings.tick, which is 10 ms"),
@@ -110,7 +201,7 @@ fn invalid_files_name_the_cause() {
         let error = Experiment::parse(&format!("sites.a.members = 3\n{line}")).err().expect(line);
         assert!(error.to_string().contains(expected), "{line}: {error}");
     }
-    for file in ["election-timeout", "failover-by-delay"] {
+    for file in ["election-timeout", "failover-by-delay", "loss"] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("experiments/{file}.toml"));
         assert_eq!(Experiment::read(&path).err(), None);
     }

@@ -1,6 +1,7 @@
 //! Holm's core passes the black-box checkers, and each checker catches a broken protocol.
 
 use holm_sim::core_sim::plan::Plan;
+use holm_sim::experiment::{Experiment, Subject};
 use holm_sim::protocol::{Holm, Output, Protocol, Setup, check, replay};
 
 #[test]
@@ -16,6 +17,7 @@ const NEVER_RETRANSMITS: u8 = 2;
 const ALTERS_COMMANDS: u8 = 3;
 const EVERYBODY_LEADS: u8 = 4;
 const PANICS_ON_RESTART: u8 = 5;
+const READS_BEFORE_REPLAY: u8 = 6;
 
 /// A minimal protocol with a fixed leader, member 1, which commits what its disk holds.
 struct Primary<const BUG: u8> {
@@ -38,7 +40,8 @@ impl<const BUG: u8> Protocol for Primary<BUG> {
 
     fn start(setup: &Setup, disk: &[Vec<u8>], out: &mut Output<Self>) -> Self {
         assert!(BUG != PANICS_ON_RESTART || disk.is_empty(), "a restart");
-        disk.iter().for_each(|command| out.commit(command.clone()));
+        let replayed = disk.iter().filter(|_| BUG != READS_BEFORE_REPLAY);
+        replayed.for_each(|command| out.commit(command.clone()));
         Self { setup: setup.clone(), log: disk.to_vec() }
     }
 
@@ -75,6 +78,10 @@ impl<const BUG: u8> Protocol for Primary<BUG> {
         self.log.push(command);
     }
 
+    fn start_read(&mut self, number: u64, _: u64, out: &mut Output<Self>) {
+        out.finish_read(number);
+    }
+
     fn leadership(&self) -> Option<u64> {
         (self.setup.id == 1 || BUG == EVERYBODY_LEADS).then_some(1)
     }
@@ -102,4 +109,18 @@ fn each_checker_catches_a_broken_protocol() {
         caught_by::<Primary<PANICS_ON_RESTART>>("own assertions"),
     ];
     assert!(actions.iter().all(|count| *count <= 5), "{actions:?}");
+}
+
+#[test]
+fn stale_read_fails_an_experiment_and_ends_its_trace() {
+    let text = r#"
+        seeds = 1
+        sites.a.members = 1
+        workload = { rate = 1, read_rate = 10 }
+        faults = [{ kind = "kill", target = 1, at = "0.5s", duration = "1ms" }]"#;
+    let experiment = Experiment::parse(text).unwrap();
+    assert!(experiment.run(&[Subject::of::<Primary<CORRECT>>()]).is_ok());
+    let stale = Subject::of::<Primary<READS_BEFORE_REPLAY>>();
+    assert_eq!(experiment.run(&[stale]).err().unwrap().violation.checker, "linearizability");
+    assert!(experiment.trace(stale, 0, 0).unwrap().text().contains("reads 0 of 3 acknowledged"));
 }

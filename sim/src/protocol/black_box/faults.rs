@@ -10,6 +10,7 @@ use crate::core_sim::network::{Network, index_of_member};
 use crate::core_sim::plan::{Plan, Settings, Variation};
 use crate::core_sim::{Overrides, topology};
 use crate::protocol::Protocol;
+use crate::trace::TraceEvent;
 
 /// The maximum number of repetitions of one action.
 const REPEATS_MAX: u64 = 1_000;
@@ -37,6 +38,10 @@ pub(crate) fn generate(seed: u64) -> Plan {
 impl<P: Protocol> Cluster<P> {
     /// Begins an action now, and schedules its end.
     pub(crate) fn begin(&mut self, action: Action) -> Result<(), Violation> {
+        self.actions += 1;
+        let (n, what) = (self.actions, action.keyword());
+        let with = || action.fields().into_iter().collect();
+        self.trace.record(self.now, || TraceEvent::Begin { n, what, with: with() });
         match action {
             Action::Put { at, .. } | Action::AddTo { at, .. } => return self.propose(Some(at), 0),
             Action::IsolateLeader { lasting } => {
@@ -75,7 +80,7 @@ impl<P: Protocol> Cluster<P> {
             _ => self.change_links(&action, Phase::Begin),
         }
         if let Some(duration) = action.duration() {
-            self.schedule(self.now.saturating_add(duration), Event::End(action));
+            self.schedule(self.now.saturating_add(duration), Event::End(n, action));
         }
         Ok(())
     }
@@ -107,11 +112,11 @@ impl<P: Protocol> Cluster<P> {
     /// Ends all active faults, and cancels those that have not begun.
     pub(super) fn end_faults(&mut self) -> Result<(), Violation> {
         let is_action =
-            |_: &_, event: &mut Event<_>| matches!(event, Event::Begin(_) | Event::End(_));
+            |_: &_, event: &mut Event<_>| matches!(event, Event::Begin(_) | Event::End(..));
         let actions: Vec<_> = self.queue.extract_if(.., is_action).collect();
         self.machines.iter_mut().for_each(|machine| machine.planned_cuts = 0);
         for (_, event) in actions {
-            if let Event::End(action) = event {
+            if let Event::End(_, action) = event {
                 self.end(&action)?;
             }
         }
@@ -139,6 +144,9 @@ impl<P: Protocol> Cluster<P> {
         self.observer.on_stop(self.now, member);
         self.network.up[member] = false;
         self.network.invalidate_routes();
+        let node = member as u64 + 1;
+        self.trace.record(self.now, || TraceEvent::Down { node, why: "crashed".into() });
+        self.close_broken_connections();
     }
 
     fn change_links(&mut self, action: &Action, phase: Phase) {
@@ -146,5 +154,6 @@ impl<P: Protocol> Cluster<P> {
             apply_link_fault(self.network.direction(from, to), action, phase);
         }
         self.network.invalidate_routes();
+        self.close_broken_connections();
     }
 }

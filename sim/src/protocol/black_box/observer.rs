@@ -4,26 +4,29 @@ use crate::checkers::describe;
 use crate::common::violation::Violation;
 use std::collections::BTreeMap;
 
-/// A proposed command. Times are in microseconds.
-pub(crate) struct Proposal {
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only experiments read it"))]
-    pub(crate) proposed_at: u64,
-    /// The time at which the process that received the command committed it.
-    pub(crate) committed_at: Option<u64>,
+/// A command or a read that a member has received.
+struct Attempt {
     member: usize,
+    /// The size of a command, or 0 for a read.
     bytes: usize,
+    /// The number of commands that a read must observe.
+    acknowledged: usize,
 }
 
 /// The history of one run. Members are identified by their index.
 pub(crate) struct Observer {
-    /// All commands by their number, which their first eight bytes hold.
-    pub(crate) proposals: Vec<Proposal>,
+    /// All commands and reads by their number. The first eight bytes of a command hold its number.
+    attempts: Vec<Attempt>,
+    /// The numbers of the attempts that the receiving process has committed or served.
+    pub(crate) responses: Vec<usize>,
+    /// The length of the log up to the last command that has had a response.
+    acknowledged: usize,
     /// The numbers of the committed commands, each with the member that committed it first.
     log: Vec<(u64, usize)>,
     /// The number of commands that each member's current process has committed.
     positions: Vec<usize>,
-    /// The number of commands that were proposed before each member's current process started.
-    proposals_at_start: Vec<usize>,
+    /// The number of attempts before each member's current process started.
+    attempts_at_start: Vec<usize>,
     /// The term in which each member considers itself the leader.
     claims: Vec<Option<u64>>,
     /// The leader of each term, and the time of its election.
@@ -37,10 +40,12 @@ pub(crate) struct Observer {
 impl Observer {
     pub(super) fn new(members: usize) -> Self {
         Self {
-            proposals: Vec::new(),
+            attempts: Vec::new(),
+            responses: Vec::new(),
+            acknowledged: 0,
             log: Vec::new(),
             positions: vec![0; members],
-            proposals_at_start: vec![0; members],
+            attempts_at_start: vec![0; members],
             claims: vec![None; members],
             elections: BTreeMap::new(),
             leaderless: vec![(0, u64::MAX)],
@@ -78,31 +83,47 @@ impl Observer {
     }
 
     /// Returns a new command for `member`, of at least `bytes` bytes.
-    pub(super) fn new_command(&mut self, now: u64, member: usize, bytes: u64) -> Vec<u8> {
-        let mut command = (self.proposals.len() as u64).to_le_bytes().to_vec();
+    pub(super) fn new_command(&mut self, member: usize, bytes: u64) -> Vec<u8> {
+        let mut command = (self.attempts.len() as u64).to_le_bytes().to_vec();
         let bytes = usize::try_from(bytes).expect("the size is limited").max(command.len());
         command.resize(bytes, 0);
-        self.proposals.push(Proposal { proposed_at: now, committed_at: None, member, bytes });
+        self.attempts.push(Attempt { member, bytes, acknowledged: self.acknowledged });
         command
     }
 
+    /// Returns the number of a new read at `member`.
+    pub(super) fn new_read(&mut self, member: usize) -> u64 {
+        self.attempts.push(Attempt { member, bytes: 0, acknowledged: self.acknowledged });
+        self.attempts.len() as u64 - 1
+    }
+
+    /// Checks that a read observes every command that was acknowledged before the read began.
+    pub(super) fn on_read(&mut self, member: usize, number: u64) -> Result<(), Violation> {
+        let number = usize::try_from(number).unwrap_or(usize::MAX);
+        let read = self.attempts.get(number).filter(|attempt| attempt.bytes == 0);
+        let required = read.expect("the number belongs to a read").acknowledged;
+        let (id, observed) = (member + 1, self.positions[member]);
+        if observed < required {
+            let says = format!("member {id} reads {observed} of {required} acknowledged commands");
+            return Err(self.violation("linearizability", &says));
+        }
+        self.responses.push(number);
+        Ok(())
+    }
+
     /// Checks and records a member's next committed command.
-    pub(super) fn on_commit(
-        &mut self,
-        now: u64,
-        member: usize,
-        command: &[u8],
-    ) -> Result<(), Violation> {
+    pub(super) fn on_commit(&mut self, member: usize, command: &[u8]) -> Result<(), Violation> {
         let (id, position) = (member + 1, self.positions[member]);
         let number = command.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
-        let proposal = usize::try_from(number).ok().and_then(|it| self.proposals.get_mut(it));
-        let Some(proposal) = proposal.filter(|proposal| proposal.bytes == command.len()) else {
+        let index = usize::try_from(number).unwrap_or(usize::MAX);
+        let Some(proposal) = self.attempts.get(index).filter(|it| it.bytes == command.len()) else {
             let says =
                 format!("member {id} commits {} bytes that no client has proposed", command.len());
             return Err(self.violation("validity", &says));
         };
-        if proposal.member == member && number >= self.proposals_at_start[member] as u64 {
-            proposal.committed_at.get_or_insert(now);
+        if proposal.member == member && index >= self.attempts_at_start[member] {
+            self.responses.push(index);
+            self.acknowledged = self.acknowledged.max(position + 1);
         }
         self.positions[member] += 1;
         match self.log.get(position) {
@@ -146,7 +167,7 @@ impl Observer {
     /// Records that a member's process has ended.
     pub(super) fn on_stop(&mut self, now: u64, member: usize) {
         (self.positions[member], self.claims[member]) = (0, None);
-        self.proposals_at_start[member] = self.proposals.len();
+        self.attempts_at_start[member] = self.attempts.len();
         self.track_leaderless(now);
     }
 
