@@ -179,10 +179,16 @@ fn exit_code(result: Result<ExitCode, String>) -> ExitCode {
 }
 
 fn exhaustive() -> Result<(), String> {
-    let tests = ["test", "--release", "-p", "holm-raft-core", "--test", "raft", "exhaustive::"];
-    let mut command = cargo(&[&tests[..], &["--", "--nocapture", "--test-threads", "1"]].concat());
-    command.env("HOLM_EXHAUSTIVE", "large");
-    run(command)
+    for [package, test, filter] in
+        [["holm-raft-core", "raft", "exhaustive::"], ["holm-spec", "models", "_safe"]]
+    {
+        let tests = ["test", "--release", "-p", package, "--test", test, filter];
+        let mut command =
+            cargo(&[&tests[..], &["--", "--nocapture", "--test-threads", "1"]].concat());
+        command.env("HOLM_EXHAUSTIVE", "large");
+        run(command)?;
+    }
+    Ok(())
 }
 
 /// Runs cargo-mutants on the core. `.cargo/mutants.toml` lists the mutated files and the mutants

@@ -13,7 +13,7 @@ use std::process::Command;
 
 /// The crates of the workspace. Outside tests, each may depend on the listed crates and on what
 /// those may depend on.
-const CRATES: [(&str, &[&str]); 13] = [
+const CRATES: [(&str, &[&str]); 14] = [
     ("raft-core", &[]),
     ("wal", &["raft-core"]),
     ("transport", &["raft-core"]),
@@ -24,7 +24,8 @@ const CRATES: [(&str, &[&str]); 13] = [
     ("node/cli", &["node/server"]),
     ("node/version", &[]),
     ("node", &["node/cli", "node/version"]),
-    ("sim", &["node/runtime"]),
+    ("sim/spec", &[]),
+    ("sim", &["node/runtime", "sim/spec"]),
     ("benches", &["node"]),
     ("xtask", &[]),
 ];

@@ -1,0 +1,190 @@
+//! The detection of a disk that was reverted to an older copy. Holm implements it in
+//! `raft-core/src/{rollback,exchange}.rs`.
+//!
+//! Votes and acknowledgements prove a lower *bound* on a member's state. A rollback implies a new
+//! connection, on which a member polls its peers for their bounds. If no connected peer remembers
+//! the loss, a second history can begin, which this specification does not describe.
+
+use crate::{Check, Cluster, Entry, Guard, Id, Index, Member, Record, Term, require};
+use std::collections::BTreeMap;
+
+/// A lower bound on a member's state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Bound {
+    /// The term and the index of its latest acknowledgement.
+    pub acknowledged: (Term, Index),
+    /// The term and the candidate of its latest vote.
+    pub vote: Option<(Term, Id)>,
+    /// The last committed entry that it has acknowledged.
+    pub committed: Entry,
+}
+
+/// A member's state for one connected peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Connection {
+    /// The reports that were requested when the peer connected and are in flight, by sender.
+    pub awaited: BTreeMap<Id, Report>,
+    /// The bound against which the peer is checked.
+    pub expected: Bound,
+    /// The last entry that the peer has reported as committed.
+    pub committed: Entry,
+}
+
+/// The least that a polled member reports: what it knew at the time of the request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Report {
+    on_requester: Bound,
+    on_new_peer: Bound,
+    committed: Entry,
+}
+
+impl Cluster {
+    /// A restart follows.
+    pub(crate) fn revert(&mut self, me: Id, disk: Record) -> Check {
+        let is_witness = self.members[me].is_witness;
+        self.members[me] = Member { disk, is_witness, is_reverted: true, ..Member::default() };
+        Ok(())
+    }
+
+    /// The evidence comes from the peer's own messages, from the leader or from a report.
+    pub(crate) fn remember(&mut self, me: Id, peer: Id, bound: Bound) -> Check {
+        let (term, index) = bound.acknowledged;
+        let led = self.leaderships.get(&term).filter(|it| it.leader == Some(peer));
+        let held = led.map_or(self.progress(term, peer).acknowledged, |it| it.log.index);
+        let has_voted = bound.vote.is_none_or(|(term, to)| self.has_voted(term, peer, to));
+        let is_true = index <= held && has_voted && bound.committed <= self.committed;
+        // A leader also sends a reverted member its old acknowledgement, under the current term.
+        let rule = "a bound holds only true votes and acknowledgements";
+        require(is_true || self.members[peer].is_reverted, rule)?;
+        self.raise_bound(me, peer, bound);
+        Ok(())
+    }
+
+    pub(crate) fn connect(&mut self, me: Id, peer: Id) -> Check {
+        self.disconnect(me, peer)?;
+        let member = &self.members[me];
+        let are_voters = [me, peer].iter().all(|id| self.is_voter(member.state.log, *id));
+        let polled = member.connections.keys().copied().filter(|_| are_voters).chain([peer]);
+        let report = |sender: &Member| Report {
+            on_requester: sender.bound(me),
+            on_new_peer: sender.bound(peer),
+            committed: self.prefix(sender.state.log, sender.commit),
+        };
+        let awaited = polled.map(|id| (id, report(&self.members[id]))).collect();
+        let (expected, committed) = (member.bound(peer), Entry::default());
+        self.members[me].connections.insert(peer, Connection { awaited, expected, committed });
+        Ok(())
+    }
+
+    pub(crate) fn disconnect(&mut self, me: Id, peer: Id) -> Check {
+        self.members[me].connections.remove(&peer);
+        self.members[me].connections.values_mut().for_each(|it| _ = it.awaited.remove(&peer));
+        Ok(())
+    }
+
+    pub(crate) fn receive_report(&mut self, me: Id, from: Id, peer: Id) -> Check {
+        let connections = &mut self.members[me].connections;
+        let connection = connections.get_mut(&peer).ok_or(POLL)?;
+        let report = connection.awaited.remove(&from).ok_or(POLL)?;
+        connection.expected = connection.expected.join(report.on_new_peer);
+        connections.entry(from).and_modify(|it| it.committed = it.committed.max(report.committed));
+        self.raise_bound(me, peer, report.on_new_peer);
+        self.raise_bound(me, me, report.on_requester);
+        Ok(())
+    }
+
+    /// A peer that does not respond in time does not count as connected.
+    pub(crate) fn poll_timeout(&mut self, me: Id, from: Id, peer: Id) -> Check {
+        let connection = self.members[me].connections.get_mut(&peer).ok_or(POLL)?;
+        require(connection.awaited.remove(&from).is_some(), POLL)
+    }
+
+    /// A reverted member may have forgotten that its leader is deposed.
+    pub(crate) fn follow(&mut self, me: Id) -> Check {
+        let rule = "after a start, a follower waits for the reports of its new peers";
+        self.guard(Guard::FollowerAwaitsReports, !self.members[me].awaits_new_peer(), rule)?;
+        self.members[me].has_followed = true;
+        Ok(())
+    }
+
+    pub(crate) fn is_running(&self, me: Id) -> Check {
+        let rule = "a member that is behind its own bound stops";
+        self.guard(Guard::RollbackStopsMember, !self.members[me].is_stopped, rule)
+    }
+
+    /// The guards for a peer's vote or vote request.
+    pub(crate) fn counts_in_elections(&self, me: Id, peer: Id) -> Check {
+        let connection = self.members[me].connections.get(&peer);
+        let is_polled = connection.is_some_and(|it| it.awaited.is_empty());
+        let has_reports = is_polled && !self.members[me].awaits_new_peer();
+        self.guard(Guard::ElectionAwaitsReports, has_reports, "elections wait for all reports")?;
+        let passes = connection.is_none_or(|it| !self.is_behind(peer, it.expected));
+        self.guard(Guard::PeerIsChecked, passes, "a peer that is behind its bound is ignored")
+    }
+
+    pub(crate) fn covers_peer_commits(&self, me: Id, log: Entry) -> Check {
+        let covers = self.members[me].connections.values().all(|peer| log >= peer.committed);
+        let rule = "a candidate has every entry that a peer has reported as committed";
+        self.guard(Guard::ElectionCoversPeerCommits, covers, rule)
+    }
+
+    /// A term that the member has entered since its start must not hide a loss in an earlier one.
+    pub(crate) fn is_behind(&self, id: Id, bound: Bound) -> bool {
+        let (member, log) = (&self.members[id], self.members[id].position().log);
+        let at_end_of = |term| match member.past.iter().find(|(next, _)| *next > term) {
+            Some((_, state)) if !self.disabled.contains(&Guard::PastTermsAreChecked) => *state,
+            _ => member.position(),
+        };
+        let has_lost_vote = bound.vote.is_some_and(|(term, candidate)| {
+            let state = at_end_of(term);
+            state.term < term || (state.term == term && state.vote != Some(candidate))
+        });
+        let state = at_end_of(bound.acknowledged.0);
+        has_lost_vote || (state.term, state.log.index) < bound.acknowledged || log < bound.committed
+    }
+
+    pub(crate) fn raise_bound(&mut self, me: Id, peer: Id, bound: Bound) {
+        self.members[me].is_stopped |= peer == me && self.is_behind(me, bound);
+        let known = self.members[me].bounds.entry(peer).or_default();
+        *known = known.join(bound);
+    }
+
+    /// A restarted member may report less than it knew before.
+    pub(crate) fn drop_reports_of(&mut self, id: Id) {
+        for Member { connections, .. } in &mut self.members {
+            connections.entry(id).and_modify(|it| it.committed = Entry::default());
+            let reports = connections.values_mut().filter_map(|it| it.awaited.get_mut(&id));
+            reports.for_each(|report| *report = Report::default());
+        }
+    }
+}
+
+const POLL: &str = "a report responds to a poll";
+
+impl Member {
+    /// Returns the bound that this member remembers for the member `id`.
+    #[must_use]
+    pub fn bound(&self, id: Id) -> Bound {
+        self.bounds.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Returns the state that is compared with a bound. It includes the entries known to be lost.
+    pub(crate) fn position(&self) -> Record {
+        let Entry { term, index } = self.last_acknowledged();
+        Record { log: Entry { term, index: index.max(self.state.log.index) }, ..self.state }
+    }
+
+    pub(crate) fn awaits_new_peer(&self) -> bool {
+        self.connections.iter().any(|(peer, it)| it.awaited.contains_key(peer))
+    }
+}
+
+impl Bound {
+    fn join(self, other: Self) -> Self {
+        Self {
+            acknowledged: self.acknowledged.max(other.acknowledged),
+            vote: self.vote.max(other.vote),
+            committed: self.committed.max(other.committed),
+        }
+    }
+}
