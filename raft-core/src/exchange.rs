@@ -22,6 +22,7 @@ pub use report::Report;
 use crate::configuration::{Configuration, MemberRole};
 use crate::history::{History, LEADERSHIPS_MAX};
 use crate::message::{Ballot, Body, Message};
+use crate::probe::{self, Probe};
 use crate::raft::{Core, Raft, Role};
 use crate::rollback::{Position, Rollback};
 use crate::types::{EntryId, MemberId, NodeId, Term};
@@ -48,9 +49,9 @@ pub(crate) struct Exchange {
     /// The first terms that this member has entered since its start, each with its position before.
     pub(crate) past_terms: Vec<(Term, Position)>,
     /// Whether this member has accepted a leader's message since its start.
-    has_followed: bool,
+    pub(crate) has_followed: bool,
     /// Rises on each tick in which a new peer's response is awaited, and otherwise falls.
-    waited_ticks: u32,
+    pub(crate) waited_ticks: u32,
     pub(crate) bounds: BTreeMap<MemberId, Position>,
     pub(crate) rollbacks: BTreeMap<MemberId, Rollback>,
     pub(crate) history: History,
@@ -65,9 +66,9 @@ pub(crate) struct Exchange {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Connection {
     /// The rounds in which the peer connected, was last polled, and has last responded.
-    first_round: u64,
+    pub(crate) first_round: u64,
     poll_round: u64,
-    response_round: u64,
+    pub(crate) response_round: u64,
     /// The round of the open check, or `None` if the peer has passed.
     check_round: Option<u64>,
     /// The peer's bound at the start of the latest check.
@@ -206,6 +207,7 @@ impl Raft {
 
     /// Sends the requests that are due, and handles the held messages that now count.
     fn advance_exchange(&mut self) {
+        probe::emit(|| Probe::Exchanging(self));
         let connections = self.core.exchange.connections.iter();
         let is_open = |it: &Connection| it.check_round.is_some() || it.awaits(u64::MAX);
         let pending = connections.filter(|(_, it)| is_open(it) || it.held.is_some());
@@ -216,7 +218,9 @@ impl Raft {
                 self.request_report(peer);
             }
             if let Some(message) = held {
+                probe::emit(|| Probe::Releasing(self, &message));
                 self.on_message(message);
+                probe::emit(|| Probe::Stepped(self));
             }
         }
     }

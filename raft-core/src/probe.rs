@@ -2,13 +2,23 @@
 //! log line, an event can't be reworded, and no log filter can reveal its data. Without
 //! `--cfg madsim`, [`emit`] compiles to nothing.
 
-use crate::{Configuration, Entry, Index, LogTime, MemberId, Message, NodeId, StatusSummary};
+mod view;
+
+use crate::{
+    Configuration, Entry, Event, Index, LogTime, MemberId, Message, NodeId, Persist, Raft, Ready,
+    StatusSummary,
+};
+pub use view::{Bound, Connection, Variables, View, stated_promise, withdrawal};
 
 /// Reports an event of the member whose task is running.
 #[inline]
 pub fn emit<'a>(event: impl FnOnce() -> Probe<'a>) {
     cfg_select! {
-        madsim => OBSERVER.get().map_or((), |observer| observer(event())),
+        // The observer may run a copy of the core, whose events it must not receive.
+        madsim => OBSERVER.take().map_or((), |observer| {
+            observer(event());
+            OBSERVER.set(Some(observer));
+        }),
         _ => drop(event),
     }
 }
@@ -23,6 +33,27 @@ std::thread_local! {
 /// An event. A `boot` identifies one process of a peer.
 #[derive(Clone, Copy)]
 pub enum Probe<'a> {
+    /// The driver has restored a core from its storage.
+    Started {
+        raft: &'a Raft,
+        is_witness: bool,
+    },
+    /// The core is about to handle an event.
+    Handling(&'a Raft, &'a Event),
+    /// The core is about to handle an election message that it has held back.
+    Releasing(&'a Raft, &'a Message),
+    /// The core may have taken a step of the protocol.
+    Stepped(&'a Raft),
+    /// The core's connections, polls or bounds may have changed.
+    Exchanging(&'a Raft),
+    /// The core has returned its work to the driver.
+    Ready(&'a Raft, &'a Ready),
+    /// The log has accepted a write, or has failed with any part of it on disk.
+    Written(MemberId, &'a Persist),
+    /// A sync of all writes so far has begun.
+    SyncStarted(MemberId),
+    /// That sync has succeeded.
+    Synced(MemberId),
     /// The driver passes a message to the transport.
     Sent(&'a Message),
     /// The driver passes a message to the core.
@@ -33,11 +64,6 @@ pub enum Probe<'a> {
         status: &'a StatusSummary,
         applied: Index,
         newest: (Index, &'a Configuration),
-    },
-    /// A write has become durable, after which the log ended at `last`.
-    Synced {
-        node: NodeId,
-        last: Index,
     },
     /// The driver passes a committed entry to the applier.
     Committed {
@@ -89,4 +115,23 @@ pub enum Probe<'a> {
         exchange: u64,
         number: u64,
     },
+}
+
+impl Probe<'_> {
+    /// Returns the member that takes the step, if this event is part of the protocol.
+    pub const fn member(self) -> Option<MemberId> {
+        match self {
+            Self::Started { raft, .. }
+            | Self::Handling(raft, _)
+            | Self::Releasing(raft, _)
+            | Self::Stepped(raft)
+            | Self::Exchanging(raft)
+            | Self::Ready(raft, _) => Some(raft.core.config.me),
+            Self::Written(member, _) | Self::SyncStarted(member) | Self::Synced(member) => {
+                Some(member)
+            }
+            Self::Sent(message) => Some(message.from),
+            _ => None,
+        }
+    }
 }

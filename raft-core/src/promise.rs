@@ -35,9 +35,9 @@ pub(crate) enum PromiseStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Promise {
     /// The duration of each promise, in milliseconds of real time.
-    millis: u64,
+    pub(crate) millis: u64,
     /// Ticks until the promises from before the restart have expired.
-    earlier_ticks: u64,
+    pub(crate) earlier_ticks: u64,
 }
 
 /// The promises that a leader has received in its term.

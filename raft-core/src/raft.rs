@@ -12,6 +12,7 @@ use crate::message::{Ballot, Body, Message};
 use crate::mutation::bug;
 use crate::peers::Peers;
 use crate::priority::Preference;
+use crate::probe::{self, Probe};
 use crate::promise::Round;
 use crate::ready::Outbox;
 use crate::repair::{Repair, Withdrawal};
@@ -181,6 +182,7 @@ impl Raft {
     /// Panics if an internal invariant is violated, or if the driver violates the contract of
     /// [`Event`].
     pub fn handle(&mut self, event: Event) {
+        probe::emit(|| Probe::Handling(self, &event));
         // The dirty flag tells a leader that it may have something new to send. The handlers of
         // ticks and messages set the flag only when necessary.
         if !matches!(event, Event::Tick { .. } | Event::Clock { .. } | Event::Message(_)) {
@@ -211,6 +213,7 @@ impl Raft {
             Event::Compact(start) => self.compact(start),
         }
         self.finish_repair_if_complete();
+        probe::emit(|| Probe::Stepped(self));
         if cfg!(any(debug_assertions, feature = "fuzzing")) {
             self.check();
         }

@@ -4,6 +4,7 @@
 use crate::interface::{Outbound, ProposalOutcome, Ready};
 use crate::membership::ChangeError;
 use crate::mutation::bug;
+use crate::probe::{self, Probe};
 use crate::raft::{Raft, Role};
 use crate::snapshot::Chunk;
 use crate::types::{EntryId, Index, RequestNumber};
@@ -63,6 +64,7 @@ impl Raft {
         refill(&mut ready.proposals, &mut out.proposals);
         refill(&mut ready.reads, &mut out.reads);
         refill(&mut ready.changes, &mut out.changes);
+        probe::emit(|| Probe::Ready(self, ready));
     }
 
     fn take_committed(&mut self) -> Option<RangeInclusive<Index>> {

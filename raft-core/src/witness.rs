@@ -16,6 +16,7 @@ use crate::configuration::{Configuration, Leave, Member, MemberRole};
 use crate::membership::{ChangeError, Step};
 use crate::message::Body;
 use crate::mutation::bug;
+use crate::probe::{self, Probe};
 use crate::progress::Progress;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
@@ -101,6 +102,7 @@ impl Raft {
     pub fn add_witness(&mut self, number: RequestNumber, expected: Option<Index>, member: Member) {
         let result = self.change(expected, |current| current.add_witness(member));
         self.core.out.changes.push((number, result));
+        probe::emit(|| Probe::Stepped(self));
     }
 
     /// Returns the state of the witness, if this member is the leader of a cluster with a witness.

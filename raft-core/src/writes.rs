@@ -41,7 +41,7 @@ pub(crate) struct Writes {
     last_number: WriteNumber,
     /// The receiver, term and index of the latest queued acknowledgement. `pending_ack_write` is
     /// the write that the acknowledgement waits for.
-    pending_ack: Option<(MemberId, Term, Index)>,
+    pub(crate) pending_ack: Option<(MemberId, Term, Index)>,
     pending_ack_write: WriteNumber,
     ticks: u64,
     space: DiskSpace,

@@ -4,6 +4,10 @@
 //! (Ongaro and Ousterhout 2014) or thesis (Ongaro 2014) and their names in TLA+. The TLA+ names
 //! come from etcd's `etcdraft.tla`, or else from the proof that accompanies the thesis' `raft.tla`.
 //! The modules `linearizable`, `exactly_once` and `reads` check the responses that clients receive.
+//!
+//! `protocol` validates each step of both simulators against the specification. That covers the
+//! public checkers of votes, quorums, configurations, heartbeat rounds and outgoing messages, which
+//! therefore remain only for other programs.
 
 pub mod contact;
 pub mod describe;
@@ -14,11 +18,26 @@ pub mod linearizable;
 pub mod log_model;
 pub mod machine;
 pub mod membership;
+pub(crate) mod protocol;
 pub mod reads;
 pub mod replication;
 
 pub use crate::common::violation::Violation;
 pub use crate::compat::checkers::*;
+
+/// The name of the checker that validates traces against the specification.
+pub const SPECIFICATION: &str = "specification";
+
+/// Switches off the other checkers in this process, to measure what trace validation catches alone.
+/// Has an effect only with the feature `mutations`.
+pub static SPECIFICATION_ONLY: std::sync::OnceLock<()> = std::sync::OnceLock::new();
+
+/// Whether violations of `checker` are ignored. A run can't continue without progress.
+pub(crate) fn is_off(checker: &str) -> bool {
+    cfg!(feature = "mutations")
+        && SPECIFICATION_ONLY.get().is_some()
+        && ![SPECIFICATION, "liveness"].contains(&checker)
+}
 
 /// The result of a check.
 pub type Check = Result<(), Violation>;
@@ -31,6 +50,7 @@ pub type Check = Result<(), Violation>;
 pub fn ensure(holds: Holds, checker: &'static str, describe: impl FnOnce() -> String) -> Check {
     match holds {
         Holds::Yes => Ok(()),
+        Holds::No if is_off(checker) => Ok(()),
         Holds::No => Err(Violation { checker, says: describe() }),
     }
 }

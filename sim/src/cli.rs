@@ -192,6 +192,9 @@ enum Command {
         /// Print the first failing seed of each mutation, and its violation.
         #[arg(long)]
         messages: bool,
+        /// Switch off all checkers except trace validation, and count what it catches.
+        #[arg(long)]
+        specification_only: bool,
     },
 }
 
@@ -366,7 +369,11 @@ impl Cli {
                 guided,
                 shrink,
                 messages,
+                specification_only,
             } => {
+                if specification_only {
+                    _ = holm_sim::checkers::SPECIFICATION_ONLY.set(());
+                }
                 let scope = if everywhere { mutants::Scope::All } else { mutants::Scope::Own };
                 let strategy =
                     if guided { mutants::Strategy::Guided } else { mutants::Strategy::Seeds };

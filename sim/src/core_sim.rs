@@ -32,6 +32,7 @@ pub(crate) mod topology;
 mod witness;
 
 use crate::checkers::log_model::LogModel;
+use crate::checkers::protocol::Protocol;
 use crate::checkers::{Checkers, Violation};
 pub use crate::common::coverage::Coverage;
 pub use crate::common::machine;
@@ -53,8 +54,10 @@ use plan::Plan;
 use random::RandomStreams;
 use search::Situations;
 use slab::Slab;
+use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::rc::Rc;
 use std::sync::Arc;
 pub use topology::FixedTopology;
 use witness::WitnessHistory;
@@ -165,11 +168,11 @@ struct Simulation {
     effects: Effects,
     clients: Clients,
     checkers: Checkers,
+    protocol: Rc<RefCell<Protocol>>,
     coverage: Coverage,
     /// The latest configuration that any member has applied.
     configuration: (Index, Configuration),
-    /// The members that lost their disks, each with its log at that time. The quorum checker still
-    /// counts the acknowledgements from those logs.
+    /// The members that lost their disks, each with its log at that time.
     lost_disks: Vec<(MemberId, LogModel)>,
     /// The indexes of the plan's faults that are currently active.
     active_faults: BTreeSet<usize>,
@@ -223,6 +226,7 @@ impl Simulation {
             effects: Effects::default(),
             clients: Clients::new(guests.as_ref().map(|guests| guests.clients())),
             checkers: Checkers::default(),
+            protocol: Rc::new(Protocol::new(plan.settings.assumptions()).into()),
             coverage: Coverage::default(),
             configuration: (Index(0), Configuration::default()),
             lost_disks: Vec::new(),
@@ -315,7 +319,10 @@ impl Simulation {
         {
             self.now = time;
             self.events += 1;
+            self.protocol.borrow_mut().set_time(time);
             self.dispatch(event);
+            let violation = self.protocol.borrow().violation.clone();
+            violation.into_iter().for_each(|violation| self.record_violation(violation));
         }
     }
 
@@ -391,6 +398,7 @@ impl Simulation {
         if let Some(Violation { checker, says }) = &self.violation {
             self.trace.record(self.now, || TraceEvent::Violation { checker, says: says.clone() });
         }
+        self.protocol.borrow().count_steps(&mut self.coverage);
         excuse::collect(&mut self.coverage);
         Outcome {
             seed: self.plan.settings.run_seed(),

@@ -225,13 +225,14 @@ impl World {
         let pairs = PAIRS.iter().map(|(name, _)| name.as_str());
 
         match self {
-            Self::Core => Vec::new(),
+            Self::Core => crate::checkers::protocol::core_actions().collect(),
             Self::Node => {
                 let states = STATES.iter().chain(NODE_STATES).map(|(name, _)| *name);
                 NODE_EVENTS
                     .iter()
                     .copied()
                     .chain(limits::names())
+                    .chain(holm_spec::Action::NAMES.iter().copied())
                     .chain(states)
                     .chain(pairs)
                     .collect()

@@ -81,7 +81,7 @@ fn majority_disk_loss_fails_as_expected() {
     let out = stdout(&["sweep", "--seeds", "0..20", "--beyond-disks", "--jobs", "2"]);
     let last = out.lines().last().expect("a line");
     assert!(last.ends_with("; 0 failing"), "{last}");
-    for checker in ["durability of acknowledgements", "liveness"] {
+    for checker in ["specification", "liveness"] {
         let expected = format!("outside the fault model, {checker} was violated in ");
         assert!(out.contains(&expected), "{out}");
     }

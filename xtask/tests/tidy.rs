@@ -357,7 +357,7 @@ fn library_stays_in_dependency_budget() {
     let more: Vec<&String> = simulator.difference(&library).collect();
     // `serde_fmt` shows the commands of a failing run.
     let names: Vec<&str> = more.iter().filter_map(|name| name.split(' ').next()).collect();
-    assert_eq!(names, ["holm-sim", "serde_fmt"]);
+    assert_eq!(names, ["holm-sim", "holm-spec", "serde_fmt"]);
 }
 
 /// Also fails if `fuzz/Cargo.lock` is outdated, because fuzzing would then change that file. To

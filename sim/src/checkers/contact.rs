@@ -106,7 +106,7 @@ impl Contact {
         }
     }
 
-    fn record_response(&mut self, from: MemberId, now: u64) {
+    pub(super) fn record_response(&mut self, from: MemberId, now: u64) {
         match self.last_responses.iter_mut().find(|(member, _)| *member == from) {
             Some((_, last_tick)) => *last_tick = now,
             None => self.last_responses.push((from, now)),

@@ -14,15 +14,12 @@
 //! - Leader stickiness: after a message from its leader, a member votes for no other candidate for
 //!   one election timeout, except in a leadership transfer.
 //! - A restarted member grants no pre-vote for one election timeout (thesis §4.2.3).
-//! - A follower's promise in a heartbeat response, not to join an election for a stated time, holds
-//!   across restarts.
-//! - No lease is still valid when a later leader is elected.
 
 use super::replication::is_quorum;
 use super::{Check, Violation, describe, ensure};
 use holm_raft_core::{
-    Ballot, Body, Cause, Configuration, Event, Index, MemberId, Message, Raft, RequestNumber,
-    StatusSummary, Term,
+    Ballot, Body, Cause, Configuration, Index, MemberId, Message, RequestNumber, StatusSummary,
+    Term,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -247,8 +244,7 @@ impl Rounds {
     }
 }
 
-/// Checks the guarantees behind leader leases. Tracks leader contact, leadership transfers, and
-/// lease promises.
+/// Checks the guarantees behind leader leases. Tracks leader contact and leadership transfers.
 #[derive(Debug, Default)]
 pub struct Leases {
     /// The leaders that have sent `TimeoutNow`, with their terms.
@@ -258,11 +254,6 @@ pub struct Leases {
     successors: BTreeSet<(MemberId, Term)>,
     /// Each member's last contact with a leader.
     last_contact: BTreeMap<MemberId, LeaderContact>,
-    /// The time until which each member has promised not to join an election, in simulated
-    /// microseconds.
-    promise_expiry: BTreeMap<MemberId, u64>,
-    /// The arrival time of each member's latest heartbeat, in simulated microseconds.
-    last_heartbeat: BTreeMap<MemberId, u64>,
 }
 
 /// A member's last contact with its leader.
@@ -277,8 +268,6 @@ struct LeaderContact {
 impl Leases {
     const TRANSFER: &str = "no lease after a leadership transfer";
     const PROMISE: &str = "promises outlive a restart";
-    const SUPERSEDED: &str = "no lease under a later leader";
-    const STATED: &str = "stated promises are kept";
     const STICKINESS: &str = "leader stickiness";
 
     /// Records that a member has started, so that its uptime counts from 0.
@@ -347,59 +336,6 @@ impl Leases {
                 candidate.node,
                 last_contact.leader.node,
                 me = me.node
-            )
-        })
-    }
-
-    /// Records that `me` received its leader's heartbeat at `now`, in simulated microseconds. The
-    /// member's promise not to join an election counts from that time, although the response that
-    /// states the promise may be sent later.
-    pub(crate) fn record_heartbeat(&mut self, me: MemberId, now: u64) {
-        self.last_heartbeat.insert(me, now);
-    }
-
-    /// Checks that members keep their lease promises. In a heartbeat response, a follower promises
-    /// not to join an election for a stated time. If `message` is such a response, records the
-    /// promise's expiry. If `message` requests or grants a pre-vote, checks that all of the
-    /// sender's promises have expired, including those from before a restart. `now` is in simulated
-    /// microseconds.
-    pub(crate) fn check_stated_promise(&mut self, message: &Message, now: u64) -> Check {
-        match message.body {
-            // The upper 16 bits of `round` hold the promise in milliseconds; 0 and 1 mean none.
-            Body::HeartbeatAck { round } if round >> 48 > 1 => {
-                let start = self.last_heartbeat.get(&message.from).copied().unwrap_or(now);
-                let expiry = self.promise_expiry.entry(message.from).or_default();
-                *expiry = (start + (round >> 48) * 1_000).max(*expiry);
-                Ok(())
-            }
-            Body::PreVote { .. } | Body::PreVoted(Ballot::Granted) => {
-                let expiry = self.promise_expiry.get(&message.from).copied().unwrap_or(0);
-                ensure((now >= expiry).into(), Self::STATED, || {
-                    let (member, expiry) = (message.from.node, describe::seconds(expiry));
-                    format!("member {member} joins an election, despite its promise until {expiry}")
-                })
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Checks that an earlier leader would serve no lease read once a leader of `term` has been
-    /// elected. `now` is the earlier leader's clock in milliseconds.
-    pub(crate) fn check_lease_expired(raft: &Raft, now: u64, term: Term) -> Check {
-        let status = raft.status_summary();
-        if status.role != "leader" || status.term >= term {
-            return Ok(());
-        }
-        // Probe a copy of the leader with a lease read, under a request number that no real read
-        // uses. A read that gets an index at once was served from the lease.
-        let (mut copy, number) = (raft.clone(), RequestNumber(u64::MAX));
-        copy.handle(Event::ReadByLease { number, now });
-        let is_served =
-            copy.ready().reads.iter().any(|(read, index)| *read == number && index.is_some());
-        ensure((!is_served).into(), Self::SUPERSEDED, || {
-            let (holder, old_term) = (raft.status().me.node, status.term);
-            format!(
-                "term {term} has a leader while member {holder} holds the lease of term {old_term}"
             )
         })
     }

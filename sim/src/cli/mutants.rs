@@ -11,6 +11,7 @@ use super::single::silence_panics;
 use super::{CommandResult, World};
 use holm_raft_core as raft;
 use holm_sim::checkers::describe::find_debug_output;
+use holm_sim::checkers::{SPECIFICATION, SPECIFICATION_ONLY};
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::search::Search;
 use holm_sim::core_sim::{Mode, Tracing};
@@ -69,7 +70,9 @@ fn search_mutation(
                 None => bug.run(start * SEED_SPACING + run_index),
             };
             result.reached += reached;
-            violation.map(|violation| (run_index + 1, violation))
+            let counts =
+                |it: &Violation| SPECIFICATION_ONLY.get().is_none() || it.checker == SPECIFICATION;
+            violation.filter(counts).map(|violation| (run_index + 1, violation))
         });
         let Some((run_index, Violation { checker, says })) = caught else { break };
         if should_shrink && start == 0 && strategy == Strategy::Seeds {
@@ -116,7 +119,7 @@ pub(super) fn print_table(
     let bugs: Vec<Mutant> =
         all.filter(|bug| bug.name().0.to_lowercase().contains(&only.to_lowercase())).collect();
     let (next_index, (sender, results)) = (AtomicUsize::new(0), mpsc::channel());
-    let (mut all_caught, mut problems) = (true, Vec::new());
+    let (mut missed, mut problems) = (0, Vec::new());
     let [events, numbers] =
         if columns.shrink { [" events: shrunk from | to |", "---:|---:|"] } else { [""; 2] };
     let [message, text] = if columns.messages { [" first violation |", "---|"] } else { [""; 2] };
@@ -148,8 +151,10 @@ pub(super) fn print_table(
                 format_row(&result, starts, seeds)
             };
             // The control case must never fail, and a mutation must be caught by every search.
-            all_caught &= bug.is_none() == result.seeds.is_empty()
-                && (bug.is_none() || result.seeds.len() as u64 == starts);
+            missed += usize::from(!bug.is_none() && (result.seeds.len() as u64) < starts);
+            if bug.is_none() && !result.seeds.is_empty() {
+                problems.push("a seed failed without any mutation".to_owned());
+            }
             println!("| {name} | {component} | {row} |{}", format_columns(&result, columns));
             problems.extend(result.messages.iter().find_map(|(seed, message)| {
                 let word = find_debug_output(message)?;
@@ -157,10 +162,11 @@ pub(super) fn print_table(
             }));
         }
     });
-    if !all_caught {
-        problems.push(format!(
-            "a mutation was not caught within {seeds} seeds, or a seed failed without any mutation"
-        ));
+    if SPECIFICATION_ONLY.get().is_some() {
+        let total = bugs.iter().filter(|bug| !bug.is_none()).count();
+        println!("\ntrace validation alone catches {} of {total} mutations", total - missed);
+    } else if missed > 0 {
+        problems.push(format!("a mutation was not caught within {seeds} seeds"));
     }
     if problems.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(problems.join("\n")) }
 }

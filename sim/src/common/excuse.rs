@@ -20,6 +20,13 @@ macro_rules! excuses {
 }
 
 excuses! {
+    // Limits on the protocol.
+    LeaseWithoutPromises: "raft-core/src/requests.rs",
+        "The voters' promises, which further limit the lease if members exchange promises.";
+    ReplacedIncarnation: "docs/guide/guarantees.md",
+        "A member that has not yet learned of a replacement attributes the new member's \
+         acknowledgements to the replaced one";
+
     // Limits on the results of operations.
     ClockDrift: "docs/guide/guarantees.md", "no monotonic clock runs more than 10 % fast or slow";
     CourierClock: "docs/guide/guarantees.md", "the older branch may be taken for the newer one";

@@ -21,13 +21,12 @@ pub enum Tracing {
 
 /// The checkers that may fail when the disks of a majority acknowledge syncs without performing
 /// them and then lose the writes.
-const VIOLATED_BY_IGNORED_SYNCS: [&str; 8] = [
-    "responses wait for durability",
+const VIOLATED_BY_IGNORED_SYNCS: [&str; 7] = [
+    "specification",
     "durability of acknowledgements",
     "election safety",
     "exactly once",
     "linearizability",
-    "one vote per term",
     "own invariants",
     "state machine safety",
 ];

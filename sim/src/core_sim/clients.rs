@@ -70,9 +70,7 @@ struct InFlightRequest {
     /// The highest index that any member had applied when the attempt was sent. A read must see at
     /// least this index.
     min_read_index: Index,
-    /// The simulator's event count, and the member's clock in milliseconds, when the attempt was
-    /// sent.
-    sent_event: u64,
+    /// The member's clock in milliseconds when the attempt was sent.
     clock: u64,
     retries: u64,
 }
@@ -187,7 +185,6 @@ impl Simulation {
             number: RequestNumber(0),
             boot: 0,
             min_read_index: Index(0),
-            sent_event: 0,
             clock: 0,
             retries: 0,
         });
@@ -213,7 +210,7 @@ impl Simulation {
         if self.plan.settings.is_simplified() {
             current.number = RequestNumber(clients.attempts);
         }
-        (current.sent_event, current.clock) = (self.events, member.clock.millis(self.now));
+        current.clock = member.clock.millis(self.now);
         if clients.requests_by_member.len() <= current.member_idx {
             clients.requests_by_member.resize_with(current.member_idx + 1, Vec::new);
         }
@@ -362,54 +359,6 @@ impl Simulation {
             self.record_violation(violation);
         }
         self.finish_request(command.client, current, reply);
-    }
-
-    /// Checks that the leader was entitled to confirm a read: it must have had a heartbeat quorum
-    /// or a valid lease. The check runs at confirmation, because the configuration may change
-    /// before the read is served.
-    pub(super) fn on_read_confirmed(&mut self, member_idx: usize, number: RequestNumber) {
-        let Some((client, current)) = self.in_flight_request(member_idx, number) else { return };
-        let Some(running) = &self.members[member_idx].running else { return };
-        let (summary, me) = (running.raft.status_summary(), self.members[member_idx].me);
-        let rounds = &self.checkers.rounds;
-        // Skip reads that another member confirmed as leader, even if this member leads by now.
-        if summary.role != "leader" || rounds.is_confirmed_for(me, number) {
-            return;
-        }
-        let (leadership, sent_event) = ((me, summary.term), current.sent_event);
-        let (configuration_index, configuration) =
-            running.raft.configuration_at(summary.last.index);
-        let check_read_index = || {
-            // Within one iteration, the core may have confirmed the read before it changed the
-            // configuration.
-            let previous = running.raft.configuration_at(configuration_index.prev()).1;
-            // `turn` is the window in which a member batches inputs; 0 disables batching.
-            let batches_inputs = self.plan.settings.turn > 0;
-            let with_latest = rounds.check_read_index(leadership, sent_event, configuration);
-            let with_previous = || rounds.check_read_index(leadership, sent_event, previous);
-            with_latest.or_else(|error| if batches_inputs { with_previous() } else { Err(error) })
-        };
-        let check_lease = || {
-            let lease = self.members[member_idx].own_settings.settings.lease_millis();
-            rounds.check_lease_read(leadership, (current.clock, lease), configuration)
-        };
-        let result = match current.kind {
-            // A lease read that is confirmed during the event that sent it was served from the
-            // lease.
-            Request::Read(ReadMethod::Lease) if sent_event == self.events => {
-                check_lease().and_then(|()| self.checkers.leases.check_lease_read(me, &summary))
-            }
-            // A lease read that was not confirmed at once may have been confirmed by a heartbeat
-            // round instead.
-            Request::Read(ReadMethod::Lease) => {
-                check_lease().or_else(|error| check_read_index().map_err(|_| error))
-            }
-            _ => check_read_index(),
-        };
-        if let Err(violation) = result {
-            let context = format!("the request is {}", current.describe(client));
-            self.record_violation(violation.with_context(context));
-        }
     }
 
     /// Handles the core's response to a client request: checks a proposal's outcome, schedules a

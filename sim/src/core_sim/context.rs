@@ -2,7 +2,7 @@
 
 use super::Simulation;
 use super::network::index_of_member;
-use crate::checkers::{Violation, describe};
+use crate::checkers::{Violation, describe, is_off};
 use crate::common::active_member;
 
 impl Simulation {
@@ -10,6 +10,11 @@ impl Simulation {
     /// run ends after the current event.
     pub(super) fn record_violation(&mut self, violation: Violation) {
         if self.violation.is_some() {
+            return;
+        }
+        // An illegal step earlier in this event is the cause.
+        let violation = self.protocol.borrow().violation.clone().unwrap_or(violation);
+        if is_off(violation.checker) {
             return;
         }
         let context = match active_member::id().map(index_of_member) {

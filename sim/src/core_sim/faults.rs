@@ -416,8 +416,7 @@ impl Simulation {
     }
 
     /// Replaces the member's disk with an empty one, so that the member returns as a new
-    /// incarnation. Keeps the model of the old log, because the checker for commit quorums still
-    /// counts that log's acknowledgements.
+    /// incarnation. Keeps the model of the old log, which may explain why the witness is ahead.
     pub(super) fn wipe_disk(&mut self, member_idx: usize) {
         let seed = self.streams.stream(member_idx, self.now).next();
         let settings = self.plan.settings.clone();

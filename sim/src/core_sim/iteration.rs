@@ -1,15 +1,12 @@
 //! Drives the members: delivers ticks and messages to each core, runs its iterations, and runs the
 //! checkers after each iteration. Also starts and stops the members' processes.
 
-use super::member::{Effects, Power, Running, StopReason};
+use super::member::{Effects, Power, StopReason};
 use super::{DiskJob, InTransit, SimEvent, Simulation, network};
-use crate::checkers::replication::Commit;
-use crate::checkers::{Check, Violation, election, membership, replication};
+use crate::checkers::{Check, Violation, membership};
 use crate::common::active_member;
 use crate::trace::{State, TraceEvent};
-use holm_raft_core::{
-    Body, Configuration, Event, Index, MemberId, MemberRole, Message, StatusSummary, Term,
-};
+use holm_raft_core::{Body, Configuration, Event, Index, MemberRole, Message};
 
 /// The maximum delay before a crashed process is restarted, in microseconds.
 const RESTART_DELAY_MICROS_MAX: u64 = 300_000;
@@ -28,9 +25,6 @@ impl Simulation {
         self.schedule_tick(member_idx);
         self.measure_links(member_idx);
         self.members[member_idx].tick(now);
-        if let Err(violation) = self.members[member_idx].check_contact() {
-            self.record_violation(violation);
-        }
         // Most ticks cause no work, so skip the iteration unless one is needed.
         if self.members[member_idx].has_work() {
             self.schedule_iteration(member_idx);
@@ -80,82 +74,27 @@ impl Simulation {
         if let Some(summary) = self.summaries[to] {
             self.coverage.count_message(summary.role, message.body.name());
         }
-        self.observe_response(to, &message);
-        if let Err(violation) = self.check_vote_ignores_priority(to, &message) {
-            self.record_violation(violation);
-        }
+        self.count_stale_response(to, &message);
         if let Some(situations) = &mut self.situations {
             situations.record_delivery(to, &self.members[to], &message);
         }
-        if self.is_from_non_member(to, &message) {
-            self.deliver_from_non_member(to, message);
-        } else {
-            // Record a heartbeat for the lease checker only if the heartbeat is addressed to the
-            // receiver's current incarnation. The core ignores messages to the identity that a
-            // member had before losing its disk.
-            let is_heartbeat = matches!(message.body, Body::Heartbeat { .. });
-            let leadership = (is_heartbeat && message.to == self.members[to].me)
-                .then_some((message.from, message.term));
-            self.members[to].receive(message);
-            self.schedule_iteration(to);
-            if let Some(leadership) = leadership {
-                self.record_heartbeat(to, leadership);
-            }
-        }
+        self.members[to].receive(message);
+        self.schedule_iteration(to);
     }
 
-    /// Reports a message that is about to be delivered to the checker that tracks heartbeat rounds
-    /// for reads. Skips responses to requests from before the receiver's restart.
-    fn observe_response(&mut self, to: usize, message: &Message) {
-        // `boot` numbers the start of the process that sent the original request, and `boots` the
-        // receiver's current start.
-        let boot = match message.body {
-            Body::Proposed { boot, .. } | Body::ReadAt { boot, .. } => Some(boot.0),
-            _ => None,
-        };
-        if boot.is_none_or(|boot| boot == self.members[to].boots) {
-            self.checkers.rounds.record_received(message);
-        } else {
+    /// Counts the responses that the receiver must ignore.
+    fn count_stale_response(&mut self, to: usize, message: &Message) {
+        let member = &self.members[to];
+        if let Body::Proposed { boot, .. } | Body::ReadAt { boot, .. } = message.body
+            && boot.0 != member.boots
+        {
             self.coverage.count_event("answer to an earlier start");
         }
-    }
-
-    /// Reports a received heartbeat to the lease checker, if the member now follows its sender.
-    /// Leader stickiness then forbids the member to vote for another candidate.
-    fn record_heartbeat(&mut self, member_idx: usize, (leader, term): (MemberId, Term)) {
-        let member = &self.members[member_idx];
-        let summary = member.running.as_ref().map(|running| running.raft.status_summary());
-        if summary.is_some_and(|summary| (summary.leader, summary.term) == (Some(leader), term)) {
-            self.checkers.leases.record_leader_contact(member.me, (leader, term), member.ticks);
-            self.checkers.leases.record_heartbeat(member.me, self.now);
+        if let Some(running) = member.running.as_ref().filter(|_| message.to == member.me)
+            && membership::is_non_member_response(message, running.raft.configuration())
+        {
+            self.coverage.count_event("stranger answers");
         }
-    }
-
-    /// Returns whether `message` comes from a non-member that the receiver must ignore.
-    fn is_from_non_member(&self, member_idx: usize, message: &Message) -> bool {
-        let member = &self.members[member_idx];
-        let must_ignore = |running: &Running| {
-            message.to == member.me
-                && membership::is_non_member_response(message, running.raft.configuration())
-        };
-        member.running.as_deref().is_some_and(must_ignore)
-    }
-
-    /// Delivers a message from a non-member, and checks that the receiver drops it.
-    fn deliver_from_non_member(&mut self, to: usize, message: Message) {
-        let dropped = |simulation: &Self| {
-            let running = simulation.members[to].running.as_ref();
-            // `stranger` counts the responses and forwarded requests from non-members that the core
-            // has dropped.
-            running.map_or(0, |running| running.raft.status().dropped.stranger)
-        };
-        self.coverage.count_event("stranger answers");
-        let before = dropped(self);
-        self.members[to].handle(Event::Message(message.clone()));
-        if let Err(violation) = membership::check_dropped(&message, before, dropped(self)) {
-            self.record_violation(violation);
-        }
-        self.schedule_iteration(to);
     }
 
     /// Passes `event` to the member's core, and schedules an iteration.
@@ -199,11 +138,8 @@ impl Simulation {
         let _scope = active_member::enter(member_idx);
         let mut effects = std::mem::take(&mut self.effects);
         let result = self.members[member_idx].run_iteration(&mut effects, &mut self.checkers);
-        let result = result.and_then(|()| {
-            self.check_member(member_idx)?;
-            self.check_activation(member_idx)?;
-            Ok(self.check_redundancy(member_idx)?)
-        });
+        let result = result.and_then(|()| Ok(self.check_member(member_idx)?));
+        self.trace_witness_mode(member_idx);
         for message in effects.messages.drain(..) {
             self.send(member_idx, message);
         }
@@ -234,9 +170,6 @@ impl Simulation {
     /// `effects.guests` holds the commands applied to the application's state machine, if the run
     /// tests one.
     fn process_effects(&mut self, member_idx: usize, effects: &mut Effects) {
-        for request in effects.confirmed.drain(..) {
-            self.on_read_confirmed(member_idx, request);
-        }
         for applied in effects.guests.drain(..) {
             self.on_guest_applied(&applied);
         }
@@ -280,12 +213,15 @@ impl Simulation {
         }
         // Run the Raft core's own assertions, which panic on a violation.
         running.raft.check();
-        let me = member.me;
+        let is_elected =
+            after.role == "leader" && (before.role, before.term) != (after.role, after.term);
+        if is_elected && !running.raft.configuration().is_voter(member.me) {
+            self.coverage.count_event("led without a vote");
+        }
         // Trace the state before checking it, so that the trace includes a state that violates an
         // invariant.
         self.trace_state(member_idx);
         let member = &self.members[member_idx];
-        replication::check_transition(me, &before, &after)?;
         // If the disk is full, an installed snapshot may not have replaced the log yet.
         if member.log_model.last().index >= after.start.index {
             let committed = (before.committed.next(), after.committed);
@@ -294,53 +230,8 @@ impl Simulation {
         if before.role != after.role {
             self.coverage.count_transition(before.role, after.role);
         }
-        if after.role == "leader" {
-            self.check_leader(member_idx, &before, &after)?;
-        }
-        Ok(())
-    }
-
-    /// Checks a leader's state change. A newly elected leader must be the only one in its term,
-    /// have a quorum of votes, and hold all committed entries. A higher commit index must be backed
-    /// by a quorum.
-    fn check_leader(
-        &mut self,
-        member_idx: usize,
-        before: &StatusSummary,
-        after: &StatusSummary,
-    ) -> Check {
-        let member = &self.members[member_idx];
-        let Some(running) = &member.running else { return Ok(()) };
-        let me = member.me;
-        if before.role != after.role || before.term != after.term {
-            self.checkers.election.record_leader(after.term, me)?;
-            self.checkers.votes.check_elected((me, after.term), running.raft.configuration())?;
-            if !running.raft.configuration().is_voter(me) {
-                self.coverage.count_event("led without a vote");
-            }
-            election::check_new_leader(
-                after.term,
-                me,
-                &member.log_model,
-                &self.checkers.committed,
-            )?;
-        } else if after.committed > before.committed {
-            // Checks the commit under one configuration, against the checkers' models of all logs.
-            // Lost disks count too, because their acknowledgements were valid when sent.
-            let commits = |configuration| {
-                let (term, index, log) = (after.term, after.committed, &member.log_model);
-                let commit = Commit { me, term, index, log, configuration };
-                let logs = self.members.iter().map(|member| (member.me, &member.log_model));
-                let lost = self.lost_disks.iter().map(|(member, log_model)| (*member, log_model));
-                replication::check_commit(&commit, logs.chain(lost))
-            };
-            let with_latest = commits(running.raft.configuration());
-            // Within one batched iteration, the leader may have committed before it changed the
-            // configuration.
-            let batches_inputs = self.plan.settings.turn > 0;
-            let previous = running.raft.configuration_at(before.last.index).1;
-            with_latest
-                .or_else(|error| if batches_inputs { commits(previous) } else { Err(error) })?;
+        if is_elected {
+            self.checkers.election.record_leader(after.term, member.me)?;
         }
         Ok(())
     }
@@ -391,12 +282,10 @@ impl Simulation {
         let _scope = active_member::enter(member_idx);
         let seed = self.streams.stream(member_idx, self.now).next();
         let settings = self.plan.settings.clone();
-        match self.members[member_idx].start(&settings, seed, &self.checkers) {
+        match self.members[member_idx].start(&settings, seed, &self.checkers, &self.protocol) {
             Ok(states) => {
                 states.into_iter().for_each(|state| self.coverage.count_event(state));
                 self.outages.record_disturbance(self.now);
-                self.checkers.leases.record_start(self.members[member_idx].me);
-                self.checkers.rounds.record_start(self.members[member_idx].me);
                 self.network.up[member_idx] = true;
                 self.network.invalidate_routes();
                 let summary =
@@ -472,8 +361,7 @@ impl Simulation {
         self.record_down(member_idx);
         if matches!(stop, StopReason::CorruptAtOpen(_)) {
             self.coverage.count_event("damage found");
-            // Keep the log for the quorum checker, because commits that counted this member's
-            // acknowledgements were correct.
+            // Keep the log as it was, because it may explain why the witness is ahead.
             self.lost_disks
                 .push((self.members[member_idx].me, self.members[member_idx].log_model.clone()));
             match self.repair_log(member_idx) {

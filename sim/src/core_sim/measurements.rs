@@ -3,8 +3,7 @@
 //! wrong and some announcements are lost.
 
 use super::Simulation;
-use crate::checkers::{Check, ensure};
-use holm_raft_core::{Body, Event, Message, PeerLink};
+use holm_raft_core::PeerLink;
 
 /// The number of ticks between two measurements.
 const INTERVAL_TICKS: u64 = 8;
@@ -35,26 +34,5 @@ impl Simulation {
         for (node, announcement) in announcements.into_iter().filter(|_| !is_faulty) {
             running.raft.set_announcement(node, announcement);
         }
-    }
-
-    /// Checks that no vote depends on a priority: the receiver of a vote or pre-vote request must
-    /// respond in the same way with the lowest and with the highest priority.
-    pub(super) fn check_vote_ignores_priority(&self, to: usize, message: &Message) -> Check {
-        let member = &self.members[to];
-        let is_request = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
-        let has_priority = member.own_settings.priority.is_some();
-        let Some(running) = member.running.as_ref().filter(|_| is_request && has_priority) else {
-            return Ok(());
-        };
-        let [lowest, highest] = [u8::MIN, u8::MAX].map(|priority| {
-            let mut raft = running.raft.clone();
-            raft.set_priority(priority);
-            raft.handle(Event::Message(message.clone()));
-            raft.ready()
-        });
-        ensure((lowest == highest).into(), "votes ignore priorities", || {
-            let (voter, candidate) = (member.me.node, message.from.node);
-            format!("the vote of member {voter} for member {candidate} depends on its priority")
-        })
     }
 }

@@ -2,6 +2,7 @@
 //! possibly a running process. The module `running` drives the Raft core and the log as the
 //! production driver does, and `recovery` performs crash recovery.
 
+mod observed;
 mod power;
 mod recovery;
 mod running;
@@ -9,15 +10,14 @@ mod running;
 use super::guest::{GuestApplied, GuestFactory};
 use super::network;
 use super::plan::{Plan, Settings};
-use crate::checkers::contact::{Contact, MayCampaign, MessageInfo};
 use crate::checkers::log_model::LogModel;
-use crate::checkers::{Check, Checkers, Violation};
+use crate::checkers::{Checkers, Violation};
 use crate::common::machine::Command;
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{
-    Body, Configuration, EntryId, Event, Incarnation, Index, MemberId, Message, NodeId,
-    ProposalOutcome, RequestNumber,
+    Configuration, EntryId, Event, Incarnation, Index, MemberId, Message, NodeId, ProposalOutcome,
+    RequestNumber,
 };
 use holm_wal::{Identity, Options, SimDisk, Wal};
 pub(super) use power::Power;
@@ -64,9 +64,6 @@ pub(super) struct Member {
     pub(super) ticks: u64,
     /// The delay of the next tick, in microseconds.
     pub(super) tick_lateness: u64,
-    contact: Contact,
-    /// The recent effective election timeouts in descending order, each with its last tick.
-    recent_timeouts: Vec<(u64, u64)>,
     /// The number of repair attempts in which no other member had the missing entries.
     pub(super) failed_repairs: u32,
     /// The numbers of overlapping faults that pause the process, prevent it from starting, and
@@ -119,9 +116,6 @@ impl From<Violation> for StopReason {
 pub(super) struct Effects {
     /// Messages to send.
     pub(super) messages: Vec<Message>,
-    /// The reads that the core has confirmed. Each may be served once this member has applied its
-    /// read index.
-    pub(super) confirmed: Vec<RequestNumber>,
     /// The responses to client requests.
     pub(super) responses: Vec<(RequestNumber, ClientResponse)>,
     /// Applied commands, each with its reply.
@@ -222,8 +216,6 @@ impl Member {
             lost_power: false,
             ticks: 0,
             tick_lateness: 0,
-            contact: Contact::default(),
-            recent_timeouts: Vec::new(),
             failed_repairs: 0,
             paused: 0,
             held_down: 0,
@@ -300,25 +292,14 @@ impl Member {
         }
     }
 
-    /// Passes a received message to the core, counts any log truncation that the message causes,
-    /// and informs the contact checker, which verifies that members react to lost contact in time.
+    /// Passes a received message to the core, and counts any log truncation that it causes.
     pub(super) fn receive(&mut self, message: Message) {
         let Some(running) = &mut self.running else { return };
-        let message_facts = MessageInfo::from_message(&message);
         let before = running.raft.status_summary().last;
         let replaces_entries = network::replaces(&message, before);
         running.raft.handle(Event::Message(message));
         let after = running.raft.status_summary();
         running.truncations += u32::from(replaces_entries && after.last != before);
-        self.contact.record_message(message_facts, &after, self.ticks);
-    }
-
-    /// If `message`, which this member is sending, requests a vote or a pre-vote, records the
-    /// campaign for the checker of election timeouts.
-    pub(super) const fn on_send(&mut self, message: &Message) {
-        if matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
-            self.contact.record_campaign(self.ticks);
-        }
     }
 
     /// Passes a tick to the core, with the local time `now` in milliseconds.
@@ -327,37 +308,6 @@ impl Member {
         self.ticks += 1;
         running.raft.handle(Event::Tick { now });
         self.own_settings.tick(&running.raft);
-        // A timer that is running now may have started under a longer timeout.
-        let timeout = u64::from(running.raft.effective_election_ticks());
-        self.recent_timeouts.retain(|(old, until)| *old > timeout && self.ticks - until <= 3 * old);
-        self.recent_timeouts.push((timeout, self.ticks));
-    }
-
-    /// Runs the contact checker after a tick. The checker verifies that the member has reacted in
-    /// time if it has received no messages from the leader or from a quorum.
-    pub(super) fn check_contact(&mut self) -> Check {
-        let Some(running) = self.running.as_ref().filter(|_| Contact::is_due(self.ticks)) else {
-            return Ok(());
-        };
-        let summary = running.raft.status_summary();
-        let configuration = running.raft.configuration_at(summary.last.index);
-        let raft = &running.raft;
-        // A member need not campaign while its disk is full, while a promise not to vote from
-        // before its restart may still hold, or while the member waits for lost entries to be
-        // replaced. A witness never campaigns.
-        let abstains = self.is_witness
-            || raft.is_full()
-            || raft.keeps_earlier_promise()
-            || raft.is_repairing();
-        let may_campaign = if abstains { MayCampaign::No } else { MayCampaign::Yes };
-        let (member_and_ticks, election_ticks) = ((self.me, self.ticks), self.recent_timeouts[0].0);
-        self.contact.check_tick(
-            member_and_ticks,
-            election_ticks,
-            &summary,
-            configuration,
-            may_campaign,
-        )
     }
 
     /// Returns whether an iteration would do anything. Always true for simplified runs, which run

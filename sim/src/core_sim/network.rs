@@ -8,10 +8,7 @@ use super::plan::{Latency, Plan};
 use super::random::RandomStreams;
 use super::slab::Slab;
 use super::{InTransit, SimEvent, Simulation};
-use crate::checkers::reads::Leases;
-use crate::checkers::{Check, election};
 use crate::common::random::Random;
-use crate::common::schedule::Mode;
 use crate::trace::TraceEvent;
 use bytes::Bytes;
 use holm_raft_core::{Body, Entry, EntryId, Event, Message, PeerLink};
@@ -425,45 +422,12 @@ impl Simulation {
     /// simulated network. Schedules the delivery of the message and of any duplicate, or traces the
     /// loss.
     pub(super) fn send(&mut self, from: usize, message: Message) {
-        self.checkers.up_to_date.record_request(&message);
-        // Check a pre-vote against the voter's log only if inputs are not batched (`turn` is 0).
-        // Within a batched iteration, the log may have grown since the pre-vote was granted.
-        if self.plan.settings.turn == 0
-            && matches!(message.body, Body::PreVoted(_))
-            && let Err(violation) =
-                self.checkers.up_to_date.check_vote(&message, &self.members[from].log_model)
-        {
-            self.record_violation(violation);
-        }
-        let clock = self.members[from].clock.millis(self.now);
-        self.checkers.rounds.record_sent_at(&message, (self.events, clock));
-        self.members[from].on_send(&message);
-        let sender = &self.members[from];
-        let (ticks, election_ticks) = (sender.ticks, sender.own_settings.settings.election_ticks);
-        let result = self.checkers.leases.check_sent(&message, ticks, election_ticks);
-        let result = result.and_then(|()| self.check_leases(&message));
-        if let Err(violation) = result.and_then(|()| self.checkers.votes.check_sent(&message)) {
-            self.record_violation(violation);
-        }
         let to = index_of_member(message.to.node.0);
         if to >= self.members.len() {
             return;
         }
         if let Err(violation) = self.check_witness_traffic((from, to), &message) {
             self.record_violation(violation);
-        }
-        // Check that the target of a leadership transfer has caught up, but only if inputs are not
-        // batched (`turn` is 0). Within a batched iteration, the leader may have appended more
-        // entries after sending `TimeoutNow`.
-        if self.plan.settings.turn == 0
-            && matches!(message.body, Body::TimeoutNow)
-            && message.to == self.members[to].me
-        {
-            let transferee = (message.to, &self.members[to].log_model);
-            let log = &self.members[from].log_model;
-            if let Err(violation) = election::check_transfer(message.from, log, transferee) {
-                self.record_violation(violation);
-            }
         }
         self.messages += 1;
         let id = self.messages;
@@ -541,26 +505,5 @@ impl Simulation {
             due: arrives_at,
             says: message.body.to_string(),
         });
-    }
-
-    /// Checks that `message` respects its sender's lease promises. For a new leader's first
-    /// heartbeat, also checks that all earlier leases have expired. Skipped if clocks may exceed
-    /// the drift bound.
-    fn check_leases(&mut self, message: &Message) -> Check {
-        if self.plan.settings.mode() == Mode::BeyondDrift {
-            return Ok(());
-        }
-        // Heartbeat rounds count from 1, so round 1 identifies a new leader.
-        if matches!(message.body, Body::Heartbeat { .. }) && message.body.round() == Some(1) {
-            for member in &self.members {
-                let Some(running) = &member.running else { continue };
-                Leases::check_lease_expired(
-                    &running.raft,
-                    member.clock.millis(self.now),
-                    message.term,
-                )?;
-            }
-        }
-        self.checkers.leases.check_stated_promise(message, self.now)
     }
 }

@@ -116,7 +116,7 @@ impl Simulation {
         match (new_witness, &mut self.members[leader].running) {
             (Some(witness), Some(running)) => {
                 self.coverage.count_event("witness added");
-                running.raft.add_witness(number, expected, witness);
+                running.raft.step(|raft| raft.add_witness(number, expected, witness));
             }
             _ => self.handle(leader, Event::Change { number, expected, steps, leave }),
         }

@@ -2,8 +2,10 @@
 //! as latencies, derive from the plan's seed, so equal plans give equal runs.
 
 use super::action::Action;
+use crate::checkers::protocol::Assumptions;
+use crate::common::coverage::World;
 use crate::common::schedule::shrink::Schedule;
-use crate::common::schedule::{Site, settings, summarize};
+use crate::common::schedule::{Mode, Site, settings, summarize};
 
 /// A complete description of one run of the core simulator: its settings, topology and scheduled
 /// actions. A plan is [generated](Plan::generate) from a seed or [parsed](Plan::parse) from a
@@ -146,11 +148,15 @@ impl Settings {
         self.variation() == Variation::WideArea
     }
 
-    /// Returns the longest safe lease on the leader's clock, in milliseconds. That is the election
-    /// timeout minus two ticks, which may arrive at once, reduced by the drift of both clocks.
-    pub(super) const fn lease_millis(&self) -> u64 {
-        let promise_millis = (self.election_ticks - 2) * self.tick / 1_000;
-        promise_millis * (1_000 - self.drift) / (1_000 + self.drift)
+    /// A member that states no promise still refuses to vote for the plan's election timeout, minus
+    /// two ticks that may arrive at once.
+    pub(super) fn assumptions(&self) -> Assumptions {
+        Assumptions {
+            world: World::Core,
+            drift: self.drift,
+            exceeds_drift: self.mode() == Mode::BeyondDrift,
+            implicit_promise: (self.election_ticks - 2) * self.tick * 1_000 / (1_000 + self.drift),
+        }
     }
 
     pub(super) fn is_simplified(&self) -> bool {

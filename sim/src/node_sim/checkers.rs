@@ -3,7 +3,7 @@
 pub(crate) mod committed_log;
 pub(crate) mod log_time;
 pub(crate) mod outcomes;
-pub(crate) mod promises;
+pub(crate) mod protocol;
 pub(crate) mod reachability;
 pub(crate) mod relay_sessions;
 pub(crate) mod system_model;

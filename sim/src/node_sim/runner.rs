@@ -10,7 +10,7 @@ use crate::common::outcome::{Outcome, Tracing, catch_panic};
 use crate::common::random::Random;
 use crate::common::schedule::shrink::Shrunk;
 use crate::common::schedule::{Mode, shrink};
-use crate::node_sim::checkers::{outcomes, witness};
+use crate::node_sim::checkers::{outcomes, protocol, witness};
 use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::findings::{
     Findings, count_event, has_violation, record_check, report, report_violation, trace_event,
@@ -121,6 +121,7 @@ fn classify_panic(Violation { says, .. }: Violation) -> Violation {
 
 /// Runs a plan in a new madsim runtime on the current thread, and observes the members.
 fn run_on_current_thread(plan: &Plan) {
+    protocol::begin(plan.settings.mode());
     probe::OBSERVER.set(Some(observer::observe));
     tracing::subscriber::with_default(Capture, || {
         let settings = &plan.settings;
@@ -134,6 +135,7 @@ fn run_on_current_thread(plan: &Plan) {
             site_failures::excuse_documented_limit(plan, &members);
             Findings::with(|findings| findings.micros = findings::now());
             Findings::with(|findings| findings.coverage.count_pairs());
+            protocol::count_steps();
             switch_off(members.iter().map(|member| &member.host)).await;
         });
     });

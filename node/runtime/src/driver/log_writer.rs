@@ -137,6 +137,9 @@ impl LogWriter {
         committed: Index,
         mut result: io::Result<()>,
     ) -> Result<(), Stop> {
+        if result.is_ok() {
+            probe::emit(|| Probe::Synced(cx.me));
+        }
         bug!(SyncErrorSwallowed => result = Ok(()));
         match self.wal.finish_sync(result) {
             // No data is lost. The next tick retries the fsync.
@@ -166,23 +169,23 @@ impl LogWriter {
             cx.raft.handle(Event::Full(persist));
             return Ok(());
         }
-        let number = match self.wal.append(&batch) {
-            Ok(number) => number,
+        let result = match self.wal.append(&batch) {
             Err(error @ holm_wal::Error::Full { .. }) => {
                 self.on_disk_full(cx, &error.to_string());
                 cx.raft.handle(Event::Full(persist));
                 return Ok(());
             }
-            Err(error) => return Err(wal_failure(&error)),
+            result => result,
         };
+        probe::emit(|| Probe::Written(cx.me, &persist));
+        let number = result.map_err(|error| wal_failure(&error))?;
         assert_eq!(number, persist.number, "the core and the log count the same writes");
         // `persist.then` holds the messages that depend on this write.
         bug!(SentBeforeDurable => for message in persist.then.drain(..) {
             cx.send_message(message)
         });
         self.entry_cache.record_write(persist.truncate, persist.entries);
-        let last = self.wal.last().index;
-        self.held_messages.push_back(HeldMessages { write: number, last, messages: persist.then });
+        self.held_messages.push_back(HeldMessages { write: number, messages: persist.then });
         Ok(())
     }
 
@@ -206,6 +209,7 @@ impl LogWriter {
     pub(super) fn start_sync(&mut self, cx: &Context, committed: Index) {
         // `begin_sync` returns the log's fsync job, if one is needed.
         if let Some(job) = self.commit_hints.hint.begin_sync(&mut self.wal) {
+            probe::emit(|| Probe::SyncStarted(cx.me));
             let sync = cx.metrics.timed(MetricsRecorder::syncs, job);
             let write_hint = self.commit_hint_job(committed);
             let guard = Arc::clone(&self.sync_lock).try_lock_owned();
@@ -242,7 +246,6 @@ impl LogWriter {
         self.durable_write = durable;
         while self.held_messages.front().is_some_and(|held| held.write <= durable) {
             let held = self.held_messages.pop_front().expect("the queue is not empty");
-            probe::emit(|| Probe::Synced { node: cx.me.node, last: held.last });
             for message in held.messages {
                 cx.send_message(message);
             }
@@ -409,8 +412,6 @@ impl LogWriter {
 /// Outgoing messages that must not be sent until the given log write is durable.
 struct HeldMessages {
     write: WriteNumber,
-    /// The log's last index after the write.
-    last: Index,
     messages: Vec<Message>,
 }
 

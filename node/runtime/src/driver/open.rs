@@ -42,6 +42,7 @@ use crate::storage::open::{
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
 use crate::storage::witness::check_marker;
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{Boot, Configuration, Index, MemberId, Raft};
 use holm_transport::{NonMemberRequest, Transport};
 use std::future::poll_fn;
@@ -133,6 +134,7 @@ pub(super) async fn open(
     let replica =
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
     let applier = start_applier(replica, &system, &env, &mut storage, &mut raft, &metrics).await?;
+    probe::emit(|| Probe::Started { raft: &raft, is_witness: config.is_witness() });
     let ((transport, inbound), access) = match repair_links {
         // Reuse the transport that was started for the log repair. Its peers come from the topology
         // file.

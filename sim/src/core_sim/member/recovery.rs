@@ -5,11 +5,12 @@
 //! A corrupt log is repaired from other members' entries, or salvaged as the node does. After a
 //! salvage, the member must know which acknowledged entries it has lost.
 
+use super::observed::ObservedRaft;
 use super::running::{Running, RunningParts};
 use super::{Member, StopReason, options};
-use crate::checkers::contact::Contact;
 use crate::checkers::durable::{Crash, Opened, Tail};
 use crate::checkers::log_model::LogModel;
+use crate::checkers::protocol::Protocol;
 use crate::checkers::{Checkers, Holds, durable, ensure};
 use crate::common::corruption::corrupt_newest_segment;
 use crate::common::random::Random;
@@ -17,8 +18,11 @@ use crate::common::restart_states::Found;
 use crate::core_sim::network;
 use crate::core_sim::plan::{Settings, Variation};
 use holm_raft_core as raft;
+use holm_raft_core::probe::Probe;
 use holm_raft_core::{Boot, Entry, EntryId, Index, NodeId, Raft, Restored, Switch};
 use holm_wal::{CommitHint, Error, Identity, Proof, Recovered, Salvage, Snapshot, Snapshots, Wal};
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 
 impl Member {
@@ -29,6 +33,7 @@ impl Member {
         settings: &Settings,
         seed: u64,
         checkers: &Checkers,
+        protocol: &Rc<RefCell<Protocol>>,
     ) -> Result<Vec<&'static str>, StopReason> {
         self.boots += 1;
         self.own_settings.sample(settings, self.me.node, seed);
@@ -76,6 +81,8 @@ impl Member {
 
         self.own_settings.apply_to(&mut raft);
         commit_hint.iter().for_each(|commit_hint| commit_hint.recall(&mut raft));
+        let raft = ObservedRaft { raft, protocol: Rc::clone(protocol) };
+        raft.observe(Probe::Started { raft: &raft, is_witness: self.is_witness });
         let guests = self.guests.clone();
         let me = self.me;
         let parts = RunningParts {
@@ -91,7 +98,6 @@ impl Member {
         };
         self.running = Some(Box::new(Running::new(parts, settings, seed, &checkers.committed)?));
         (self.ticks, self.lost_power) = (0, false);
-        (self.contact, self.recent_timeouts) = (Contact::default(), Vec::new());
         (self.must_salvage, self.is_salvaged) = (false, false);
         (self.may_be_corrupt, self.failed_repairs, self.proven_after) = (false, 0, 0);
         Ok(states)

@@ -2,20 +2,21 @@
 //! open log, the snapshots and the state machine, and processes the core's output as the node's
 //! driver does. The checkers observe each step.
 
+use super::observed::ObservedRaft;
 use super::{ClientResponse, Effects, StopReason};
 use crate::checkers::log_model::{LogModel, PrefixHash};
 use crate::checkers::machine::StateMachineSafety;
 use crate::checkers::replication::Committed;
-use crate::checkers::{Checkers, durable, ensure, membership};
+use crate::checkers::{Checkers, ensure};
 use crate::common::machine::Command;
 use crate::common::random::Random;
 use crate::core_sim::guest::{GuestApplied, GuestFactory, GuestState};
 use crate::core_sim::plan::{Settings, Variation};
-use crate::core_sim::witness;
 use bytes::Bytes;
+use holm_raft_core::probe::Probe;
 use holm_raft_core::{
     Body, Chunk, Configuration, Entry, EntryId, EntryKind, Event, Index, MemberId, Message, NodeId,
-    Outbound, Persist, Raft, Ready, RequestNumber, SnapshotId, SnapshotMeta, WriteNumber,
+    Outbound, Persist, Ready, RequestNumber, SnapshotId, SnapshotMeta, WriteNumber,
 };
 use holm_runtime::Position;
 use holm_wal::{Batch, CommitHint, Disk, Error, JobCallback, Snapshot, Snapshots, SyncJob, Wal};
@@ -30,7 +31,7 @@ pub(in crate::core_sim) struct Running {
     /// A witness runs no state machine. Its `log_model` has the original commands, so that the
     /// checkers can compare its log with the other logs.
     is_witness: bool,
-    pub(in crate::core_sim) raft: Raft,
+    pub(in crate::core_sim) raft: ObservedRaft,
     pub(in crate::core_sim) wal: Wal,
     disk: Arc<dyn Disk>,
     snapshots: Snapshots,
@@ -82,7 +83,7 @@ pub(in crate::core_sim) struct Running {
 pub(super) struct RunningParts {
     pub(super) me: MemberId,
     pub(super) is_witness: bool,
-    pub(super) raft: Raft,
+    pub(super) raft: ObservedRaft,
     pub(super) wal: Wal,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) snapshots: Snapshots,
@@ -214,7 +215,7 @@ impl Running {
         }
         self.wal.check().map_err(|error| stop_reason(&error))?;
         loop {
-            self.release_durable(log_model, effects)?;
+            self.release_durable(effects);
             let ready = self.raft.has_ready().then(|| self.raft.ready());
             let Some(ready) = ready.filter(|ready| !ready.is_empty()) else { break };
             self.process_ready(ready, log_model, effects, checkers)?;
@@ -256,13 +257,12 @@ impl Running {
         self.store_chunks(ready.chunks);
         for outbound in ready.send {
             let mut message = self.build_message(outbound, log_model)?;
-            if self.raft.configuration().is_witness(message.to) {
-                witness::check_standby(&self.raft, &message)?;
-                if let Body::Append { entries, .. } = &mut message.body {
-                    entries.iter_mut().for_each(|entry| checkers.matching.remove_command(entry));
-                }
+            if self.raft.configuration().is_witness(message.to)
+                && let Body::Append { entries, .. } = &mut message.body
+            {
+                entries.iter_mut().for_each(|entry| checkers.matching.remove_command(entry));
             }
-            durable::check_outgoing(&message, log_model)?;
+            self.raft.observe(Probe::Sent(&message));
             if let Body::Append { prev, entries, commit } = &mut message.body
                 && entries.len() > 1
                 && self.deviates(4)
@@ -286,10 +286,7 @@ impl Running {
             .extend(outcomes.map(|(number, outcome)| (number, ClientResponse::Proposed(outcome))));
         for (number, index) in ready.reads {
             match index {
-                Some(index) => {
-                    effects.confirmed.push(number);
-                    self.reads.push((index, number));
-                }
+                Some(index) => self.reads.push((index, number)),
                 None => effects.responses.push((number, ClientResponse::Refused)),
             }
         }
@@ -315,6 +312,7 @@ impl Running {
         };
         let Some(mut job) = job else { return };
         self.syncing = WriteNumber(self.writes);
+        self.raft.observe(Probe::SyncStarted(self.me));
         // Write the hint in the same disk job, before the sync. The hint names the last applied
         // entry, which is known to be committed.
         if let Some(commit_hint) = &self.commit_hint
@@ -345,31 +343,19 @@ impl Running {
         if let Some(meta) = persist.snapshot.take() {
             self.install(&meta, log_model, effects, checkers)?;
         }
-        let summary = self.raft.status_summary();
-        checkers.committed.check_truncation(&persist, log_model)?;
-        for message in &persist.then {
-            checkers.up_to_date.check_vote(message, log_model)?;
-        }
-        // A write with a new term or vote may date from before this member became leader.
-        if summary.role == "leader" && persist.hard_state.is_none() {
-            checkers.matching.check_leader_write(&persist)?;
-            let is_configuration = |entry: &&Entry| entry.kind == EntryKind::Configuration;
-            for entry in persist.entries.iter().filter(is_configuration) {
-                let previous = self.raft.configuration_at(entry.id.index.prev());
-                membership::check_append(&summary, log_model, previous, entry)?;
-                checkers.rounds.record_replaced_configuration((self.me, summary.term), previous.1);
-            }
-        }
         let appended = self.wal.append(&Batch::from(&persist));
-        if self.is_witness && (!matches!(appended, Err(Error::Full { .. })) || self.is_simplified())
-        {
+        let is_refused = matches!(appended, Err(Error::Full { .. })) && !self.is_simplified();
+        if !is_refused {
+            self.raft.observe(Probe::Written(self.me, &persist));
+        }
+        if self.is_witness && !is_refused {
             let entries = persist.entries.into_iter();
             persist.entries = entries.map(|entry| self.original(entry, checkers)).collect();
         }
         let chain_at = |id: EntryId| checkers.committed.chain(id.index).unwrap_or_default();
         let number = match appended {
             Ok(number) => number,
-            Err(Error::Full { .. }) if !self.is_simplified() => {
+            Err(_) if is_refused => {
                 effects.coverage_events.push("write refused by a full disk");
                 // The truncations are still pending, because the write was refused.
                 self.truncations += truncations;
@@ -386,31 +372,25 @@ impl Running {
         self.wrote_mixed |= persist.hard_state.is_some() && !persist.entries.is_empty();
         self.batches += u64::from(!persist.entries.is_empty() || persist.hard_state.is_some());
         log_model.write(&persist, chain_at);
-        checkers.matching.record_write(&persist, log_model)?;
         self.held_messages.push_back((number, persist.then));
         Ok(())
     }
 
     /// Releases the messages whose writes have become durable, and reports the durable write number
     /// to the core.
-    fn release_durable(
-        &mut self,
-        log_model: &LogModel,
-        effects: &mut Effects,
-    ) -> Result<(), StopReason> {
+    fn release_durable(&mut self, effects: &mut Effects) {
         let durable = self.wal.durable();
         if durable <= self.acknowledged {
-            return Ok(());
+            return;
         }
         self.acknowledged = durable;
         while self.held_messages.front().is_some_and(|(write, _)| *write <= durable) {
             for message in self.held_messages.pop_front().into_iter().flat_map(|(_, then)| then) {
-                durable::check_outgoing(&message, log_model)?;
+                self.raft.observe(Probe::Sent(&message));
                 effects.messages.push(message);
             }
         }
         self.raft.handle(Event::Persisted(durable));
-        Ok(())
     }
 
     /// Builds the message for `outbound`, reading the log entries or the snapshot chunk that it
@@ -474,7 +454,6 @@ impl Running {
         ensure((index == self.applied.next()).into(), "applied in order", || {
             format!("member {} gets entry {index} after entry {}", self.me.node, self.applied)
         })?;
-        durable::check_apply(self.me, index, log_model)?;
         let entry = self.wal.entry(index).map_err(|error| stop_reason(&error))?;
         let entry = self.original(entry, checkers);
         self.applied = index;
@@ -535,6 +514,7 @@ impl Running {
                     self.syncs += u64::from(self.batches > self.batches_synced);
                     self.batches_synced = self.batches;
                     log_model.acknowledge(self.syncing);
+                    self.raft.observe(Probe::Synced(self.me));
                 }
             }
             Completion::Chunks(result) => {
@@ -595,7 +575,6 @@ impl Running {
                 checkers.machine.check_user_restore(self.me, self.applied, &guest_snapshot)?;
             }
         }
-        membership::check_install(self.me, meta, self.raft.configuration_at(self.applied))?;
         self.newest_snapshot = Some(snapshot);
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use super::{RunState, cluster, configurations};
 use crate::checkers::election::ElectionSafety;
-use crate::checkers::{Check, Violation, describe};
+use crate::checkers::{Check, Violation, describe, is_off};
 use crate::common::active_member;
 use crate::common::coverage::{Coverage, World};
 use crate::common::outcome::Tracing;
@@ -93,7 +93,9 @@ pub(crate) fn event_count(name: &'static str) -> u64 {
 /// or checking is suspended.
 pub(crate) fn record_check(check: Check) {
     let Err(violation) = check else { return };
-    if Findings::with(|findings| findings.violation.is_some() || findings.is_suspended) {
+    if is_off(violation.checker)
+        || Findings::with(|findings| findings.violation.is_some() || findings.is_suspended)
+    {
         return;
     }
     let violation = add_context(violation);

@@ -2,7 +2,7 @@
 
 use super::log_line::current_member;
 use crate::node_sim::checkers::{
-    committed_log, log_time, promises, relay_sessions, system_model, witness,
+    committed_log, log_time, protocol, relay_sessions, system_model, witness,
 };
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::count_event;
@@ -18,19 +18,26 @@ pub(super) fn observe(probe: Probe<'_>) {
     match probe {
         Probe::Applying { .. } | Probe::EpochStarted { .. } if !uses_store() => {}
         Probe::Sent(message) => {
+            protocol::observe(probe);
             witness::check_sent(message);
-            promises::check_message(message);
             cluster::record_sent(message);
         }
         Probe::Received(message) => cluster::record_received(message),
         Probe::Iteration { member, status, applied, newest } => {
             configurations::record_latest(member.node.0, newest);
             configurations::record_commit(member.node.0, status.committed.0);
-            promises::check_iteration(member.node.0, status.term.0, status.durable.0);
             log_time::record_iteration(member.node.0, status, applied);
             cluster::record_iteration(member, status, applied);
         }
-        Probe::Synced { node, last } => promises::record_synced(node.0, last.0),
+        Probe::Started { .. }
+        | Probe::Handling(..)
+        | Probe::Releasing(..)
+        | Probe::Stepped(_)
+        | Probe::Exchanging(_)
+        | Probe::Ready(..)
+        | Probe::Written(..)
+        | Probe::SyncStarted(_)
+        | Probe::Synced(_) => protocol::observe(probe),
         Probe::Committed { node, entry } => {
             committed_log::record(node.0, entry);
             system_model::record_committed(node.0, entry);

@@ -10,6 +10,7 @@
 use crate::common::corruption::corrupt_newest_segment;
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
+use crate::node_sim::checkers::protocol;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{Findings, count_event, now, report_violation};
 use crate::node_sim::context::{RunState, configurations, wait_until};
@@ -230,6 +231,7 @@ fn copy(member: &Member) -> Image {
 fn revert(member: &Member, (files, database): &Image) {
     count_event("disks reverted");
     member.wipe();
+    protocol::expect_rollback(member.node);
     member.database().replace(database.clone());
     restore_files(&member.disk(), files).expect("the new disk has no faults");
 }

@@ -9,7 +9,7 @@ use super::process::{Invitation, serve};
 use super::register::Register;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::node_sim::checkers::{log_time, promises};
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
 use crate::node_sim::context::findings::count_event;
@@ -203,8 +203,8 @@ impl Member {
         self.state.storage == StorageKind::Memory
     }
 
-    /// Forgets the member's incarnation, its configuration, and the votes and acknowledgements that
-    /// it has sent, after it has lost its log. The member will join instead of bootstrapping.
+    /// Forgets the member's incarnation and configuration, after it has lost its log. The member
+    /// will join instead of bootstrapping.
     fn reset_identity(&self) {
         self.state.database.wipe();
         self.state.is_founder.store(false, Ordering::Relaxed);
@@ -212,7 +212,6 @@ impl Member {
         self.state.incarnation.store(0, Ordering::Relaxed);
         self.state.durable_index.store(0, Ordering::Relaxed);
         configurations::forget(self.node);
-        promises::forget(self.node);
     }
 
     /// Returns whether `node` belongs to the member's current process and has not stopped.

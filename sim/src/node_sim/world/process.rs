@@ -11,7 +11,7 @@ use super::member::MemberState;
 use crate::common::excuse::Excuse;
 use crate::common::restart_states::Found;
 use crate::compat::targets::PROCESS;
-use crate::node_sim::checkers::{committed_log, promises};
+use crate::node_sim::checkers::committed_log;
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
 use crate::node_sim::context::configurations;
@@ -106,7 +106,6 @@ impl MemberState {
             StorageKind::Disk => committed_log::check_disk(status, &self.host.disk()),
             StorageKind::Memory => configurations::record_start(node, status.incarnation.0),
         }
-        promises::check_restart(node, status.term);
     }
 
     /// Reports a violation unless an injected fault or a removal explains why the node stopped, and

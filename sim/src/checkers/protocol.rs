@@ -1,0 +1,243 @@
+//! The checkers of the protocol, which both simulators feed with the same [`Probe`]s: trace
+//! validation against `holm-spec`, and the rules about timers and contents that it leaves out.
+
+mod activation;
+mod exchange;
+mod messages;
+mod storage;
+mod validator;
+
+use super::contact::{Contact, MayCampaign, MessageInfo};
+use super::log_model::PrefixHash;
+use super::reads::Leases;
+use super::{Check, Violation, ensure, membership};
+use crate::common::coverage::Coverage;
+use activation::Activation;
+use holm_raft_core::probe::{Probe, View};
+use holm_raft_core::{Body, Entry, EntryId, Event, LogTime, MemberId, Message, Raft, Term};
+use holm_spec::{Action, Id};
+use std::collections::BTreeMap;
+pub(crate) use validator::Assumptions;
+use validator::Validator;
+
+/// The actions of the specification that a sweep of the core simulator must reach. Its members
+/// exchange no reports.
+pub(crate) fn core_actions() -> impl Iterator<Item = &'static str> {
+    Action::NAMES.iter().copied().take_while(|name| *name != "step Remember")
+}
+
+#[derive(Default)]
+pub(crate) struct Protocol {
+    validator: Validator,
+    processes: Vec<Process>,
+    leases: Leases,
+    /// The log time and the hash of each entry, as it was first written.
+    contents: BTreeMap<EntryId, (LogTime, PrefixHash)>,
+    /// The first violation, after which nothing is checked.
+    pub(crate) violation: Option<Violation>,
+}
+
+/// The timers of a member since its start.
+#[derive(Default)]
+struct Process {
+    ticks: u64,
+    election_ticks: u64,
+    contact: Contact,
+    /// The recent effective election timeouts in descending order, each with its last tick.
+    recent_timeouts: Vec<(u64, u64)>,
+    activation: Activation,
+    /// The message that is being handled.
+    message: Option<MessageInfo>,
+    /// If that is a heartbeat: its sender and term, and the length of the outbox before.
+    heartbeat: Option<((MemberId, Term), usize)>,
+    /// If that is a non-member's response: the message, and the number of those dropped before.
+    from_non_member: Option<(Box<Message>, u64)>,
+}
+
+impl Protocol {
+    pub(crate) fn new(assumptions: Assumptions) -> Self {
+        Self { validator: Validator::new(assumptions), ..Self::default() }
+    }
+
+    pub(crate) const fn set_time(&mut self, micros: u64) {
+        self.validator.spec.now = micros;
+    }
+
+    /// Announces that the next start of this node finds an older copy of its disk.
+    #[cfg(madsim)]
+    pub(crate) fn expect_rollback(&mut self, node: u64) {
+        self.validator.reverted.insert(node.into());
+    }
+
+    /// Adds the number of steps of each action to `coverage`.
+    pub(crate) fn count_steps(&self, coverage: &mut Coverage) {
+        let counts = Action::NAMES.iter().zip(&self.validator.counts).filter(|it| *it.1 > 0);
+        coverage.others.extend(counts.map(|(name, count)| ((*name).to_owned(), *count)));
+    }
+
+    pub(crate) fn observe(&mut self, probe: Probe<'_>) {
+        if self.violation.is_none()
+            && !self.validator.has_second_history
+            && let Err(violation) = self.check(probe)
+            && !self.validator.has_second_history
+        {
+            self.violation = Some(violation);
+        }
+    }
+
+    fn check(&mut self, probe: Probe<'_>) -> Check {
+        let Some(member) = probe.member() else { return Ok(()) };
+        let me = self.validator.id(member);
+        match probe {
+            Probe::Started { raft, is_witness } => {
+                let election_ticks = View(raft).config().election_ticks.into();
+                self.processes.resize_with(self.validator.members.len(), Process::default);
+                self.processes[me] = Process { election_ticks, ..Process::default() };
+                self.leases.record_start(member);
+                self.validator.spec.members[me].is_witness = is_witness;
+                self.validator.start(me, View(raft))
+            }
+            Probe::Handling(raft, Event::Message(message)) | Probe::Releasing(raft, message) => {
+                self.validator.before_message(me, message);
+                self.before_message(me, raft, message)
+            }
+            Probe::Handling(raft, event) => {
+                self.validator.before_event(me, View(raft), event)?;
+                if matches!(event, Event::Tick { .. }) {
+                    self.before_tick(me, raft)
+                } else {
+                    Ok(())
+                }
+            }
+            Probe::Stepped(raft) => {
+                self.validator.step(me, View(raft), View(raft).outbox())?;
+                self.after_message(me, raft)
+            }
+            Probe::Ready(raft, ready) => self.validator.ready(me, View(raft), ready),
+            Probe::Exchanging(raft) => self.validator.exchange(me, View(raft)),
+            Probe::Written(_, persist) => {
+                self.validator.write(me, persist)?;
+                persist.entries.iter().try_for_each(|entry| self.check_content(me, entry))
+            }
+            Probe::SyncStarted(_) => {
+                self.validator.start_sync(me);
+                Ok(())
+            }
+            Probe::Synced(_) => self.validator.finish_sync(me),
+            Probe::Sent(message) => {
+                self.validator.sent(me, message)?;
+                let Process { ticks, election_ticks, contact, .. } = &mut self.processes[me];
+                if matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
+                    contact.record_campaign(*ticks);
+                }
+                self.leases.check_sent(message, *ticks, *election_ticks)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn before_message(&mut self, me: Id, raft: &Raft, message: &Message) -> Check {
+        if message.to != self.validator.members[me] {
+            return Ok(());
+        }
+        let process = &mut self.processes[me];
+        process.message = Some(MessageInfo::from_message(message));
+        match message.body {
+            Body::PreVote { .. } | Body::Vote { .. } => check_priority_is_ignored(raft, message)?,
+            Body::Heartbeat { .. } => {
+                process.heartbeat =
+                    Some(((message.from, message.term), View(raft).outbox().0.len()));
+            }
+            _ if membership::is_non_member_response(message, raft.configuration()) => {
+                process.from_non_member = Some((message.clone().into(), raft.dropped().stranger));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn after_message(&mut self, me: Id, raft: &Raft) -> Check {
+        let process = &mut self.processes[me];
+        let Some(message) = process.message.take() else { return Ok(()) };
+        if let Some((message, before)) = process.from_non_member.take() {
+            return membership::check_dropped(&message, before, raft.dropped().stranger);
+        }
+        let status = raft.status_summary();
+        process.contact.record_message(message, &status, process.ticks);
+        if let Some((leader, before)) = process.heartbeat.take()
+            && leader.1 == status.term
+            && View(raft).outbox().0.len() > before
+        {
+            self.leases.record_leader_contact(self.validator.members[me], leader, process.ticks);
+        }
+        Ok(())
+    }
+
+    /// Checks that the member has reacted in time to a silent leader or a silent quorum.
+    fn before_tick(&mut self, me: Id, raft: &Raft) -> Check {
+        let Process { ticks, contact, recent_timeouts, activation, .. } = &mut self.processes[me];
+        let (view, member, now) = (View(raft), self.validator.members[me], *ticks);
+        *ticks += 1;
+        // A timer that is running now may have started under a longer timeout.
+        let timeout = u64::from(raft.effective_election_ticks());
+        recent_timeouts.retain(|(old, until)| *old > timeout && now - until <= 3 * old);
+        recent_timeouts.push((timeout, now));
+        let longest_timeout = recent_timeouts[0].0;
+        activation.check_tick(raft, longest_timeout)?;
+        // A peer whose bytes keep arriving is alive, although its messages queue behind them.
+        for (node, link) in view.links().iter().filter(|it| it.1.is_sending || it.1.is_receiving) {
+            if link.is_receiving && raft.leader().is_some_and(|leader| leader.node == *node) {
+                contact.record_campaign(now);
+            } else if link.silence_millis < longest_timeout * view.config().tick_millis
+                && let Some((follower, _)) = view.matched(*node)
+            {
+                contact.record_response(follower, now);
+            }
+        }
+        let known = &self.validator.spec.members[me];
+        let abstains =
+            known.is_witness || known.is_reverted || raft.is_repairing() || raft.is_full();
+        if raft.leader() != Some(member)
+            && (abstains || raft.keeps_earlier_promise() || view.defers_to_peers())
+        {
+            contact.record_campaign(now);
+        }
+        if !Contact::is_due(now) {
+            return Ok(());
+        }
+        let status = raft.status_summary();
+        let voters = raft.configuration_at(status.last.index);
+        contact.check_tick((member, now), longest_timeout, &status, voters, MayCampaign::Yes)
+    }
+
+    /// The specification compares only the ids of entries. Log Matching also covers their contents.
+    fn check_content(&mut self, me: Id, entry: &Entry) -> Check {
+        let content = (entry.time, PrefixHash::default().extended_by(entry));
+        let is_same = if self.validator.spec.members[me].is_witness {
+            self.contents.get(&entry.id).is_none_or(|(time, _)| *time == entry.time)
+        } else {
+            *self.contents.entry(entry.id).or_insert(content) == content
+        };
+        ensure(is_same.into(), "log matching", || {
+            let member = self.validator.members[me].node;
+            format!("member {member} writes entry {} with other content than its leader", entry.id)
+        })
+    }
+}
+
+/// The response to a vote or pre-vote request is the same with the lowest and the highest priority.
+fn check_priority_is_ignored(raft: &Raft, request: &Message) -> Check {
+    if View(raft).links().is_empty() {
+        return Ok(());
+    }
+    let [lowest, highest] = [u8::MIN, u8::MAX].map(|priority| {
+        let mut raft = raft.clone();
+        raft.set_priority(priority);
+        raft.handle(Event::Message(request.clone()));
+        raft.ready()
+    });
+    ensure((lowest == highest).into(), "votes ignore priorities", || {
+        let (voter, candidate) = (request.to.node, request.from.node);
+        format!("the vote of member {voter} for member {candidate} depends on its priority")
+    })
+}

@@ -1,0 +1,95 @@
+//! Validates what a driver writes and syncs, and what a start recovers.
+
+use super::validator::{Validator, entry};
+use crate::checkers::Check;
+use holm_raft_core::probe::View;
+use holm_raft_core::{Index, Persist};
+use holm_spec::{Action, Id, Time};
+
+impl Validator {
+    pub(super) fn start(&mut self, me: Id, view: View<'_>) -> Check {
+        let now = view.variables();
+        let (record, lost, status) = (self.record(&now), entry(now.lost), now.status);
+        let previous = std::mem::take(&mut self.processes[me]);
+        if self.reverted.remove(&self.members[me].node) {
+            self.has_rollback = true;
+            self.take(me, Action::Revert(record))?;
+        } else if previous.variables.is_none() && record.log.index > 0 {
+            // A restore has written the first entry.
+            self.bootstrap(me, view)?;
+            self.take(me, Action::Write(record))?;
+        }
+        let restart = Action::Restart(record, status.committed.0);
+        if lost > self.spec.members[me].lost
+            || (lost.index > 0 && self.spec.step(me, &restart).is_err())
+        {
+            self.take(me, Action::Corrupt(record.log, lost))?;
+        }
+        self.take(me, restart)?;
+        let mut expected = record.log;
+        for index in (status.start.index.0..=record.log.index).rev() {
+            expected = self.spec.prefix(expected, index);
+            let is_same = view.entry(Index(index)).map(entry) == Some(expected);
+            self.require(me, is_same, "log matching", || format!("recovers no entry {expected}"))?;
+        }
+        // The record is only as good as the time for which the new process refuses to vote.
+        let wait = self.real_time(view, view.promise().map_or(0, |(_, ticks)| ticks));
+        let recorded = self.spec.members[me].recorded_promise.max(self.promise(view)).min(wait);
+        self.take(me, Action::RecordPromise(recorded.max(self.assumptions.implicit_promise)))?;
+        self.step(me, view, view.outbox())
+    }
+
+    pub(super) fn bootstrap(&mut self, me: Id, view: View<'_>) -> Check {
+        let first = entry(view.0.status_summary().last);
+        let voters = self.voters(first, view.0.configuration());
+        self.take(me, Action::Bootstrap(first, voters))
+    }
+
+    /// Returns the longest promise that the member may make with its current settings.
+    pub(super) fn promise(&self, view: View<'_>) -> Time {
+        let stated = view.promise().map_or(0, |(millis, _)| millis * 1_000);
+        let kept = self.real_time(view, view.config().election_ticks);
+        stated.min(kept).max(self.assumptions.implicit_promise)
+    }
+
+    /// Returns the least real time that a number of ticks take. Two ticks may arrive at once.
+    fn real_time(&self, view: View<'_>, ticks: u32) -> Time {
+        let millis = u64::from(ticks.saturating_sub(2)) * view.config().tick_millis;
+        millis * 1_000_000 / (1_000 + self.assumptions.drift)
+    }
+
+    pub(super) fn write(&mut self, me: Id, persist: &Persist) -> Check {
+        let mut record = self.spec.members[me].written();
+        if let Some(state) = persist.hard_state {
+            (record.term, record.vote) = (state.term.0, state.vote.map(|vote| self.id(vote)));
+        }
+        if let Some(start) = persist.compact.map(|start| entry(start.id)) {
+            let is_committed = self.spec.contains(self.spec.committed, start);
+            self.require(me, is_committed, "a snapshot holds only committed entries", || {
+                format!("compacts its log up to {start}")
+            })?;
+            record.log = if self.spec.contains(record.log, start) { record.log } else { start };
+        }
+        if let Some(from) = persist.truncate {
+            record.log = self.spec.prefix(record.log, from.prev().0);
+            self.take(me, Action::Write(record))?;
+        }
+        for next in persist.entries.iter().map(|it| entry(it.id)) {
+            let previous = std::mem::replace(&mut record.log, next);
+            let follows = self.spec.prefix(next, next.index - 1) == previous;
+            self.require(me, follows, "log matching", || {
+                format!("writes {next} after {previous}")
+            })?;
+        }
+        self.take(me, Action::Write(record))
+    }
+
+    pub(super) fn start_sync(&mut self, me: Id) {
+        self.processes[me].syncing = self.spec.members[me].writes.len();
+    }
+
+    pub(super) fn finish_sync(&mut self, me: Id) -> Check {
+        let count = std::mem::take(&mut self.processes[me].syncing);
+        self.take(me, Action::Sync(count))
+    }
+}

@@ -1,0 +1,316 @@
+//! Trace validation. After each step of a core, [`Validator`] derives the specification's actions
+//! from the variables that have changed, applies them, and compares the resulting state with the
+//! core's. The simulator provides a total order and real time, so no search is needed.
+
+use super::messages::{Input, Outputs, ReadId};
+use crate::checkers::replication::{check_transition, voter_halves};
+use crate::checkers::{Check, SPECIFICATION, Violation};
+use crate::common::coverage::World;
+use crate::common::excuse::Excuse;
+use bytes::Bytes;
+use holm_raft_core::probe::{self, Variables, View};
+use holm_raft_core::{Configuration, EntryId, Index, MemberId, NodeId, Ready};
+use holm_spec::{self as spec, Action, Cluster, Entry, Guard, Id, Record, Role, Time, WitnessMode};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The conditions of a run.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Assumptions {
+    pub(crate) world: World,
+    /// The bound on the rate error of all clocks, in thousandths.
+    pub(crate) drift: u64,
+    pub(crate) exceeds_drift: bool,
+    /// What a heartbeat response promises if it states nothing, in microseconds.
+    pub(crate) implicit_promise: Time,
+}
+
+#[derive(Default)]
+pub(super) struct Validator {
+    pub(super) spec: Cluster,
+    pub(super) assumptions: Assumptions,
+    /// The member behind each of the specification's ids.
+    pub(super) members: Vec<MemberId>,
+    pub(super) processes: Vec<Process>,
+    /// The encoded configurations. The specification holds only their voters.
+    configurations: BTreeMap<Entry, Bytes>,
+    /// The snapshots that have been sent to each member.
+    pub(super) snapshots: BTreeSet<(Id, Entry)>,
+    /// The first read index that a leader has confirmed for each forwarded read.
+    pub(super) confirmed_reads: BTreeMap<ReadId, Index>,
+    /// The nodes whose next start finds an older copy of their disk.
+    pub(super) reverted: BTreeSet<NodeId>,
+    pub(super) has_rollback: bool,
+    /// Whether an undetected rollback has led beyond the specification.
+    pub(super) has_second_history: bool,
+    /// The number of steps of each action.
+    pub(super) counts: Vec<u64>,
+}
+
+/// What has been observed of a member since its start.
+#[derive(Default)]
+pub(super) struct Process {
+    pub(super) variables: Option<Variables>,
+    /// The entry of the configuration that was last compared.
+    configuration: Entry,
+    pub(super) input: Option<Input>,
+    /// The numbers of messages and of read indexes in the outbox that have been validated.
+    pub(super) validated: (usize, usize),
+    /// The leader's round and commit index at the arrival of each read.
+    pub(super) arrivals: BTreeMap<ReadId, (usize, u64)>,
+    /// The real time and the clock reading of the latest tick.
+    pub(super) last_tick: Option<(Time, u64)>,
+    /// Whether the core is known to have no lease, since the specification's lease has ended.
+    pub(super) is_lease_over: bool,
+    /// The number of writes that the sync in flight covers.
+    pub(super) syncing: usize,
+    /// The round in which each peer has connected.
+    pub(super) connections: BTreeMap<Id, u64>,
+    pub(super) bounds: BTreeMap<Id, probe::Bound>,
+}
+
+pub(super) const fn entry(id: EntryId) -> Entry {
+    Entry { term: id.term.0, index: id.index.0 }
+}
+
+impl Validator {
+    pub(super) fn new(assumptions: Assumptions) -> Self {
+        let mut spec = Cluster::default();
+        if assumptions.world == World::Core {
+            spec.disabled.extend(Guard::OF_REPORTS);
+        }
+        Self { spec, assumptions, counts: vec![0; Action::NAMES.len()], ..Self::default() }
+    }
+
+    pub(super) fn id(&mut self, member: MemberId) -> Id {
+        self.members.iter().position(|known| *known == member).unwrap_or_else(|| {
+            self.members.push(member);
+            self.processes.push(Process::default());
+            self.spec.members.push(spec::Member::default());
+            self.members.len() - 1
+        })
+    }
+
+    /// Takes a step of the specification.
+    pub(super) fn take(&mut self, me: Id, action: Action) -> Check {
+        self.counts[action.ordinal()] += 1;
+        let mut result = self.spec.step(me, &action);
+        if result.is_err() && self.assumptions.exceeds_drift {
+            let guards = [Guard::PromiseIsKept, Guard::RecordCoversPromises];
+            result = self.take_without(me, &action, &guards, Excuse::ClockDrift);
+        }
+        // Legal steps keep the invariants within the models' bounds. This checks them beyond.
+        if result.is_ok()
+            && (matches!(action, Action::Lead | Action::Restart(..))
+                || (self.has_rollback && matches!(action, Action::Commit(_) | Action::Accept(_))))
+        {
+            result = self.spec.check_safety();
+            self.has_second_history =
+                Excuse::EvidenceOutOfReach.applies_if(result.is_err() && self.has_rollback);
+        }
+        result.map_err(|rule| self.violation(me, &action.describe(), rule))
+    }
+
+    pub(super) fn take_without(
+        &mut self,
+        me: Id,
+        action: &Action,
+        guards: &[Guard],
+        excuse: Excuse,
+    ) -> spec::Check {
+        self.spec.disabled.extend(guards);
+        let result = self.spec.step(me, action).inspect(|()| excuse.count());
+        self.spec.disabled.retain(|guard| !guards.contains(guard));
+        result
+    }
+
+    /// Checks that a variable or a message agrees with the specification's state.
+    pub(super) fn require(
+        &self,
+        me: Id,
+        holds: bool,
+        rule: &str,
+        step: impl FnOnce() -> String,
+    ) -> Check {
+        if holds { Ok(()) } else { Err(self.violation(me, &step(), rule)) }
+    }
+
+    #[cold]
+    fn violation(&self, me: Id, step: &str, rule: &str) -> Violation {
+        let spec::Member { state, commit, disk, .. } = &self.spec.members[me];
+        let mut says = format!(
+            "#{me} {step}, against the rule \"{rule}\"; by the specification it has {state}, \
+             committed to {commit}, and its disk has {disk}"
+        );
+        for (id, member) in self.members.iter().enumerate().rev() {
+            says = says.replace(&format!("#{id}"), &format!("member {}", member.node));
+        }
+        Violation { checker: SPECIFICATION, says }
+    }
+
+    /// Validates everything that a core has done since the previous call.
+    pub(super) fn step(&mut self, me: Id, view: View<'_>, outputs: Outputs<'_>) -> Check {
+        let (now, input) = (view.variables(), self.processes[me].input.take());
+        self.after_input(me, view, input, &now)?;
+        if self.processes[me].variables.as_ref() == Some(&now) {
+            return self.outputs(me, view, input, outputs);
+        }
+        let before = self.processes[me].variables.replace(now).unwrap_or(now);
+        if before.keeps_earlier_promise && !now.keeps_earlier_promise {
+            self.take(me, Action::RecordPromise(self.promise(view)))?;
+        }
+        self.election_steps(me, &now)?;
+        if self.spec.members[me].role == Role::Leader {
+            self.leader_steps(me, view, &now)?;
+        } else {
+            self.follower_steps(me, view, &before, &now)?;
+        }
+        self.outputs(me, view, input, outputs)?;
+        // A leader that resigns first commits and transfers its leadership.
+        if self.spec.members[me].role == Role::Leader && now.status.role != "leader" {
+            self.take(me, Action::StepDown)?;
+        }
+        self.compare(me, view, &now)?;
+        check_transition(self.members[me], &before.status, &now.status)
+    }
+
+    pub(super) fn ready(&mut self, me: Id, view: View<'_>, ready: &Ready) -> Check {
+        self.step(me, view, (&ready.send, &ready.reads))?;
+        self.processes[me].validated = (0, 0);
+        ready.committed.as_ref().map_or(Ok(()), |range| self.take(me, Action::Apply(range.end().0)))
+    }
+
+    fn election_steps(&mut self, me: Id, now: &Variables) -> Check {
+        let Record { term, vote, .. } = self.record(now);
+        if term != self.spec.members[me].state.term {
+            self.take(
+                me,
+                if vote == Some(me) { Action::Campaign } else { Action::EnterTerm(term) },
+            )?;
+        }
+        if let Some(candidate) = vote.filter(|_| vote != self.spec.members[me].state.vote) {
+            self.take(me, Action::Grant(candidate))?;
+        }
+        match (&self.spec.members[me].role, now.status.role) {
+            (Role::Follower | Role::Candidate(_), "leader") => {
+                // The only voter sends no request.
+                self.take(me, Action::SendVote(term, me))?;
+                self.processes[me].is_lease_over = false;
+                self.take(me, Action::Lead)
+            }
+            (Role::Candidate(_), "follower" | "pre-candidate") => self.take(me, Action::StepDown),
+            _ => Ok(()),
+        }
+    }
+
+    fn leader_steps(&mut self, me: Id, view: View<'_>, now: &Variables) -> Check {
+        let spec::Member { state: Record { term, log, .. }, commit, .. } = self.spec.members[me];
+        if now.status.committed.0 != commit {
+            self.take(me, Action::Commit(now.status.committed.0))?;
+        }
+        for index in log.index + 1..=now.status.last.index.0 {
+            let action = match view.0.configuration_at(Index(index)) {
+                (at, next) if at.0 == index => {
+                    Action::Reconfigure(self.voters(Entry { term, index }, next))
+                }
+                _ => Action::Append,
+            };
+            self.take(me, action)?;
+        }
+        let leadership = &self.spec.leaderships[&term];
+        let (round, previous_mode) = (leadership.rounds.len() as u64, leadership.witness_mode);
+        if now.round > round {
+            self.take(me, Action::Heartbeat(self.clock(view.clock_millis())))?;
+        }
+        let Some(witness) = now.witness else { return Ok(()) };
+        let mode = if witness.is_active { WitnessMode::Active } else { WitnessMode::Standby };
+        if mode != previous_mode {
+            self.take(me, Action::SetWitnessMode(mode))?;
+        }
+        if witness.is_redundant { self.take(me, Action::ReportRedundancy) } else { Ok(()) }
+    }
+
+    fn follower_steps(
+        &mut self,
+        me: Id,
+        view: View<'_>,
+        before: &Variables,
+        now: &Variables,
+    ) -> Check {
+        let (last, commit) = (entry(now.status.last), now.status.committed);
+        if now.has_followed && !self.spec.members[me].has_followed {
+            self.take(me, Action::Follow)?;
+        }
+        if commit.0 != self.spec.members[me].commit
+            && let Some(snapshot) = view.entry(commit).map(entry)
+            && self.snapshots.contains(&(me, snapshot))
+        {
+            self.take(me, Action::Install(snapshot))?;
+        }
+        if last != self.spec.members[me].state.log {
+            self.take(me, Action::Accept(last))?;
+        }
+        if let Some((_, index)) =
+            now.acknowledgement.filter(|it| Some(*it) != before.acknowledgement)
+        {
+            self.take(me, Action::Accept(self.spec.prefix(last, index.0)))?;
+        }
+        if commit.0 != self.spec.members[me].commit {
+            self.take(me, Action::LearnCommit(commit.0))?;
+        }
+        if self.spec.members[me].is_repairing && entry(now.lost) < self.spec.members[me].lost {
+            self.take(me, Action::FinishRepair)?;
+        }
+        Ok(())
+    }
+
+    /// Compares the variables that the actions have not necessarily set.
+    fn compare(&mut self, me: Id, view: View<'_>, now: &Variables) -> Check {
+        let (record, status) = (self.record(now), &now.status);
+        let is_same = record == self.spec.members[me].state;
+        self.require(me, is_same, "only an action changes the state", || format!("has {record}"))?;
+        let is_durable = status.durable.0 <= self.spec.durable(me);
+        self.require(me, is_durable, "a durable entry survives any crash", || {
+            format!("treats index {} as durable", status.durable)
+        })?;
+        let is_explained = !now.is_withdrawn || self.has_rollback;
+        self.require(me, is_explained, "only a rollback raises an alarm", || "stops".to_owned())?;
+        let expected = self.spec.configuration(record.log).map_or_else(Entry::default, |it| it.0);
+        let index = view.0.configuration_at(Index(u64::MAX)).0;
+        let previous = std::mem::replace(&mut self.processes[me].configuration, expected);
+        if previous == expected && index.0 == expected.index {
+            return Ok(());
+        }
+        self.compare_configuration(me, record.log, (index, view.0.configuration()))
+    }
+
+    pub(super) fn compare_configuration(
+        &self,
+        me: Id,
+        log: Entry,
+        (index, configuration): (Index, &Configuration),
+    ) -> Check {
+        let is_same = self.spec.configuration(log).is_some_and(|(entry, _)| {
+            entry.index == index.0 && self.configurations[entry] == configuration.encode()
+        });
+        self.require(me, is_same, "the latest configuration in a log is in effect", || {
+            format!("uses another configuration, of index {index}, for the log up to {log}")
+        })
+    }
+
+    pub(super) fn record(&mut self, now: &Variables) -> Record {
+        let vote = now.vote.map(|vote| self.id(vote));
+        Record { term: now.status.term.0, vote, log: entry(now.status.last) }
+    }
+
+    /// Records the configuration of a new entry, and returns its voters.
+    pub(super) fn voters(&mut self, entry: Entry, new: &Configuration) -> spec::Configuration {
+        self.configurations.entry(entry).or_insert_with(|| new.encode());
+        let [old, new] = voter_halves(new).map(|half| half.iter().map(|it| self.id(*it)).collect());
+        spec::Configuration { old, new }
+    }
+
+    /// Converts a clock reading to the most real time that it can stand for, in microseconds.
+    pub(super) const fn clock(&self, millis: u64) -> Time {
+        millis * 1_000_000 / (1_000 - self.assumptions.drift)
+    }
+}

@@ -1,0 +1,41 @@
+//! Runs the [`Protocol`] checkers, which the node simulator shares with the core simulator.
+
+use crate::checkers::protocol::{Assumptions, Protocol};
+use crate::common::coverage::World;
+use crate::common::schedule::Mode;
+use crate::node_sim::context::RunState;
+use crate::node_sim::context::findings::{Findings, now, record_check};
+use holm_raft_core::probe::Probe;
+
+/// The rate error of clocks that the guarantees allow, in thousandths.
+const DRIFT: u64 = 100;
+
+impl RunState for Protocol {}
+
+pub(crate) fn begin(mode: Mode) {
+    let exceeds_drift = mode == Mode::BeyondDrift;
+    let run = Assumptions { world: World::Node, drift: DRIFT, exceeds_drift, implicit_promise: 0 };
+    Protocol::with(|protocol| *protocol = Protocol::new(run));
+}
+
+pub(crate) fn observe(probe: Probe<'_>) {
+    let violation = Protocol::with(|protocol| {
+        let has_failed = protocol.violation.is_some();
+        protocol.set_time(now());
+        protocol.observe(probe);
+        protocol.violation.as_ref().filter(|_| !has_failed).cloned()
+    });
+    if let Some(violation) = violation {
+        // Unlike the other checkers, these allow for reverted disks.
+        Findings::with(|findings| findings.is_suspended = false);
+        record_check(Err(violation));
+    }
+}
+
+pub(crate) fn expect_rollback(node: u64) {
+    Protocol::with(|protocol| protocol.expect_rollback(node));
+}
+
+pub(crate) fn count_steps() {
+    Findings::with(|findings| Protocol::with(|it| it.count_steps(&mut findings.coverage)));
+}
