@@ -69,6 +69,19 @@ impl Protocol {
         self.validator.reverted.insert(node.into());
     }
 
+    /// Announces that no connected member remembers what the next rollbacks lose.
+    #[cfg(madsim)]
+    pub(crate) const fn allow_second_history(&mut self) {
+        self.validator.may_diverge = true;
+    }
+
+    #[cfg(madsim)]
+    pub(crate) fn last_lost(&self, node: u64) -> (u64, u64) {
+        let id = self.validator.members.iter().rposition(|member| member.node.0 == node);
+        let lost = id.map(|id| self.validator.spec.members[id].lost).unwrap_or_default();
+        (lost.term, lost.index)
+    }
+
     /// Adds the number of steps of each action to `coverage`.
     pub(crate) fn count_steps(&self, coverage: &mut Coverage) {
         let counts = Action::NAMES.iter().zip(&self.validator.counts).filter(|it| *it.1 > 0);

@@ -94,6 +94,8 @@ excuses! {
         "A command whose call times out may still take effect";
     StartNeedsSpace: "docs/guide/troubleshooting.md",
         "A member may need free space before it can *start* on a full disk";
+    TransferNeedsSpace: "docs/guide/databases.md",
+        "Keep space free for one compressed copy on each member";
     UnknownAddresses: "docs/guide/members.md",
         "The returning member can't be dialled, and none of the addresses that it knows is \
          still in use";

@@ -31,6 +31,8 @@ pub(super) struct Outages {
 struct Round {
     began_at: u64,
     probed: BTreeSet<u64>,
+    /// The highest term of any member at the first poll.
+    first_term: Option<u64>,
     /// The longest election timeout so far.
     timeout: u64,
     /// Whether a leader has served its probe, or first needs retransmissions or a long catch-up.
@@ -136,7 +138,11 @@ impl Simulation {
         let extra = if round.has_more_time { self.plan.settings.patience } else { 2 * attempt };
         let bound = FAILOVER_TIMEOUTS * round.timeout + extra;
         let is_late = self.now > round.began_at.max(*disturbed_until) + bound;
-        if is_late && !Excuse::NoPreVote.applies_if(self.plan.settings.pre_vote == 0) {
+        let term = self.summaries.iter().flatten().map(|it| it.term.0).max().unwrap_or(0);
+        let is_disrupted = term > *round.first_term.get_or_insert(term);
+        if is_late
+            && !Excuse::NoPreVote.applies_if(self.plan.settings.pre_vote == 0 && is_disrupted)
+        {
             let faults = self.outages.active.iter().map(|it| self.plan.happenings[*it].1.text());
             let says = format!(
                 "a majority is connected during {}, but after {} ms requests wait at {}",

@@ -247,13 +247,16 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         address_change::check(plan, members).await;
     }
     if is_selected(8, 3) {
-        first_use::check(members).await;
+        first_use::check(nemesis).await;
     }
     // The scenario needs clock entries that are frequent compared with its TTL.
     if is_selected(1, 0) && plan.settings.tick <= 10_000 {
         idle_expiry::check(members).await;
     }
     claims::clear();
+    if plan.witness().is_some() {
+        nemesis.fail_sites_in_turn().await;
+    }
     if is_selected(if plan.witness().is_some() { 2 } else { 4 }, 1) {
         divergence::check(nemesis).await;
     } else {

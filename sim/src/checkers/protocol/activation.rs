@@ -8,6 +8,8 @@ use holm_raft_core::{Index, Raft, Term};
 const NAME: &str = "witness becomes active on time";
 /// The ticks by which this checker may lag behind the core.
 const TOLERANCE_TICKS: u64 = 3;
+/// The longest time for which entries in transit may postpone the activation.
+const TRANSIT_MILLIS_MAX: u64 = 10_000;
 
 /// A leader's state at its previous tick.
 #[derive(Default)]
@@ -18,6 +20,7 @@ pub(super) struct Activation {
     standby: Option<(Index, Index)>,
     /// The ticks for which entries have waited without a commit.
     stalled_ticks: u64,
+    transit_millis: u64,
 }
 
 impl Activation {
@@ -43,9 +46,11 @@ impl Activation {
         let is_waiting =
             status.committed < status.last.index && configuration.is_voter(witness.member);
         let is_in_transit = View(raft).links().values().any(|it| it.is_sending || it.is_receiving);
+        self.transit_millis += u64::from(is_in_transit) * View(raft).config().tick_millis;
+        let is_postponed = is_in_transit && self.transit_millis <= TRANSIT_MILLIS_MAX;
         if !is_waiting || previous != standby {
-            self.stalled_ticks = 0;
-        } else if !Excuse::EntriesInTransit.applies_if(is_in_transit) {
+            (self.stalled_ticks, self.transit_millis) = (0, 0);
+        } else if !Excuse::EntriesInTransit.applies_if(is_postponed) {
             self.stalled_ticks += 1;
         }
         let ticks = self.stalled_ticks;

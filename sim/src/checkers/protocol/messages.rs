@@ -184,9 +184,13 @@ impl Validator {
             action.describe()
         })?;
         let (guard, excuse) = (Guard::LeaseOfCurrentVoters, Excuse::LeaseWithoutPromises);
+        let term = self.spec.members[me].state.term;
+        let is_latest = self.spec.leaderships.keys().all(|other| *other <= term);
         self.take(me, action.clone()).or_else(|violation| match view.promise() {
-            None => self.take_without(me, &action, &[guard], excuse).map_err(|_| violation),
-            Some(_) => Err(violation),
+            None if is_latest => {
+                self.take_without(me, &action, &[guard], excuse).map_err(|_| violation)
+            }
+            _ => Err(violation),
         })
     }
 

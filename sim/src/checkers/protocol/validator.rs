@@ -40,6 +40,7 @@ pub(super) struct Validator {
     /// The nodes whose next start finds an older copy of their disk.
     pub(super) reverted: BTreeSet<NodeId>,
     pub(super) has_rollback: bool,
+    pub(super) may_diverge: bool,
     /// Whether an undetected rollback has led beyond the specification.
     pub(super) has_second_history: bool,
     /// The number of steps of each action.
@@ -105,7 +106,7 @@ impl Validator {
         {
             result = self.spec.check_safety();
             self.has_second_history =
-                Excuse::EvidenceOutOfReach.applies_if(result.is_err() && self.has_rollback);
+                Excuse::EvidenceOutOfReach.applies_if(result.is_err() && self.may_diverge);
         }
         result.map_err(|rule| self.violation(me, &action.describe(), rule))
     }
@@ -194,7 +195,8 @@ impl Validator {
             (Role::Follower | Role::Candidate(_), "leader") => {
                 // The only voter sends no request.
                 self.take(me, Action::SendVote(term, me))?;
-                self.processes[me].is_lease_over = false;
+                // Each earlier leader is tested again for a lease.
+                self.processes.iter_mut().for_each(|it| it.is_lease_over = false);
                 self.take(me, Action::Lead)
             }
             (Role::Candidate(_), "follower" | "pre-candidate") => self.take(me, Action::StepDown),

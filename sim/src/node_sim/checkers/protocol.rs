@@ -36,6 +36,15 @@ pub(crate) fn expect_rollback(node: u64) {
     Protocol::with(|protocol| protocol.expect_rollback(node));
 }
 
+pub(crate) fn allow_second_history() {
+    Protocol::with(Protocol::allow_second_history);
+}
+
+/// Returns the term and the index of the last entry that a member has lost to corruption.
+pub(crate) fn last_lost(node: u64) -> (u64, u64) {
+    Protocol::with(|protocol| protocol.last_lost(node))
+}
+
 pub(crate) fn count_steps() {
     Findings::with(|findings| Protocol::with(|it| it.count_steps(&mut findings.coverage)));
 }

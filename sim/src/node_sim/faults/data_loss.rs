@@ -22,7 +22,7 @@ use std::time::Duration;
 /// corrupted batch had been complete. The number allows for one sync that was already in progress
 /// and one that was misdirected.
 const SYNCS_UNTIL_PROVEN: u64 = 6;
-/// The timeout for the syncs that make a corruption detectable, and for the repair of a corrupt log
+/// The timeout for the syncs that make a corruption detectable, and for a start on a corrupt log
 /// that may be irreparable.
 const DISK_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout for a repair that must succeed, even while other faults occur.
@@ -110,7 +110,6 @@ impl Nemesis {
         // Cancel a misdirected write that has not happened yet.
         member.disk().misdirect(0);
         if Excuse::CorruptTail.applies_if(!is_detectable()) {
-            count_event("disks that nothing bore witness to");
             return self.replace_disk(member, planned).await;
         }
         self.record_before_stop(member);
@@ -127,37 +126,39 @@ impl Nemesis {
         if planned.time.is_multiple_of(5) {
             // A running member would soon replace a corrupt snapshot.
             self.flip_random_bit(member, "snapshot-");
-            return self.restart_corrupted(member, planned).await;
+        } else {
+            corrupt_newest_segment(&member.disk(), &mut self.random.borrow_mut());
         }
-        corrupt_newest_segment(&member.disk(), &mut self.random.borrow_mut());
         if !planned.time.is_multiple_of(4) {
             // Crash again during the repair.
             member.host.restart();
             wait_until(DISK_TIMEOUT, POLL_INTERVAL / 50, || member.is_up()).await;
             member.kill();
         }
-        let is_repaired =
-            self.start_and_repair(member, REPAIR_TIMEOUT.max(self.recovery_timeout())).await;
-        if !is_repaired && configurations::latest_committed().member(member.node).is_some() {
+        member.host.restart();
+        self.wait_for_repair(member).await;
+    }
+
+    /// Reports a violation unless a member has an intact log in time, or has left the cluster.
+    async fn wait_for_repair(&self, member: &Member) {
+        let timeout = REPAIR_TIMEOUT.max(self.recovery_timeout());
+        let is_repaired = || member.status().is_some_and(|status| status.role() != Role::Repairing);
+        if !wait_until(timeout, POLL_INTERVAL, is_repaired).await
+            && configurations::latest_committed().member(member.node).is_some()
+        {
             report!("liveness", "member {} does not repair its corrupt log", member.node);
         }
     }
 
-    /// Starts a member and waits up to `timeout` for its log to be repaired. Returns whether the
-    /// repair finished.
-    async fn start_and_repair(&self, member: &Member, timeout: Duration) -> bool {
-        member.host.restart();
-        let is_repaired = || member.status().is_some_and(|status| status.role() != Role::Repairing);
-        wait_until(timeout, POLL_INTERVAL, is_repaired).await
-    }
-
-    /// Starts a member on its corrupt disk, and replaces the disk if the log cannot be repaired.
+    /// Starts a member on its corrupt disk, and replaces the disk if the member refuses to run.
     async fn restart_corrupted(&self, member: &Member, planned: &Planned) {
-        if !self.start_and_repair(member, DISK_TIMEOUT).await {
-            count_event("disks beyond repair");
-            Excuse::Irreparable.count();
+        member.host.restart();
+        if Excuse::Irreparable
+            .applies_if(!wait_until(DISK_TIMEOUT, POLL_INTERVAL, || member.is_up()).await)
+        {
             return self.replace_disk(member, planned).await;
         }
+        self.wait_for_repair(member).await;
         count_event("starts on a disk that was damaged");
     }
 

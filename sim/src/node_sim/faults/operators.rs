@@ -8,7 +8,7 @@ use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::configurations::{Configuration, ConfiguredMember};
-use crate::node_sim::context::findings::{count_event, has_violation, trace_note};
+use crate::node_sim::context::findings::{count_event, ensure, has_violation, trace_note};
 use crate::node_sim::world::any_node::AnyNode;
 use crate::node_sim::world::member::{Member, configured};
 use holm_raft_core::MemberRole;
@@ -37,6 +37,11 @@ impl Nemesis {
                     planned.record_begin();
                     let result = node.transfer(Some(member)).await;
                     trace_note(|| format!("transfer to {member}: {}", describe(&result)));
+                    ensure(
+                        !result.is_ok_and(|leader| leader != member),
+                        "a transfer reaches its target",
+                        || format!("a transfer to member {member} succeeds with another leader"),
+                    );
                 }
             }
             Action::Add { member } => self.add(planned, member, Promotion::OnceCaughtUp).await,

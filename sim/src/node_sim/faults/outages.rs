@@ -9,9 +9,10 @@ use crate::checkers::describe;
 use crate::common::excuse::Excuse;
 use crate::common::outage::{DURATION_TIMEOUTS, FAILOVER_TIMEOUTS, Survivor, Target, find_excuse};
 use crate::node_sim::action::Class;
+use crate::node_sim::checkers::protocol;
 use crate::node_sim::checkers::reachability::{Reachability, Route};
-use crate::node_sim::context::conditions::is_witness;
-use crate::node_sim::context::findings::{count_event, has_violation, now, report};
+use crate::node_sim::context::conditions::{is_witness, uses_databases};
+use crate::node_sim::context::findings::{action_count, count_event, has_violation, now, report};
 use crate::node_sim::context::{cluster, configurations, wait_until};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
@@ -126,6 +127,14 @@ impl Nemesis {
                 .map_or(0, |at| at + RECONNECT_MICROS);
             let start = reconnected_at.max(began_at + u64::from(has_more_time) * settings.patience);
             if now() > start + FAILOVER_TIMEOUTS * timeout {
+                let is_leader_full =
+                    action_count("fill") > 0 && self.leader().is_some_and(|it| it.disk_busy.get());
+                if uses_databases()
+                    && is_leader_full
+                    && waiting.iter().any(|member| cluster::needs_snapshot(*member))
+                {
+                    break Err(NoProgress::Excused(Excuse::TransferNeedsSpace));
+                }
                 break Err(NoProgress::Violation(format!(
                     "a majority is connected, but after {} ms requests wait at {}",
                     (now() - began_at) / 1_000,
@@ -154,7 +163,7 @@ impl Nemesis {
     }
 
     /// Returns the members that must serve requests now, or the limit under which none must.
-    fn survey(&self) -> Result<BTreeSet<u64>, Excuse> {
+    pub(crate) fn survey(&self) -> Result<BTreeSet<u64>, Excuse> {
         let (topology, committed) = (self.plan.layout(), configurations::latest_committed());
         let is_current = |it: &&Member| {
             committed.member(it.node).is_some_and(|listed| listed.incarnation == it.incarnation())
@@ -181,8 +190,7 @@ impl Nemesis {
             let is_healthy =
                 status.formed && status.role() != Role::Diverged && !member.disk_busy.get();
             let last = cluster::last_entry(node).filter(|_| is_healthy)?;
-            // The status does not show how many entries are lost.
-            let lost = (if status.role() == Role::Repairing { u64::MAX } else { 0 }, 0);
+            let lost = protocol::last_lost(node);
             let is_voter = committed.voters().contains(&node);
             Some(Survivor { node, is_witness: is_witness(node), is_voter, last, lost })
         };

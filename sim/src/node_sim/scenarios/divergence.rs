@@ -12,13 +12,16 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::checkers::protocol;
 use crate::node_sim::context::conditions::is_witness;
-use crate::node_sim::context::findings::{Findings, count_event, now, report_violation};
+use crate::node_sim::context::findings::{
+    Findings, count_event, event_count, now, report_violation,
+};
 use crate::node_sim::context::{RunState, configurations, wait_until};
 use crate::node_sim::disk_image::{copy_files, restore_files};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::faults::outages::NoProgress;
 use crate::node_sim::world::database::Contents;
 use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::process::ROLLBACK_STOPS;
 use crate::node_sim::world::register::{Change, Command, Register};
 use bytes::Bytes;
 use holm_runtime::{MemberStatus, Role};
@@ -47,7 +50,7 @@ pub(crate) async fn check(nemesis: &Nemesis) {
     let (members, seed) = (&nemesis.members, nemesis.plan.settings.seed);
     let configuration = configurations::latest_committed();
     let mut members: Vec<_> = configured(members).collect();
-    if Excuse::NoMajority.applies_if(configuration.voters().len() < 3)
+    if Excuse::NoMajority.applies_if(members.len() < 3)
         || Excuse::LogInMemory.applies_if(members.iter().any(|member| member.is_in_memory()))
     {
         return;
@@ -99,7 +102,8 @@ async fn roll_back(
     let is_stopped = |member: &&&Member| member.node != detector.node && member.is_up();
     members.iter().filter(is_stopped).for_each(|member| member.kill());
     revert(reverted, &image);
-    if random.one_in(3) {
+    let is_corrupt = random.one_in(3);
+    if is_corrupt {
         corrupt_newest_segment(&reverted.disk(), random);
     }
     let is_connected = |peer: &&Member| sees(peer, &|status| status.route().is_connected());
@@ -126,6 +130,19 @@ async fn roll_back(
             )));
         }
     }
+    // A member that repairs a corrupt log may recover the lost entries instead.
+    if !is_corrupt && first[0].node == reverted.node {
+        if wait_for(nemesis, || event_count(ROLLBACK_STOPS) > 0).await.is_none() {
+            return Some(Err(format!("member {} does not stop", reverted.node)));
+        }
+        members.iter().for_each(|member| member.kill());
+        reverted.host.restart();
+        if wait_for(nemesis, || reverted.is_up()).await.is_some()
+            && wait_for(nemesis, || !reverted.is_up()).await.is_none()
+        {
+            return Some(Err(format!("member {} forgets its rollback", reverted.node)));
+        }
+    }
     Some(Ok("rollbacks that lost no write"))
 }
 
@@ -144,6 +161,7 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
     sleep(Duration::from_secs(1)).await;
     let term = survivor.status()?.term;
     survivor.kill();
+    protocol::allow_second_history();
     reverted.iter().zip(&copies).for_each(|(member, image)| revert(member, image));
     reverted.iter().for_each(|member| member.host.restart());
     // The new history is shorter, longer, or compacted beyond the end of the old one.
@@ -165,6 +183,10 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
         if node.read_within(timeout(nemesis) / 25, has_lost_commands).await.ok() == Some(true) {
             return failure("serves a read from the lost history");
         }
+    }
+    let command = Command::new((CLIENT, 99), 0, Change::Put(0));
+    if survivor.running()?.propose(command).await.is_ok() {
+        return failure("has diverged, but accepts a write");
     }
     write(nemesis, reverted, 100..110).await?;
     compact(reverted).await;

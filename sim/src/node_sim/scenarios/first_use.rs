@@ -6,6 +6,8 @@
 use super::idle_expiry::wait_for_leader;
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::findings::{count_event, report};
+use crate::node_sim::faults::Nemesis;
+use crate::node_sim::workloads::clients::check_error;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Error;
 use std::time::Duration;
@@ -15,7 +17,8 @@ const NAME: &str = "confirmations are remembered";
 /// The time within which a connected member confirms its capabilities, or its loss is noticed.
 const SETTLE_MS: u64 = 3_000;
 
-pub(crate) async fn check(members: &[Member]) {
+pub(crate) async fn check(nemesis: &Nemesis) {
+    let members = &nemesis.members;
     sleep(Duration::from_millis(SETTLE_MS)).await;
     let Some((_, node)) = wait_for_leader(members).await else { return };
     let Ok(peers) = node.members_local().await else { return };
@@ -35,7 +38,11 @@ pub(crate) async fn check(members: &[Member]) {
             report!(NAME, "a batch failed after member {node} went down: {error}");
         }
         // The quorum may have depended on the follower.
-        Err(_) => Excuse::NoMajority.count(),
+        Err(error) => match nemesis.survey() {
+            Err(excuse) => excuse.count(),
+            Ok(_) if matches!(error, Error::OldMember { .. }) => Excuse::Unconfirmed.count(),
+            Ok(_) => check_error(0, node.id(), &error),
+        },
     }
     follower.host.restart();
 }

@@ -7,6 +7,7 @@
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::findings::{count_event, has_violation, now, report};
+use crate::node_sim::workloads::clients::tolerate;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, LATEST_TTL, Register};
 use holm_runtime::{Node, Role};
@@ -29,16 +30,15 @@ pub(crate) async fn check(members: &[Member]) {
     // Applying any command also writes an entry under the client's number to the table `latest`,
     // with a TTL of `LATEST_TTL`. The command's other fields are irrelevant.
     let write_time = now();
-    let Ok(applied) = node.propose(Command::new((CLIENT, 0), 0, Change::Put(0))).await else {
-        return Excuse::LeaderChange.count();
-    };
+    let result = node.propose(Command::new((CLIENT, 0), 0, Change::Put(0))).await;
+    let Some(applied) = tolerate(node.id(), result) else { return };
     log_time::expect_expiry(applied.index, LATEST_TTL);
     let is_present = |state: &Register| state.latest().get(&CLIENT).is_some();
     for _ in 0..TENURES_MAX {
         let Some((member, node)) = wait_for_leader(members).await else { return };
         let term = node.status_now().term;
         sleep(TENURE).await;
-        let Ok(present) = node.read(is_present).await else { return Excuse::LeaderChange.count() };
+        let Some(present) = tolerate(node.id(), node.read(is_present).await) else { return };
         if !present {
             // A clock runs at most 10% fast.
             let age = Duration::from_micros(now() - write_time);

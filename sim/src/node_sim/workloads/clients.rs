@@ -15,7 +15,7 @@ use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{
-    count_event, ensure, has_violation, now, report, trace_event,
+    action_count, count_event, ensure, has_violation, now, report, trace_event,
 };
 use crate::node_sim::context::{configurations, limits};
 use crate::node_sim::plan::Plan;
@@ -448,7 +448,7 @@ pub(super) async fn timed<T>(
 }
 
 /// Returns the value of a request, or `None` after an error that [`check_error`] accepts.
-pub(super) fn tolerate<T>(member: u64, result: Result<T, Error>) -> Option<T> {
+pub(crate) fn tolerate<T>(member: u64, result: Result<T, Error>) -> Option<T> {
     result.inspect_err(|error| check_error(0, member, error)).ok()
 }
 
@@ -457,7 +457,7 @@ pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
     let is_expected = match error {
         Error::Unavailable { .. } | Error::Unknown { .. } => Excuse::Timeout.applies_if(true),
         Error::Stopped { .. } => Excuse::MemberStopped.applies_if(true),
-        Error::DiskFull => Excuse::DiskFull.applies_if(true),
+        Error::DiskFull => Excuse::DiskFull.applies_if(action_count("fill") > 0),
         // The workloads reach these two limits at their real values.
         Error::Busy { limit: "inbox_requests_max" | "backups_max" } => {
             Excuse::LimitReached.applies_if(true)

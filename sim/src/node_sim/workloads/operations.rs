@@ -11,7 +11,6 @@ use super::clients::{NodeClient, tolerate};
 use super::server_calls::{check_record, check_remote_calls};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
-use crate::node_sim::action::Class;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{action_count, count_event, ensure, event_count, report};
@@ -19,6 +18,7 @@ use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::SHUTDOWNS;
+use crate::node_sim::world::process::may_be_corrupt;
 use crate::node_sim::world::register::Register;
 use holm_raft_core::MemberRole;
 use holm_runtime::members::{Change, ChangeOptions, Members};
@@ -62,7 +62,7 @@ impl NodeClient {
         if let Some(witness) = node.witness() {
             check_equal(id, "the witness", witness.node, self.plan().witness().unwrap_or(0));
         }
-        if self.plan().happenings.iter().all(|(_, action)| action.class() != Class::Disk) {
+        if !may_be_corrupt() {
             for (file, count) in node.corruptions() {
                 check_equal(id, &format!("the number of corrupt {file} files"), count, 0);
             }

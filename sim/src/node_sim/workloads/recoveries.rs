@@ -71,6 +71,8 @@ pub(super) async fn check(survivor: Survivor, mut random: Random) {
 
 async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Failure> {
     let (disk, clock) = (survivor.to_disk(random.next())?, WallClock::from_random(random.next()));
+    // The corruption below is always repairable.
+    let may_be_irreparable = survivor.is_corrupt;
     if random.one_in(4) {
         corrupt_newest_segment(&disk, random);
         survivor.is_corrupt = true;
@@ -84,7 +86,7 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
         // The member has not joined yet, has been removed, or is a quorum by itself.
         Err(RecoverError::Empty { .. } | RecoverError::NoSuchMember { .. }) => return Ok(()),
         Err(RecoverError::Quorum { voters, .. }) if voters.0 == kept => return Ok(()),
-        Err(RecoverError::Open(_)) if Excuse::Irreparable.applies_if(survivor.is_corrupt) => {
+        Err(RecoverError::Open(_)) if Excuse::Irreparable.applies_if(may_be_irreparable) => {
             return Ok(());
         }
         Err(error) => return Err(error.into()),

@@ -163,7 +163,14 @@ impl Member {
     /// of the leader's commit index and the leader's match index for this member.
     pub(crate) fn record_durable(&self, leader: &Status) {
         let progress = leader.members.iter().find(|member| member.node == self.node);
-        if let Some(matched) = progress.and_then(|progress| progress.matched) {
+        // The leader's match index may be that of a previous incarnation.
+        let committed = configurations::latest_committed();
+        let is_current =
+            committed.member(self.node).is_some_and(|it| it.incarnation == self.incarnation());
+        if let Some(matched) = progress.and_then(|progress| progress.matched)
+            && is_current
+            && leader.commit >= committed.index
+        {
             self.state.durable_index.fetch_max(matched.min(leader.commit), Ordering::Relaxed);
         }
     }

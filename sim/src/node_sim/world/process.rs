@@ -16,7 +16,7 @@ use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
-    count_event, event_count, now, report, report_violation, trace_note,
+    action_count, count_event, ensure, event_count, now, report, report_violation, trace_note,
 };
 use holm_raft_core::EntryId;
 use holm_runtime::cluster::error::{LOST_DATA, TICKET_REFUSALS};
@@ -60,6 +60,13 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
 
 /// The coverage event that explains why a member stops with [`Stop::Shutdown`].
 pub(crate) const SHUTDOWNS: &str = "graceful shutdowns";
+/// The coverage event of a member that stops because it has lost acknowledged data.
+pub(crate) const ROLLBACK_STOPS: &str = "stops after a rollback";
+
+/// Whether any fault of this run so far may have corrupted a file.
+pub(crate) fn may_be_corrupt() -> bool {
+    ["rot", "misdirect", "lie"].into_iter().any(|keyword| action_count(keyword) > 0)
+}
 
 /// The names of the checkers in this module.
 const NAME: &str = "no member stops by itself";
@@ -99,6 +106,9 @@ impl MemberState {
             (self.node, status.last, self.durable_index.load(Ordering::Relaxed));
         if status.role() == Role::Repairing {
             count_event("starts with a log to repair");
+            ensure(may_be_corrupt(), DURABLE, || {
+                format!("member {node} has lost entries without any corruption")
+            });
         } else if last < durable {
             report!(DURABLE, "member {node} acknowledged {durable}, but its log ends at {last}");
         }
@@ -114,6 +124,7 @@ impl MemberState {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         match stop {
             Stop::Disk(reason) if reason.contains(LOST_DATA) => {
+                count_event(ROLLBACK_STOPS);
                 report!(DURABLE, "member {}: {reason}", self.node);
             }
             Stop::Disk(reason) if reason.contains(database::CRASH) => {}
@@ -143,7 +154,7 @@ impl MemberState {
             || error.to_string().contains("no storage space");
         let is_expected = is_set(&self.has_disk_errors)
             || is_set(&self.is_suspect)
-            || Excuse::StartNeedsSpace.applies_if(is_disk_full);
+            || Excuse::StartNeedsSpace.applies_if(is_disk_full && action_count("fill") > 0);
         if !is_expected && !error.to_string().contains(database::CRASH) {
             report!(NAME, "member {} can't be started: {error}", self.node);
         }
