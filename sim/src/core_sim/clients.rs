@@ -23,6 +23,9 @@ const TIMEOUT_MICROS: u64 = 500_000;
 const BACKOFF_MICROS: u64 = 30_000;
 /// The factor by which both are longer in a wide-area run.
 const WIDE_AREA_FACTOR: u64 = 16;
+/// The backoff of the timeout. Without it, retries alone overload a leader with tiny windows.
+const TIMEOUTS_PER_DOUBLING: u64 = 4;
+const DOUBLINGS_MAX: u64 = 3;
 
 /// The state of all simulated clients.
 #[derive(Default)]
@@ -73,6 +76,8 @@ struct InFlightRequest {
     /// The member's clock in milliseconds when the attempt was sent.
     clock: u64,
     retries: u64,
+    /// The attempts that have timed out during outages.
+    timeouts: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -182,6 +187,7 @@ impl Simulation {
             member_idx,
             // `send_request` fills in the fields of the attempt.
             attempt: 0,
+            timeouts: 0,
             number: RequestNumber(0),
             boot: 0,
             min_read_index: Index(0),
@@ -228,6 +234,7 @@ impl Simulation {
             number,
             clock,
             retries,
+            timeouts,
             ..
         } = *current;
         current.retries += 1;
@@ -243,7 +250,8 @@ impl Simulation {
             at: node,
             again: retries,
         });
-        self.schedule_for_client(TIMEOUT_MICROS, SimEvent::ClientTimeout(client, attempt));
+        let timeout = TIMEOUT_MICROS << (timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
+        self.schedule_for_client(timeout, SimEvent::ClientTimeout(client, attempt));
         if !self.members[member_idx].is_up() {
             return;
         }
@@ -284,11 +292,10 @@ impl Simulation {
     /// Handles the timeout of an attempt: cancels the request at its member, and retries at the
     /// next member.
     pub(super) fn on_client_timeout(&mut self, client: u64, attempt: u64) {
-        let Some(&mut InFlightRequest { member_idx, number, boot, .. }) =
-            self.current_attempt(client, attempt)
-        else {
-            return;
-        };
+        let is_outage = !self.outages.active.is_empty();
+        let Some(current) = self.current_attempt(client, attempt) else { return };
+        current.timeouts += u64::from(is_outage);
+        let InFlightRequest { member_idx, number, boot, .. } = *current;
         // A restarted member reuses request numbers, so cancel only if the member has not
         // restarted. Simplified runs never reuse a number.
         let is_simplified = self.plan.settings.is_simplified();
