@@ -184,6 +184,8 @@ mutations! {
     LearnersInCheckQuorum,
     /// An append from an earlier term resets the election timer.
     StaleAppendResetsTheTimer,
+    /// A follower resets its election timer in a new term, even if it refuses its vote.
+    NewTermResetsTheTimer,
     /// Writes in flight still advance the durable index after a snapshot has replaced the log.
     InstallLeavesWritesInFlight,
     /// Of two truncations in one write, the later one wins instead of the one with the lower index.

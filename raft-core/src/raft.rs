@@ -298,13 +298,6 @@ impl Raft {
                 // ignore the vote request and its term, unless the request stems from a leadership
                 // transfer.
                 Body::Vote { cause, .. } if self.has_promised(cause) => return,
-                // Only a granted vote resets a follower's timer (figure 2). Otherwise candidates
-                // that cannot win would keep the best log from campaigning.
-                Body::Vote { .. } if matches!(self.role, Role::Follower(_)) => {
-                    let elapsed_ticks = self.core.elapsed_ticks;
-                    self.become_follower(message.term, None);
-                    self.core.elapsed_ticks = elapsed_ticks;
-                }
                 _ => self.become_follower(message.term, None),
             }
         } else if message.term < self.core.term && !message.body.is_refused_pre_vote() {
@@ -427,6 +420,11 @@ impl Raft {
     /// role's pending reads and forwarded requests.
     pub(crate) fn become_role(&mut self, role: Role) {
         self.record_progress();
+        // Only a leader or a granted vote resets a follower's timer (figure 2). Otherwise
+        // candidates that cannot win would keep the best log from campaigning.
+        let mut keeps_timer = matches!((&self.role, &role), (Role::Follower(_), Role::Follower(_)));
+        bug!(NewTermResetsTheTimer => keeps_timer = false);
+        let elapsed_ticks = if keeps_timer { self.core.elapsed_ticks } else { 0 };
         let old = core::mem::replace(&mut self.role, role);
         if let Role::Leader(leader) = old {
             self.core.abort_reads(leader.reads);
@@ -435,6 +433,7 @@ impl Raft {
         }
         self.core.resolve_forwarded();
         self.core.reset_timer();
+        self.core.elapsed_ticks = elapsed_ticks;
     }
 
     /// Returns the leader of the current term, if known.

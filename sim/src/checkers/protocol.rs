@@ -48,6 +48,7 @@ struct Process {
     activation: Activation,
     /// The message that is being handled.
     message: Option<MessageInfo>,
+    is_vote_request: bool,
     /// If that is a heartbeat: its sender and term, and the length of the outbox before.
     heartbeat: Option<((MemberId, Term), usize)>,
     /// If that is a non-member's response: the message, and the number of those dropped before.
@@ -155,6 +156,7 @@ impl Protocol {
         }
         let process = &mut self.processes[me];
         process.message = Some(MessageInfo::from_message(message));
+        process.is_vote_request = matches!(message.body, Body::Vote { .. });
         match message.body {
             Body::PreVote { .. } | Body::Vote { .. } => check_priority_is_ignored(raft, message)?,
             Body::Heartbeat { .. } => {
@@ -171,9 +173,12 @@ impl Protocol {
 
     fn after_message(&mut self, me: Id, raft: &Raft) -> Check {
         let process = &mut self.processes[me];
-        let Some(message) = process.message.take() else { return Ok(()) };
+        let Some(mut message) = process.message.take() else { return Ok(()) };
         if let Some((message, before)) = process.from_non_member.take() {
             return membership::check_dropped(&message, before, raft.dropped().stranger);
+        }
+        if process.is_vote_request {
+            message = message.with_vote(View(raft).variables().vote);
         }
         let status = raft.status_summary();
         process.contact.record_message(message, &status, process.ticks);
