@@ -130,7 +130,13 @@ fn run_on_current_thread(plan: &Plan) {
         let planned = Duration::from_micros(settings.faults_end + 3 * settings.patience);
         runtime.set_time_limit(planned + EXTRA_TIME);
         runtime.block_on(async {
-            let members = run_phases(Arc::new(plan.clone())).await;
+            trace_header(plan);
+            let (shared, net) = (Arc::new(plan.clone()), create_network(plan));
+            conditions::choose(plan);
+            let members = Rc::new(Member::create_all(&shared, &net));
+            let observations = Rc::new(Observations::default());
+            findings::until_violation(run_phases(shared, net, &members, &observations)).await;
+            Findings::with(|findings| findings.operations = observations.history.borrow().counts());
             check_disks(plan, &members);
             site_failures::excuse_documented_limit(plan, &members);
             Findings::with(|findings| findings.micros = findings::now());
@@ -149,40 +155,37 @@ fn check_disks(plan: &Plan, members: &[Member]) {
 }
 
 /// Runs all phases of a plan: cluster formation, faults with client traffic, recovery, the final
-/// checks and the closing scenarios. Returns the members for shutdown.
-async fn run_phases(plan: Arc<Plan>) -> Rc<Vec<Member>> {
-    trace_header(&plan);
-    let (settings, net) = (&plan.settings, create_network(&plan));
-    conditions::choose(&plan);
-    let members = Rc::new(Member::create_all(&plan, &net));
-    old_cluster::prepare(&plan, &members).await;
-    wait_until_formed(&plan, &members).await;
+/// checks and the closing scenarios.
+async fn run_phases(
+    plan: Arc<Plan>,
+    net: Net,
+    members: &Rc<Vec<Member>>,
+    observations: &Rc<Observations>,
+) {
+    let settings = &plan.settings;
+    old_cluster::prepare(&plan, members).await;
+    wait_until_formed(&plan, members).await;
     trace_event(|| TraceEvent::Phase { phase: "safety" });
-    let observations = Rc::new(Observations::default());
     let started = Instant::now();
-    let clients = NodeClient::all(&plan, &members, &observations, started);
+    let clients = NodeClient::all(&plan, members, observations, started);
     let spawn = |client: NodeClient| (client.id(), spawn_local(client.run()));
     let clients: Vec<_> = clients.into_iter().map(spawn).collect();
     // Start the readers that mirror a replicated table through watches.
     for reader in 0..MIRRORS {
         let random = Random::new(settings.seed, 2_000_000 + reader);
-        spawn_local(watches::follow(Rc::clone(&members), Rc::clone(&observations), random));
+        spawn_local(watches::follow(Rc::clone(members), Rc::clone(observations), random));
     }
     let recovery_timeout = Duration::from_micros(settings.patience);
-    let nemesis = Nemesis::new(plan, net, Rc::clone(&members), started);
+    let nemesis = Nemesis::new(plan, net, Rc::clone(members), started);
     spawn_local(nemesis.clone().readmit_members());
     nemesis.run().await;
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     nemesis.check_recovery().await;
     observations.stop.set(true);
     wait_for_clients(&clients, recovery_timeout).await;
-    Findings::with(|findings| findings.operations = observations.history.borrow().counts());
-    if !has_violation() {
-        workloads::check_at_end(&nemesis.plan, &nemesis.net, &members).await;
-        check_final_state(&members, &observations).await;
-    }
+    workloads::check_at_end(&nemesis.plan, &nemesis.net, members).await;
+    check_final_state(members, observations).await;
     run_closing_scenarios(&nemesis).await;
-    members
 }
 
 /// Creates the network of a plan, and counts its kind.
@@ -224,16 +227,12 @@ async fn wait_for_clients(clients: &[(u64, JoinHandle<()>)], timeout: Duration) 
 async fn run_closing_scenarios(nemesis: &Nemesis) {
     let Nemesis { plan, members, .. } = nemesis;
     let is_selected = |period, phase| {
-        plan.settings.mode() == Mode::Within
-            && plan.settings.seed % period == phase
-            && !has_violation()
+        plan.settings.mode() == Mode::Within && plan.settings.seed % period == phase
     };
     check_disks(plan, members);
     if plan.is_wide_area() {
         claims::clear();
-        if !has_violation() {
-            stability::check(plan, members).await;
-        }
+        stability::check(plan, members).await;
         if is_selected(2, 1) {
             divergence::check(nemesis).await;
         }

@@ -7,7 +7,9 @@ use crate::common::active_member;
 use crate::common::coverage::{Coverage, World};
 use crate::common::outcome::Tracing;
 use crate::trace::{Trace, TraceEvent};
+use std::rc::Rc;
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// The findings of a run.
 #[derive(Default)]
@@ -39,6 +41,12 @@ pub(crate) struct Findings {
 }
 
 impl RunState for Findings {}
+
+/// Signals the first violation.
+#[derive(Default)]
+struct Violated(Rc<Notify>);
+
+impl RunState for Violated {}
 
 impl Findings {
     pub(super) fn new(tracing: Tracing) -> Self {
@@ -104,6 +112,17 @@ pub(crate) fn record_check(check: Check) {
         findings.trace.record(now(), || TraceEvent::Violation { checker, says });
         findings.violation = Some(violation);
     });
+    Violated::with(|Violated(notify)| notify.notify_one());
+}
+
+/// Awaits `work`, but cancels it at the first violation.
+pub(crate) async fn until_violation(work: impl Future<Output = ()>) {
+    let violated = Violated::with(|Violated(notify)| Rc::clone(notify));
+    tokio::select! {
+        biased;
+        () = violated.notified() => {}
+        () = work => {}
+    }
 }
 
 /// Appends the machine that has detected a violation and the voters in force, where they are known.
