@@ -127,10 +127,19 @@ impl Nemesis {
 
     /// Builds the reachability graph of the current members over the links that are open.
     pub(crate) fn reachability(&self) -> Reachability {
-        let links = self.plan.linked_pairs().into_iter();
-        let open = links.filter(|(one, other)| self.net.is_open(*one, *other));
         let configuration = configurations::latest_committed();
-        Reachability::new(&self.plan.layout(), open, |node| configuration.member(node).is_some())
+        self.reachability_with(|_, _| true, |node| configuration.member(node).is_some())
+    }
+
+    /// Builds the graph of the open links between members, of which one end `dials` the other.
+    pub(crate) fn reachability_with(
+        &self,
+        dials: impl Fn(u64, u64) -> bool,
+        is_member: impl Fn(u64) -> bool,
+    ) -> Reachability {
+        let links = self.plan.linked_pairs().into_iter();
+        let links = links.filter(|&(a, b)| self.net.is_open(a, b) && (dials(a, b) || dials(b, a)));
+        Reachability::new(&self.plan.layout(), links, is_member)
     }
 
     /// Returns the connected members, if they form a quorum.

@@ -10,7 +10,7 @@ use crate::common::excuse::Excuse;
 use crate::common::outage::{DURATION_TIMEOUTS, FAILOVER_TIMEOUTS, Survivor, Target, find_excuse};
 use crate::node_sim::action::Class;
 use crate::node_sim::checkers::protocol;
-use crate::node_sim::checkers::reachability::{Reachability, Route};
+use crate::node_sim::checkers::reachability::Route;
 use crate::node_sim::context::conditions::{is_witness, uses_databases};
 use crate::node_sim::context::findings::{action_count, count_event, has_violation, now, report};
 use crate::node_sim::context::{cluster, configurations, wait_until};
@@ -178,12 +178,7 @@ impl Nemesis {
                     .get(&from)
                     .is_some_and(|it| it.members.iter().any(|peer| peer.node == to))
         };
-        let links = self
-            .plan
-            .linked_pairs()
-            .into_iter()
-            .filter(|&(a, b)| self.net.is_open(a, b) && (dials(a, b) || dials(b, a)));
-        let graph = Reachability::new(&topology, links, |node| statuses.contains_key(&node));
+        let graph = self.reachability_with(dials, |node| statuses.contains_key(&node));
         let are_connected = |a, b| graph.contains(b) && graph.route(a, b) != Route::None;
         let survivor = |member: &Member| {
             let (node, status) = (member.node, statuses.get(&member.node)?);

@@ -164,9 +164,7 @@ impl Nemesis {
             self.net.has_dialled(from, to)
                 || (topology.may_dial(from, to) && configurations::is_in_log(from, to))
         };
-        let links = self.plan.linked_pairs().into_iter();
-        let links = links.filter(|&(a, b)| self.net.is_open(a, b) && (dials(a, b) || dials(b, a)));
-        Reachability::new(&topology, links, |node| configuration.member(node).is_some())
+        self.reachability_with(dials, |node| configuration.member(node).is_some())
     }
 
     /// Describes the first route in a member's status that differs from the expected route, if
