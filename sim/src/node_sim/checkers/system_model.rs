@@ -37,6 +37,7 @@ pub(crate) struct Grant {
 pub(crate) struct Ticket {
     pub(crate) payload: Vec<u8>,
     pub(crate) issued_at: u64,
+    kept_until: u64,
     /// The time and the consumer of the first attempt to consume the ticket.
     pub(crate) first_use: Option<(u64, Vec<u8>)>,
 }
@@ -101,11 +102,12 @@ impl SystemModel {
         use postcard::from_bytes;
         match command {
             [1, 0, issue @ ..] => {
-                let (hash, _, payload, [_, _, void_after]): (_, &[u8], _, [u64; 3]) =
+                let (hash, _, payload, [ttl, retention, void_after]): (_, &[u8], _, [u64; 3]) =
                     from_bytes(issue)?;
-                if now < void_after {
-                    let ticket = Ticket { payload, issued_at: now, first_use: None };
-                    self.tickets.entry(hash).or_insert(ticket);
+                // A call that outlasts its own ticket issues it again.
+                if now < void_after && self.tickets.get(&hash).is_none_or(|it| it.kept_until <= now) {
+                    let kept_until = void_after.max(now + ttl + retention);
+                    self.tickets.insert(hash, Ticket { payload, issued_at: now, kept_until, first_use: None });
                 }
             }
             [1, 1, consume @ ..] => {
