@@ -89,11 +89,7 @@ pub enum Error {
         name: String,
     },
     /// A file has a format version that this build cannot read.
-    #[error(
-        "{name} has format version {found}, but this build reads version {}; use a build that \
-         supports it",
-        crate::log::format::VERSION
-    )]
+    #[error("{name} has format version {found}, which this build can't read; use a build that can")]
     Version {
         /// The file's name.
         name: String,

@@ -39,7 +39,6 @@ fn corrupt_durable_byte_is_reported() {
             let before = disk.operations();
             match Wal::open(disk.attach(), OPTIONS).map(|(_, recovered)| recovered) {
                 Err(Error::Damaged { .. }) => {}
-                Err(Error::Version { .. }) => assert!((8..12).contains(&offset)),
                 other => panic!("{name} at {offset}: {other:?}"),
             }
             assert_eq!(disk.operations(), before, "nothing was changed");

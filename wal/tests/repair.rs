@@ -36,7 +36,7 @@ fn corrupt_entry_is_repaired_from_peer() {
             let repair = match Wal::plan_repair(&*attached) {
                 Ok(Some(repair)) => repair,
                 Ok(None) => panic!("{name} at {offset}: the corruption was not detected"),
-                Err(Error::Irreparable { .. } | Error::Damaged { .. } | Error::Version { .. }) => {
+                Err(Error::Irreparable { .. } | Error::Damaged { .. }) => {
                     irreparable += 1;
                     continue;
                 }

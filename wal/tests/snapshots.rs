@@ -131,7 +131,7 @@ fn corrupt_newest_falls_back_to_previous() {
         snapshots.save_job(&snapshot(index))().expect("saved");
     }
     let names = disk.attach().list().expect("listed");
-    for offset in (0..3000).filter(|offset| !(8..12).contains(offset)) {
+    for offset in 0..3000 {
         disk.flip(&names[1], offset, 4);
         let (snapshots, newest, _) = Snapshots::open(disk.attach()).expect("one is intact");
         assert_eq!(

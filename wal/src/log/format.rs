@@ -147,8 +147,8 @@ impl Header {
         bytes
     }
 
-    /// Decodes the segment header at the start of `bytes`. The version is checked before the
-    /// checksum, because a later version may use a different checksum.
+    /// Decodes the segment header at the start of `bytes`. Another version may have any checksum,
+    /// except the one that shows that only the version field is corrupt.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(HeaderError::Malformed)?;
         if bytes[0..8] != MAGIC {
@@ -156,7 +156,13 @@ impl Header {
         }
         let version = u32_at(bytes, 8);
         if version != VERSION {
-            return Err(HeaderError::Version(version));
+            let original = [&MAGIC[..], &VERSION.to_le_bytes(), &bytes[12..60]].concat();
+            let is_corrupt = u32_at(bytes, 60) == crc32fast::hash(&original);
+            return Err(if is_corrupt {
+                HeaderError::Malformed
+            } else {
+                HeaderError::Version(version)
+            });
         }
         if u32_at(bytes, 60) != crc32fast::hash(&bytes[..60]) || u64_at(bytes, 16) > POSITION_MAX {
             return Err(HeaderError::Malformed);

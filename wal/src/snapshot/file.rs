@@ -165,10 +165,19 @@ impl SnapshotHeader {
         if bytes.split_to(MAGIC.len())[..] != MAGIC {
             return Err(Corrupt);
         }
-        let version = bytes.get_u32_le();
-        if version != VERSION {
-            return Err(Version(version));
+        match (bytes.get_u32_le(), Self::read_fields(file, bytes)) {
+            (VERSION, result) | (_, result @ Err(ReadError::Io(_))) => result,
+            // Every other version has another checksum, so only the version field is corrupt.
+            (_, Ok(it)) if it.matches_checksum(checksum(file, it.data_offset, it.length)?) => {
+                Err(Corrupt)
+            }
+            (version, _) => Err(Version(version)),
         }
+    }
+
+    /// Decodes the rest of the header. `bytes` holds its fixed fields after the version.
+    fn read_fields(file: &dyn File, mut bytes: Bytes) -> Result<Self, ReadError> {
+        use ReadError::Corrupt;
         let stored_checksum = bytes.get_u32_le();
         let mut body_hasher = Hasher::new();
         body_hasher.update(&bytes);
