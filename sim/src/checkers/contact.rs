@@ -71,11 +71,6 @@ impl MessageInfo {
         );
         Self { from: message.from, term: message.term, resets_timer, is_response }
     }
-
-    /// Lets a vote request reset the timer only if the receiver's `vote` is for its sender.
-    pub(super) fn with_vote(self, vote: Option<MemberId>) -> Self {
-        Self { resets_timer: vote == Some(self.from), ..self }
-    }
 }
 
 impl Contact {
@@ -102,14 +97,11 @@ impl Contact {
         }
     }
 
-    /// Records the member's term and role. A change of either restarts the election timer, unless
-    /// the member remains a follower.
+    /// Records the member's term and role. A change of either restarts the election timer.
     fn record_status(&mut self, status: &StatusSummary, now: u64) {
         if self.term_and_role != (status.term, status.role) {
-            if [self.term_and_role.1, status.role] != ["follower"; 2] {
-                self.timer_reset = now;
-            }
             self.term_and_role = (status.term, status.role);
+            self.timer_reset = now;
             self.last_responses.clear();
         }
     }

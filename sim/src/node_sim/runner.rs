@@ -15,7 +15,9 @@ use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::findings::{
     Findings, count_event, has_violation, record_check, report, report_violation, trace_event,
 };
-use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
+use crate::node_sim::context::{
+    RunState, cluster, conditions, configurations, findings, wait_until,
+};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::plan::Plan;
 use crate::node_sim::scenarios::{
@@ -305,6 +307,9 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
     let (operations, answered) = observations.history.borrow().counts();
     if operations > 0 && answered == 0 {
         report_violation("progress", "no client ever got a response".to_owned());
+    }
+    if let Some(member) = cluster::find_false_stop() {
+        report!("expected errors", "member {member} responded that it had stopped, but never did");
     }
     let mut repeated = 0;
     let configuration = configurations::latest_committed();

@@ -94,6 +94,7 @@ pub(crate) async fn check_at_end(plan: &Plan, net: &Net, members: &[Member]) {
         if uses_store() {
             return store::check_at_end(members).await;
         }
+        upgrades::check_at_end(members).await;
         proposals::check_at_end(members).await;
         proposals::check_disconnection(net, members).await;
         claims::check_at_end(members).await;

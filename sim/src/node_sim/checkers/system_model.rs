@@ -105,9 +105,13 @@ impl SystemModel {
                 let (hash, _, payload, [ttl, retention, void_after]): (_, &[u8], _, [u64; 3]) =
                     from_bytes(issue)?;
                 // A call that outlasts its own ticket issues it again.
-                if now < void_after && self.tickets.get(&hash).is_none_or(|it| it.kept_until <= now) {
+                if now < void_after && self.tickets.get(&hash).is_none_or(|it| it.kept_until <= now)
+                {
                     let kept_until = void_after.max(now + ttl + retention);
-                    self.tickets.insert(hash, Ticket { payload, issued_at: now, kept_until, first_use: None });
+                    self.tickets.insert(
+                        hash,
+                        Ticket { payload, issued_at: now, kept_until, first_use: None },
+                    );
                 }
             }
             [1, 1, consume @ ..] => {

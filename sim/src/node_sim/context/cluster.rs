@@ -5,7 +5,7 @@ use super::findings::{Findings, record_check, trace_event};
 use super::{RunState, findings};
 use crate::trace::{State, TraceEvent};
 use holm_raft_core::{Index, MemberId, Message, StatusSummary};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use tokio::sync::Notify;
 
@@ -21,6 +21,9 @@ struct ClusterState {
     /// For each member, how often its durable index has advanced.
     syncs: BTreeMap<u64, u64>,
     term_waiters: TermWaiters,
+    /// The members whose process has ever ended, and those that have responded with `Stopped`.
+    ended: BTreeSet<u64>,
+    reported_as_stopped: BTreeSet<u64>,
     sent: u64,
     /// The messages in flight, keyed by [`message_key`]. Each has the index of its `Sent` line in
     /// the trace, and its number.
@@ -147,8 +150,21 @@ fn update_terms(terms: &mut Vec<(u64, u64)>, before: Option<&State>, current: &S
 
 /// Records that a member's process has ended.
 pub(crate) fn record_down(node: u64, reason: &str) {
-    ClusterState::with(|cluster| _ = cluster.states.remove(&node));
+    ClusterState::with(|cluster| {
+        cluster.states.remove(&node);
+        cluster.ended.insert(node);
+    });
     trace_event(|| TraceEvent::Down { node, why: reason.to_owned() });
+}
+
+/// Records the error `Stopped`, which may precede the end of the member's process.
+pub(crate) fn record_stop_error(node: u64) {
+    ClusterState::with(|cluster| cluster.reported_as_stopped.insert(node));
+}
+
+/// Returns a member that has responded with `Stopped`, but has never stopped.
+pub(crate) fn find_false_stop() -> Option<u64> {
+    ClusterState::with(|it| it.reported_as_stopped.difference(&it.ended).next().copied())
 }
 
 /// Waits until a member enters a new term. At that moment the term is still being written to its

@@ -108,7 +108,9 @@ impl Nemesis {
 
     /// Returns the node of a random running member that has joined the cluster.
     pub(crate) fn any_node(&self) -> Option<AnyNode> {
-        self.pick(configured(&self.members).filter(|it| it.is_formed()).filter_map(Member::any_node))
+        self.pick(
+            configured(&self.members).filter(|it| it.is_formed()).filter_map(Member::any_node),
+        )
     }
 
     /// Returns whether every configuration that may be in force would still have a healthy majority

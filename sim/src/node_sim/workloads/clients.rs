@@ -17,7 +17,7 @@ use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{
     action_count, count_event, ensure, has_violation, now, report, trace_event,
 };
-use crate::node_sim::context::{configurations, limits};
+use crate::node_sim::context::{cluster, configurations, limits};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::{Call, Step};
 use crate::node_sim::world::member::Member;
@@ -456,7 +456,10 @@ pub(crate) fn tolerate<T>(member: u64, result: Result<T, Error>) -> Option<T> {
 pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
     let is_expected = match error {
         Error::Unavailable { .. } | Error::Unknown { .. } => Excuse::Timeout.applies_if(true),
-        Error::Stopped { .. } => Excuse::MemberStopped.applies_if(true),
+        Error::Stopped { .. } => {
+            cluster::record_stop_error(member);
+            Excuse::MemberStopped.applies_if(true)
+        }
         Error::DiskFull => Excuse::DiskFull.applies_if(action_count("fill") > 0),
         // The workloads reach these two limits at their real values.
         Error::Busy { limit: "inbox_requests_max" | "backups_max" } => {

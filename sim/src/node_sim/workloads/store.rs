@@ -280,6 +280,13 @@ impl NodeClient {
                     format!("member {member} wrongly rejected {write} with \"{error}\"")
                 });
             }
+            // Other writes in flight have reserved the remaining space.
+            Error::Busy { limit: "store_bytes_max" }
+                if Excuse::LimitReached
+                    .applies_if(store_bytes_max(self.plan().settings.seed, member).is_some()) =>
+            {
+                return self.should_continue();
+            }
             Error::TooLarge { bytes, limit, .. } if bytes > limit => {}
             Error::ClaimOver if let Some(fence) = &method.fence => {
                 count_event("store writes fenced off");

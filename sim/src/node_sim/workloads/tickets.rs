@@ -13,8 +13,8 @@ use crate::node_sim::context::findings::{count_event, ensure, has_violation, rep
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::register::Register;
-use holm_runtime::Node;
 use holm_runtime::session::{TicketError, Tickets};
+use holm_runtime::{Error, Node};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -146,7 +146,10 @@ impl NodeClient {
                     format!("a ticket that member {issuer} issued and member {other} checks");
                 report!(NAME, "{ticket} {problem}");
             }
-            Err(TicketError::Node(error)) => self.check_error(node.id(), &error),
+            Err(TicketError::Node(error)) => {
+                let is_other = matches!(other.read_local(|_| ()).await, Err(Error::Stopped { .. }));
+                self.check_error(if is_other { other.id() } else { node.id() }, &error);
+            }
             Err(other) => report!("expected errors", "no withdrawal: {other}"),
         }
     }

@@ -7,7 +7,7 @@
 //! - A member that has rejected a revoked token never opens it again.
 //! - After a linearizable read, no member opens a token that was revoked earlier.
 
-use super::clients::NodeClient;
+use super::clients::{NodeClient, check_error, tolerate};
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::findings::{
@@ -105,7 +105,7 @@ impl NodeClient {
             let result = node.revoke_sessions(&self.subject(&tokens)).await;
             let revoked = result.is_ok();
             if let Err(error) = result {
-                self.check_session_error(member_id, &error);
+                check_session_error(member_id, &error);
                 // The revocation may still take effect and cover tokens that are sealed later, so
                 // switch to a new subject.
                 tokens.generation += 1;
@@ -138,7 +138,7 @@ impl NodeClient {
                 count_event("session keys rotated");
                 self.trace_response(operation, key.into());
             }
-            Err(error) => self.check_session_error(member_id, &error),
+            Err(error) => check_session_error(member_id, &error),
         }
     }
 
@@ -149,7 +149,7 @@ impl NodeClient {
         let operation = self.trace_call(call);
         let result = member_sessions.revoke_active_key().await;
         self.trace_response(operation, u64::from(result.is_ok()));
-        let result = result.inspect_err(|error| self.check_session_error(call.at, error));
+        let result = result.inspect_err(|error| check_session_error(call.at, error));
         let Ok(Some(token)) = result else { return };
         count_event("session keys revoked");
         let other = self.member_after(call.at, call.key).node;
@@ -174,27 +174,24 @@ impl NodeClient {
         format!("client {} as {}", self.id(), tokens.generation).into_bytes()
     }
 
-    fn check_session_error(&self, member: u64, error: &SessionError) {
-        match error {
-            SessionError::Node(error) => self.check_error(member, error),
-            other => {
-                report!("expected errors", "a session request at member {member} failed: {other}")
-            }
-        }
-    }
-
     /// Returns the session API of a member, if the member is running and has a session key.
     async fn sessions_at(&self, member_id: u64) -> Option<MemberSessions<'_>> {
         let member = self.member(member_id);
         let node = member.running()?;
-        match node.sessions(options()).await {
-            Ok(sessions) => Some(MemberSessions { member, node, sessions }),
-            Err(error) => {
-                self.check_session_error(member_id, &error);
-                None
-            }
-        }
+        let sessions = tolerate_in_session(member_id, node.sessions(options()).await)?;
+        Some(MemberSessions { member, node, sessions })
     }
+}
+
+fn check_session_error(member: u64, error: &SessionError) {
+    match error {
+        SessionError::Node(error) => check_error(0, member, error),
+        other => report!("expected errors", "a session request at member {member} failed: {other}"),
+    }
+}
+
+fn tolerate_in_session<T>(member: u64, result: Result<T, SessionError>) -> Option<T> {
+    result.inspect_err(|error| check_session_error(member, error)).ok()
 }
 
 /// The session API of one process of a member.
@@ -221,7 +218,7 @@ impl MemberSessions<'_> {
         let Some(session) = session else {
             // The linearizable read ensures that this member has applied all earlier revocations.
             let read = self.node.read(|_| ()).await;
-            return if read.is_ok() { self.seal(subject, 1) } else { None };
+            return tolerate(self.member.node, read).and_then(|()| self.seal(subject, 1));
         };
         match self.present(&session.token, LeaderCheck::IfUnknown).await {
             OpenResult::Opened(value) if value == session.value => {
@@ -375,11 +372,8 @@ pub(crate) async fn check_at_end(members: &[Member]) {
     let leader_member = current_members.iter().find(|member| Some(member.node) == leader());
     let Some(node) = leader_member.and_then(|member| member.running()) else { return };
     // Rotate the session keys at the leader, then seal a token with the arbitrary value 0.
-    let (Ok(sessions), Ok(_)) =
-        (node.sessions(options()).await, node.session_keys().rotate().await)
-    else {
-        return Excuse::Timeout.count();
-    };
+    let (sessions, rotated) = (node.sessions(options()).await, node.session_keys().rotate().await);
+    let Some(sessions) = tolerate_in_session(node.id(), rotated.and(sessions)) else { return };
     let Ok(token) = sessions.sealer().seal(&0_u64) else {
         return report!(VALID_ACCEPTED, "member {} can't seal with its new key", node.id());
     };
@@ -390,7 +384,8 @@ pub(crate) async fn check_at_end(members: &[Member]) {
         .collect();
     for member in current_members {
         let Some(node) = member.running() else { continue };
-        let Ok(sessions) = node.sessions(options()).await else { continue };
+        let sessions = tolerate_in_session(member.node, node.sessions(options()).await);
+        let Some(sessions) = sessions else { continue };
         let member_sessions = MemberSessions { member, node, sessions };
         for (token, value) in &tokens {
             match member_sessions.present(token, LeaderCheck::IfUnknown).await {

@@ -8,8 +8,9 @@
 use super::clients::{NodeClient, check_error, tolerate};
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::outcomes::track;
-use crate::node_sim::context::findings::{count_event, ensure, report_violation};
+use crate::node_sim::context::findings::{count_event, ensure, report, report_violation};
 use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Error, Node, StateMachine, Verdict};
 use std::time::Duration;
@@ -83,5 +84,17 @@ async fn use_version(node: Node<Register>, client: u64, number: u64) {
         }
         Err(Error::NotUpgraded { .. }) => Excuse::Unconfirmed.count(),
         Err(error) => check_error(client, node.id(), &error),
+    }
+}
+
+/// Checks that the version can be raised once all members are connected, so that no refusal for a
+/// missing confirmation is permanent.
+pub(super) async fn check_at_end(members: &[Member]) {
+    let Some(node) = configured(members).find_map(Member::running) else { return };
+    match node.raise_version(Register::STATE_VERSION).await {
+        Err(error @ Error::NotUpgraded { .. }) => {
+            report!("versions rise once and in order", "after all faults have ended, {error}");
+        }
+        result => _ = tolerate(node.id(), result),
     }
 }
