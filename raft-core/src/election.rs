@@ -84,6 +84,7 @@ impl Raft {
 
     /// Starts a pre-vote round. No term changes, so the round cannot disrupt a leader.
     fn pre_campaign(&mut self) {
+        bug!(PreVoteSkipped => return self.campaign(Cause::Timeout));
         let me = self.core.config.me;
         let votes = BTreeMap::from([(me.node, true)]);
         self.become_role(Role::PreCandidate(PreCandidate { votes }));
@@ -364,7 +365,7 @@ const TRANSFER_TIMEOUTS: u32 = 2;
 /// target can catch up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Transfer {
-    to: MemberId,
+    pub(crate) to: MemberId,
     /// Ticks since the transfer started.
     ticks: u32,
     /// Whether `TimeoutNow` has been sent to the target.
@@ -375,6 +376,7 @@ impl Raft {
     /// Starts a leadership transfer to the data voter `to`. The transfer ends the lease for the
     /// rest of the term, because the target may be elected at any time despite leader stickiness.
     pub(crate) fn transfer(&mut self, to: NodeId) {
+        bug!(TransferIgnored => return);
         let Role::Leader(leader) = &mut self.role else { return };
         let is_voter = self.core.configuration().data_voters().any(|node| node == to);
         let Some(progress) = leader.followers.get(&to).filter(|_| is_voter) else { return };

@@ -99,6 +99,7 @@ impl Log {
     /// start if there is none. After a rejected append, this search lets the leader skip a whole
     /// term of conflicting entries in each round trip (end of §5.3).
     pub(crate) fn at_or_below(&self, bound: EntryId) -> EntryId {
+        bug!(RejectionWithoutHint => return self.start);
         let mut index = bound.index.min(self.last).max(self.start.index);
         while let Some(id) = self.id(index) {
             if id.term <= bound.term || index == self.start.index {

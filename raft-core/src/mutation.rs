@@ -186,6 +186,16 @@ mutations! {
     StaleAppendResetsTheTimer,
     /// A follower resets its election timer in a new term, even if it refuses its vote.
     NewTermResetsTheTimer,
+    /// A member campaigns without a pre-vote.
+    PreVoteSkipped,
+    /// A leader never transfers its leadership.
+    TransferIgnored,
+    /// An idle follower learns a new commit index only from the next heartbeat.
+    CommitWaitsForHeartbeat,
+    /// A leader ignores the limit on appends in flight.
+    AppendsExceedWindow,
+    /// After a rejected append, replication restarts at the start of the log.
+    RejectionWithoutHint,
     /// Writes in flight still advance the durable index after a snapshot has replaced the log.
     InstallLeavesWritesInFlight,
     /// Of two truncations in one write, the later one wins instead of the one with the lower index.

@@ -8,7 +8,7 @@ use crate::{
     Configuration, Entry, Event, Index, LogTime, MemberId, Message, NodeId, Persist, Raft, Ready,
     StatusSummary,
 };
-pub use view::{Bound, Connection, Variables, View, stated_promise, withdrawal};
+pub use view::{Bound, Connection, Follower, Variables, View, stated_promise, withdrawal};
 
 /// Reports an event of the member whose task is running.
 #[inline]

@@ -7,6 +7,7 @@
 use crate::install_snapshot::{LogPosition, SnapshotSender};
 use crate::limit;
 use crate::log::Weights;
+use crate::mutation::bug;
 use crate::pacing::Pacing;
 use crate::types::{Index, MemberId};
 use alloc::collections::VecDeque;
@@ -85,8 +86,15 @@ impl Progress {
         self.state = ProgressState::Probe { in_flight: false };
     }
 
+    /// Returns the number of appends in flight, if they are pipelined.
+    pub(crate) fn pipelined_appends(&self) -> Option<usize> {
+        let ProgressState::Replicate { inflight, .. } = &self.state else { return None };
+        Some(inflight.len())
+    }
+
     /// Whether the window allows another append.
     pub(crate) fn can_send(&self, window: InflightLimits) -> bool {
+        bug!(AppendsExceedWindow => if self.pipelined_appends().is_some() { return true });
         match &self.state {
             ProgressState::Probe { in_flight } => !in_flight,
             // After a suspected loss, an empty append may be sent as a probe even if the window is

@@ -308,6 +308,7 @@ impl Core {
     /// Sends a follower the commit index, capped at its match index, unless that value was already
     /// sent.
     fn send_commit(&mut self, progress: &mut Progress) {
+        bug!(CommitWaitsForHeartbeat => return);
         let commit = self.log.committed().min(progress.matched);
         if progress.commit_sent < commit {
             progress.commit_sent = commit;

@@ -1,8 +1,11 @@
 //! Read-only access to the core's variables, for trace validation. No production code calls it.
 
+use crate::progress::Progress;
 use crate::promise::{PromiseStatus, Round};
 use crate::raft::Role;
 use crate::repair::Withdrawal;
+use crate::replication::Leader;
+use crate::rollback::Position;
 use crate::{Body, Config, EntryId, Index, MemberId, NodeId, Outbound, PeerLink, Raft};
 use crate::{RequestNumber, StatusSummary, Term, WitnessStatus};
 use alloc::collections::BTreeMap;
@@ -38,15 +41,27 @@ pub struct Connection {
     pub age_ticks: u32,
 }
 
+/// A leader's progress with one follower.
+#[derive(Clone, Copy)]
+pub struct Follower {
+    pub member: MemberId,
+    pub matched: Index,
+    pub next: Index,
+    /// The latest heartbeat round that the follower has acknowledged.
+    pub round: u64,
+    /// The number of appends in flight, if they are pipelined.
+    pub appends: Option<usize>,
+}
+
 impl<'a> View<'a> {
     pub fn variables(self) -> Variables {
-        let Raft { core, role } = self.0;
+        let core = &self.0.core;
         Variables {
             status: self.0.status_summary(),
             vote: core.vote,
             lost: core.last_lost(),
             acknowledgement: core.writes.pending_ack.map(|(_, term, index)| (term, index)),
-            round: if let Role::Leader(leader) = role { leader.round } else { 0 },
+            round: self.round().unwrap_or(0),
             witness: self.0.witness_status(),
             keeps_earlier_promise: self.0.keeps_earlier_promise(),
             has_followed: core.exchange.has_followed || !core.exchange.is_on,
@@ -83,8 +98,37 @@ impl<'a> View<'a> {
 
     /// The member with this node id that a leader replicates to, and its match index.
     pub fn matched(self, follower: NodeId) -> Option<(MemberId, Index)> {
-        let Role::Leader(leader) = &self.0.role else { return None };
-        leader.followers.get(&follower).map(|progress| (progress.member, progress.matched))
+        self.leader()?.followers.get(&follower).map(|it| (it.member, it.matched))
+    }
+
+    const fn leader(self) -> Option<&'a Leader> {
+        if let Role::Leader(leader) = &self.0.role { Some(leader) } else { None }
+    }
+
+    /// A leader's latest heartbeat round.
+    pub fn round(self) -> Option<u64> {
+        Some(self.leader()?.round)
+    }
+
+    pub fn transfer_target(self) -> Option<NodeId> {
+        Some(self.leader()?.transfer?.to.node)
+    }
+
+    pub fn followers(self) -> impl Iterator<Item = Follower> + 'a {
+        self.leader().into_iter().flat_map(|it| it.followers.values()).map(|progress| {
+            let Progress { member, matched, next, round, .. } = *progress;
+            Follower { member, matched, next, round, appends: progress.pipelined_appends() }
+        })
+    }
+
+    /// The limits on the appends and on the bytes in flight to a follower.
+    pub fn window(self, follower: NodeId) -> (usize, u64) {
+        let limits = self.0.core.inflight_limits(follower);
+        (limits.appends_max, limits.bytes_max)
+    }
+
+    pub fn has_forwarded_read(self, number: RequestNumber) -> bool {
+        self.0.core.forwarded.reads.contains(&number)
     }
 
     pub const fn links(self) -> &'a BTreeMap<NodeId, PeerLink> {
@@ -108,6 +152,13 @@ impl<'a> View<'a> {
             let crate::exchange::Connection { first_round, response_round, .. } = *connection;
             (*peer, Connection { first_round, response_round, age_ticks: connection.age_ticks })
         })
+    }
+
+    /// Whether the member would stop if a peer remembered this acknowledgement.
+    pub fn is_stopped_by(self, progress: (Term, Index)) -> bool {
+        let mut copy = self.0.clone();
+        copy.check_own_position(Position { progress, ..Position::default() });
+        copy.core.is_withdrawn()
     }
 
     pub fn bounds(self) -> impl Iterator<Item = (MemberId, Bound)> + 'a {

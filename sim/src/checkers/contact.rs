@@ -97,6 +97,11 @@ impl Contact {
         }
     }
 
+    /// Records a follower's new term, which does not reset its timer.
+    pub(super) const fn record_term(&mut self, term: Term) {
+        self.term_and_role.0 = term;
+    }
+
     /// Records the member's term and role. A change of either restarts the election timer.
     fn record_status(&mut self, status: &StatusSummary, now: u64) {
         if self.term_and_role != (status.term, status.role) {

@@ -3,7 +3,9 @@
 
 mod activation;
 mod exchange;
+mod flow_control;
 mod messages;
+mod reactions;
 mod storage;
 mod validator;
 
@@ -13,9 +15,11 @@ use super::reads::Leases;
 use super::{Check, Violation, ensure, membership};
 use crate::common::coverage::Coverage;
 use activation::Activation;
+use flow_control::FlowControl;
 use holm_raft_core::probe::{Probe, View};
 use holm_raft_core::{Body, Entry, EntryId, Event, LogTime, MemberId, Message, Raft, Term};
 use holm_spec::{Action, Id};
+use reactions::Reactions;
 use std::collections::BTreeMap;
 pub(crate) use validator::Assumptions;
 use validator::Validator;
@@ -46,9 +50,12 @@ struct Process {
     /// The recent effective election timeouts in descending order, each with its last tick.
     recent_timeouts: Vec<(u64, u64)>,
     activation: Activation,
+    flow_control: FlowControl,
+    reactions: Reactions,
     /// The message that is being handled.
     message: Option<MessageInfo>,
-    is_vote_request: bool,
+    /// If that is a vote request: its sender.
+    candidate: Option<MemberId>,
     /// If that is a heartbeat: its sender and term, and the length of the outbox before.
     heartbeat: Option<((MemberId, Term), usize)>,
     /// If that is a non-member's response: the message, and the number of those dropped before.
@@ -117,17 +124,18 @@ impl Protocol {
             }
             Probe::Handling(raft, event) => {
                 self.validator.before_event(me, View(raft), event)?;
+                self.processes[me].reactions.before_event(View(raft), event)?;
                 if matches!(event, Event::Tick { .. }) {
                     self.before_tick(me, raft)
                 } else {
                     Ok(())
                 }
             }
-            Probe::Stepped(raft) => {
-                self.validator.step(me, View(raft), View(raft).outbox())?;
-                self.after_message(me, raft)
+            Probe::Stepped(raft) => self.after_step(me, raft),
+            Probe::Ready(raft, ready) => {
+                self.validator.ready(me, View(raft), ready)?;
+                self.processes[me].flow_control.check_ready(View(raft), ready)
             }
-            Probe::Ready(raft, ready) => self.validator.ready(me, View(raft), ready),
             Probe::Exchanging(raft) => self.validator.exchange(me, View(raft)),
             Probe::Written(_, persist) => {
                 self.validator.write(me, persist)?;
@@ -156,7 +164,8 @@ impl Protocol {
         }
         let process = &mut self.processes[me];
         process.message = Some(MessageInfo::from_message(message));
-        process.is_vote_request = matches!(message.body, Body::Vote { .. });
+        process.candidate = matches!(message.body, Body::Vote { .. }).then_some(message.from);
+        process.reactions.before_message(View(raft), message);
         match message.body {
             Body::PreVote { .. } | Body::Vote { .. } => check_priority_is_ignored(raft, message)?,
             Body::Heartbeat { .. } => {
@@ -171,17 +180,30 @@ impl Protocol {
         Ok(())
     }
 
-    fn after_message(&mut self, me: Id, raft: &Raft) -> Check {
-        let process = &mut self.processes[me];
-        let Some(mut message) = process.message.take() else { return Ok(()) };
+    fn after_step(&mut self, me: Id, raft: &Raft) -> Check {
+        let role =
+            |validator: &Validator| validator.processes[me].variables.map(|it| it.status.role);
+        let before = (self.validator.spec.members[me].state.term, role(&self.validator));
+        self.validator.step(me, View(raft), View(raft).outbox())?;
+        let (process, state) = (&mut self.processes[me], self.validator.spec.members[me].state);
+        if state.term > before.0 && state.vote == Some(me) {
+            process.reactions.check_campaign(View(raft))?;
+        }
+        if role(&self.validator) != before.1 {
+            process.contact.record_campaign(process.ticks);
+        }
+        process.reactions.after_step(View(raft))?;
+        let Some(message) = process.message.take() else { return Ok(()) };
         if let Some((message, before)) = process.from_non_member.take() {
             return membership::check_dropped(&message, before, raft.dropped().stranger);
         }
-        if process.is_vote_request {
-            message = message.with_vote(View(raft).variables().vote);
-        }
         let status = raft.status_summary();
-        process.contact.record_message(message, &status, process.ticks);
+        if status.role == "follower" {
+            process.contact.record_term(status.term);
+        }
+        if process.candidate.is_none() || process.candidate == View(raft).variables().vote {
+            process.contact.record_message(message, &status, process.ticks);
+        }
         if let Some((leader, before)) = process.heartbeat.take()
             && leader.1 == status.term
             && View(raft).outbox().0.len() > before
@@ -225,7 +247,9 @@ impl Protocol {
         }
         let status = raft.status_summary();
         let voters = raft.configuration_at(status.last.index);
-        contact.check_tick((member, now), longest_timeout, &status, voters, MayCampaign::Yes)
+        let may_campaign =
+            if voters.1.is_voter(member) { MayCampaign::Yes } else { MayCampaign::No };
+        contact.check_tick((member, now), longest_timeout, &status, voters, may_campaign)
     }
 
     /// The specification compares only the ids of entries. Log Matching also covers their contents.

@@ -23,6 +23,9 @@ excuses! {
     // Limits on the protocol.
     LeaseWithoutPromises: "raft-core/src/requests.rs",
         "The voters' promises, which further limit the lease if members exchange promises.";
+    ManyTerms: "docs/guide/guarantees.md",
+        "A reverted member notices a loss only in the first 64 terms that it leaves \
+         after its start";
     ReplacedIncarnation: "docs/guide/guarantees.md",
         "A member that has not yet learned of a replacement attributes the new member's \
          acknowledgements to the replaced one";

@@ -1,5 +1,7 @@
-//! A leader activates the witness after two election timeouts without a quorum of data voters.
+//! A leader activates the witness after two election timeouts without a quorum of data voters, and
+//! keeps it active until they respond again.
 
+use crate::checkers::replication::is_quorum;
 use crate::checkers::{Check, ensure};
 use crate::common::excuse::Excuse;
 use holm_raft_core::probe::View;
@@ -12,13 +14,19 @@ const TOLERANCE_TICKS: u64 = 3;
 const TRANSIT_MILLIS_MAX: u64 = 10_000;
 
 /// A leader's state at its previous tick.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Activation {
-    term: Term,
-    term_ticks: u64,
-    /// The index of the configuration and the commit index, if the witness was on standby.
-    standby: Option<(Index, Index)>,
+    /// The term, and the index of the configuration.
+    period: (Term, Index),
+    is_active: bool,
+    committed: Index,
+    timeout: u64,
+    /// The latest round that a quorum of data voters has acknowledged, and the ticks since then.
+    data_round: u64,
+    silent_ticks: u64,
     /// The ticks for which entries have waited without a commit.
+    waiting_ticks: u64,
+    /// The parts of that wait on standby, without and with entries in transit.
     stalled_ticks: u64,
     transit_millis: u64,
 }
@@ -26,36 +34,58 @@ pub(super) struct Activation {
 impl Activation {
     pub(super) fn check_tick(&mut self, raft: &Raft, longest_timeout: u64) -> Check {
         let Some(witness) = raft.witness_status() else { return Ok(()) };
-        let (status, me) = (raft.status_summary(), View(raft).config().me.node);
-        if self.term != status.term {
-            *self = Self { term: status.term, ..Self::default() };
-        }
-        self.term_ticks += 1;
+        let (status, me, before) = (raft.status_summary(), View(raft).config().me.node, *self);
         let (index, configuration) = raft.configuration_at(status.last.index);
-        let standby = (!witness.is_active).then_some((index, status.committed));
-        let previous = std::mem::replace(&mut self.standby, standby);
-        if witness.is_active {
-            let (ticks, limit) = (self.term_ticks, 2 * u64::from(raft.effective_election_ticks()));
-            // A new leader or a new configuration may need the witness at once.
-            let is_due =
-                previous.is_none_or(|it| it.0 != index) || ticks + TOLERANCE_TICKS >= limit;
-            return ensure(is_due.into(), NAME, || {
-                format!("member {me} activates the witness after only {ticks} of {limit} ticks")
-            });
-        }
+        (self.period, self.is_active) = ((status.term, index), witness.is_active);
+        (self.committed, self.timeout) = (status.committed, raft.effective_election_ticks().into());
+        self.data_round = data_round(View(raft));
+        let is_silent = self.data_round <= before.data_round && status.term == before.period.0;
+        self.silent_ticks = if is_silent { before.silent_ticks + 1 } else { 0 };
         let is_waiting =
-            status.committed < status.last.index && configuration.is_voter(witness.member);
+            before.committed == status.committed && status.committed < status.last.index;
+        self.waiting_ticks = if is_waiting { before.waiting_ticks + 1 } else { 0 };
+        // A new leader or a new configuration may switch the mode at once.
+        let is_settled = self.period == before.period && configuration.is_voter(witness.member);
         let is_in_transit = View(raft).links().values().any(|it| it.is_sending || it.is_receiving);
         self.transit_millis += u64::from(is_in_transit) * View(raft).config().tick_millis;
         let is_postponed = is_in_transit && self.transit_millis <= TRANSIT_MILLIS_MAX;
-        if !is_waiting || previous != standby {
+        if !is_waiting || !is_settled || self.is_active {
             (self.stalled_ticks, self.transit_millis) = (0, 0);
         } else if !Excuse::EntriesInTransit.applies_if(is_postponed) {
             self.stalled_ticks += 1;
         }
-        let ticks = self.stalled_ticks;
-        ensure((ticks <= 2 * longest_timeout + TOLERANCE_TICKS).into(), NAME, || {
-            format!("member {me} keeps the witness on standby after {ticks} ticks without a commit")
+        let (action, ticks, allowed) = match (before.is_active, self.is_active) {
+            (false, true) => {
+                let earliest =
+                    (2 * self.timeout.min(before.timeout)).saturating_sub(TOLERANCE_TICKS);
+                ("activates", before.waiting_ticks.max(before.silent_ticks), earliest..=u64::MAX)
+            }
+            (true, false) => {
+                ("deactivates", before.silent_ticks, 0..=longest_timeout + TOLERANCE_TICKS)
+            }
+            _ => {
+                ("does not activate", self.stalled_ticks, 0..=2 * longest_timeout + TOLERANCE_TICKS)
+            }
+        };
+        ensure((allowed.contains(&ticks) || !is_settled).into(), NAME, || {
+            format!("member {me} {action} the witness after {ticks} ticks without the data voters")
         })
     }
+}
+
+/// Returns the latest heartbeat round that a quorum has acknowledged without the witness.
+fn data_round(view: View<'_>) -> u64 {
+    let configuration = view.0.configuration();
+    let is_acknowledged = |round: &u64| {
+        is_quorum(configuration, |id| {
+            let follower = view.followers().find(|it| it.member == id);
+            !configuration.is_witness(id) && follower.is_none_or(|it| it.round >= *round)
+        })
+    };
+    view.followers()
+        .map(|it| it.round)
+        .chain(view.round())
+        .filter(is_acknowledged)
+        .max()
+        .unwrap_or(0)
 }

@@ -2,14 +2,17 @@
 
 use super::validator::{Validator, entry};
 use crate::checkers::Check;
+use crate::common::coverage::World;
 use crate::common::excuse::Excuse;
-use holm_raft_core::probe::{self, View};
+use holm_raft_core::probe::{self, Variables, View};
 use holm_spec::{Action, Bound, Id};
 
 /// By the guarantees, a peer is connected if it responds within this time or an election timeout.
 const POLL_TIMEOUT_MILLIS: u64 = 1_000;
 /// Peers that keep reconnecting delay an election by at most this many poll timeouts.
 const DELAY_TIMEOUTS_MAX: u64 = 3;
+/// A member checks its own position in this many terms after its start.
+const PAST_TERMS_MAX: usize = 64;
 
 impl Validator {
     pub(super) fn exchange(&mut self, me: Id, view: View<'_>) -> Check {
@@ -52,6 +55,19 @@ impl Validator {
             }
         }
         Ok(())
+    }
+
+    /// Few members enter a new term before they learn of a rollback. So a copy of the core is told
+    /// of an acknowledgement beyond the end of the term that it has just left.
+    pub(super) fn try_past_bound(&self, me: Id, view: View<'_>, before: &Variables) -> Check {
+        let (term, index) =
+            (before.status.term, before.status.last.index.max(before.lost.index).next());
+        let stops = self.assumptions.world == World::Core
+            || view.is_stopped_by((term, index))
+            || Excuse::ManyTerms.applies_if(self.spec.members[me].past.len() > PAST_TERMS_MAX);
+        self.require(me, stops, "a new term hides no loss in an earlier one", || {
+            format!("would not notice that it has lost index {index} in term {term}")
+        })
     }
 
     fn compare_bound(&self, me: Id, id: Id) -> Check {

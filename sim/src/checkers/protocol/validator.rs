@@ -171,6 +171,9 @@ impl Validator {
             self.take(me, Action::StepDown)?;
         }
         self.compare(me, view, &now)?;
+        if now.status.term > before.status.term {
+            self.try_past_bound(me, view, &before)?;
+        }
         check_transition(self.members[me], &before.status, &now.status)
     }
 
@@ -276,6 +279,10 @@ impl Validator {
         })?;
         let is_explained = !now.is_withdrawn || self.has_rollback;
         self.require(me, is_explained, "only a rollback raises an alarm", || "stops".to_owned())?;
+        let is_passive = !now.is_withdrawn || status.role == "follower";
+        self.require(me, is_passive, "an alarm ends any campaign or leadership", || {
+            format!("is {}", status.role)
+        })?;
         let expected = self.spec.configuration(record.log).map_or_else(Entry::default, |it| it.0);
         let index = view.0.configuration_at(Index(u64::MAX)).0;
         let previous = std::mem::replace(&mut self.processes[me].configuration, expected);

@@ -1,0 +1,160 @@
+//! The specification says what a member may do. These checks say what it must do in response to an
+//! input. Timeouts and retries would hide such faults from the other checkers.
+
+use crate::checkers::replication::is_quorum;
+use crate::checkers::{Check, ensure};
+use holm_raft_core::probe::View;
+use holm_raft_core::{Ballot, Body, EntryId, Event, Index, MemberId, Message, NodeId, Outbound};
+use holm_raft_core::{RequestNumber, Switch, Term};
+use std::collections::BTreeMap;
+
+const PRE_VOTE: &str = "a pre-vote precedes each campaign";
+const TRANSFER: &str = "a due transfer begins";
+const REFUSAL: &str = "refusals are prompt and accurate";
+/// The ticks by which this checker's timer may differ from the core's.
+const TOLERANCE_TICKS: u32 = 2;
+
+/// What has been observed of a member since its start.
+#[derive(Default)]
+pub(super) struct Reactions {
+    /// The input being handled, and the length of the outbox before it.
+    input: Option<(Input, usize)>,
+    /// The latest term for which each peer has granted a pre-vote.
+    pre_votes: BTreeMap<NodeId, Term>,
+    /// The latest term in which this member has received `TimeoutNow`.
+    transferred_term: Term,
+    /// The latest proposal that each peer has forwarded.
+    proposals: BTreeMap<MemberId, RequestNumber>,
+    /// The term, the configuration's index and the durable index of a leader that waits for its
+    /// disk, and the ticks since one of them has changed.
+    stall: (Option<(Term, Index, Index)>, u32),
+    /// The latest term in which this member has begun a transfer.
+    transferring_term: Term,
+}
+
+enum Input {
+    Transfer(NodeId),
+    UnsentRead(RequestNumber),
+    ReadAtNonLeader(MemberId),
+    Append(Term, EntryId),
+    ReorderedProposal(Box<Message>),
+}
+
+impl Reactions {
+    pub(super) fn before_event(&mut self, view: View<'_>, event: &Event) -> Check {
+        match *event {
+            Event::Transfer { to } => self.input = Some((Input::Transfer(to), 0)),
+            Event::Unsent { number } if view.has_forwarded_read(number) => {
+                self.input = Some((Input::UnsentRead(number), 0));
+            }
+            Event::Tick { .. } if view.round().is_some() => return self.check_stall(view),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn before_message(&mut self, view: View<'_>, message: &Message) {
+        let Message { from, term, .. } = *message;
+        let input = match message.body {
+            Body::PreVoted(Ballot::Granted) => {
+                let granted = self.pre_votes.entry(from.node).or_default();
+                return *granted = term.max(*granted);
+            }
+            Body::TimeoutNow => return self.transferred_term = term,
+            Body::Append { prev, .. } => Input::Append(term, prev),
+            Body::Read { .. } if view.round().is_none() && term == view.0.status_summary().term => {
+                Input::ReadAtNonLeader(from)
+            }
+            Body::Propose { number, .. } if self.proposals.insert(from, number) > Some(number) => {
+                Input::ReorderedProposal(message.clone().into())
+            }
+            _ => return,
+        };
+        self.input = Some((input, view.outbox().0.len()));
+    }
+
+    pub(super) fn after_step(&mut self, view: View<'_>) -> Check {
+        let Some((input, old)) = self.input.take() else { return Ok(()) };
+        let (me, configuration) = (view.config().me.node, view.0.configuration());
+        let response = match view.outbox().0.get(old) {
+            Some(Outbound::Message(message)) => Some((message.term, &message.body)),
+            _ => None,
+        };
+        match (input, response) {
+            (Input::Transfer(to), _) if view.round().is_some() && to != me => {
+                let is_eligible = configuration.data_voters().any(|voter| voter == to);
+                ensure(
+                    (!is_eligible || view.transfer_target() == Some(to)).into(),
+                    TRANSFER,
+                    || format!("member {me} ignores the request for a transfer to member {to}"),
+                )
+            }
+            (Input::UnsentRead(number), _) => {
+                ensure(view.outbox().1.contains(&(number, None)).into(), REFUSAL, || {
+                    format!("member {me} does not refuse a read that it could not forward")
+                })
+            }
+            (Input::ReadAtNonLeader(from), None) if configuration.contains(from) => {
+                let is_withdrawn = view.0.has_diverged() || view.0.rollbacks().next().is_some();
+                ensure(is_withdrawn.into(), REFUSAL, || {
+                    format!("member {me} is no leader, and ignores a read of member {}", from.node)
+                })
+            }
+            (Input::Append(term, prev), Some((own, &Body::Rejected { hint, .. })))
+                if own == term =>
+            {
+                let may_match = |id: EntryId| id.index <= prev.index && id.term <= prev.term;
+                let is_last = !view.entry(hint.index.next()).is_some_and(may_match);
+                let is_start = hint == view.0.status_summary().start;
+                ensure((is_last && (may_match(hint) || is_start)).into(), REFUSAL, || {
+                    format!("member {me} rejects an append after {prev} with the hint {hint}")
+                })
+            }
+            // Few messages are both reordered and duplicated, so a copy of the core gets this one.
+            (Input::ReorderedProposal(message), _) => {
+                let mut copy = view.0.clone();
+                copy.handle(Event::Message(*message));
+                let is_dropped = copy.status_summary().last == view.0.status_summary().last;
+                ensure(is_dropped.into(), "proposal outcome is accurate", || {
+                    format!("member {me} would append the duplicate of a reordered proposal")
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks a campaign that has just begun.
+    pub(super) fn check_campaign(&self, view: View<'_>) -> Check {
+        let (me, term) = (view.config().me, view.0.status_summary().term);
+        let has_granted = |id: MemberId| id == me || self.pre_votes.get(&id.node) >= Some(&term);
+        let is_allowed = view.config().pre_vote == Switch::Off
+            || self.transferred_term.next() == term
+            || is_quorum(view.0.configuration(), has_granted);
+        ensure(is_allowed.into(), PRE_VOTE, || {
+            format!("member {} campaigns in term {term} without a quorum of pre-votes", me.node)
+        })
+    }
+
+    /// Checks that a leader with a stalled disk begins a transfer in time.
+    fn check_stall(&mut self, view: View<'_>) -> Check {
+        let (status, config) = (view.0.status_summary(), view.config());
+        if view.transfer_target().is_some() {
+            self.transferring_term = status.term;
+        }
+        let (index, configuration) = view.0.configuration_at(status.last.index);
+        let is_waiting =
+            view.0.unwritten(status.durable.next()).is_none() && status.durable < status.last.index;
+        let state =
+            (is_waiting && index <= status.durable).then_some((status.term, index, status.durable));
+        self.stall =
+            (state, if state.is_some() && state == self.stall.0 { self.stall.1 + 1 } else { 0 });
+        let (me, ticks) = (config.me.node, self.stall.1);
+        let is_due = ticks > config.stalled_write_ticks + TOLERANCE_TICKS
+            && configuration.data_voters().any(|voter| voter != me);
+        ensure((!is_due || self.transferring_term == status.term).into(), TRANSFER, || {
+            format!(
+                "member {me} begins no transfer, although its disk has stalled for {ticks} ticks"
+            )
+        })
+    }
+}
