@@ -185,15 +185,17 @@ impl SnapshotSender {
     /// transfer has made no progress for too long.
     pub(crate) fn tick(&mut self, election_ticks: u32, limits: ChunkLimits) {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
-        // Time without progress counts as chunk latency only while the follower is responsive.
-        self.stalled_ticks =
-            if self.silent_ticks > election_ticks { 0 } else { self.stalled_ticks + 1 };
         self.retry_elapsed += 1;
         let backoff_max = election_ticks.saturating_mul(BACKOFF_FACTOR_MAX);
         // Wait for the longest of the backoff, one election timeout, and twice the latency of
         // recent chunks. After that, allow only one chunk in flight and double the backoff.
-        let slow_chunk_ticks = self.slowest_ticks.saturating_mul(2).min(backoff_max);
-        if self.retry_elapsed < self.backoff_ticks.max(election_ticks).max(slow_chunk_ticks) {
+        let timeout_ticks = self.slowest_ticks.saturating_mul(2).clamp(election_ticks, backoff_max);
+        // Time without progress counts as chunk latency only while the follower is responsive, and
+        // only up to two timeouts, because a single long pause says little about the next chunk.
+        let is_responsive = self.silent_ticks <= election_ticks;
+        let stalled_max = if is_responsive { timeout_ticks.saturating_mul(2) } else { 0 };
+        self.stalled_ticks = stalled_max.min(self.stalled_ticks + 1);
+        if self.retry_elapsed < self.backoff_ticks.max(timeout_ticks) {
             return;
         }
         (self.window, self.retry_elapsed, self.transmission_ticks) =
@@ -614,6 +616,19 @@ mod tests {
         assert_eq!(offsets(&mut sender)[0], Some(20));
         (0..8).for_each(|_| sender.tick(3, LIMITS));
         assert_eq!(offsets(&mut sender)[0], Some(20), "a partition does not count as slowness");
+    }
+
+    #[test]
+    fn sender_retransmits_soon_after_full_disk() {
+        let mut sender = SnapshotSender::new(START);
+        for _ in 0..100 {
+            sender.on_any_response();
+            sender.tick(3, LIMITS);
+        }
+        sender.on_received(snapshot_id(5, 100), 10);
+        assert_eq!(offsets(&mut sender), [Some(10), Some(20), Some(30), None]);
+        (0..12).for_each(|_| sender.tick(3, LIMITS));
+        assert_eq!(offsets(&mut sender)[0], Some(10));
     }
 
     #[test]
