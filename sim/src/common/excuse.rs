@@ -75,6 +75,8 @@ excuses! {
     NoMajority: "docs/guide/guarantees.md",
         "The cluster serves writes and linearizable reads while a majority of the voters is \
          running and connected";
+    UnstableConnections: "docs/guide/guarantees.md",
+        "A link whose connections keep breaking within an election timeout does not count";
     MajorityLost: "docs/guide/guarantees.md", "the permanent loss of a majority | no progress";
     LostEntries: "docs/guide/guarantees.md",
         "If a voter has lost entries to corruption, the majority must include a member that \

@@ -135,6 +135,10 @@ impl Nemesis {
                 {
                     break Err(NoProgress::Excused(Excuse::TransferNeedsSpace));
                 }
+                let stable = self.survey_without(|from, to| self.net.is_garbling(from, to));
+                if !stable.is_ok_and(|it| leader.is_none() || !it.is_disjoint(&waiting)) {
+                    break Err(NoProgress::Excused(Excuse::UnstableConnections));
+                }
                 break Err(NoProgress::Violation(format!(
                     "a majority is connected, but after {} ms requests wait at {}",
                     (now() - began_at) / 1_000,
@@ -164,6 +168,11 @@ impl Nemesis {
 
     /// Returns the members that must serve requests now, or the limit under which none must.
     pub(crate) fn survey(&self) -> Result<BTreeSet<u64>, Excuse> {
+        self.survey_without(|_, _| false)
+    }
+
+    /// Like [`survey`](Self::survey), as if some links were cut.
+    fn survey_without(&self, is_cut: impl Fn(u64, u64) -> bool) -> Result<BTreeSet<u64>, Excuse> {
         let (topology, committed) = (self.plan.layout(), configurations::latest_committed());
         let is_current = |it: &&Member| {
             committed.member(it.node).is_some_and(|listed| listed.incarnation == it.incarnation())
@@ -174,6 +183,7 @@ impl Nemesis {
         // A member that has missed a change can't dial the members that have joined since.
         let dials = |from, to| {
             topology.may_dial(from, to)
+                && !is_cut(from, to)
                 && statuses
                     .get(&from)
                     .is_some_and(|it| it.members.iter().any(|peer| peer.node == to))

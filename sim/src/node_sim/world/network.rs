@@ -472,6 +472,11 @@ impl Net {
         !state.links[&(one, other)].is_cut() && !state.links[&(other, one)].is_cut()
     }
 
+    /// Returns whether a link corrupts bytes, which ends its connections again and again.
+    pub(crate) fn is_garbling(&self, one: u64, other: u64) -> bool {
+        [(one, other), (other, one)].iter().any(|it| self.state().links[it].quality.garbled > 0)
+    }
+
     /// Sets the quality of one direction, and returns the previous quality.
     pub(crate) fn set_quality(&self, from: u64, to: u64, quality: Quality) -> Quality {
         let state = &mut *self.state();
