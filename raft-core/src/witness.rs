@@ -256,12 +256,14 @@ impl Core {
         }
     }
 
-    /// Whether a quorum of data voters holds the first uncommitted entry, or is receiving it.
+    /// Whether a quorum of data voters holds an entry that it can commit, or is receiving one. An
+    /// entry of an earlier term can't be committed by itself (§5.4.2).
     fn is_next_commit_in_transit(&self, leader: &Leader) -> bool {
         let committed = self.log.committed();
         self.has_data_quorum(|node| {
             let matched = self.match_index(leader, node);
-            matched > committed || (matched == committed && self.is_transmitting_with(node))
+            (matched > committed && self.log.term(matched) == Some(self.term))
+                || (matched >= committed && self.is_transmitting_with(node))
         })
     }
 

@@ -142,6 +142,22 @@ fn entry_in_transit_postpones_activation() {
 }
 
 #[test]
+fn uncommitted_entry_of_earlier_term_does_not_postpone_activation() {
+    let mut cluster = cluster(3, 0);
+    cluster.is_lost =
+        |message| matches!(message.body, Body::Appended { .. }) && message.from != id(3);
+    cluster.propose(1);
+    cluster.run(20);
+    let (term, matched) = (cluster.term(), cluster.raft(1).status().last.index);
+    let message = |term, body| Event::Message(Message { from: id(1), to: id(2), term, body });
+    cluster.raft(2).handle(message(term, Body::TimeoutNow));
+    cluster.run_until(|cluster| cluster.leader() == Some(2));
+    cluster.raft(2).handle(message(term.next(), Body::Appended { matched }));
+    let millis = cluster.run_until(|cluster| cluster.members[&2].raft.status().committed > matched);
+    assert!((200..400).contains(&millis), "{millis} ms");
+}
+
+#[test]
 fn transfer_to_far_voter_keeps_standby() {
     let mut cluster = cluster(5, 20);
     cluster.round_trips.extend([(3, 100), (4, 100)]);
