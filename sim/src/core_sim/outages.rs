@@ -37,6 +37,8 @@ struct Round {
     timeout: u64,
     /// Whether a leader has served its probe, or first needs retransmissions or a long catch-up.
     has_more_time: bool,
+    /// The commit index of each member, and the time at which it last rose.
+    advanced: BTreeMap<u64, (u64, u64)>,
 }
 
 impl Outages {
@@ -123,7 +125,7 @@ impl Simulation {
         let mut waiting: BTreeSet<u64> = followers.chain(leader).collect();
         waiting.retain(|member| !self.probe(*member));
         let (timeout, is_slow) = (self.election_timeout(), self.is_replication_slow(&survivors));
-        let attempt = self.client_timeout();
+        let (attempt, are_catching_up) = (self.client_timeout(), self.are_catching_up(&waiting));
         let Outages { round, began_at, disturbed_until, .. } = &mut self.outages;
         round.timeout = round.timeout.max(timeout);
         round.has_more_time |= is_slow || leader.is_some_and(|it| !waiting.contains(&it));
@@ -141,6 +143,7 @@ impl Simulation {
         let term = self.summaries.iter().flatten().map(|it| it.term.0).max().unwrap_or(0);
         let is_disrupted = term > *round.first_term.get_or_insert(term);
         if is_late
+            && !Excuse::SlowFollower.applies_if(are_catching_up)
             && !Excuse::NoPreVote.applies_if(self.plan.settings.pre_vote == 0 && is_disrupted)
         {
             let faults = self.outages.active.iter().map(|it| self.plan.happenings[*it].1.text());
@@ -153,6 +156,23 @@ impl Simulation {
             self.record_violation(Violation { checker: "liveness", says });
         }
         is_late
+    }
+
+    /// Returns whether all these members are advancing, but more than a window behind the leader.
+    fn are_catching_up(&mut self, members: &BTreeSet<u64>) -> bool {
+        let settings = &self.plan.settings;
+        let window = settings.append_entries_max * settings.inflight_appends_max;
+        let committed =
+            |member_idx: usize| self.summaries[member_idx].map_or(0, |it| it.committed.0);
+        let Some(target) = self.leader().map(committed) else { return false };
+        let Round { advanced, timeout, .. } = &mut self.outages.round;
+        let is_catching_up = |member: &&u64| {
+            let index = committed(index_of_member(**member));
+            let last = advanced.entry(**member).or_insert((index, 0));
+            *last = if index > last.0 { (index, self.now) } else { *last };
+            index + window < target && self.now <= last.1 + DURATION_TIMEOUTS * *timeout
+        };
+        members.iter().filter(is_catching_up).count() == members.len()
     }
 
     /// Sends a member the requests of this round, once. Returns whether they have completed.
