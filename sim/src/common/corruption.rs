@@ -15,9 +15,6 @@ pub(crate) enum Corruption {
     MisdirectedWrite,
 }
 
-/// The end of a segment's magic number and version. These bytes are left intact, because a changed
-/// version would be read as a newer format.
-const VERSION_END: u64 = 12;
 /// The maximum distance from the last written byte for a fault that targets the end of a segment.
 const TAIL_BYTES: u64 = 200;
 
@@ -41,9 +38,9 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
     let bytes = file.copy(0, usize::try_from(file.len()).expect("the file is small"))?;
     // The last non-zero byte marks the end of the written data.
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
-    // In half of the cases, hit the last bytes written. Never hit the magic number or the version.
+    // In half of the cases, hit the last bytes written.
     let earliest = if random.one_in(2) { end.saturating_sub(TAIL_BYTES) } else { 0 };
-    let offset = random.between(earliest.max(VERSION_END), end.max(VERSION_END));
+    let offset = random.between(earliest, end);
     let offset = usize::try_from(offset).expect("the file is small");
     // 0 flips one bit, 1 zeroes the tail (each byte is XORed with itself), 2 deletes the segment,
     // and 3 truncates the segment.

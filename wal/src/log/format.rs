@@ -157,7 +157,7 @@ impl Header {
         let version = u32_at(bytes, 8);
         if version != VERSION {
             let original = [&MAGIC[..], &VERSION.to_le_bytes(), &bytes[12..60]].concat();
-            let is_corrupt = u32_at(bytes, 60) == crc32fast::hash(&original);
+            let is_corrupt = version == 0 || u32_at(bytes, 60) == crc32fast::hash(&original);
             return Err(if is_corrupt {
                 HeaderError::Malformed
             } else {
@@ -586,6 +586,8 @@ mod tests {
         assert_eq!(Header::decode(&bytes), Err(HeaderError::Malformed));
         bytes[8] = 9;
         assert_eq!(Header::decode(&bytes), Err(HeaderError::Version(9)));
+        bytes[8..].fill(0);
+        assert_eq!(Header::decode(&bytes), Err(HeaderError::Malformed));
         assert_eq!(Header::decode(&bytes[..63]), Err(HeaderError::Malformed));
     }
 }

@@ -171,6 +171,7 @@ impl SnapshotHeader {
             (_, Ok(it)) if it.matches_checksum(checksum(file, it.data_offset, it.length)?) => {
                 Err(Corrupt)
             }
+            (0, _) => Err(Corrupt),
             (version, _) => Err(Version(version)),
         }
     }

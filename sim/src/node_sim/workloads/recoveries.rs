@@ -12,8 +12,8 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::conditions::is_witness;
-use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{count_event, ensure, report};
+use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::disk_image::{copy_files, restore_files};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::database::Files;
@@ -34,6 +34,8 @@ pub(super) struct Survivor {
     files: Vec<(String, Bytes)>,
     database: Files,
     is_corrupt: bool,
+    /// Whether the file `committed` has recorded a sync, which a restore does not.
+    has_synced: bool,
 }
 
 impl Survivor {
@@ -43,7 +45,13 @@ impl Survivor {
             .ok()
             .filter(|it| !it.is_empty() && !is_witness(member.node))?;
         let (config, database) = member.copy_settings();
-        Some(Self { config, files, database, is_corrupt: member.is_suspect() })
+        Some(Self {
+            config,
+            files,
+            database,
+            is_corrupt: member.is_suspect(),
+            has_synced: cluster::sync_count(member.node) > 0,
+        })
     }
 
     fn to_disk(&self, seed: u64) -> Result<SimDisk, Failure> {
@@ -71,11 +79,11 @@ pub(super) async fn check(survivor: Survivor, mut random: Random) {
 
 async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Failure> {
     let (disk, clock) = (survivor.to_disk(random.next())?, WallClock::from_random(random.next()));
-    // The corruption below is always repairable.
-    let may_be_irreparable = survivor.is_corrupt;
+    let mut may_be_irreparable = survivor.is_corrupt;
     if random.one_in(4) {
         corrupt_newest_segment(&disk, random);
         survivor.is_corrupt = true;
+        may_be_irreparable |= !survivor.has_synced;
     }
     let (config, entropy) = (&survivor.config, random.next());
     let env = || Environment { disk: disk.attach(), ..restore_env(entropy, clock) };
