@@ -108,14 +108,7 @@ impl Simulation {
         let (survivors, connected) = (self.survivors(), self.network.connected_pairs());
         let are_connected =
             |a: u64, b: u64| connected.contains(&(a, b)) && connected.contains(&(b, a));
-        let configurations = self.configurations_in_force();
-        let is_quorum = |group: &[Survivor]| {
-            let is_in_group = |id: MemberId| {
-                group.iter().any(|it| self.members[index_of_member(it.node)].me == id)
-            };
-            configurations.iter().all(|it| has_quorum(it, is_in_group))
-        };
-        if let Some(excuse) = find_excuse(&survivors, are_connected, is_quorum) {
+        if let Some(excuse) = find_excuse(&survivors, are_connected, |it| self.is_quorum(it)) {
             excuse.count();
             return true;
         }
@@ -145,6 +138,7 @@ impl Simulation {
         if is_late
             && !Excuse::SlowFollower.applies_if(are_catching_up)
             && !Excuse::NoPreVote.applies_if(self.plan.settings.pre_vote == 0 && is_disrupted)
+            && !Excuse::UnstableConnections.applies_if(self.needs_flapping_link(&waiting))
         {
             let faults = self.outages.active.iter().map(|it| self.plan.happenings[*it].1.text());
             let says = format!(
@@ -156,6 +150,33 @@ impl Simulation {
             self.record_violation(Violation { checker: "liveness", says });
         }
         is_late
+    }
+
+    fn is_quorum(&self, group: &[Survivor]) -> bool {
+        let is_in_group =
+            |id: MemberId| group.iter().any(|it| self.members[index_of_member(it.node)].me == id);
+        self.configurations_in_force().iter().all(|it| has_quorum(it, is_in_group))
+    }
+
+    /// Returns whether an election, a commit or each waiting member depends on a flapping link.
+    fn needs_flapping_link(&mut self, waiting: &BTreeSet<u64>) -> bool {
+        let mut pairs = self.network.connected_pairs();
+        let count = pairs.len();
+        for action_idx in &self.outages.active {
+            let Action::Flap { a, b, .. } = self.plan.happenings[*action_idx].1 else { continue };
+            let is_flapping =
+                |hop: &[usize]| [a, b].iter().all(|end| hop.contains(&index_of_member(*end)));
+            pairs.retain(|&(from, to)| {
+                let route = self.network.route(index_of_member(from), index_of_member(to));
+                !route.is_some_and(|route| route.windows(2).any(is_flapping))
+            });
+        }
+        let is_stable = |a, b| pairs.contains(&(a, b)) && pairs.contains(&(b, a));
+        let (mut survivors, leader) = (self.survivors(), self.leader().map(|it| it as u64 + 1));
+        survivors.retain(|it| leader.is_none_or(|leader| is_stable(it.node, leader)));
+        pairs.len() < count
+            && (find_excuse(&survivors, is_stable, |it| self.is_quorum(it)).is_some()
+                || (leader.is_some() && survivors.iter().all(|it| !waiting.contains(&it.node))))
     }
 
     /// Returns whether all these members are advancing, but more than a window behind the leader.
