@@ -36,6 +36,9 @@ impl Plan {
         let mut settings = random_settings(seed, random);
         settings.set_topology_shape(shape);
         settings.set_mode(mode);
+        if has_spare_machine(seed, mode) {
+            settings.members = 4;
+        }
         let members = usize::try_from(settings.members).expect("small value");
         let (mut places, closed) = shape.generate(members, random);
         for (member, place) in (1..).zip(&mut places) {
@@ -117,16 +120,23 @@ impl Plan {
     /// runs a minority of the founders keeps its logs in memory.
     fn vary_membership(&mut self, random: &mut Random) {
         let member_count = self.settings.members;
-        if member_count > 3 && !random.one_in(3) {
+        let has_spare = has_spare_machine(self.settings.seed, Mode::Within);
+        if member_count > 3 && (has_spare || !random.one_in(3)) {
             self.settings.voters = random.between(3, member_count - 1);
             if self.validate().is_err() {
                 self.settings.voters = 0;
             }
         }
-        if random.one_in(4) {
+        if !has_spare && random.one_in(3) {
             self.settings.in_memory = random.between(1, (self.founders() - 1) / 2);
         }
     }
+}
+
+/// Returns whether a plan has three founders and a fourth machine, all with disks. The sleeper
+/// scenario can then replace every member that a sleeper knows.
+fn has_spare_machine(seed: u64, mode: Mode) -> bool {
+    mode == Mode::Within && Random::new(seed, 57).one_in(3)
 }
 
 /// Returns whether a plan has few random faults, so that each meets a working cluster.
@@ -142,7 +152,7 @@ fn random_settings(seed: u64, random: &mut Random) -> Settings {
     let [relays_lose, relays_repeat, relays_hold, relays_alter] = [rate(), rate(), rate(), rate()];
     Settings {
         seed,
-        members: random.pick(&[3, 3, 3, 3, 4, 4, 4, 5, 5, 6]),
+        members: random.pick(&[3, 3, 3, 3, 3, 4, 5, 5, 5, 6]),
         sealed: u64::from(!random.one_in(5)),
         relays_lose,
         relays_repeat,

@@ -55,7 +55,7 @@ impl Nemesis {
         }
         let mut sleepers = Vec::new();
         let mut replaced = 0;
-        for _ in 0..self.between(1, 3) {
+        for _ in 0..self.between(2, 4) {
             if sleepers.is_empty() || self.between(0, 1) == 0 {
                 sleepers.extend(self.put_to_sleep(&sleepers));
             }
@@ -163,7 +163,7 @@ impl Nemesis {
         let links = links.filter(|(one, other)| can_dial(*one, *other) || can_dial(*other, *one));
         let reachability = Reachability::new(&topology, links, |node| survivors.contains(&node));
         // Sometimes delete the endorsements, which not every cluster has.
-        let loses_endorsements = self.between(0, 4) == 0;
+        let loses_endorsements = self.between(0, 2) == 0;
         let updates_files = loses_endorsements
             || Excuse::UnknownAddresses
                 .applies_if(reachability.quorum(&voters).as_ref() != Some(&survivors));
@@ -173,9 +173,9 @@ impl Nemesis {
         for machine in self.members.iter() {
             let is_sleeper = sleepers.iter().any(|sleeper| sleeper.node == machine.node);
             let survives = survivors.contains(&machine.node);
-            // Half of the surviving members that are already running keep running. The other
+            // A quarter of the surviving members that are running keep running. The other
             // survivors restart, and all remaining machines are switched off.
-            if survives && !is_sleeper && !loses_endorsements && self.between(0, 1) == 0 {
+            if survives && !is_sleeper && !loses_endorsements && self.between(0, 3) == 0 {
                 continue;
             }
             machine.power_cut();
