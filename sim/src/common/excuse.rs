@@ -104,6 +104,8 @@ excuses! {
         "A member may need free space before it can *start* on a full disk";
     TransferNeedsSpace: "docs/guide/databases.md",
         "Keep space free for one compressed copy on each member";
+    LoadNeedsSpace: "docs/guide/databases.md",
+        "member whose disk is full when it loads the copy stops";
     UnknownAddresses: "docs/guide/members.md",
         "The returning member can't be dialled, and none of the addresses that it knows is \
          still in use";

@@ -128,6 +128,9 @@ impl MemberState {
                 report!(DURABLE, "member {}: {reason}", self.node);
             }
             Stop::Disk(reason) if reason.contains(database::CRASH) => {}
+            Stop::Disk(reason)
+                if reason.starts_with("the storage failed (no storage space)")
+                    && Excuse::LoadNeedsSpace.applies_if(action_count("fill") > 0) => {}
             // `is_suspect`: a fault has corrupted the disk, and that fault's task handles the
             // restart.
             Stop::Disk(_) if is_set(&self.is_suspect) => {
