@@ -23,6 +23,7 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::LeaseIgnoresPromises,
     Mutation::LogTimeOfTheLeadersClock,
     Mutation::LostEntriesIgnoredInElections,
+    Mutation::NewTermResetsTheTimer,
     Mutation::PriorityAffectsVote,
     Mutation::PromiseShortenedByRestart,
     Mutation::SnapshotOfALaterConfiguration,

@@ -151,7 +151,7 @@ fn uncommitted_entry_of_earlier_term_does_not_postpone_activation() {
     let (term, matched) = (cluster.term(), cluster.raft(1).status().last.index);
     let message = |term, body| Event::Message(Message { from: id(1), to: id(2), term, body });
     cluster.raft(2).handle(message(term, Body::TimeoutNow));
-    cluster.run_until(|cluster| cluster.leader() == Some(2));
+    cluster.run_until(|cluster| cluster.members[&2].raft.witness_status().is_some());
     cluster.raft(2).handle(message(term.next(), Body::Appended { matched }));
     let millis = cluster.run_until(|cluster| cluster.members[&2].raft.status().committed > matched);
     assert!((200..400).contains(&millis), "{millis} ms");
