@@ -33,6 +33,8 @@ const PREFERENCE_TIMEOUT: Duration = Duration::from_secs(720);
 /// The number of round trips that the commit may take in addition to the transfer, for the growth
 /// of the send windows and for retransmissions.
 const ROUND_TRIPS_MAX: u32 = 12;
+/// The heartbeats and control messages to one follower, which take precedence over entries.
+const IDLE_BYTES_PER_SECOND: u64 = 1_000;
 
 /// Commits a large command, and checks the time that this takes and the term afterwards.
 pub(crate) async fn check(plan: &Plan, members: &[Member]) {
@@ -87,7 +89,8 @@ fn commit_time_max(plan: &Plan) -> Duration {
     let qualities = || plan.qualities.iter().map(|link| link.quality);
     let bandwidth = qualities().map(|quality| quality.bandwidth).min().unwrap_or(1);
     let latency = qualities().map(|quality| quality.latency).max().unwrap_or(0);
-    let transfer = Duration::from_micros(LARGE_COMMAND_BYTES as u64 * 1_500_000 / bandwidth);
     let followers = u32::try_from(plan.settings.members - 1).expect("small value");
+    let bandwidth = bandwidth.saturating_sub(IDLE_BYTES_PER_SECOND * u64::from(followers)).max(1);
+    let transfer = Duration::from_micros(LARGE_COMMAND_BYTES as u64 * 1_500_000 / bandwidth);
     (transfer + Duration::from_micros(2 * latency) * ROUND_TRIPS_MAX) * followers
 }

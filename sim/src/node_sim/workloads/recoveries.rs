@@ -65,7 +65,7 @@ impl Survivor {
         let disk = self.to_disk(0)?;
         let (wal, _) =
             Wal::open(disk.attach(), Options { segment_bytes: Options::SEGMENT_BYTES_MIN })?;
-        let snapshot = Snapshots::open(disk.attach())?.1.map(|snapshot| snapshot.meta.last);
+        let snapshot = Snapshots::open_checked(disk.attach())?.1.map(|snapshot| snapshot.meta.last);
         Ok(snapshot.filter(|id| wal.term(id.index) != Some(id.term)).unwrap_or(wal.last()))
     }
 }
