@@ -234,10 +234,10 @@ impl Simulation {
             number,
             clock,
             retries,
-            timeouts,
             ..
         } = *current;
         current.retries += 1;
+        let doublings = (current.timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
         let (what, value) = describe(kind);
         let node = member_idx as u64 + 1;
         // `Asks` is the trace event for a client request; `again` counts the earlier attempts.
@@ -250,7 +250,7 @@ impl Simulation {
             at: node,
             again: retries,
         });
-        let timeout = TIMEOUT_MICROS << (timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
+        let timeout = TIMEOUT_MICROS << doublings;
         self.schedule_for_client(timeout, SimEvent::ClientTimeout(client, attempt));
         if !self.members[member_idx].is_up() {
             return;

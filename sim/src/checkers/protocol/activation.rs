@@ -24,6 +24,8 @@ pub(super) struct Activation {
     /// The latest round that a quorum of data voters has acknowledged, and the ticks since then.
     data_round: u64,
     silent_ticks: u64,
+    /// Whether the voters have changed during that silence, so that it may have begun earlier.
+    has_new_voters: bool,
     /// The ticks for which entries have waited without a commit.
     waiting_ticks: u64,
     /// The parts of that wait on standby, without and with entries in transit.
@@ -41,6 +43,7 @@ impl Activation {
         self.data_round = data_round(View(raft));
         let is_silent = self.data_round <= before.data_round && status.term == before.period.0;
         self.silent_ticks = if is_silent { before.silent_ticks + 1 } else { 0 };
+        self.has_new_voters = is_silent && (before.has_new_voters || index != before.period.1);
         let is_waiting =
             before.committed == status.committed && status.committed < status.last.index;
         self.waiting_ticks = if is_waiting { before.waiting_ticks + 1 } else { 0 };
@@ -55,7 +58,7 @@ impl Activation {
             self.stalled_ticks += 1;
         }
         let (action, ticks, allowed) = match (before.is_active, self.is_active) {
-            (false, true) => {
+            (false, true) if !before.has_new_voters => {
                 let earliest =
                     (2 * self.timeout.min(before.timeout)).saturating_sub(TOLERANCE_TICKS);
                 ("activates", before.waiting_ticks.max(before.silent_ticks), earliest..=u64::MAX)
