@@ -589,6 +589,21 @@ pub(crate) mod tests {
         assert_eq!(responder.receive(&initiator, &third, now), Ok(Reply::Welcome));
     }
 
+    #[test]
+    fn late_third_message_does_not_replace_session() {
+        let ([mut earlier, mut responder], [mut later, _]) = (endpoints(), endpoints());
+        // Draws another exchange id than `earlier` will.
+        later.attempt(&responder, START).expect("it is time");
+        let now = START + RETRY_DELAY_MIN;
+        let [late, third] = [(&mut earlier, START), (&mut later, now)].map(|(initiator, now)| {
+            let first = initiator.attempt(&responder, now).expect("it is time");
+            let second = responder.respond(initiator, &first, now);
+            initiator.respond(&responder, &second, now)
+        });
+        assert_eq!(responder.receive(&later, &third, now), Ok(Reply::Welcome));
+        assert_eq!(responder.receive(&earlier, &late, now), Ok(Reply::Nothing));
+    }
+
     /// Without a confirmation, the initiator retransmits the third handshake message with
     /// exponential backoff, and then starts a new handshake. The delay is capped at
     /// `RETRY_DELAY_MAX`.
