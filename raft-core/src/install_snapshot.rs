@@ -152,6 +152,12 @@ impl SnapshotSender {
                 self.state = Phase::Transfer { snapshot, stored: stored_bytes, next: stored_bytes };
             }
         }
+        // A prompt response to a retransmission indicates a loss, which must not count as latency.
+        if self.window == ChunkWindow::SingleChunk
+            && self.retry_elapsed.saturating_mul(8) < self.stalled_ticks
+        {
+            self.stalled_ticks = self.retry_elapsed;
+        }
         // Update the estimate of the chunk latency. The old estimate decays by a quarter.
         self.slowest_ticks = self.stalled_ticks.max(self.slowest_ticks - self.slowest_ticks / 4);
         (self.window, self.retry_elapsed, self.stalled_ticks) = (ChunkWindow::Open, 0, 0);
@@ -629,6 +635,17 @@ mod tests {
         assert_eq!(offsets(&mut sender), [Some(10), Some(20), Some(30), None]);
         (0..12).for_each(|_| sender.tick(3, LIMITS));
         assert_eq!(offsets(&mut sender)[0], Some(10));
+    }
+
+    #[test]
+    fn losses_do_not_raise_the_timeout() {
+        let mut sender = SnapshotSender::new(START);
+        for stored_bytes in [10, 20, 30] {
+            sender.on_received(snapshot_id(5, 100), stored_bytes);
+            offsets(&mut sender);
+            (0..15).for_each(|_| sender.tick(15, LIMITS));
+            assert_eq!(offsets(&mut sender)[0], Some(stored_bytes));
+        }
     }
 
     #[test]
