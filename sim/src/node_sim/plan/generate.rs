@@ -32,7 +32,10 @@ impl Plan {
     fn generate_varied(seed: u64, mode: Mode, vary: fn(&mut Self)) -> Self {
         let mut random = Random::new(seed, 5);
         let random = &mut random;
-        let shape = random.pick(&Shape::GENERATED);
+        let mut shape = random.pick(&Shape::GENERATED);
+        if has_spare_machine(seed, mode) && random.one_in(2) {
+            shape = Shape::OneIsland;
+        }
         let mut settings = random_settings(seed, random);
         settings.set_topology_shape(shape);
         settings.set_mode(mode);

@@ -8,7 +8,7 @@ use crate::common::excuse::Excuse;
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::configurations::Configuration;
-use crate::node_sim::context::findings::{count_event, has_violation, trace_note};
+use crate::node_sim::context::findings::{count_event, has_violation, report, trace_note};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::member::Member;
@@ -17,8 +17,6 @@ use holm_runtime::topology::Topology;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The time for which operators wait for a membership change to complete.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 type Nodes = BTreeSet<u64>;
@@ -54,8 +52,8 @@ impl Nemesis {
             return;
         }
         let mut sleepers = Vec::new();
-        let mut replaced = 0;
-        for _ in 0..self.between(2, 4) {
+        let mut added = Vec::new();
+        for _ in 0..self.between(2, 6).min(4) {
             if sleepers.is_empty() || self.between(0, 1) == 0 {
                 sleepers.extend(self.put_to_sleep(&sleepers));
             }
@@ -64,13 +62,13 @@ impl Nemesis {
             }
             // A replacement needs a machine that is not a member.
             if members().len() == self.members.len() {
-                self.remove_member(&sleepers).await;
+                self.remove_member(&sleepers, &added).await;
             }
-            replaced += u64::from(self.add_machine(&sleepers).await);
-            self.remove_member(&sleepers).await;
+            added.extend(self.add_machine(&sleepers).await);
+            self.remove_member(&sleepers, &added).await;
         }
-        if replaced > 0 && is_stable() && !has_violation() {
-            self.fail_all_but_a_majority(&sleepers, replaced).await;
+        if !added.is_empty() && is_stable() && !has_violation() {
+            self.fail_all_but_a_majority(&sleepers, added.len()).await;
         }
     }
 
@@ -91,8 +89,8 @@ impl Nemesis {
     }
 
     /// Lets a machine with a new key pair join with a one-time ticket, while the `sleepers` are
-    /// absent. Returns whether the machine has become a voter.
-    async fn add_machine(&self, sleepers: &[Sleeper]) -> bool {
+    /// absent. Returns its id if it is admitted, in which case it must become a voter.
+    async fn add_machine(&self, sleepers: &[Sleeper]) -> Option<u64> {
         let awake = awake(sleepers);
         let addresses = |machine: &Member| machine.addresses(|other| awake.contains(&other));
         // The machine must be a non-member that can dial a running member, and the running members
@@ -104,23 +102,22 @@ impl Nemesis {
             let is_outside = !members().contains(&machine.node);
             is_outside && !addresses(machine).is_empty() && self.is_quorum(&awake, &voters)
         };
-        let machine = self.pick(self.members.iter().filter(is_eligible)).filter(|_| is_stable());
-        let Some(machine) = machine else { return false };
-        let Some(invitation) = self.invite(machine.node, addresses(machine)).await else {
-            return false;
-        };
+        let machine = self.pick(self.members.iter().filter(is_eligible)).filter(|_| is_stable())?;
+        let invitation = self.invite(machine.node, addresses(machine)).await?;
         machine.replace_key();
         self.join_by_ticket(machine, invitation).await;
-        wait_until(CHANGE_TIMEOUT, POLL_INTERVAL, || {
-            is_stable() && configurations::latest_committed().voters().contains(&machine.node)
-        })
-        .await
+        let node = *members().get(&machine.node)?;
+        let is_voter =
+            || is_stable() && configurations::latest_committed().voters().contains(&node);
+        if !wait_until(self.recovery_timeout(), POLL_INTERVAL, is_voter).await {
+            report!("liveness", "member {node} has joined, but does not become a voter");
+        }
+        Some(node)
     }
 
-    /// Removes a running member that the quorum does not need, and switches it off. Prefers a
-    /// member from the last configuration of the first sleeper, so that the sleeper knows fewer
-    /// members when it returns.
-    async fn remove_member(&self, sleepers: &[Sleeper]) {
+    /// Removes a running member that the quorum does not need, and switches it off. Prefers those
+    /// that were `added` earliest or not at all, so that the sleepers know few members.
+    async fn remove_member(&self, sleepers: &[Sleeper], added: &[u64]) {
         let awake = awake(sleepers);
         // At least three voters must remain, with a connected quorum both without and with the
         // sleepers.
@@ -131,13 +128,14 @@ impl Nemesis {
             voters.len() >= 3 && is_quorum(&awake) && is_quorum(&members())
         };
         let spare = || awake.iter().copied().filter(is_spare);
-        let known = self.pick(spare().filter(|node| sleepers[0].knows(*node)));
-        let node = known.or_else(|| self.pick(spare())).filter(|_| is_stable());
+        let turn = |node| added.iter().rposition(|it| *it == node);
+        let oldest = spare().filter(|node| spare().all(|other| turn(*node) <= turn(other)));
+        let node = self.pick(oldest).filter(|_| is_stable());
         let (Some(node), Some(contact)) = (node, self.any_node()) else { return };
         self.machine(node).begin_leaving();
         let result = contact.change_members(Change::Remove { node }, None).await;
         trace_note(|| format!("removing member {node}: {result:?}"));
-        if wait_until(CHANGE_TIMEOUT, POLL_INTERVAL, || !members().contains(&node)).await {
+        if wait_until(self.recovery_timeout(), POLL_INTERVAL, || !members().contains(&node)).await {
             self.machine(node).power_cut();
         }
     }
@@ -148,7 +146,7 @@ impl Nemesis {
     ///
     /// The sleepers get an updated topology file only if the majority could not connect otherwise,
     /// or if the endorsement files are deleted.
-    async fn fail_all_but_a_majority(&self, sleepers: &[Sleeper], replaced: u64) {
+    async fn fail_all_but_a_majority(&self, sleepers: &[Sleeper], replaced: usize) {
         let Some(survivors) = self.least_known_majority(&sleepers[0]) else { return };
         let Some(topology) = self.current_topology() else { return };
         let voters = configurations::latest_committed().voters();
