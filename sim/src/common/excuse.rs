@@ -77,9 +77,8 @@ excuses! {
          running and connected";
     UnstableConnections: "docs/guide/guarantees.md",
         "A link whose connections keep breaking within an election timeout does not count";
-    SlowFollower: "docs/guide/guarantees.md",
-        "A follower responds only once it has caught up, so its requests time out while its link \
-         or its disk can't keep up with the writes.";
+    Overload: "docs/guide/guarantees.md",
+        "so its requests time out while links or disks can't keep up with the writes";
     MajorityLost: "docs/guide/guarantees.md", "the permanent loss of a majority | no progress";
     LostEntries: "docs/guide/guarantees.md",
         "If a voter has lost entries to corruption, the majority must include a member that \

@@ -136,7 +136,7 @@ impl Simulation {
         let term = self.summaries.iter().flatten().map(|it| it.term.0).max().unwrap_or(0);
         let is_disrupted = term > *round.first_term.get_or_insert(term);
         if is_late
-            && !Excuse::SlowFollower.applies_if(are_catching_up)
+            && !Excuse::Overload.applies_if(are_catching_up)
             && !Excuse::NoPreVote.applies_if(self.plan.settings.pre_vote == 0 && is_disrupted)
             && !Excuse::UnstableConnections.applies_if(self.needs_flapping_link(&waiting))
         {
@@ -179,19 +179,20 @@ impl Simulation {
                 || (leader.is_some() && survivors.iter().all(|it| !waiting.contains(&it.node))))
     }
 
-    /// Returns whether all these members are advancing, but more than a window behind the leader.
+    /// Returns whether all these members keep committing, but have a backlog of more than a window.
     fn are_catching_up(&mut self, members: &BTreeSet<u64>) -> bool {
         let settings = &self.plan.settings;
         let window = settings.append_entries_max * settings.inflight_appends_max;
         let committed =
             |member_idx: usize| self.summaries[member_idx].map_or(0, |it| it.committed.0);
-        let Some(target) = self.leader().map(committed) else { return false };
+        let Some(leader) = self.leader().and_then(|it| self.summaries[it]) else { return false };
         let Round { advanced, timeout, .. } = &mut self.outages.round;
         let is_catching_up = |member: &&u64| {
             let index = committed(index_of_member(**member));
             let last = advanced.entry(**member).or_insert((index, 0));
             *last = if index > last.0 { (index, self.now) } else { *last };
-            index + window < target && self.now <= last.1 + DURATION_TIMEOUTS * *timeout
+            index + window < leader.last.index.0
+                && self.now <= last.1 + DURATION_TIMEOUTS * *timeout
         };
         members.iter().filter(is_catching_up).count() == members.len()
     }
