@@ -21,8 +21,9 @@ struct ClusterState {
     /// For each member, how often its durable index has advanced.
     syncs: BTreeMap<u64, u64>,
     term_waiters: TermWaiters,
-    /// The members whose process has ever ended, and those that have responded with `Stopped`.
-    ended: BTreeSet<u64>,
+    /// For each member whose process has ever ended, its number of syncs at the latest end.
+    ended: BTreeMap<u64, u64>,
+    /// The members that have responded with `Stopped`.
     reported_as_stopped: BTreeSet<u64>,
     sent: u64,
     /// The messages in flight, keyed by [`message_key`]. Each has the index of its `Sent` line in
@@ -152,7 +153,7 @@ fn update_terms(terms: &mut Vec<(u64, u64)>, before: Option<&State>, current: &S
 pub(crate) fn record_down(node: u64, reason: &str) {
     ClusterState::with(|cluster| {
         cluster.states.remove(&node);
-        cluster.ended.insert(node);
+        cluster.ended.insert(node, cluster.syncs.get(&node).copied().unwrap_or(0));
     });
     trace_event(|| TraceEvent::Down { node, why: reason.to_owned() });
 }
@@ -164,7 +165,9 @@ pub(crate) fn record_stop_error(node: u64) {
 
 /// Returns a member that has responded with `Stopped`, but has never stopped.
 pub(crate) fn find_false_stop() -> Option<u64> {
-    ClusterState::with(|it| it.reported_as_stopped.difference(&it.ended).next().copied())
+    ClusterState::with(|it| {
+        it.reported_as_stopped.iter().find(|id| !it.ended.contains_key(id)).copied()
+    })
 }
 
 /// Waits until a member enters a new term. At that moment the term is still being written to its
@@ -178,6 +181,11 @@ pub(crate) async fn wait_for_next_term(node: u64) {
 /// Returns how often a member's durable index has advanced.
 pub(crate) fn sync_count(node: u64) -> u64 {
     ClusterState::with(|cluster| cluster.syncs.get(&node).copied().unwrap_or(0))
+}
+
+/// Returns whether a member's current process has synced an entry.
+pub(crate) fn has_synced(node: u64) -> bool {
+    sync_count(node) > ClusterState::with(|cluster| cluster.ended.get(&node).copied().unwrap_or(0))
 }
 
 /// Returns the index at which `term` begins in a member's log, or a lower index.

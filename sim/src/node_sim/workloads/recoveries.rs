@@ -34,7 +34,7 @@ pub(super) struct Survivor {
     files: Vec<(String, Bytes)>,
     database: Files,
     is_corrupt: bool,
-    /// Whether the file `committed` has recorded a sync, which a restore does not.
+    /// Whether the file `committed` is current. After a restore or a power cut, it may be too old.
     has_synced: bool,
 }
 
@@ -50,7 +50,7 @@ impl Survivor {
             files,
             database,
             is_corrupt: member.is_suspect(),
-            has_synced: cluster::sync_count(member.node) > 0,
+            has_synced: cluster::has_synced(member.node),
         })
     }
 
@@ -115,7 +115,8 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
         match plan(&kept).await {
             // The first attempt has taken effect.
             Err(RecoverError::Quorum { .. }) => {}
-            repeated => drop(repeated?.execute().await?),
+            Err(error) => return Err(format!("after an interruption, {error}").into()),
+            Ok(repeated) => drop(repeated.execute().await?),
         }
         disk.power_cut();
     }
