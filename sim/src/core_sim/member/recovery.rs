@@ -13,6 +13,7 @@ use crate::checkers::log_model::LogModel;
 use crate::checkers::protocol::Protocol;
 use crate::checkers::{Checkers, Holds, durable, ensure};
 use crate::common::corruption::corrupt_newest_segment;
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::restart_states::Found;
 use crate::core_sim::network;
@@ -427,7 +428,11 @@ impl Member {
             Err(error) => {
                 let message =
                     || format!("member {} can't repair the end of its log: {error}", self.me.node);
-                ensure((!self.must_salvage).into(), CHECKER, message)?;
+                ensure(
+                    Excuse::Irreparable.applies_if(!self.must_salvage).into(),
+                    CHECKER,
+                    message,
+                )?;
                 Ok(None)
             }
         }
@@ -457,6 +462,10 @@ impl Member {
         )?;
         self.log_model.lost = salvage.lost().unwrap_or(EntryId::ZERO);
         self.is_salvaged = true;
-        salvage.apply().map_err(|error| StopReason::from_disk_error(&error))
+        salvage.apply().map_err(|error| {
+            // A failed sync of the commit hint may discard its contents.
+            self.must_salvage &= !matches!(&error, Error::Io { name, .. } if name == "committed");
+            StopReason::from_disk_error(&error)
+        })
     }
 }
