@@ -58,12 +58,16 @@ impl FlowControl {
             } else {
                 !sent.is_probe && self.has_room(view, follower, status.last.index)
             };
-            ensure((!is_due || view.0.configuration().is_witness(follower.member)).into(), PROMPT, || {
+            let is_witness = view.0.configuration().is_witness(follower.member);
+            ensure((!is_due || is_witness).into(), PROMPT, || {
                 let (me, to, next) = (view.config().me.node, follower.member.node, follower.next);
                 format!(
                     "member {me} has committed {} of {} entries, but has sent member {to} only {} \
                      entries and the commit index {}",
-                    status.committed, status.last.index, next.prev(), sent.commit
+                    status.committed,
+                    status.last.index,
+                    next.prev(),
+                    sent.commit
                 )
             })
         })
