@@ -94,11 +94,7 @@ async fn roll_back(
     // Of an even number of voters, one more is needed for the writes.
     lagging.iter().take((voters.len() - 1) / 2).for_each(|member| member.kill());
     let last = write(nemesis, members, LOST).await?;
-    let sees = |peer: &Member, test: &dyn Fn(&MemberStatus) -> bool| {
-        let mut peers = detector.status().into_iter().flat_map(|status| status.members);
-        peers.any(|status| status.node == peer.node && test(&status))
-    };
-    wait_for(nemesis, || sees(reverted, &|status| status.matched >= Some(last))).await?;
+    wait_for(nemesis, || sees(detector, reverted, |status| status.matched >= Some(last))).await?;
     let is_stopped = |member: &&&Member| member.node != detector.node && member.is_up();
     members.iter().filter(is_stopped).for_each(|member| member.kill());
     revert(reverted, &image);
@@ -106,14 +102,16 @@ async fn roll_back(
     if is_corrupt {
         corrupt_newest_segment(&reverted.disk(), random);
     }
-    let is_connected = |peer: &&Member| sees(peer, &|status| status.route().is_connected());
+    let is_connected = |peer: &&Member| reaches(detector, peer);
     wait_for(nemesis, || !quorum.iter().any(is_connected)).await?;
     let (mut first, mut second) = quorum.split_at(1);
     if random.one_in(3) && !lagging.is_empty() {
         (first, second) = (second, first);
     }
     first.iter().for_each(|member| member.host.restart());
-    wait_for(nemesis, || first.iter().all(|member| member.is_up() && is_connected(member))).await?;
+    // On a long link, one end completes the handshake well before the other.
+    let is_mutual = |member: &&Member| is_connected(member) && reaches(member, detector);
+    wait_for(nemesis, || first.iter().all(is_mutual) || event_count(ROLLBACK_STOPS) > 0).await?;
     if random.one_in(2) {
         // The detector's knowledge must outlast the detector.
         sleep(timeout(nemesis) / 4).await;
@@ -144,6 +142,16 @@ async fn roll_back(
         }
     }
     Some(Ok("rollbacks that lost no write"))
+}
+
+/// Returns whether a running member's status of `peer` passes a test.
+fn sees(member: &Member, peer: &Member, test: impl Fn(&MemberStatus) -> bool) -> bool {
+    let mut peers = member.status().into_iter().flat_map(|status| status.members);
+    peers.any(|status| status.node == peer.node && test(&status))
+}
+
+fn reaches(member: &Member, peer: &Member) -> bool {
+    sees(member, peer, |status| status.route().is_connected())
 }
 
 /// The divergence scenario, in which the first member keeps its disk.

@@ -9,7 +9,7 @@ use crate::node_sim::context::findings::{has_violation, now, report, trace_note}
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::any_node::with_node;
-use crate::node_sim::world::member::Member;
+use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::DURABLE;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -84,7 +84,9 @@ impl Nemesis {
         for member in self.members.iter().filter(|member| quorum.contains(&member.node)) {
             let mut served = is_witness(member.node);
             while !has_violation() && !served {
-                served = serves_read(member).await;
+                // A removal with an unknown outcome may still be committed.
+                served = serves_read(member).await
+                    || configurations::latest_committed().member(member.node).is_none();
                 if Instant::now() > deadline {
                     return report!(
                         LIVENESS,
@@ -123,7 +125,7 @@ impl Nemesis {
     /// Describes a member of `quorum` that is down or has not applied `target`, if there is one. A
     /// missing `target` is set to the highest commit index.
     fn find_laggard(&self, quorum: &BTreeSet<u64>, target: &mut Option<u64>) -> Option<String> {
-        let connected = self.members.iter().filter(|member| quorum.contains(&member.node));
+        let connected = configured(&self.members).filter(|member| quorum.contains(&member.node));
         let statuses: Vec<_> = connected.map(|member| (member.node, member.status())).collect();
         let max_commit = statuses.iter().flat_map(|(_, status)| status).map(|s| s.commit).max()?;
         let max_commit = *target.get_or_insert(max_commit);
