@@ -23,12 +23,13 @@ const SUPERSEDED: [&str; 13] = [
     "applied entries are durable",
 ];
 /// The strings that look like checkers of Holm, but are data or checkers of applications.
-const NOT_CHECKERS: [&str; 10] = [
+const NOT_CHECKERS: [&str; 11] = [
     "a simulated crash",
     "brief",
     "client",
     "deterministic",
     "graceful shutdowns",
+    "stops after a rollback",
     "other",
     "restored as it was",
     "service",
