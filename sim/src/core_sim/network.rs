@@ -451,6 +451,7 @@ impl Simulation {
                 });
             }
             SendOutcome::Arrives { arrives_at, duplicate_at } => {
+                self.outages.record_message(self.now, arrives_at);
                 self.trace_sent(id, &message, nodes, &via, arrives_at);
                 if let Some(duplicate_at) = duplicate_at {
                     self.messages += 1;

@@ -23,6 +23,8 @@ pub(super) struct Outages {
     began_at: u64,
     /// The time until which transient faults last, or at which a member last started.
     disturbed_until: u64,
+    /// The time at which the last message of a disturbance arrives. Later ones queue behind it.
+    delayed_until: u64,
     round: Round,
 }
 
@@ -44,6 +46,12 @@ struct Round {
 impl Outages {
     pub(super) fn are_over(&self) -> bool {
         self.waiting.is_empty() && self.active.is_empty()
+    }
+
+    pub(super) fn record_message(&mut self, sent_at: u64, arrives_at: u64) {
+        if sent_at < self.disturbed_until {
+            self.delayed_until = self.delayed_until.max(arrives_at);
+        }
     }
 
     pub(super) fn record_disturbance(&mut self, until: u64) {
@@ -119,7 +127,7 @@ impl Simulation {
         waiting.retain(|member| !self.probe(*member));
         let (timeout, is_slow) = (self.election_timeout(), self.is_replication_slow(&survivors));
         let (attempt, are_catching_up) = (self.client_timeout(), self.are_catching_up(&waiting));
-        let Outages { round, began_at, disturbed_until, .. } = &mut self.outages;
+        let Outages { round, began_at, disturbed_until, delayed_until, .. } = &mut self.outages;
         round.timeout = round.timeout.max(timeout);
         round.has_more_time |= is_slow || leader.is_some_and(|it| !waiting.contains(&it));
         if leader.is_some() && waiting.is_empty() {
@@ -132,13 +140,14 @@ impl Simulation {
         }
         let extra = if round.has_more_time { self.plan.settings.patience } else { 2 * attempt };
         let bound = FAILOVER_TIMEOUTS * round.timeout + extra;
-        let is_late = self.now > round.began_at.max(*disturbed_until) + bound;
+        let is_late = self.now > round.began_at.max(*disturbed_until).max(*delayed_until) + bound;
         let term = self.summaries.iter().flatten().map(|it| it.term.0).max().unwrap_or(0);
         let is_disrupted = term > *round.first_term.get_or_insert(term);
         if is_late
             && !Excuse::Overload.applies_if(are_catching_up)
             && !Excuse::NoPreVote.applies_if(self.plan.settings.pre_vote == 0 && is_disrupted)
             && !Excuse::UnstableConnections.applies_if(self.needs_flapping_link(&waiting))
+            && !Excuse::QuorumWithFailedDisk.applies_if(self.needs_failed_disk(are_connected))
         {
             let faults = self.outages.active.iter().map(|it| self.plan.happenings[*it].1.text());
             let says = format!(
@@ -156,6 +165,16 @@ impl Simulation {
         let is_in_group =
             |id: MemberId| group.iter().any(|it| self.members[index_of_member(it.node)].me == id);
         self.configurations_in_force().iter().all(|it| has_quorum(it, is_in_group))
+    }
+
+    /// Returns whether a healthy leader reaches a quorum only with a stalled or full disk.
+    fn needs_failed_disk(&self, are_connected: impl Fn(u64, u64) -> bool) -> bool {
+        let (mut group, leader) = (self.survivors(), self.leader().map_or(0, |it| it as u64 + 1));
+        group.retain(|it| are_connected(it.node, leader));
+        let mut faults = self.outages.active.iter().map(|it| self.plan.happenings[*it].1.keyword());
+        faults.any(|keyword| ["stall", "slow-start", "fill"].contains(&keyword))
+            && group.iter().any(|it| it.node == leader)
+            && !self.is_quorum(&group)
     }
 
     /// Returns whether an election, a commit or each waiting member depends on a flapping link.
