@@ -180,9 +180,10 @@ impl Simulation {
     /// Returns whether an election, a commit or each waiting member depends on a flapping link.
     fn needs_flapping_link(&mut self, waiting: &BTreeSet<u64>) -> bool {
         let mut pairs = self.network.connected_pairs();
-        let count = pairs.len();
+        let mut has_flapping_link = false;
         for action_idx in &self.outages.active {
             let Action::Flap { a, b, .. } = self.plan.happenings[*action_idx].1 else { continue };
+            has_flapping_link = true;
             let is_flapping =
                 |hop: &[usize]| [a, b].iter().all(|end| hop.contains(&index_of_member(*end)));
             pairs.retain(|&(from, to)| {
@@ -193,7 +194,7 @@ impl Simulation {
         let is_stable = |a, b| pairs.contains(&(a, b)) && pairs.contains(&(b, a));
         let (mut survivors, leader) = (self.survivors(), self.leader().map(|it| it as u64 + 1));
         survivors.retain(|it| leader.is_none_or(|leader| is_stable(it.node, leader)));
-        pairs.len() < count
+        has_flapping_link
             && (find_excuse(&survivors, is_stable, |it| self.is_quorum(it)).is_some()
                 || (leader.is_some() && survivors.iter().all(|it| !waiting.contains(&it.node))))
     }
