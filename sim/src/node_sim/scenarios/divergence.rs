@@ -88,7 +88,8 @@ async fn roll_back(
     others.extend(quorum.drain(voters.len() / 2 + 1..));
     let detector = members.iter().rfind(|it| others.iter().any(|other| other.node == it.node))?;
     quorum.rotate_right(1);
-    let (reverted, lagging) = quorum.split_first()?;
+    // The only voter elects itself before any member can connect.
+    let (reverted, lagging) = quorum.split_first().filter(|_| voters.len() > 1)?;
     wait_for(nemesis, || members.iter().all(|member| member.is_up())).await?;
     let image = copy(reverted);
     // Of an even number of voters, one more is needed for the writes.
@@ -105,7 +106,7 @@ async fn roll_back(
     let is_connected = |peer: &&Member| reaches(detector, peer);
     wait_for(nemesis, || !quorum.iter().any(is_connected)).await?;
     let (mut first, mut second) = quorum.split_at(1);
-    if random.one_in(3) && !lagging.is_empty() {
+    if random.one_in(3) {
         (first, second) = (second, first);
     }
     first.iter().for_each(|member| member.host.restart());
