@@ -138,7 +138,10 @@ fn run_on_current_thread(plan: &Plan) {
             let members = Rc::new(Member::create_all(&shared, &net));
             let observations = Rc::new(Observations::default());
             findings::until_violation(run_phases(shared, net, &members, &observations)).await;
-            Findings::with(|findings| findings.operations = observations.history.borrow().counts());
+            // The store's workload counts its own operations.
+            if !uses_store() {
+                Findings::with(|it| it.operations = observations.history.borrow().counts());
+            }
             check_disks(plan, &members);
             site_failures::excuse_documented_limit(plan, &members);
             Findings::with(|findings| findings.micros = findings::now());
