@@ -225,17 +225,8 @@ impl Simulation {
             client,
             current.attempt,
         ));
-        let InFlightRequest {
-            operation,
-            kind,
-            key,
-            member_idx,
-            attempt,
-            number,
-            clock,
-            retries,
-            ..
-        } = *current;
+        let InFlightRequest { operation, kind, key, member_idx, attempt, .. } = *current;
+        let InFlightRequest { number, clock, retries, .. } = *current;
         current.retries += 1;
         let doublings = (current.timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
         let (what, value) = describe(kind);
