@@ -221,18 +221,17 @@ impl Holder {
     /// Acts as the key's owner while `Claim::keep_alive` renews the claim. That call must return
     /// once the claim has expired, and so before another member owns the key.
     async fn work_while_kept(&mut self, claim: &Claim<Register>) {
+        /// `keep_alive` notices a jump of the clock only at its next check.
+        const CHECK_DELAY_MAX: Duration = Duration::from_millis(252);
+        let mut expired_at = None;
         let work = async {
             while self.should_continue() {
                 self.check_sole_owner(claim);
-                // `keep_alive` notices a jump of the clock only at its next check.
                 if !claim.is_held() {
-                    sleep(Duration::from_millis(252)).await;
-                    report!(
-                        ONE_OWNER,
-                        "member {} keeps the expired claim {}",
-                        self.member,
-                        claim.token()
-                    );
+                    let overdue = expired_at.get_or_insert_with(Instant::now).elapsed();
+                    ensure(overdue < CHECK_DELAY_MAX, ONE_OWNER, || {
+                        format!("member {} keeps the expired claim {}", self.member, claim.token())
+                    });
                 }
                 self.sleep_between(500, 25_000).await;
             }
