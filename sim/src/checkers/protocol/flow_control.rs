@@ -56,7 +56,7 @@ impl FlowControl {
             let is_due = if follower.matched == status.last.index {
                 sent.commit < status.committed
             } else {
-                !sent.is_probe && self.has_room(view, follower, status.last.index)
+                !sent.is_probe && self.fits_window(view, follower, status.last.index)
             };
             let is_witness = view.0.configuration().is_witness(follower.member);
             ensure((!is_due || is_witness).into(), PROMPT, || {
@@ -96,7 +96,7 @@ impl FlowControl {
     }
 
     /// Whether a follower's next entry exists, and is certain to fit into the configured window.
-    fn has_room(&self, view: View<'_>, follower: Follower, last: Index) -> bool {
+    fn fits_window(&self, view: View<'_>, follower: Follower, last: Index) -> bool {
         let (Follower { matched, next, appends, .. }, config) = (follower, view.config());
         // The core's size estimates may include this many more entries at each end.
         let margin = (last.0 - matched.0) / 19 + 1;
