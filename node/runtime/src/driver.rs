@@ -56,6 +56,7 @@ use crate::cluster::control::{Call, ControlMessage, RpcResponse};
 use crate::cluster::error::Error;
 use crate::cluster::message_batch::MessageBatch;
 use crate::config::stop::Stop;
+use crate::config::time::millis;
 use crate::state::applier::Report;
 use crate::state::replica::ReplicaError;
 use crate::state::reply::RequestError;
@@ -370,6 +371,7 @@ impl Driver {
         if self.cx.ticks.is_multiple_of(EXPIRY_TICKS) {
             self.pending.expire_requests(&mut self.cx, now);
             self.rpc.expire_calls(&self.cx, now);
+            self.cx.system.views.expire_hashes(EXPIRY_TICKS * millis(self.cx.config.tick));
             self.snapshots.release_sent_snapshots(&self.cx, &self.log);
         }
         if self.log.wal().is_disk_full() {

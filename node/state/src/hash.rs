@@ -56,10 +56,10 @@ impl StateHasher {
     /// `Vec<u8>` byte by byte, so wrap a large one in `serde_bytes` or `Bytes`.
     ///
     /// # Errors
-    /// Fails if `value` cannot be serialized, or if the member is stopping.
+    /// Fails if `value` cannot be serialized, or if the verification was cancelled.
     pub fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> StateResult<()> {
         if self.is_cancelled.load(Ordering::Relaxed) {
-            return Err("the member is stopping".into());
+            return Err("the verification was cancelled".into());
         }
         let digest = self.digest_of(value)?;
         self.total = self.total.append(digest);

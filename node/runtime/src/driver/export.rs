@@ -7,6 +7,7 @@ use super::context::{Context, DiskEvent};
 use crate::config::blocking::run_blocking;
 use crate::state::applier::StateCopy;
 use crate::state::replica::frozen::Encoded;
+use crate::state::views::JobControl;
 use bytes::Bytes;
 use holm_raft_core::{Chunk, Index, NodeId, SnapshotId, SnapshotMeta};
 use std::io::{self, ErrorKind};
@@ -24,7 +25,7 @@ pub(crate) struct Export {
 
 impl Export {
     fn encode(StateCopy { meta, encode }: StateCopy) -> Result<Self, String> {
-        let encoded = encode(0).map_err(|error| error.to_string())?;
+        let encoded = encode(0, &JobControl::default()).map_err(|error| error.to_string())?;
         let length = encoded.len();
         let Encoded::Spooled(parts) = encoded else { unreachable!("a database is spooled") };
         let id = SnapshotId { last: meta.last, length, checksum: checksum(&parts) };

@@ -12,6 +12,7 @@ use crate::config::stop::Stop;
 use crate::state::applier::StateCopy;
 use crate::state::replica::database::is_checkpoint;
 use crate::state::replica::frozen::uncompressed_bytes;
+use crate::state::views::JobControl;
 use crate::state::witness;
 use crate::storage::run_job;
 use bytes::Bytes;
@@ -349,7 +350,7 @@ impl SnapshotManager {
         }
         let encode_snapshot = move || {
             let unreadable = |error| io::Error::new(ErrorKind::InvalidData, error);
-            let data = encode(buffer_bytes).map_err(unreadable)?;
+            let data = encode(buffer_bytes, &JobControl::default()).map_err(unreadable)?;
             Ok((data.len(), |writer: &mut dyn io::Write| data.write(writer)))
         };
         let on_done = cx.disk_callback(DiskEvent::SnapshotSaved);

@@ -11,6 +11,7 @@ use crate::handle::{Deadline, Node};
 use crate::state::applier::StateCopy;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::Encoded;
+use crate::state::views::CancelOnDrop;
 use crate::storage::backup::{Backup, BackupWriter};
 use bytes::Bytes;
 use holm_raft_core::{Index, MemberId, bug};
@@ -59,12 +60,15 @@ impl<S: StateMachine> Node<S> {
     /// progress, [`Error::Encode`] if the state cannot be encoded, and [`Error::Write`] if a
     /// database cannot be saved to temporary files.
     pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
-        let (StateCopy { meta, encode }, _reservation) = self.copy_state(options).await?;
+        let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
+        let guard = CancelOnDrop::default();
+        let control = guard.0.clone();
         let backups = Arc::clone(&self.backups);
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
         let encoded = tokio::task::spawn_blocking(move || {
+            let _reservation = reservation;
             // `u64::MAX` lets the encoder buffer a state of any size in memory.
-            let data = encode(u64::MAX).map_err(|error| encode_error(&error))?;
+            let data = encode(u64::MAX, &control).map_err(|error| encode_error(&error))?;
             Ok(Backup::new(backups.cluster.clone(), backups.member, meta, &data.into_bytes()))
         });
         encoded.await.map_err(|_| panic_error())?
@@ -75,7 +79,7 @@ impl<S: StateMachine> Node<S> {
     /// the caller should sync. A [database](crate::DurableStateMachine) is first saved to temporary
     /// files in the member's storage, so a slow writer does not prolong its view.
     ///
-    /// If the future is dropped, a write that has begun continues.
+    /// Dropping the future cancels the backup, unless the first bytes have reached `writer`.
     ///
     /// # Errors
     /// [`Error::Write`], or as for [`backup`](Self::backup).
@@ -85,10 +89,13 @@ impl<S: StateMachine> Node<S> {
         mut writer: W,
     ) -> Result<(Index, W), Error> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
+        let guard = CancelOnDrop::default();
+        let control = guard.0.clone();
         let backups = Arc::clone(&self.backups);
         let write = move || {
             let _reservation = reservation;
-            let data = encode(BUFFERED_BYTES_MAX).map_err(|error| encode_error(&error))?;
+            let data =
+                encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
             let file = BackupWriter::new(&backups.cluster, backups.member, &meta, data.len());
             let result = file.write(&mut writer, |writer| data.write(writer));
             result.and_then(|()| writer.flush()).map_err(|it| Error::Write(it.to_string()))?;
@@ -104,10 +111,12 @@ impl<S: StateMachine> Node<S> {
         options: ReadOptions,
     ) -> Result<BackupStream, Error> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
+        let guard = CancelOnDrop::default();
+        let control = guard.0.clone();
         let (backups, (reply, response)) = (Arc::clone(&self.backups), oneshot::channel());
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
         tokio::task::spawn_blocking(move || {
-            let data = match encode(BUFFERED_BYTES_MAX) {
+            let data = match encode(BUFFERED_BYTES_MAX, &control) {
                 Ok(data) => data,
                 Err(error) => return drop(reply.send(Err(encode_error(&error)))),
             };

@@ -268,7 +268,9 @@ impl<S: StateMachine, R: Send + 'static> AnyRead for ReadAttempt<S, R> {
             Ok((state, index)) => {
                 let closure_and_sender =
                     self.pending.0.lock().ok().and_then(|mut pending| pending.take());
-                if let Some((read, result_sender)) = closure_and_sender {
+                if let Some((read, result_sender)) = closure_and_sender
+                    && !result_sender.is_closed()
+                {
                     let state = state.downcast_ref().expect("a node has one state machine");
                     let result = catch_panic(|| ReadResult { value: read(state), index });
                     // Sending fails if the caller has stopped waiting.

@@ -86,6 +86,8 @@ impl<S: StateMachine> Node<S> {
     /// divergence. To repair a member that differs, move its storage aside and
     /// [readmit it](crate::members::Change::Readmit).
     ///
+    /// Dropping the future cancels the hashing on all members.
+    ///
     /// # Errors
     /// As for [`propose`](Self::propose). A member that is down is [`Verdict::Unavailable`].
     pub async fn verify(&self) -> Result<Verification, Error> {
@@ -129,7 +131,8 @@ impl<S: StateMachine> Node<S> {
         let caught_up = self.read(|_| ()).await;
         let receiver = self.system.views.take_hash(&marker_key(marker));
         caught_up.map_err(|error| format!("the member has not caught up: {error}"))?;
-        let (index, hash) = receiver.ok_or(MISSED)?.await.map_err(|_| MISSED)??;
+        let (receiver, _guard) = receiver.ok_or(MISSED)?;
+        let (index, hash) = receiver.await.map_err(|_| MISSED)??;
         Ok((index.0, hash))
     }
 }

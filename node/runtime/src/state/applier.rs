@@ -364,9 +364,11 @@ impl<S: StateMachine> Applier<S> {
             None => {}
         }
         let views = &self.replica.system.views;
-        if let Some(sender) = marker(&envelope).and_then(|marker| views.begin_hash(marker)) {
+        if let Some((sender, control)) =
+            marker(&envelope).and_then(|marker| views.begin_hash(marker))
+        {
             self.end_batch(id, time)?;
-            let job = self.replica.hash_job();
+            let job = self.replica.hash_job(control);
             // Sending fails if the verification has been abandoned.
             drop(run_blocking(move || drop(sender.send(job().map(|hash| (id.index, hash))))));
         }

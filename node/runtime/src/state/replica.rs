@@ -20,6 +20,7 @@ use crate::state::reply::{Applied, ProposalOutput, ProposalResult, RequestError}
 use crate::state::retries::CachedReply;
 use crate::state::system;
 use crate::state::system::claims::Fence;
+use crate::state::views::JobControl;
 use bytes::Bytes;
 use database::DatabaseState;
 use holm_raft_core::probe::{self, Probe};
@@ -317,7 +318,10 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Returns a job that hashes the current state. No transaction may be open.
-    pub(crate) fn hash_job(&mut self) -> impl FnOnce() -> Result<StateHash, String> + use<S> {
+    pub(crate) fn hash_job(
+        &mut self,
+        control: JobControl,
+    ) -> impl FnOnce() -> Result<StateHash, String> + use<S> {
         let view = match self.state.holm_database() {
             Some(database) => database.0.view(),
             None => {
@@ -332,12 +336,12 @@ impl<S: StateMachine> Replica<S> {
         // Cached replies are left out, because their bytes may depend on the order of a hash map.
         let (shared, system) = (Arc::clone(&self.system), self.system.freeze());
         move || {
-            let mut hasher = StateHasher::new(Arc::clone(&shared.views.is_stopping));
+            let mut hasher = StateHasher::new(Arc::clone(&control.is_cancelled));
             let hash = || {
                 with_version(system.version, || view?(ViewUse::Hash(&mut hasher)))?;
                 hasher.finish(&system, S::STATE_VERSION)
             };
-            shared.views.run(|_| hash().map_err(|error| error.to_string()))
+            shared.views.run(&control, || hash().map_err(|error| error.to_string()))
         }
     }
 

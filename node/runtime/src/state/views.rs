@@ -5,13 +5,16 @@ use bytes::Bytes;
 use holm_raft_core::Index;
 use holm_state::hash::StateHash;
 use std::collections::VecDeque;
+use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::{RwLock, oneshot};
 
 /// The number of hash requests that a member remembers. A further request replaces the oldest.
 const HASH_REQUESTS_MAX: usize = 4;
+/// The time after which a hash that nobody has asked for is cancelled, in milliseconds.
+const UNCLAIMED_HASH_MS_MAX: u64 = 30_000;
 
 /// The index at which a state was hashed and the hash, or the reason why there is none.
 pub(crate) type HashResult = Result<(Index, StateHash), String>;
@@ -20,7 +23,8 @@ pub(crate) type HashResult = Result<(Index, StateHash), String>;
 pub(crate) struct Views {
     /// Held for reading by each running job, so that a stopping member can wait for all jobs.
     running: RwLock<()>,
-    pub(crate) is_stopping: Arc<AtomicBool>,
+    is_stopping: AtomicBool,
+    cancellation_flags: Mutex<Vec<Weak<AtomicBool>>>,
     job_count: AtomicU64,
     hash_requests: Mutex<VecDeque<HashRequest>>,
 }
@@ -31,58 +35,125 @@ struct HashRequest {
     /// `None` once the applier has reached the entry.
     sender: Option<oneshot::Sender<HashResult>>,
     receiver: oneshot::Receiver<HashResult>,
+    guard: CancelOnDrop,
+    /// The time since the applier reached the entry.
+    running_ms: u64,
+}
+
+/// Cancels the work on one view, and shows its progress.
+#[derive(Clone, Default)]
+pub(crate) struct JobControl {
+    pub(crate) is_cancelled: Arc<AtomicBool>,
+    /// Set by each write.
+    pub(crate) has_written: Arc<AtomicBool>,
+}
+
+#[derive(Default)]
+pub(crate) struct CancelOnDrop(pub(crate) JobControl);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A writer that fails once its job is cancelled.
+pub(crate) struct Cancellable<'a, W>(pub(crate) W, pub(crate) &'a JobControl);
+
+impl<W: Write> Write for Cancellable<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.1.is_cancelled.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the caller has gone, or the member is stopping"));
+        }
+        self.1.has_written.store(true, Ordering::Relaxed);
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 impl Views {
+    /// Returns a number that no other temporary file of this process has.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.job_count.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Runs `job` on the calling thread, unless the member is stopping, and turns a panic into an
-    /// error. The job receives a number that no other job has.
-    pub(crate) fn run<T>(&self, job: impl FnOnce(u64) -> Result<T, String>) -> Result<T, String> {
+    /// error.
+    pub(crate) fn run<T>(
+        &self,
+        control: &JobControl,
+        job: impl FnOnce() -> Result<T, String>,
+    ) -> Result<T, String> {
+        lock(&self.cancellation_flags).retain(|flag| flag.strong_count() > 0);
+        lock(&self.cancellation_flags).push(Arc::downgrade(&control.is_cancelled));
         let running = self.running.try_read().ok();
         if running.is_none() || self.is_stopping.load(Ordering::SeqCst) {
             return Err("the member is stopping".to_owned());
         }
-        let number = self.job_count.fetch_add(1, Ordering::Relaxed);
-        catch_unwind(AssertUnwindSafe(|| job(number)))
+        catch_unwind(AssertUnwindSafe(job))
             .unwrap_or_else(|_| Err("the state machine panicked; see its message".to_owned()))
     }
 
     /// Cancels all jobs and waits for their end, so that they no longer hold the database open.
     pub(crate) async fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
-        self.hash_requests().clear();
+        lock(&self.hash_requests).clear();
+        for flag in lock(&self.cancellation_flags).iter().filter_map(Weak::upgrade) {
+            flag.store(true, Ordering::Relaxed);
+        }
         drop(self.running.write().await);
     }
 
     /// Asks the applier to hash the state at the entry whose idempotency key is `marker`.
     pub(crate) fn request_hash(&self, marker: Bytes) {
-        let ((sender, receiver), mut requests) = (oneshot::channel(), self.hash_requests());
+        let ((sender, receiver), mut requests) = (oneshot::channel(), lock(&self.hash_requests));
         if requests.iter().all(|request| request.marker != marker) {
             if requests.len() == HASH_REQUESTS_MAX {
                 requests.pop_front();
             }
-            requests.push_back(HashRequest { marker, sender: Some(sender), receiver });
+            let (sender, guard) = (Some(sender), CancelOnDrop::default());
+            requests.push_back(HashRequest { marker, sender, receiver, guard, running_ms: 0 });
         }
     }
 
     /// Returns whether a hash is requested at the entry whose idempotency key is `marker`.
     pub(crate) fn is_hash_requested(&self, marker: &[u8]) -> bool {
-        self.hash_requests().iter().any(|request| request.marker == marker)
+        lock(&self.hash_requests).iter().any(|request| request.marker == marker)
     }
 
     /// Takes the channel for the hash that is requested at the entry with the key `marker`.
-    pub(crate) fn begin_hash(&self, marker: &[u8]) -> Option<oneshot::Sender<HashResult>> {
-        self.hash_requests().iter_mut().find(|request| request.marker == marker)?.sender.take()
+    pub(crate) fn begin_hash(
+        &self,
+        marker: &[u8],
+    ) -> Option<(oneshot::Sender<HashResult>, JobControl)> {
+        let mut requests = lock(&self.hash_requests);
+        let request = requests.iter_mut().find(|request| request.marker == marker)?;
+        Some((request.sender.take()?, request.guard.0.clone()))
+    }
+
+    /// Cancels the hashes whose caller has gone before it asked for the result.
+    pub(crate) fn expire_hashes(&self, elapsed_ms: u64) {
+        lock(&self.hash_requests).retain_mut(|request| {
+            request.running_ms += if request.sender.is_none() { elapsed_ms } else { 0 };
+            request.running_ms < UNCLAIMED_HASH_MS_MAX
+        });
     }
 
     /// Ends a request, and returns the channel for its result. The channel is closed if the applier
     /// has not seen the entry.
-    pub(crate) fn take_hash(&self, marker: &[u8]) -> Option<oneshot::Receiver<HashResult>> {
-        let mut requests = self.hash_requests();
+    pub(crate) fn take_hash(
+        &self,
+        marker: &[u8],
+    ) -> Option<(oneshot::Receiver<HashResult>, CancelOnDrop)> {
+        let mut requests = lock(&self.hash_requests);
         let position = requests.iter().position(|request| request.marker == marker)?;
-        requests.remove(position).map(|request| request.receiver)
+        requests.remove(position).map(|request| (request.receiver, request.guard))
     }
+}
 
-    fn hash_requests(&self) -> MutexGuard<'_, VecDeque<HashRequest>> {
-        self.hash_requests.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -36,7 +36,7 @@ fn acknowledge(work: Work) -> Report {
         Work::Apply(batch) => applied(batch.to.index, batch.bytes),
         Work::Restore(snapshot) => applied(snapshot.meta.last.index, 0),
         Work::Freeze(meta) => {
-            let encode: EncodeFn = Box::new(|_| Ok(Encoded::InMemory(SNAPSHOT_DATA.into())));
+            let encode: EncodeFn = Box::new(|_, _| Ok(Encoded::InMemory(SNAPSHOT_DATA.into())));
             Report::Frozen(StateCopy { meta, encode })
         }
         Work::Read(_) | Work::Watch(..) | Work::Copy(..) => {

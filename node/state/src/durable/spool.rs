@@ -8,7 +8,6 @@ use bytes::Bytes;
 use holm_wal::{Disk, File};
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 const NAME_PREFIX: &str = "spool-";
 /// The size of the first file, in bytes. Each later file adds a quarter to the total.
@@ -21,7 +20,6 @@ const SYNC_STEP_BYTES: u64 = 4 << 20;
 pub struct Spool<'a> {
     disk: &'a dyn Disk,
     name: String,
-    is_cancelled: &'a AtomicBool,
     parts: Vec<Bytes>,
     /// The file that is being filled, and the number of bytes in it.
     current: Option<(Arc<dyn File>, u64)>,
@@ -29,11 +27,10 @@ pub struct Spool<'a> {
 }
 
 impl<'a> Spool<'a> {
-    /// Creates an empty spool. `number` must differ between the spools of a disk. Writes fail once
-    /// `is_cancelled` is set.
-    pub fn new(disk: &'a dyn Disk, number: u64, is_cancelled: &'a AtomicBool) -> Self {
+    /// Creates an empty spool. `number` must differ between the spools of a disk.
+    pub fn new(disk: &'a dyn Disk, number: u64) -> Self {
         let name = format!("{NAME_PREFIX}{number:016x}.tmp");
-        Self { disk, name, is_cancelled, parts: Vec::new(), current: None, length: 0 }
+        Self { disk, name, parts: Vec::new(), current: None, length: 0 }
     }
 
     /// Returns the written bytes.
@@ -52,9 +49,6 @@ impl<'a> Spool<'a> {
 
 impl Write for Spool<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.is_cancelled.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the member is stopping"));
-        }
         let (file, used) = match &mut self.current {
             Some(current) => current,
             None => {

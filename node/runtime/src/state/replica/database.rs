@@ -15,6 +15,7 @@
 use super::frozen::{EncodeFn, Encoded, OwnState};
 use super::{Replica, ReplicaError, frozen};
 use crate::state::envelope::Dedup;
+use crate::state::views::{Cancellable, JobControl};
 use bytes::{Buf, Bytes};
 use holm_raft_core::{EntryId, Index, LogTime, Term, bug};
 use holm_state::compression::Compressor;
@@ -200,7 +201,7 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn checkpoint(&mut self) -> Result<EncodeFn, ReplicaError> {
         self.sync_before_checkpoint()?;
         let own = self.own_state();
-        Ok(Box::new(move |_| match encode_checkpoint(&own) {
+        Ok(Box::new(move |_, _| match encode_checkpoint(&own) {
             Ok(bytes) => Ok(Encoded::InMemory(bytes)),
             Err(reason) => Err(ReplicaError::Encode { reason }),
         }))
@@ -218,11 +219,11 @@ impl<S: StateMachine> Replica<S> {
         let (database, state) = self.database_parts();
         // An encoder that never runs must not keep the storage open.
         let (view, disk) = (database.0.view(), Arc::downgrade(&state.disk));
-        Box::new(move |_| {
-            let parts = shared.views.run(|number| {
+        Box::new(move |_, control| {
+            let parts = shared.views.run(control, || {
                 let disk = disk.upgrade().ok_or("the member has stopped")?;
-                let spool = Spool::new(&*disk, number, &shared.views.is_stopping);
-                let image = view.and_then(|view| spool_image(view, spool));
+                let spool = Spool::new(&*disk, shared.views.next_number());
+                let image = view.and_then(|view| spool_image(view, spool, control));
                 let image = image.map_err(|error| error.to_string())?;
                 Ok([vec![encode_checkpoint(&own)?], image].concat())
             });
@@ -321,9 +322,9 @@ fn encode_checkpoint(own: &OwnState) -> Result<Bytes, String> {
 }
 
 /// Saves the view into the spool, and returns the compressed image followed by its plain length.
-fn spool_image(view: AnyView, spool: Spool<'_>) -> StateResult<Vec<Bytes>> {
+fn spool_image(view: AnyView, spool: Spool<'_>, control: &JobControl) -> StateResult<Vec<Bytes>> {
     let mut compressor = Compressor::new(spool)?;
-    view(ViewUse::Save(&mut compressor))?;
+    view(ViewUse::Save(&mut Cancellable(&mut compressor, control)))?;
     let length = compressor.written();
     let mut spool = compressor.finish()?;
     spool.write_all(&length.to_le_bytes())?;

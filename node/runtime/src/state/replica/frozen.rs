@@ -3,6 +3,7 @@
 use super::{Replica, ReplicaError, database, epoch_start};
 use crate::state::retries::RetryCache;
 use crate::state::system;
+use crate::state::views::{Cancellable, JobControl};
 use bytes::Bytes;
 use holm_raft_core::{Index, LogTime, bug};
 use holm_state::compression::Compressor;
@@ -43,7 +44,8 @@ pub(super) struct OwnState {
 }
 
 /// A type-erased call of [`Frozen::encode`]. The running time grows with the size of the state.
-pub(crate) type EncodeFn = Box<dyn FnOnce(u64) -> Result<Encoded, ReplicaError> + Send>;
+pub(crate) type EncodeFn =
+    Box<dyn FnOnce(u64, &JobControl) -> Result<Encoded, ReplicaError> + Send>;
 
 /// The size of the header: the version and the uncompressed length.
 pub(super) const HEADER_BYTES: usize = 9;
@@ -53,7 +55,11 @@ const VERSION_WITHOUT_SYSTEM: u8 = 2;
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
     pub(crate) fn into_encoder(self) -> EncodeFn {
-        Box::new(|buffer_bytes_max| self.encode(buffer_bytes_max))
+        Box::new(|buffer_bytes_max, control| self.encode_with(buffer_bytes_max, control))
+    }
+
+    pub(crate) fn encode(self, buffer_bytes_max: u64) -> Result<Encoded, ReplicaError> {
+        self.encode_with(buffer_bytes_max, &JobControl::default())
     }
 
     /// Serializes and compresses the state. Within one build, equal states produce equal bytes. If
@@ -63,13 +69,18 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
     /// The snapshot will replace the log that produced the state. So unless the state machine
     /// declares its snapshots always readable, the bytes are buffered regardless of their size and
     /// decoded as a check.
-    pub(crate) fn encode(self, buffer_bytes_max: u64) -> Result<Encoded, ReplicaError> {
+    fn encode_with(
+        self,
+        buffer_bytes_max: u64,
+        control: &JobControl,
+    ) -> Result<Encoded, ReplicaError> {
         let to_error = |reason: String| ReplicaError::Encode { reason };
         let needs_check = !self.is_always_readable;
         let mut counter =
             CountingWriter::new(if needs_check { u64::MAX } else { buffer_bytes_max });
         // Write 0 as the uncompressed length, which is known only at the end.
-        let (state_start, length) = self.write(0, &mut counter).map_err(to_error)?;
+        let (state_start, length) =
+            self.write(0, &mut Cancellable(&mut counter, control)).map_err(to_error)?;
         // The counter has discarded its buffer if the size limit was exceeded.
         let Some(mut bytes) = counter.buffer else {
             let write = move |writer: &mut dyn Write| self.write(length, writer).map(drop);

@@ -9,6 +9,7 @@ use crate::config::environment::Environment;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::reply::{Applied, ProposalOutput};
 use crate::state::system;
+use crate::state::views::JobControl;
 use bytes::Bytes;
 use holm_raft_core::{
     Boot, EntryId, Incarnation, Index, LogTime, MemberId, NodeId, RequestNumber, SnapshotMeta, Term,
@@ -153,7 +154,7 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
     }
 
     fn hash(&mut self) -> Result<StateHash, String> {
-        self.0.hash_job()()
+        self.0.hash_job(JobControl::default())()
     }
 }
 
@@ -179,7 +180,9 @@ pub fn interrupted_snapshot(snapshot: &[u8], percent: usize) -> Option<Bytes> {
 }
 
 fn encode(encoder: EncodeFn) -> Result<Bytes, String> {
-    encoder(u64::MAX).map(|encoded| encoded.into_bytes()).map_err(|error| error.to_string())
+    encoder(u64::MAX, &JobControl::default())
+        .map(|encoded| encoded.into_bytes())
+        .map_err(|error| error.to_string())
 }
 
 fn log_time(at: Position) -> LogTime {
