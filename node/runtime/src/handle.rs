@@ -275,7 +275,7 @@ impl<S: StateMachine> Node<S> {
                     Some(Ok(Ok(output))) => return Ok(output),
                     Some(Ok(Err(failure))) => failure,
                     // The driver has stopped and dropped the reply channel.
-                    Some(Err(_)) => return Err(self.stopped_error()),
+                    Some(Err(_)) => return Err(self.wait_for_stop_error().await),
                     None => {
                         bug!(TimeoutMeansNoEffect => return Err(deadline.unavailable()));
                         return Err(deadline.unknown());
@@ -477,6 +477,14 @@ impl<S: StateMachine> Node<S> {
         bug!(RetryPauseOverruns => tokio::time::sleep(RETRY_PAUSE).await);
         deadline.at_most(RETRY_PAUSE).run(self.leader_changed.notified()).await;
         Instant::now() < deadline.expires_at
+    }
+
+    /// Builds the error for a request that was dropped. A failing applier drops its requests before
+    /// the driver publishes the reason.
+    pub(crate) async fn wait_for_stop_error(&self) -> Error {
+        let published = self.wait_for_status(|status| status.stopped.as_ref().map(drop));
+        Box::pin(Deadline::new(self.default_timeout()).run(published)).await;
+        self.stopped_error()
     }
 
     /// Builds the error for a member that has stopped, with the reason from its status.

@@ -151,7 +151,7 @@ impl<S: StateMachine> Node<S> {
             Some(Ok(Some(copy))) => Ok((copy, reservation)),
             // No copy of the state was made, or the deadline has passed.
             Some(Ok(None)) | None => Err(deadline.unavailable()),
-            Some(Err(_)) => Err(self.stopped_error()),
+            Some(Err(_)) => Err(self.wait_for_stop_error().await),
         }
     }
 }

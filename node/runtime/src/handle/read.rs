@@ -164,7 +164,7 @@ impl<S: StateMachine> Node<S> {
                     Some(Ok(result)) => return Ok(result),
                     Some(Err(Some(failure))) => failure,
                     // A failure without a reason means that the member has stopped.
-                    Some(Err(None)) => return Err(self.stopped_error()),
+                    Some(Err(None)) => return Err(self.wait_for_stop_error().await),
                     // This attempt has timed out. `Refused` is the only failure that is retried.
                     None => RequestError::Refused,
                 };
@@ -192,7 +192,7 @@ impl<S: StateMachine> Node<S> {
             Some(Ok(result)) => Ok(result),
             Some(Err(Some(failure))) => Err(deadline.error(failure)),
             // A failure without a reason means that the member has stopped.
-            Some(Err(None)) => Err(self.stopped_error()),
+            Some(Err(None)) => Err(self.wait_for_stop_error().await),
             // A timeout. `Refused` is reported as `Error::Unavailable`.
             None => Err(deadline.error(RequestError::Refused)),
         }
