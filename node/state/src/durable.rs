@@ -95,7 +95,8 @@ pub trait DurableStateMachine: Send + 'static {
     fn save(view: Self::View, to: &mut dyn Write) -> StateResult<()>;
 
     /// Replaces the whole state with one that [`save`](Self::save) has written, which may have an
-    /// older version. Existing receipts may be kept or dropped. `from` ends with the saved bytes.
+    /// older version. Existing receipts may be kept or dropped. Read `from` to its end: from
+    /// version 1 on, left-over bytes stop the member.
     ///
     /// No transaction is open. The method may use any number of its own, and need not be atomic or
     /// durable: after a crash Holm calls it again, provided that the database can still be opened.

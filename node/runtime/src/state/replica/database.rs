@@ -278,15 +278,24 @@ impl<S: StateMachine> Replica<S> {
         }
         // After a process crash, an existing marker may not be durable yet.
         state.disk.sync_directory().map_err(storage_error)?;
+        let mut unread = 0;
         let loaded = if length == 0 {
             Ok(database.0.load(&mut io::empty()))
         } else {
             compression::read(image, length, |reader| {
-                Ok(database.0.load(&mut ImageReader(reader.take(length))))
+                let mut image = ImageReader(reader.take(length));
+                let result = database.0.load(&mut image);
+                unread = image.0.limit();
+                Ok(result)
             })
         };
         let loaded = loaded.map_err(|reason| ReplicaError::Snapshot { reason })?;
         loaded.map_err(ReplicaError::database("load"))?;
+        if unread > 0 {
+            let reason = format!("{unread} bytes are left over after `load`");
+            self.on_leftover(ReplicaError::Snapshot { reason }, version)?;
+        }
+        let (database, state) = self.database_parts();
         let receipts = database.0.receipts().map_err(ReplicaError::database("receipts"))?;
         state.ledger.reset(receipts).map_err(ReplicaError::Mismatch)?;
         self.commit_as(EntryId::new(Term(0), index), version)?;
