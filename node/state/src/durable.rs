@@ -132,11 +132,19 @@ pub trait DurableStateMachine: Send + 'static {
     }
 
     /// As [`StateMachine::on_upgrade`], in the open transaction. Change the schema here, and not
-    /// when the database is opened, so that all members change it at the same log index.
+    /// when the database is opened, so that all members change it at the same log index. The
+    /// transaction may already contain commands. An error stops every member until a corrected
+    /// build runs.
     #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
     fn on_upgrade(&mut self, version: u32) -> StateResult<()> {
         Ok(())
     }
+
+    /// Announces the version of the data that the following calls work on, so that the database
+    /// need not store it. Holm calls this method when it opens the database, before
+    /// [`load`](Self::load), and after [`on_upgrade`](Self::on_upgrade). The default does nothing.
+    #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
+    fn set_state_version(&mut self, version: u32) {}
 
     /// As [`StateMachine::replace_undecodable`].
     #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
@@ -232,6 +240,7 @@ pub trait AnyDatabase<C, R> {
     fn due(&self) -> StateResult<Option<Duration>>;
     fn on_new_epoch(&mut self, floor: u64) -> StateResult<()>;
     fn on_upgrade(&mut self, version: u32) -> StateResult<()>;
+    fn set_state_version(&mut self, version: u32);
 }
 
 /// A view of a database, which can be saved or hashed once.
@@ -296,5 +305,9 @@ impl<D: DurableStateMachine> AnyDatabase<D::Command, D::Reply> for D {
 
     fn on_upgrade(&mut self, version: u32) -> StateResult<()> {
         DurableStateMachine::on_upgrade(self, version)
+    }
+
+    fn set_state_version(&mut self, version: u32) {
+        DurableStateMachine::set_state_version(self, version);
     }
 }

@@ -306,7 +306,9 @@ impl<S: StateMachine> Replica<S> {
             let version = previous + 1;
             match self.transaction()? {
                 Some(database) => {
-                    database.0.on_upgrade(version).map_err(ReplicaError::database("on_upgrade"))?;
+                    let result = database.0.on_upgrade(version).map_err(|error| error.to_string());
+                    result.map_err(|reason| ReplicaError::Upgrade { version, reason })?;
+                    database.0.set_state_version(version);
                 }
                 None => self.state.on_upgrade(version),
             }

@@ -91,6 +91,7 @@ impl<S: StateMachine> Replica<S> {
             let receipts = database.0.receipts().map_err(ReplicaError::database("receipts"))?;
             ledger.resume(receipts).map_err(ReplicaError::Mismatch)?;
             ReplicaError::check_version(ledger.version, S::STATE_VERSION)?;
+            database.0.set_state_version(ledger.version);
         }
         let (is_in_transaction, receipt_bytes) = (false, 0);
         let state = DatabaseState { ledger, disk, is_in_transaction, is_loading, receipt_bytes };
@@ -278,6 +279,7 @@ impl<S: StateMachine> Replica<S> {
         }
         // After a process crash, an existing marker may not be durable yet.
         state.disk.sync_directory().map_err(storage_error)?;
+        database.0.set_state_version(version);
         let mut unread = 0;
         let loaded = if length == 0 {
             Ok(database.0.load(&mut io::empty()))

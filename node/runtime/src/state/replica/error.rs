@@ -30,6 +30,11 @@ pub(crate) enum ReplicaError {
     /// A method of a durable state machine has failed.
     #[error("the database failed in `{method}` ({reason}); check the database, then restart")]
     Database { method: &'static str, reason: String },
+    #[error(
+        "the database failed in `on_upgrade` ({reason}); the log already has version {version}, so \
+         an older build can't start: check the database, or run a corrected build"
+    )]
+    Upgrade { version: u32, reason: String },
     /// The database and the member's storage do not belong together.
     #[error("{0}")]
     Mismatch(String),
@@ -60,7 +65,9 @@ impl From<ReplicaError> for Stop {
         let message = error.to_string();
         match error {
             ReplicaError::TooOld { .. } => Self::Refused(message),
-            ReplicaError::Database { .. } | ReplicaError::Mismatch(_) => Self::Disk(message),
+            ReplicaError::Database { .. }
+            | ReplicaError::Upgrade { .. }
+            | ReplicaError::Mismatch(_) => Self::Disk(message),
             _ => Self::Fault(message),
         }
     }
