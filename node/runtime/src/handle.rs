@@ -12,6 +12,7 @@ mod calls;
 mod capabilities;
 pub mod client;
 pub(crate) mod deadline;
+mod eviction;
 mod internals;
 pub mod join;
 mod leadership;
@@ -259,6 +260,7 @@ impl<S: StateMachine> Node<S> {
         effect: &mut Effect,
     ) -> Result<ProposalOutput<S::Reply>, Error> {
         let extended_until = deadline.extended_for(command.0.bytes().len());
+        let mut may_evict = true;
         loop {
             let (reply, response) = oneshot::channel();
             let proposal = Proposal {
@@ -285,6 +287,12 @@ impl<S: StateMachine> Node<S> {
                 // This attempt had no effect, for example because there was no leader.
                 RequestError::Refused => {}
                 RequestError::Unknown if can_retry(&dedup) => *effect = Effect::Possible,
+                RequestError::KeysFull { limit: "idempotency_bytes_max" }
+                | RequestError::SessionsFull { limit: "session_bytes_max" } => {
+                    if !std::mem::take(&mut may_evict) || !self.evict_replies(deadline).await {
+                        return Err(deadline.error(failure));
+                    }
+                }
                 other => return Err(deadline.error(other)),
             }
             if !self.pause_before_retry(deadline).await {

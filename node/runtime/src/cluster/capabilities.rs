@@ -20,6 +20,8 @@ pub(crate) enum Capability {
     MessageBatches,
     MaintenanceCalls,
     EncryptedTickets,
+    /// The system command `EvictLargeReplies`.
+    ReplyEviction,
     /// As the leader, the member withholds the log from an outdated learner.
     RefusesLearners,
     /// The member does the same for an outdated voter.

@@ -48,8 +48,8 @@ pub enum Error {
         limit: &'static str,
     },
     /// The command took effect when it was first proposed with this idempotency key, but its reply
-    /// was not stored because the reply type cannot be decoded. The member's log output names the
-    /// type.
+    /// is gone: it exceeded 1 MiB and was evicted from a full cache, or its type cannot be decoded,
+    /// which the member's log output reports.
     ReplyLost,
     /// The session of a [`Client`](crate::Client) has expired. The command had no effect.
     SessionExpired,

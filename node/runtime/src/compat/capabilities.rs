@@ -58,7 +58,9 @@ impl From<Capability> for Capabilities {
             | Capability::MessageBatches
             | Capability::MaintenanceCalls
             | Capability::RefusesLearners => RELEASE_0_1_2,
-            Capability::EncryptedTickets | Capability::RefusesVoters => RELEASE_0_1_3,
+            Capability::EncryptedTickets
+            | Capability::ReplyEviction
+            | Capability::RefusesVoters => RELEASE_0_1_3,
         }
     }
 }

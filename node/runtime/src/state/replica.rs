@@ -278,6 +278,7 @@ impl<S: StateMachine> Replica<S> {
         let command = system::Command::decode(encoded)
             .map_err(|reason| ReplicaError::Command { index, reason })?;
         match command {
+            system::Command::EvictLargeReplies => _ = self.system.retries().evict_large_replies(),
             _ if self.is_stored(index) => {}
             // A clock entry exists only to advance log time, so the state machine must see it too.
             system::Command::AdvanceClock => {

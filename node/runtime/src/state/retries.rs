@@ -34,6 +34,9 @@ pub(crate) const SESSION_REPLIES_MAX: usize = 256;
 /// [`REPLY_OVERHEAD_BYTES`] per reply.
 const SESSION_BYTES_MAX: u64 = 64 << 20;
 
+/// The largest reply that stays in a full cache, in bytes.
+const RETAINED_REPLY_BYTES_MAX: usize = 1 << 20;
+
 /// The bytes charged for each idempotency key in addition to the key and its reply.
 const KEY_OVERHEAD_BYTES: u64 = 64;
 /// The bytes charged for each session reply in addition to the reply itself.
@@ -81,6 +84,10 @@ pub(super) struct Session {
 impl CachedReply {
     fn new(reply: Vec<u8>, index: Index) -> Self {
         Self { reply: reply.into_boxed_slice().into(), index: index.0 }
+    }
+
+    fn is_large(&self) -> bool {
+        self.reply.len() > limit::value("retained_reply_bytes_max", RETAINED_REPLY_BYTES_MAX)
     }
 }
 
@@ -221,6 +228,32 @@ impl RetryCache {
             session.replies.insert(position.number, cached);
         });
         result.expect("the session was looked up before the command was applied");
+    }
+
+    /// Empties the large replies, whose retries then fail with `ReplyLost`. Returns their number.
+    pub(crate) fn evict_large_replies(&mut self) -> usize {
+        let (Self { keys, sessions }, mut count) = (self.clone(), 0);
+        let mut evict = |cached: &mut CachedReply, bytes: &mut u64| {
+            *bytes -= std::mem::take(&mut cached.reply).len() as u64;
+            count += 1;
+        };
+        for (key, _) in keys.iter().filter(|(_, entry)| entry.cached.is_large()) {
+            self.keys.modify(key, |entry, bytes| evict(&mut entry.cached, bytes));
+        }
+        for (id, session) in sessions.iter() {
+            for (number, _) in session.replies.iter().filter(|(_, cached)| cached.is_large()) {
+                self.sessions.modify(id, |session, bytes| {
+                    evict(session.replies.get_mut(number).expect("it is in the copy"), bytes);
+                });
+            }
+        }
+        count
+    }
+
+    /// Returns whether the keys or the sessions have reached their limit in bytes.
+    pub(crate) fn is_out_of_bytes(&self) -> bool {
+        self.keys.bytes() >= limit::value("idempotency_bytes_max", IDEMPOTENCY_BYTES_MAX)
+            || self.sessions.bytes() >= limit::value("session_bytes_max", SESSION_BYTES_MAX)
     }
 
     /// Returns whether the idempotency keys have reached 95% of their limit, in count or in bytes.

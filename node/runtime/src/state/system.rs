@@ -39,6 +39,8 @@ pub(crate) enum Command {
     Claim(claims::Command),
     /// Raises the version of the application's state, unless it is already as high.
     RaiseVersion(u32),
+    /// Makes room in the retry cache.
+    EvictLargeReplies,
 }
 
 /// The reply to a system command. Replies are cached for retries.
@@ -50,6 +52,7 @@ pub(crate) enum Reply {
     Revoke(epochs::Reply),
     Claim(claims::Reply),
     VersionRaised,
+    RepliesEvicted,
 }
 
 impl Command {
@@ -136,6 +139,7 @@ impl State {
                 self.version = self.version.max(version);
                 Reply::VersionRaised
             }
+            Command::EvictLargeReplies => Reply::RepliesEvicted,
         }
     }
 

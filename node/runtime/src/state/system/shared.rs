@@ -54,6 +54,8 @@ pub struct SharedState {
     pub(crate) capacity: Capacity,
     /// Held during `Node::snapshot`, so that concurrent calls run one after the other.
     pub(crate) snapshot_lock: tokio::sync::Mutex<()>,
+    /// Held during an eviction of large replies. Has the clock time of the next search for them.
+    pub(crate) eviction_lock: tokio::sync::Mutex<u64>,
     /// The work on views of the state that runs beside the applier.
     pub(crate) views: Views,
     /// The URL of this member's web page, if the member serves one.
@@ -101,6 +103,7 @@ impl SharedState {
             extension: AtomicU8::new(0),
             capacity: Capacity::default(),
             snapshot_lock: tokio::sync::Mutex::default(),
+            eviction_lock: tokio::sync::Mutex::default(),
             views: Views::default(),
             page_url: OnceLock::new(),
         }
