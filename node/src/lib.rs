@@ -171,12 +171,14 @@ pub mod backup {
     //! [`Node::backup`](crate::Node::backup) creates a [`Backup`] of a running cluster, and
     //! [`restore`] initializes the storages of a new cluster from a backup. If a cluster has
     //! permanently lost its quorum, [`Recovery`] lets a surviving member continue. Both operations
-    //! can lose acknowledged commands, and start a new [epoch](crate::Node::epoch).
+    //! can lose acknowledged commands, and start a new [epoch](crate::Node::epoch). [`import`]
+    //! starts a new cluster from an existing database.
 
     #[doc(inline)]
     pub use holm_runtime::{
         Backup, BackupError, BackupFile, BackupHeader, BackupVerifier, NodeIds, RecoverError,
-        Recovery, RecoverySummary, RestoreError, Restored, restore, restore_from,
+        Recovery, RecoverySummary, RestoreError, Restored, import, import_into, restore,
+        restore_from,
     };
 }
 
@@ -230,7 +232,7 @@ pub mod status {
     #[doc(inline)]
     pub use holm_runtime::{
         DiskState, DiskStatus, Distribution, LinksStatus, MemberStatus, MemberVerdict, Metrics,
-        Role, Status, Verdict, Verification,
+        Role, StateProblem, Status, Verdict, Verification,
     };
 }
 

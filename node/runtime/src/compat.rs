@@ -170,3 +170,15 @@ mod cluster_and_storage_methods {
         }
     }
 }
+
+/// Returns the name of a state machine. Programs from before names may wrap the built-in store, and
+/// share a cluster with the server.
+pub(crate) fn state_name<S: holm_state::StateMachine>() -> &'static str {
+    use std::any::TypeId;
+    let is_store = TypeId::of::<S::Command>() == TypeId::of::<holm_store::store::Command>();
+    if is_store && S::STATE_NAME.is_empty() {
+        holm_state::machine::STORE_NAME
+    } else {
+        S::STATE_NAME
+    }
+}

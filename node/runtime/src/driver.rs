@@ -21,10 +21,12 @@ mod clock_entries;
 mod context;
 mod entry_cache;
 mod export;
+mod fetch;
 mod file_writer;
 mod formation;
 mod forwarding;
 mod health_log;
+mod identity;
 mod link_monitor;
 mod log_writer;
 mod membership;
@@ -38,11 +40,13 @@ mod requests;
 mod rollbacks;
 mod rpc;
 mod snapshots;
+mod state_monitor;
 mod status;
 mod trace;
 mod witness;
 
 pub use crate::cluster::control::CallError;
+pub(crate) use identity::UnknownDatabase;
 pub(crate) use link_monitor::LinkOptions;
 pub(crate) use removal_check::non_member_identity;
 pub(crate) use requests::{DriverRequest, Proposal, ReadMode};
@@ -65,13 +69,14 @@ use batching::Batcher;
 use bytes::Bytes;
 use clock_entries::ClockEntries;
 use context::{Context, ContextParts, DiskEvent, SecretsUse};
-use export::Exporter;
+use fetch::Fetcher;
 use formation::Formation;
 use forwarding::Forwarder;
 use holm_raft_core::{
     Body, Event, MemberId, Message, NodeId, Outbound, Ready, SnapshotMeta, bug, limit,
 };
 use holm_transport::{Inbound, KeyRing};
+use identity::IdentityCheck;
 use link_monitor::LinkMonitor;
 use log_writer::LogWriter;
 use membership::{PendingChanges, readmit_restarted_members};
@@ -80,8 +85,9 @@ use peer_access::PeerAccess;
 use removal_check::RemovalCheck;
 use requests::PendingRequests;
 use rollbacks::RollbackDetector;
-use rpc::{Rpc, RpcCaller, respond_urgently};
+use rpc::{Rpc, RpcCaller, respond_to_call, respond_urgently};
 use snapshots::SnapshotManager;
+use state_monitor::StateMonitor;
 use status::{LocalStatus, StatusPublisher};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -105,6 +111,9 @@ struct Driver {
     log: LogWriter,
     snapshots: SnapshotManager,
     applier: ApplierHandle,
+    identity: IdentityCheck,
+    state_monitor: StateMonitor,
+    fetcher: Fetcher,
     clock_entries: ClockEntries,
     inbound: mpsc::Receiver<Inbound>,
     requests: mpsc::Receiver<DriverRequest>,
@@ -150,12 +159,13 @@ impl Driver {
         context: ContextParts,
         log: LogWriter,
         snapshots: SnapshotManager,
-        applier: ApplierHandle,
+        (applier, identity): (ApplierHandle, IdentityCheck),
         access: PeerAccess,
         status: StatusPublisher,
         (inbound, requests): (mpsc::Receiver<Inbound>, mpsc::Receiver<DriverRequest>),
     ) -> Self {
-        let (cx, disk_events) = Context::new(context);
+        let (mut cx, disk_events) = Context::new(context);
+        cx.capabilities.machine.clone_from(&identity.own.machine);
         Self {
             formation: Formation::new(cx.config.start, cx.raft.configuration()),
             cx,
@@ -163,6 +173,9 @@ impl Driver {
             log,
             snapshots,
             applier,
+            identity,
+            state_monitor: StateMonitor::default(),
+            fetcher: Fetcher::default(),
             clock_entries: ClockEntries::default(),
             inbound,
             requests,
@@ -206,6 +219,7 @@ impl Driver {
         self.publish_status(Some(&stop));
         // Stopping the applier drops the response channels, which wakes the waiting callers.
         self.applier.stop().await;
+        self.fetcher.stop().await;
         self.cx.system.views.stop().await;
         self.cx.transport.shutdown().await;
         stop
@@ -325,6 +339,9 @@ impl Driver {
             self.witness.refuse(&self.cx, message.from);
             return Ok(());
         }
+        if !self.identity.admits(&self.cx, message.from) {
+            return Ok(());
+        }
         witness::check_for_data(&self.cx, &message.body)?;
         // A new member drops log entries until it has stored the proofs of its membership. The
         // leader retransmits the entries.
@@ -361,6 +378,7 @@ impl Driver {
         self.snapshots.complete_requests(&mut self.log);
         self.links.measure(&mut self.cx);
         self.cx.raft.handle(Event::Tick { now });
+        self.monitor_state()?;
         self.links.report(&self.cx);
         if let Some(link) = self.links.to_leader(&self.cx) {
             self.pending.retry_lost(link, now);
@@ -401,11 +419,30 @@ impl Driver {
         Ok(())
     }
 
+    /// Checks the state machine's identity and health, and replaces a lost database.
+    fn monitor_state(&mut self) -> Result<(), Stop> {
+        self.identity.advance(&self.cx, &self.applier)?;
+        let save_error = self.snapshots.exporter.as_mut().and_then(|it| it.advance(&self.cx));
+        self.state_monitor.advance(&mut self.cx, &self.applier, save_error);
+        // A member without entries may be about to get the leader's snapshot.
+        let has_log = self.cx.raft.status_summary().committed.0 > 0;
+        if self.applier.is_database_lost() && has_log {
+            let status = self.status.channels().0.subscribe();
+            self.fetcher.start(&self.cx, status, self.snapshots.index().max(1));
+        } else {
+            self.fetcher.cancel();
+        }
+        Ok(())
+    }
+
     /// Processes the Raft core's output (`Ready`) until the core has no more: writes the log, sends
     /// messages, applies committed entries, and resolves proposals and reads.
     async fn process_ready(&mut self) -> Result<(), Stop> {
         // The state machine's readers must know the cluster's epoch before any entry is applied.
         self.cx.publish_first_epoch();
+        if self.identity.check_new_database(&self.cx, &self.formation, &mut self.applier)? {
+            self.applier.apply_committed(&self.cx, &mut self.log, &mut self.pending)?;
+        }
         let mut ready = std::mem::take(&mut self.ready);
         loop {
             self.rollbacks.advance(&mut self.cx)?;
@@ -579,6 +616,13 @@ impl Driver {
             Call::Service(_) if self.access.is_witness(&self.cx, to) => {
                 Some(Err(CallError::Unserved))
             }
+            Call::Fetch(_)
+                if self.access.is_witness(&self.cx, to)
+                    || self.cx.capabilities.other_state_machine(to).is_some()
+                    || self.cx.capabilities.supports(to, Capability::FetchCalls) != Some(true) =>
+            {
+                Some(Err(CallError::Unreachable))
+            }
             // An empty response means that the request is not supported.
             Call::Maintenance(_) if has_maintenance == Some(false) => Some(Ok(Bytes::new())),
             _ => None,
@@ -590,7 +634,8 @@ impl Driver {
         if self.log.is_disk_full() {
             // An entry that cannot be written to the local log cannot be applied locally either.
             proposal.reply.fail(RequestError::DiskFull);
-        } else if self.cx.is_stopping() || self.cx.raft.has_diverged() {
+        } else if self.cx.is_stopping() || self.cx.raft.has_diverged() || self.cx.is_state_blocked()
+        {
             // A stopping member would exit before it could respond. A diverged member, whose
             // committed log contradicts the leader's, would never apply the entry.
             proposal.reply.fail(RequestError::Refused);
@@ -620,7 +665,11 @@ impl Driver {
                 Ok(())
             }
             Report::Exported(view) => {
-                Exporter::save(&self.cx, view);
+                self.snapshots
+                    .exporter
+                    .as_ref()
+                    .expect("an export was started")
+                    .save(&self.cx, view);
                 Ok(())
             }
             Report::Failed(error) => Err(error.into()),
@@ -646,6 +695,7 @@ impl Driver {
             DiskEvent::ExportVerified(result) => {
                 self.snapshots.on_export_verified(&self.cx, result)
             }
+            DiskEvent::Fetched(last, parts) => self.snapshots.fetched = Some((last, parts)),
             DiskEvent::ChunksStored(result) => {
                 self.snapshots.on_chunks_stored(&mut self.cx, result)?
             }
@@ -664,6 +714,7 @@ impl Driver {
             {
                 self.witness.refuse(&self.cx, from)
             }
+            Ok(ControlMessage::Ready(_)) if !self.identity.may_form_with(&self.cx, from.node) => {}
             Ok(ControlMessage::Ready(storage)) => {
                 self.formation.on_member_ready(&self.cx, from, storage)
             }
@@ -758,7 +809,13 @@ impl Driver {
             Call::Capabilities => {
                 let Context { capabilities, raft, env, .. } = &self.cx;
                 let response = capabilities.response(raft.configuration(), env.clock.now());
+                let response = self.identity.append_to(&self.cx, &response);
                 respond_urgently(&self.cx, id, RpcResponse::Service(Ok(response)));
+            }
+            Call::Fetch(request) => {
+                let result =
+                    self.snapshots.serve_fetch(&self.cx, &self.applier, (id.member.node, request));
+                respond_to_call(&self.cx, id, RpcResponse::Service(result));
             }
             Call::LastEntry => {
                 let last = self.cx.raft.status_summary().last;
@@ -774,6 +831,7 @@ impl Driver {
         let snapshot = self.snapshots.adopt_received(&mut self.cx, meta).await?;
         let last = snapshot.meta.last;
         self.log.clear_cache();
+        self.identity.before_install(&self.applier);
         self.applier.restore(snapshot);
         self.pending.fail_covered_by_snapshot(last);
         self.pending.release_reads(&self.applier);

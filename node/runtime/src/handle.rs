@@ -36,6 +36,7 @@ pub use verify::{MemberVerdict, Verdict, Verification};
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::placement::Placement;
+use crate::cluster::problem::StateProblem;
 use crate::cluster::status::Status;
 use crate::cluster::timeouts::Timeouts;
 use crate::cluster::witness::WitnessStatus;
@@ -296,7 +297,7 @@ impl<S: StateMachine> Node<S> {
                 other => return Err(deadline.error(other)),
             }
             if !self.pause_before_retry(deadline).await {
-                return Err(deadline.error(failure));
+                return Err(self.request_error(deadline, failure));
             }
             bug!(RetryWithoutItsKey => if can_retry(&dedup) { dedup = Dedup::None });
         }
@@ -386,6 +387,23 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn status_now(&self) -> Status {
         self.status.borrow().clone()
+    }
+
+    /// Returns the current problem of this member's state machine, if it has one. The member's own
+    /// entry in [`Status::members`] has the same as text, in `last_error`.
+    #[must_use]
+    pub fn state_problem(&self) -> Option<StateProblem> {
+        self.system.problem().clone()
+    }
+
+    /// Converts a failure to its error, which names the state machine if that caused a timeout.
+    fn request_error(&self, deadline: &Deadline, failure: RequestError) -> Error {
+        match self.state_problem().filter(StateProblem::blocks_requests) {
+            Some(problem) if failure == RequestError::Refused => {
+                Error::StateUnavailable { problem }
+            }
+            _ => deadline.error(failure),
+        }
     }
 
     /// Returns the counters and histograms that this member has collected since it was opened.

@@ -28,6 +28,7 @@ pub mod testing;
 use holm_state::mutation;
 
 pub use cluster::error::Error;
+pub use cluster::problem::StateProblem;
 pub use cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};
 pub use cluster::timeouts::{PeerTimeouts, Timeouts};
 pub use cluster::witness::{WitnessState, WitnessStatus};
@@ -58,6 +59,7 @@ pub use holm_transport::{
 pub use holm_wal::{Disk, Durability, File, Job, JobCallback, Slice};
 pub use state::reply::Applied;
 pub use storage::backup::{Backup, BackupError, BackupFile, BackupHeader, BackupVerifier};
+pub use storage::import::{import, import_into};
 pub use storage::open::OpenError;
 pub use storage::recover::{NodeIds, RecoverError, Recovery, RecoverySummary};
 pub use storage::restore::{RestoreError, Restored, restore, restore_from};

@@ -4,6 +4,8 @@
 pub(crate) mod alarm;
 pub mod backup;
 pub(crate) mod endorsements;
+pub mod identity;
+pub mod import;
 pub mod index_jump;
 pub(crate) mod island;
 pub(crate) mod links;

@@ -61,6 +61,9 @@ pub trait DurableStateMachine: Send + 'static {
     /// As [`StateMachine::STATE_VERSION`].
     const STATE_VERSION: u32 = 0;
 
+    /// As [`StateMachine::STATE_NAME`].
+    const STATE_NAME: &'static str = "";
+
     /// Returns the newest receipt under each key, in any order. A new database has none.
     fn receipts(&mut self) -> StateResult<Vec<Vec<u8>>>;
 
@@ -104,6 +107,8 @@ pub trait DurableStateMachine: Send + 'static {
 
     /// Adds every part of the state to `hasher`, for `Node::verify`. Leave
     /// out what differs between members: the receipts, and the layout of the database's files.
+    ///
+    /// Holm also hashes a database without receipts, to detect data that no command has written.
     fn hash_state(view: Self::View, hasher: &mut StateHasher) -> StateResult<()>;
 
     /// As [`StateMachine::advance`], in the open transaction. A restart does not repeat the calls
@@ -162,7 +167,8 @@ pub trait DurableStateMachine: Send + 'static {
 pub struct Durable<D>(D);
 
 impl<D: DurableStateMachine> Durable<D> {
-    /// Wraps an open database, which must be new or belong to the member that is opened with it.
+    /// Wraps an open database, which must be new or belong to the member that is opened with it. To
+    /// replicate a database that already has data, use `holm::backup::import`.
     pub const fn new(database: D) -> Self {
         Self(database)
     }
@@ -184,6 +190,7 @@ impl<D: DurableStateMachine> StateMachine for Durable<D> {
     type Snapshot = ();
 
     const STATE_VERSION: u32 = D::STATE_VERSION;
+    const STATE_NAME: &'static str = D::STATE_NAME;
 
     fn apply(&mut self, _: D::Command) -> D::Reply {
         panic!("{NOT_IN_MEMORY}")

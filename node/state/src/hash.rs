@@ -83,6 +83,14 @@ impl StateHasher {
         Ok(())
     }
 
+    /// Returns a digest of the added values that ignores their order, and a measure of their
+    /// number. Members store both, so neither may change between releases.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn summary(&self) -> (u64, u64) {
+        (self.total.unordered, self.complexity)
+    }
+
     /// Completes the hash with Holm's `system` state. `version` is the build's newest version.
     #[doc(hidden)]
     pub fn finish(mut self, system: &impl Serialize, version: u32) -> StateResult<StateHash> {

@@ -9,6 +9,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
+/// The [name](StateMachine::STATE_NAME) of the built-in store.
+pub const STORE_NAME: &str = "holm-store";
+
 /// The result of a fallible method of a state machine. `?` converts any error, and `.into()` a
 /// string.
 pub type StateResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -124,6 +127,12 @@ pub trait StateMachine: Send + 'static {
     /// all members support a higher one. A member whose build is too old for the cluster stops.
     /// From version 1 on, so does a member that leaves bytes of a command or a snapshot undecoded.
     const STATE_VERSION: u32 = 0;
+
+    /// A name for this state machine, such as `"inventory"`. Members with different names refuse
+    /// each other, and a storage refuses another name than it has recorded. The default, no name,
+    /// matches every name except that of the built-in store. A rolling upgrade can therefore add or
+    /// remove a name, but not change it in one step.
+    const STATE_NAME: &'static str = "";
 
     /// Applies one committed command and returns its reply. Must be deterministic.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;

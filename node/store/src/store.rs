@@ -241,6 +241,8 @@ impl Store {
 }
 
 impl StateMachine for Store {
+    const STATE_NAME: &'static str = holm_state::machine::STORE_NAME;
+
     type Command = Command;
     type Reply = Reply;
     type Snapshot = Self;

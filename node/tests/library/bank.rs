@@ -26,6 +26,7 @@ pub(crate) enum Mistake {
     LoadsWithoutClearing,
     SavesLatestState,
     ForgetsDue,
+    LoadsNothing,
 }
 
 /// Balances by account. A command adds an amount to an account, or closes it if the amount is 0.
@@ -140,7 +141,11 @@ impl DurableStateMachine for Bank {
 
     fn save(view: View, to: &mut dyn Write) -> StateResult<()> {
         (view.observer)("save")?;
-        view.for_each(|(account, balance)| Ok(writeln!(to, "{account} {balance}")?))
+        let observer = Arc::clone(&view.observer);
+        view.for_each(|(account, balance)| {
+            writeln!(to, "{account} {balance}")?;
+            observer("row")
+        })
     }
 
     fn load(&mut self, from: &mut dyn Read) -> StateResult<()> {
@@ -150,7 +155,8 @@ impl DurableStateMachine for Bank {
             transaction.delete_table(BALANCES)?;
         }
         let mut table = transaction.open_table(BALANCES)?;
-        for line in BufReader::new(from).lines() {
+        let limit = if self.mistake == Some(Mistake::LoadsNothing) { 0 } else { u64::MAX };
+        for line in BufReader::new(from.take(limit)).lines() {
             let line = line?;
             let (account, balance) = line.split_once(' ').ok_or("a line is malformed")?;
             table.insert(account.parse::<u64>()?, balance.parse::<u64>()?)?;
@@ -161,6 +167,7 @@ impl DurableStateMachine for Bank {
 
     fn hash_state(view: View, hasher: &mut StateHasher) -> StateResult<()> {
         (view.observer)("hash_state")?;
-        view.for_each(|row| hasher.add(&row))
+        let observer = Arc::clone(&view.observer);
+        view.for_each(|row| hasher.add(&row).and_then(|()| observer("row")))
     }
 }

@@ -1,5 +1,8 @@
 //! Tests of a state machine whose state is in a database, with redb.
 
+mod existing;
+mod unhealthy;
+
 use crate::bank::{BALANCES, Bank};
 use crate::support::copy_directory;
 use holm::backup::{BackupFile, restore_from};
@@ -8,13 +11,22 @@ use holm::{Applied, Config, Durable, Node, OpenError, ProposeOptions, ReadOption
 use holm_runtime::testing::{Cluster, Medium, readmit, wait_for_links};
 use std::fs;
 use std::sync::{Arc, Mutex};
+use tokio::sync::watch;
 
 type Banks = Cluster<Durable<Bank>>;
 type Member = Node<Durable<Bank>>;
 
-/// The methods that Holm has called, and the method that should fail.
+/// The methods that Holm has called, the method that should fail, and the one that should hang.
 #[derive(Clone, Default)]
-struct Calls(Arc<Mutex<(Vec<&'static str>, &'static str)>>);
+struct Calls(Arc<Mutex<(Vec<&'static str>, &'static str)>>, watch::Sender<&'static str>);
+
+struct Hang(Calls);
+
+impl Drop for Hang {
+    fn drop(&mut self) {
+        self.0.1.send_replace("");
+    }
+}
 
 impl Calls {
     fn count(&self, method: &str) -> usize {
@@ -25,14 +37,19 @@ impl Calls {
         self.0.lock().unwrap().1 = method;
     }
 
+    /// Blocks all calls of `method` until the result is dropped.
+    fn hang(&self, method: &'static str) -> Hang {
+        self.1.send_replace(method);
+        Hang(self.clone())
+    }
+
     /// Opens a member's database. Every method calls `block_on`, which panics on an async thread.
     fn database(&self, cluster: &Banks, node: u64) -> Durable<Bank> {
         let (calls, runtime) = (self.clone(), tokio::runtime::Handle::current());
         let observer = move |method| {
-            runtime.block_on(async {});
-            let (called, failing) = &mut *calls.0.lock().unwrap();
-            called.push(method);
-            if *failing == method { Err("out of ink".into()) } else { Ok(()) }
+            calls.0.lock().unwrap().0.push(method);
+            drop(runtime.block_on(calls.1.subscribe().wait_for(|hanging| *hanging != method)));
+            if calls.0.lock().unwrap().1 == method { Err("out of ink".into()) } else { Ok(()) }
         };
         Bank::open(&cluster.path(node, "bank"), None, Arc::new(observer)).unwrap()
     }
@@ -57,6 +74,19 @@ async fn deposit(member: &Member, amount: u64, key: &'static str) -> Applied<u64
 
 async fn balance(member: &Member) -> u64 {
     member.read(|bank| bank.balance(1)).await.unwrap()
+}
+
+/// Sets the balance in the database of a member that is not running.
+fn write_directly(cluster: &Banks, node: u64, balance: u64) {
+    let database = redb::Database::create(cluster.path(node, "bank")).unwrap();
+    let transaction = database.begin_write().unwrap();
+    transaction.open_table(BALANCES).unwrap().insert(1, balance).unwrap();
+    transaction.commit().unwrap();
+}
+
+async fn delete_database(cluster: &Banks, member: &Member) {
+    member.shutdown().await;
+    fs::remove_file(cluster.path(member.id(), "bank")).unwrap();
 }
 
 async fn refusal(cluster: &Banks, node: u64) -> String {
@@ -209,15 +239,17 @@ async fn verify_names_member_with_edited_database() {
     second.shutdown().await;
     let verdicts = first.verify().await.unwrap();
     assert!(!verdicts.all_match() && verdicts.differing().is_empty(), "{verdicts:?}");
-    let database = redb::Database::open(cluster.path(2, "bank")).unwrap();
-    let transaction = database.begin_write().unwrap();
-    transaction.open_table(BALANCES).unwrap().insert(1, 6).unwrap();
-    transaction.commit().unwrap();
-    drop(database);
+    write_directly(&cluster, 2, 6);
     let second = calls.open(&cluster, 2).await;
     wait_for_links(&second).await;
     assert_eq!(second.verify().await.unwrap().differing(), [2]);
-    drop(third);
+
+    second.snapshot().await.unwrap();
+    delete_database(&cluster, &second).await;
+    let second = calls.open(&cluster, 2).await;
+    assert_eq!(balance(&second).await, 5);
+    wait_for_links(&third).await;
+    assert!(third.verify().await.unwrap().all_match());
 }
 
 #[tokio::test(start_paused = true)]
@@ -229,14 +261,15 @@ async fn failed_commit_stops_member_without_reply() {
     let error = member.backup(ReadOptions::default()).await.unwrap_err();
     assert!(error.to_string().contains("out of ink"), "{error}");
     calls.fail("commit");
-    assert!(matches!(member.propose((1, 5)).await, Err(holm::Error::Stopped { .. })));
+    let error = member.propose((1, 5)).await.unwrap_err();
+    assert!(matches!(&error, holm::Error::Stopped { why } if why.contains("ink")), "{error}");
     let stop = member.stopped().await;
     assert!(matches!(&stop, Stop::Disk(why) if why.contains("`commit` (out of ink)")), "{stop}");
     calls.fail("");
     let member = calls.open(&cluster, 1).await;
     assert_eq!(balance(&member).await, 5);
     calls.fail("apply");
-    member.propose((1, 5)).await.unwrap_err();
+    assert!(member.propose((1, 5)).await.unwrap_err().to_string().contains("out of ink"));
     member.stopped().await;
     assert_eq!(calls.count("rollback"), 1, "only the last transaction was still open");
 }

@@ -36,6 +36,7 @@ fn database_mistakes_are_detected() {
         (Mistake::ReturnsNoReceipts, &["exactly once", "no member stops"][..]),
         (Mistake::KeepsOneReceipt, &["no member stops"]),
         (Mistake::ForgetsDue, &["due"]),
+        (Mistake::LoadsNothing, &["no member stops"]),
         (Mistake::NeverSyncs, &["no member stops"]),
         (Mistake::LoadsWithoutClearing, &["equal states"]),
         (Mistake::SavesLatestState, &["equal states", "exactly once"]),

@@ -22,6 +22,8 @@ pub(crate) enum Capability {
     EncryptedTickets,
     /// The system command `EvictLargeReplies`.
     ReplyEviction,
+    /// The member sends its database to a member that has lost its own.
+    FetchCalls,
     /// As the leader, the member withholds the log from an outdated learner.
     RefusesLearners,
     /// The member does the same for an outdated voter.

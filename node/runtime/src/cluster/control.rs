@@ -28,6 +28,8 @@
 //! 34  version              │ the version of the application's state u32
 //! 35  batch                │ forwarded proposals or their responses (`message_batch.rs`)
 //! 36  last entry call      │ boot │ number; the response is the entry's term │ index
+//! 37  fetch call           │ boot │ number │ FetchRequest (postcard); the response is the
+//!                          │ snapshot's term │ index │ length │ checksum (postcard) │ data
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
@@ -41,8 +43,8 @@ use holm_raft_core::{
     Term, bug,
 };
 use holm_transport::Epoch;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -145,6 +147,16 @@ pub(crate) enum Call {
     /// A request for the id of the last entry in the called member's log. Older versions do not
     /// respond.
     LastEntry,
+    Fetch(FetchRequest),
+}
+
+/// A request for a chunk of a full snapshot, from a member that has lost its database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FetchRequest {
+    /// The index that the snapshot must reach, so that the caller's log continues it.
+    pub(crate) index_min: u64,
+    pub(crate) offset: u64,
+    pub(crate) bytes: u64,
 }
 
 /// The response to a remote procedure call.
@@ -259,16 +271,12 @@ impl ControlMessage {
             }
             Self::Chain(chain) => return encode_with_kind(33, chain),
             Self::Call(number, Call::Leader(request)) => {
-                return encode_leader_call(8, *number, request);
+                return encode_call(8, *number, request);
             }
             Self::Response(number, RpcResponse::Leader(response)) => {
-                return encode_leader_call(9, *number, response);
+                return encode_call(9, *number, response);
             }
-            Self::Call(number, Call::Service(request)) => {
-                // The first argument, here and below, is the kind byte.
-                number.encode_into(16, &mut buffer);
-                buffer.put_slice(request);
-            }
+            Self::Call(number, Call::Service(request)) => return number.encode_with(16, request),
             Self::Response(number, RpcResponse::Service(response)) => {
                 number.encode_into(17, &mut buffer);
                 // A status byte follows: 0 for success, or else the kind of error.
@@ -289,6 +297,7 @@ impl ControlMessage {
                 return number.encode_with(18, request);
             }
             Self::Call(number, Call::LastEntry) => number.encode_into(36, &mut buffer),
+            Self::Call(number, Call::Fetch(it)) => return encode_call(37, *number, it),
             Self::CallCancelled(number) => number.encode_into(19, &mut buffer),
         }
         buffer.freeze()
@@ -307,9 +316,8 @@ impl ControlMessage {
             5 => decode_repair_range(buffer).map(Self::RepairRequest),
             6 => RepairOffer::decode(buffer).map(Self::RepairOffer),
             7 => decode_members(buffer).map(|(index, members)| Self::Members(index, members)),
-            8 => decode_leader_call(&buffer)
-                .map(|(id, request)| Self::Call(id, Call::Leader(request))),
-            9 => decode_leader_call(&buffer)
+            8 => decode_call(&buffer).map(|(id, request)| Self::Call(id, Call::Leader(request))),
+            9 => decode_call(&buffer)
                 .map(|(id, response)| Self::Response(id, RpcResponse::Leader(response))),
             16 => {
                 CallNumber::decode(&mut buffer).map(|call| Self::Call(call, Call::Service(buffer)))
@@ -342,6 +350,7 @@ impl ControlMessage {
             34 => buffer.try_get_u32_le().ok().map(Self::Version),
             35 => MessageBatch::decode(buffer).map(Self::Batch),
             36 => CallNumber::decode(&mut buffer).map(|call| Self::Call(call, Call::LastEntry)),
+            37 => decode_call(&buffer).map(|(id, it)| Self::Call(id, Call::Fetch(it))),
             _ => return Err(ControlMessageError::Unknown),
         };
         decoded.ok_or(ControlMessageError::Malformed)
@@ -493,12 +502,8 @@ fn decode_members(mut buffer: Bytes) -> Option<(Index, Configuration)> {
     (!configuration.is_empty()).then_some((index, configuration))
 }
 
-/// Encodes a call to the leader, or its response: the kind byte, then the rest in postcard.
-fn encode_leader_call(
-    kind: u8,
-    CallNumber { boot, number }: CallNumber,
-    value: &impl Serialize,
-) -> Bytes {
+/// Encodes a call or a response: the kind byte, then the rest in postcard.
+fn encode_call(kind: u8, CallNumber { boot, number }: CallNumber, value: &impl Serialize) -> Bytes {
     encode_with_kind(kind, &(boot.0, number, value))
 }
 
@@ -508,9 +513,9 @@ fn encode_with_kind(kind: u8, value: &impl Serialize) -> Bytes {
         .into()
 }
 
-/// Decodes the call number and the payload of a call to the leader, or of its response. `buffer`
-/// starts after the kind byte.
-fn decode_leader_call<T: DeserializeOwned>(buffer: &[u8]) -> Option<(CallNumber, T)> {
+/// Decodes the call number and the payload of a call or a response. `buffer` starts
+/// after the kind byte.
+fn decode_call<T: DeserializeOwned>(buffer: &[u8]) -> Option<(CallNumber, T)> {
     let ((boot, number, value), rest) = postcard::take_from_bytes(buffer).ok()?;
     rest.is_empty().then_some((CallNumber { boot: Boot(boot), number }, value))
 }

@@ -1,5 +1,6 @@
 //! The error type of proposals and reads.
 
+use crate::cluster::problem::StateProblem;
 use holm_state::error::ErrorMessage;
 use std::fmt;
 use std::time::Duration;
@@ -132,6 +133,13 @@ pub enum Error {
         /// The reason for the stop.
         why: String,
     },
+    /// This member's state machine could not serve the request before the timeout. The request had
+    /// no effect, and another member may serve it.
+    #[non_exhaustive]
+    StateUnavailable {
+        /// The cause.
+        problem: StateProblem,
+    },
 }
 
 impl Error {
@@ -216,6 +224,7 @@ impl Error {
             Self::Witness => ErrorMessage::new("a witness has no data", "use another member"),
             Self::Encode(reason) => plain(format!("the command cannot be encoded: {reason}")),
             Self::Stopped { why } => plain(format!("the node has stopped: {why}")),
+            Self::StateUnavailable { problem } => problem.message(),
         }
     }
 }

@@ -8,10 +8,12 @@
 //! 0.1.0    0         0          status
 //! 0.1.1    0         2          status │ extension u8 │ URL of the page
 //! 0.1.2    1         3          255 │ version │ upgrades automatically
-//! 0.1.3    2         3          the same │ protocol u8 │ extension u8 │ confirmations │ ignored
+//! 0.1.3    2         3          the same │ protocol u8 │ extension u8 │ confirmations
+//!                               │ optional identity │ ignored
 //! ```
 
 use crate::cluster::capabilities::{Capabilities, Capability};
+use crate::cluster::identity::Identity;
 use crate::cluster::status::{MemberStatus, Status};
 use bytes::Bytes;
 use holm_state::extension::Extension;
@@ -60,6 +62,7 @@ impl From<Capability> for Capabilities {
             | Capability::RefusesLearners => RELEASE_0_1_2,
             Capability::EncryptedTickets
             | Capability::ReplyEviction
+            | Capability::FetchCalls
             | Capability::RefusesVoters => RELEASE_0_1_3,
         }
     }
@@ -84,6 +87,11 @@ pub(crate) fn decode_capabilities(response: &[u8]) -> (Capabilities, Vec<AgedCon
     let (_, protocol, extension, voters) = decode_response(response).unwrap_or(released);
     let automatic_version = if is_automatic { version } else { 0 };
     (Capabilities { protocol, extension, version, automatic_version }, voters)
+}
+
+/// Decodes the identity that follows the capabilities.
+pub(crate) fn decode_identity(response: &[u8]) -> Option<Identity> {
+    decode_response::<((u32, bool, u8, u8, Vec<AgedConfirmation>), _)>(response)?.1
 }
 
 /// Encodes the response to a maintenance call.

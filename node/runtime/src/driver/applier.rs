@@ -7,6 +7,7 @@
 use super::context::Context;
 use super::log_writer::LogWriter;
 use super::requests::PendingRequests;
+use crate::cluster::identity::Contents;
 use crate::config::environment::Clock;
 use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
@@ -19,7 +20,7 @@ use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term, limit};
 use holm_wal::Snapshot;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
@@ -38,10 +39,23 @@ pub(super) enum StateKind {
     Database,
 }
 
+/// The reason why a database gets no entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hold {
+    /// The database is new, and was not yet compared with the cluster's initial state.
+    Unchecked,
+    /// The database must load a full snapshot first.
+    Lost,
+}
+
 /// The driver's handle to the applier task. It tracks how much of the log is committed, sent to the
 /// applier, and applied.
 pub(super) struct ApplierHandle {
     state_kind: StateKind,
+    hold: Option<Hold>,
+    /// The number of work items that were sent, and that number before the latest snapshot.
+    work_count: AtomicU64,
+    work_before_restore: Option<u64>,
     /// The highest index that is known to be committed and is durable on this member.
     committed: Index,
     /// The highest index that may have been applied before the last restart. Reads wait for this
@@ -89,6 +103,9 @@ impl ApplierHandle {
         let task = replica.start(applied, channels);
         Self {
             state_kind,
+            hold: None,
+            work_count: AtomicU64::new(0),
+            work_before_restore: None,
             committed: applied,
             read_floor,
             sent: applied,
@@ -105,6 +122,37 @@ impl ApplierHandle {
 
     pub(super) const fn state_kind(&self) -> StateKind {
         self.state_kind
+    }
+
+    /// Starts or ends a hold. No entry may have been sent yet.
+    pub(super) fn set_hold(&mut self, hold: Option<Hold>) {
+        assert_eq!(self.sent, Index(0), "only an unused database is held");
+        self.hold = hold;
+        if self.is_database_lost() {
+            // Reads wait for the snapshot.
+            self.read_floor = self.read_floor.max(Index(1));
+        }
+    }
+
+    /// Requests a copy of a new database, whose contents may exist nowhere else.
+    pub(super) fn preserve(&self, contents: Contents) {
+        self.send(Work::Preserve(contents));
+    }
+
+    pub(super) fn is_database_lost(&self) -> bool {
+        self.hold == Some(Hold::Lost)
+    }
+
+    /// Returns a value that changes with each command and work item, unless the applier is idle.
+    pub(super) fn progress(&self) -> Option<(u64, u64)> {
+        let finished = self.shared.finished.load(Ordering::Relaxed);
+        let is_busy = finished < self.work_count.load(Ordering::Relaxed);
+        is_busy.then(|| (finished, self.shared.current_index.load(Ordering::Relaxed)))
+    }
+
+    /// Whether the applier's current work item is a snapshot from another member.
+    pub(super) fn is_loading(&self) -> bool {
+        self.work_before_restore == Some(self.shared.finished.load(Ordering::Relaxed))
     }
 
     /// Requests a view of the database for a follower.
@@ -155,12 +203,15 @@ impl ApplierHandle {
     /// Has the applier task replace the state with the content of a snapshot. The snapshot's
     /// entries then count as committed and as sent to the applier.
     pub(super) fn restore(&mut self, snapshot: Snapshot) {
-        (self.committed, self.sent) = (snapshot.meta.last.index, snapshot.meta.last.index);
+        (self.sent, self.hold) = (snapshot.meta.last.index, None);
+        self.committed = self.committed.max(self.sent);
+        self.work_before_restore = Some(self.work_count.load(Ordering::Relaxed));
         self.bytes_since_snapshot = 0;
         self.send(Work::Restore(snapshot));
     }
 
     fn send(&self, work: Work) {
+        self.work_count.fetch_add(1, Ordering::Relaxed);
         // If the applier task has ended, its report channel is closed too, which stops the driver.
         let _ = self.work.send(work);
     }
@@ -255,6 +306,7 @@ impl ApplierHandle {
         pending: &mut PendingRequests,
     ) -> Result<(), Stop> {
         while self.sent < self.committed
+            && self.hold.is_none()
             && !limit::is_reached("applier_bytes_max", self.in_flight_bytes, IN_FLIGHT_BYTES_MAX)
         {
             let range = self.sent.next()..=self.committed;

@@ -5,6 +5,7 @@
 //! saved in a file, and never enter the log, which would rule out a downgrade.
 
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
+use crate::cluster::identity::{Identity, MachineName};
 use crate::cluster::member_info::MemberInfo;
 use crate::compat::capabilities::{AgedConfirmation, encode_capabilities};
 use bytes::Bytes;
@@ -19,6 +20,7 @@ const QUERY_PAUSE_MS_MAX: u64 = 2_000;
 #[derive(Default)]
 pub(super) struct CapabilityTable {
     pub(super) own: Capabilities,
+    pub(super) machine: MachineName,
     confirmations: BTreeMap<MemberId, Confirmation>,
     connections: BTreeMap<NodeId, Connection>,
     /// The connected members that this member refuses.
@@ -35,6 +37,8 @@ struct Confirmation {
 struct Connection {
     /// The peer's incarnation and capabilities, once it has responded.
     confirmed: Option<(MemberId, Capabilities)>,
+    /// `None` for a witness and for an older build.
+    identity: Option<Identity>,
     /// Whether to query the peer although it has responded.
     needs_refresh: bool,
     since_ms: u64,
@@ -50,6 +54,34 @@ impl CapabilityTable {
     /// Returns whether the connected peer `node` has `capability`, if that is known.
     pub(super) fn supports(&self, node: NodeId, capability: Capability) -> Option<bool> {
         self.of(node).map(|capabilities| capabilities.includes(capability))
+    }
+
+    pub(super) fn identity(&self, node: NodeId) -> Option<&Identity> {
+        self.connections.get(&node)?.identity.as_ref()
+    }
+
+    pub(super) fn identities(&self) -> impl Iterator<Item = (NodeId, &Identity)> {
+        self.connections.iter().filter_map(|(node, it)| Some((*node, it.identity.as_ref()?)))
+    }
+
+    /// Returns the state machine of `node`, if that can't share a log with this member's.
+    pub(super) fn other_state_machine(&self, node: NodeId) -> Option<&MachineName> {
+        Some(&self.identity(node)?.machine).filter(|machine| !machine.matches(&self.machine))
+    }
+
+    /// Explains why `node` is refused, if it runs another state machine.
+    pub(super) fn describe_mismatch(&self, node: NodeId) -> Option<String> {
+        let (other, own) = (self.other_state_machine(node)?, &self.machine);
+        Some(format!("it runs {other}, not {own}; run the same program on all data members"))
+    }
+
+    /// Records the identity from a response, after [`confirm`](Self::confirm). A peer with another
+    /// state machine is queried again, because it may become established.
+    pub(super) fn set_identity(&mut self, node: NodeId, identity: Identity, sent_ms: u64) {
+        if let Some(it) = self.connections.get_mut(&node).filter(|it| it.since_ms <= sent_ms) {
+            it.needs_refresh = !identity.machine.matches(&self.machine);
+            it.identity = Some(identity);
+        }
     }
 
     pub(super) fn on_connect(&mut self, node: NodeId, now: u64) {

@@ -42,7 +42,7 @@ impl ClockEntries {
         // leadership.
         let leader_for_ms = now.saturating_sub(*self.leader_since.get_or_insert(now));
         let is_too_early = cx.ticks < self.next_tick;
-        let can_propose = !cx.is_stopping() && !log.is_disk_full();
+        let can_propose = !cx.is_stopping() && !log.is_disk_full() && !cx.is_state_blocked();
         if is_too_early || !can_propose {
             return;
         }

@@ -8,6 +8,7 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::error::Error;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::StorageKind;
+use crate::cluster::problem::StateProblem;
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::metrics::MetricsRecorder;
@@ -15,7 +16,10 @@ use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::state::system::SharedState;
-use holm_raft_core::{Body, Boot, Event, MemberId, Message, NodeId, Raft, RequestNumber, bug};
+use bytes::Bytes;
+use holm_raft_core::{
+    Body, Boot, EntryId, Event, MemberId, Message, NodeId, Raft, RequestNumber, bug,
+};
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
 use holm_wal::JobCallback;
 use std::collections::BTreeSet;
@@ -31,6 +35,8 @@ pub(crate) enum DiskEvent {
     ChunksStored(io::Result<()>),
     Exported(Result<Export, String>),
     ExportVerified(io::Result<()>),
+    /// A full snapshot that ends at this entry has arrived from another member.
+    Fetched(EntryId, Vec<Bytes>),
 }
 
 /// The shared state that the driver lends to each of its components.
@@ -51,6 +57,7 @@ pub(super) struct Context {
     /// The number of ticks since startup.
     pub(super) ticks: u64,
     pub(super) capabilities: CapabilityTable,
+    pub(super) problem: Option<StateProblem>,
     pub(super) disk_events: mpsc::UnboundedSender<DiskEvent>,
     last_request_number: u64,
     /// The graceful shutdown in progress, if any.
@@ -106,6 +113,7 @@ impl Context {
             metrics,
             ticks: 0,
             capabilities: CapabilityTable::default(),
+            problem: None,
             disk_events,
             last_request_number: 0,
             shutdown: None,
@@ -130,6 +138,11 @@ impl Context {
     /// Returns the [time for an exchange](Self::exchange_ms) in ticks, but at least `ticks_min`.
     pub(super) fn exchange_ticks(&self, ticks_min: u64) -> u64 {
         self.exchange_ms().div_ceil(millis(self.config.tick)).max(ticks_min)
+    }
+
+    /// Whether a problem keeps the state machine from applying new entries.
+    pub(super) fn is_state_blocked(&self) -> bool {
+        self.problem.as_ref().is_some_and(StateProblem::blocks_requests)
     }
 
     /// Whether a graceful shutdown is in progress.

@@ -4,7 +4,9 @@
 
 use super::applier::ApplierHandle;
 use super::context::{Context, DiskEvent};
+use crate::cluster::control::CallError;
 use crate::config::blocking::run_blocking;
+use crate::config::time::millis;
 use crate::state::applier::StateCopy;
 use crate::state::replica::frozen::Encoded;
 use crate::state::views::JobControl;
@@ -12,9 +14,16 @@ use bytes::Bytes;
 use holm_raft_core::{Chunk, Index, NodeId, SnapshotId, SnapshotMeta};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The number of ticks before a failed export is tried again.
 const RETRY_TICKS: u64 = if cfg!(madsim) { 50 } else { 1_000 };
+/// The time for which a failed export is reported, in milliseconds. A former leader does not retry.
+const FAILURE_MS: u64 = 60_000;
+/// The time without a write after which `save` counts as hung, unless it is known to take longer.
+const SILENCE_MS_MIN: u64 = 20_000;
+/// The time for which an interrupted fetch can resume, in milliseconds.
+pub(super) const FETCH_PAUSE_MS_MAX: u64 = 30_000;
 
 /// A full snapshot in temporary files.
 pub(crate) struct Export {
@@ -24,8 +33,8 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    fn encode(StateCopy { meta, encode }: StateCopy) -> Result<Self, String> {
-        let encoded = encode(0, &JobControl::default()).map_err(|error| error.to_string())?;
+    fn encode(StateCopy { meta, encode }: StateCopy, control: &JobControl) -> Result<Self, String> {
+        let encoded = encode(0, control).map_err(|error| error.to_string())?;
         let length = encoded.len();
         let Encoded::Spooled(parts) = encoded else { unreachable!("a database is spooled") };
         let id = SnapshotId { last: meta.last, length, checksum: checksum(&parts) };
@@ -61,7 +70,7 @@ impl Export {
     }
 }
 
-fn checksum(parts: &[Bytes]) -> u32 {
+pub(super) fn checksum(parts: &[Bytes]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     parts.iter().for_each(|part| hasher.update(part));
     hasher.finalize()
@@ -79,6 +88,17 @@ pub(super) struct Exporter {
     same_index_at: u64,
     /// The earliest tick for the next export, or 0 unless the latest export has failed.
     retry_at: u64,
+    /// The tick and the reason of the latest failure.
+    failure: Option<(u64, String)>,
+    control: JobControl,
+    /// The tick at which the running export started or last wrote.
+    wrote_at: u64,
+    /// The longest time without a write after which a `save` has continued, in ticks.
+    longest_silence: u64,
+    /// The tick of the latest request from a member that has lost its database.
+    fetched_at: Option<u64>,
+    /// The export for such members. They have their own logs, so it never becomes outdated.
+    fetched: Option<Arc<Export>>,
 }
 
 #[derive(Default)]
@@ -106,6 +126,45 @@ impl Exporter {
         None
     }
 
+    /// Returns an export that reaches `index_min` for the member `to`, which has lost its database.
+    /// Fails with `Busy` until the export is ready.
+    pub(super) fn get_for_fetch(
+        &mut self,
+        cx: &Context,
+        to: NodeId,
+        index_min: Index,
+    ) -> Result<Arc<Export>, CallError> {
+        self.fetched_at = Some(cx.ticks);
+        self.fetched = self.fetched.take().or_else(|| self.get_or_request(cx, to));
+        if self.fetched.as_ref().is_some_and(|export| export.id.last.index < index_min) {
+            self.discard_all(cx);
+        }
+        let is_healthy = cx.problem.is_none();
+        self.fetched.clone().ok_or(if is_healthy { CallError::Busy } else { CallError::Unserved })
+    }
+
+    pub(super) const fn is_being_fetched(&self) -> bool {
+        self.fetched_at.is_some()
+    }
+
+    /// Returns the reason why the database can't be saved, if any. Called on each tick.
+    pub(super) fn advance(&mut self, cx: &Context) -> Option<&str> {
+        let elapsed_ms = |since: u64| (cx.ticks - since) * millis(cx.config.tick);
+        if self.fetched_at.take_if(|at| elapsed_ms(*at) > FETCH_PAUSE_MS_MAX).is_some() {
+            cx.drop_in_background(self.fetched.take());
+        }
+        let silence = cx.ticks - self.wrote_at;
+        if self.control.has_written.swap(false, Ordering::Relaxed) {
+            (self.wrote_at, self.longest_silence) = (cx.ticks, self.longest_silence.max(silence));
+        } else if matches!(self.state, ExportState::Running)
+            && elapsed_ms(self.wrote_at) > SILENCE_MS_MIN
+            && silence > 2 * self.longest_silence
+        {
+            return Some("`save` writes nothing");
+        }
+        self.failure.as_ref().filter(|(at, _)| elapsed_ms(*at) < FAILURE_MS).map(|(_, it)| &**it)
+    }
+
     /// Whether a requested export waits for a new log entry.
     pub(super) fn needs_entry(&self, applier: &ApplierHandle) -> bool {
         matches!(self.state, ExportState::Requested) && applier.sent() <= self.last_index
@@ -123,6 +182,7 @@ impl Exporter {
     /// Asks the applier for a view of the database at the entry that `meta` names.
     pub(super) fn start(&mut self, cx: &Context, applier: &ApplierHandle, meta: SnapshotMeta) {
         (self.state, self.last_index) = (ExportState::Running, meta.last.index);
+        self.wrote_at = cx.ticks;
         if self.retry_at == 0 {
             tracing::info!(node = cx.config.node, "saving the database for a follower");
         }
@@ -130,22 +190,21 @@ impl Exporter {
     }
 
     /// Saves the view in the background.
-    pub(super) fn save(cx: &Context, copy: StateCopy) {
-        let events = cx.disk_events.clone();
+    pub(super) fn save(&self, cx: &Context, copy: StateCopy) {
+        let (events, control) = (cx.disk_events.clone(), self.control.clone());
+        let encode = move || DiskEvent::Exported(Export::encode(copy, &control));
         // Sending fails only if the driver has stopped.
-        drop(run_blocking(move || drop(events.send(DiskEvent::Exported(Export::encode(copy))))));
+        drop(run_blocking(move || drop(events.send(encode()))));
     }
 
     pub(super) fn on_saved(&mut self, cx: &Context, result: Result<Export, String>) {
         self.state = match result {
             Ok(export) => {
-                self.retry_at = 0;
+                (self.retry_at, self.failure) = (0, None);
                 ExportState::Ready(Arc::new(export))
             }
             Err(error) => {
-                if self.retry_at == 0 {
-                    tracing::error!(node = cx.config.node, "a follower cannot catch up: {error}");
-                }
+                self.failure = Some((cx.ticks, error));
                 self.retry_at = cx.ticks + RETRY_TICKS;
                 ExportState::Idle
             }
@@ -166,6 +225,12 @@ impl Exporter {
     /// Whether the log, which starts after `log_start`, no longer continues the export.
     pub(super) fn is_outdated(&self, log_start: Index) -> bool {
         matches!(self.state, ExportState::Ready(_)) && self.last_index < log_start
+    }
+
+    /// Like [`discard`](Self::discard), and also drops the export that is being fetched.
+    pub(super) fn discard_all(&mut self, cx: &Context) {
+        cx.drop_in_background(self.fetched.take());
+        self.discard(cx);
     }
 
     /// Drops the export or the request for one. A running export continues.

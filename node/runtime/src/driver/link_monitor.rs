@@ -3,6 +3,7 @@
 //! timeouts in effect to the node's handles.
 
 use super::context::Context;
+use super::identity::UnknownDatabase;
 use crate::cluster::capabilities::Capabilities;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
@@ -23,12 +24,13 @@ const ATTEMPT_MS_MIN: u64 = 500;
 /// The number of attempts for which the default request timeout leaves time.
 const ATTEMPTS_PER_REQUEST: u64 = 3;
 
-/// The options of [`NodeBuilder`](crate::NodeBuilder) that concern the links and the peers.
+/// The options of [`NodeBuilder`](crate::NodeBuilder) that concern the driver.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkOptions {
     pub(crate) adaptive_timeouts: bool,
     pub(crate) priority: u8,
     pub(crate) capabilities: Capabilities,
+    pub(crate) unknown_database: UnknownDatabase,
 }
 
 impl LinkOptions {
@@ -45,6 +47,7 @@ impl Default for LinkOptions {
             adaptive_timeouts: true,
             priority: Raft::DEFAULT_PRIORITY,
             capabilities: Capabilities::CURRENT,
+            unknown_database: UnknownDatabase::Refuse,
         }
     }
 }
@@ -143,7 +146,7 @@ impl LinkMonitor {
     /// next leader. To keep idle links quiet, a learner that has a leader tells only the leader.
     fn announce(&mut self, cx: &Context) {
         let mut announcement = cx.raft.announcement();
-        announcement.can_lead &= !cx.is_stopping();
+        announcement.can_lead &= !cx.is_stopping() && cx.problem.is_none();
         let (configuration, leader) = (cx.raft.configuration(), cx.raft.leader());
         let tells_voters = leader.is_none() || configuration.is_voter(cx.me);
         let voters = configuration.voters().map(|member| member.id).filter(|_| tells_voters);

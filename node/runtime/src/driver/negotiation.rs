@@ -11,7 +11,9 @@ use super::peer_access::PeerAccess;
 use super::rpc::CallId;
 use crate::cluster::capabilities::{Capabilities, Capability, Survey};
 use crate::cluster::control::{Call, CallNumber, ControlMessage};
-use crate::compat::capabilities::{AgedConfirmation, Outdated, decode_capabilities};
+use crate::compat::capabilities::{
+    AgedConfirmation, Outdated, decode_capabilities, decode_identity,
+};
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::storage::record_file;
@@ -122,8 +124,11 @@ fn send_queries(cx: &mut Context) {
     let timeout_ms = millis(cx.config.tick) * u64::from(cx.raft.effective_election_ticks());
     for node in cx.capabilities.take_due(version, now, timeout_ms) {
         let number = CallNumber { boot: cx.boot_id, number: QUERY | now };
+        let is_same_program = cx.capabilities.other_state_machine(node).is_none();
         let message = match cx.capabilities.of(node) {
-            Some(peer) if peer.version < version => ControlMessage::Version(version),
+            Some(peer) if peer.version < version && is_same_program => {
+                ControlMessage::Version(version)
+            }
             _ => ControlMessage::Call(number, Call::Capabilities),
         };
         let _ = cx.transport.send_urgent_control(node, message.encode());
@@ -137,13 +142,21 @@ pub(super) fn is_query(cx: &Context, call: CallNumber) -> bool {
 
 pub(super) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, response: &[u8]) {
     let ((mut peer, voters), sent_ms) = (decode_capabilities(response), id.number.number - QUERY);
-    if access.is_witness(cx, id.member.node) {
+    let (node, is_witness) = (id.member.node, access.is_witness(cx, id.member.node));
+    if is_witness {
         // A witness runs no state machine, and is not trusted to speak for other members.
         peer = peer.union(Capability::AutomaticVersion(u32::MAX));
     } else {
         cx.capabilities.merge(&voters, sent_ms);
     }
     cx.capabilities.confirm(id.member, peer, sent_ms);
+    if let Some(identity) = decode_identity(response).filter(|_| !is_witness) {
+        let is_new = cx.capabilities.identity(node).is_none();
+        cx.capabilities.set_identity(node, identity, sent_ms);
+        if is_new && let Some(mismatch) = cx.capabilities.describe_mismatch(node) {
+            tracing::warn!(node = cx.config.node, "member {node} is refused: {mismatch}");
+        }
+    }
 }
 
 pub(super) fn survey(cx: &mut Context) -> Survey {

@@ -3,8 +3,9 @@
 //! task.
 
 use super::Driver;
-use super::applier::{ApplierHandle, StateKind};
+use super::applier::{ApplierHandle, Hold, StateKind};
 use super::context::ContextParts;
+use super::identity::{IdentityCheck, UnknownDatabase};
 use super::link_monitor::{LinkMonitor, LinkOptions};
 use super::log_writer::LogWriter;
 use super::negotiation::Negotiation;
@@ -27,8 +28,10 @@ use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
 use crate::config::{Config, Start};
 use crate::state::applier::AnyReplica;
+use crate::state::replica::ReplicaError;
 use crate::state::system;
 use crate::state::witness::Stateless;
+use crate::storage::identity;
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{
     Links, addresses_from_file, configured_peers, peers_from_file, topology_members,
@@ -37,13 +40,13 @@ use crate::storage::links::{
 use crate::storage::open::corruption::open_or_repair;
 use crate::storage::open::{
     OpenError, OpenedStorage, create_raft, durable_state, initial_system_state, is_formed,
-    open_replica,
+    replica_error,
 };
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
 use crate::storage::witness::check_marker;
 use holm_raft_core::probe::{self, Probe};
-use holm_raft_core::{Boot, Configuration, Index, MemberId, Raft};
+use holm_raft_core::{Boot, Configuration, EntryId, Index, MemberId, Raft};
 use holm_transport::{NonMemberRequest, Transport};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -133,7 +136,8 @@ pub(super) async fn open(
     let system = initial_system_state(&config, &env, raft.configuration());
     let replica =
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
-    let applier = start_applier(replica, &system, &env, &mut storage, &mut raft, &metrics).await?;
+    let state = (replica, link_options.unknown_database);
+    let applier = start_applier(state, &system, &env, &mut storage, &mut raft, &metrics).await?;
     probe::emit(|| Probe::Started { raft: &raft, is_witness: config.is_witness() });
     let ((transport, inbound), access) = match repair_links {
         // Reuse the transport that was started for the log repair. Its peers come from the topology
@@ -152,7 +156,8 @@ pub(super) async fn open(
     let unknown_peers = transport.accept_non_member_requests();
     let committed = raft.status_summary().committed;
     let log = LogWriter::new(storage.wal, storage.commit_hint, committed, promise);
-    let snapshots = SnapshotManager::new(storage.snapshots, storage.snapshot, applier.state_kind());
+    let snapshots =
+        SnapshotManager::new(storage.snapshots, storage.snapshot, applier.0.state_kind());
 
     let (requests, inbox) = mpsc::channel(config.inbox_requests_max);
     let (status_sender, status) = watch::channel(Status::default());
@@ -181,7 +186,9 @@ pub(super) async fn open(
     driver.links = LinkMonitor::start(&mut driver.cx, link_options, timeouts_sender);
     driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
     driver.rollbacks = rollbacks;
+    driver.fetcher.requests = Some(handle.requests.downgrade());
     driver.negotiation = Negotiation::open(&mut driver.cx, link_options.capabilities)?;
+    driver.state_monitor.advance(&mut driver.cx, &driver.applier, None);
     driver.publish_status(None);
     Ok((driver, handle))
 }
@@ -212,13 +219,13 @@ async fn open_storage(
 /// runs the state machine. Also determines how far this member may have applied the log before the
 /// restart, so that reads never return an older state.
 async fn start_applier(
-    mut replica: Box<dyn AnyReplica>,
+    (mut replica, policy): (Box<dyn AnyReplica>, UnknownDatabase),
     system: &system::SharedState,
     env: &Environment,
     storage: &mut OpenedStorage,
     raft: &mut Raft,
     metrics: &Arc<MetricsRecorder>,
-) -> Result<ApplierHandle, OpenError> {
+) -> Result<(ApplierHandle, IdentityCheck), OpenError> {
     // The commit hint (the commit index that was saved to disk) may be beyond the end of a log that
     // has lost entries to corruption. Those entries may have been applied before the restart.
     let lost_commit = storage
@@ -233,9 +240,28 @@ async fn start_applier(
     // Record the highest index that may have been applied before the restart.
     system.set_last_index_at_start(durable_state(storage)?.last.max(lost_commit).max(lost_last));
     let (home, snapshot) = (storage.home(system.name(), &env.disk), storage.snapshot.clone());
-    let applied = snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
-    let open = move || open_replica(&mut *replica, home, snapshot.as_ref()).map(|it| (replica, it));
-    let (replica, stored) = run_blocking(open).await?;
+    let me = storage.wal.identity().member;
+    let recorded = identity::load(&*env.disk, me)?;
+    let is_alone = raft.configuration().members().map(|(member, _)| member.id).eq([me]);
+    let open = move || {
+        let found = (recorded, snapshot.as_ref());
+        let (check, hold) = IdentityCheck::open(&mut *replica, &home.disk, found, policy)?;
+        let mut result = replica.open(home, snapshot.as_ref());
+        if result.is_ok() && hold == Some(Hold::Lost) {
+            result =
+                Err(ReplicaError::Lost("the database lacks the cluster's initial data".into()));
+        }
+        match result {
+            Err(ReplicaError::Lost(reason)) if !is_alone => {
+                tracing::warn!(node = me.node.0, "{reason}");
+                Ok((replica, check, Some(Hold::Lost), Some(EntryId::ZERO)))
+            }
+            result => result.map(|stored| (replica, check, hold, stored)),
+        }
+    };
+    let (replica, check, hold, stored) = run_blocking(open).await.map_err(replica_error)?;
+    let snapshot = storage.snapshot.as_ref().filter(|_| hold.is_none());
+    let applied = snapshot.map_or(Index(0), |snapshot| snapshot.meta.last.index);
     let mut floor = lost_commit;
     if let Some(stored) = stored {
         storage.check_covers(stored)?;
@@ -247,7 +273,12 @@ async fn start_applier(
     let read_floor = raft.status_summary().committed.max(floor);
     let (clock, metrics) = (Arc::clone(&env.clock), Arc::clone(metrics));
     let state_kind = if stored.is_some() { StateKind::Database } else { StateKind::Memory };
-    Ok(ApplierHandle::start(replica, state_kind, applied, read_floor, clock, metrics))
+    let mut applier =
+        ApplierHandle::start(replica, state_kind, applied, read_floor, clock, metrics);
+    if hold.is_some() {
+        applier.set_hold(hold);
+    }
+    Ok((applier, check))
 }
 
 /// Starts the transport. The peers come from the log's configuration if that includes this member.

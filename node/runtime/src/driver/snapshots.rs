@@ -5,13 +5,15 @@
 use super::applier::{ApplierHandle, StateKind};
 use super::context::{Context, DiskEvent};
 use super::export::{Export, Exporter};
+use super::fetch::encode_chunk;
 use super::log_writer::{LogWriter, wal_failure};
+use crate::cluster::control::{CallError, FetchRequest};
 use crate::cluster::error::Error;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::state::applier::StateCopy;
 use crate::state::replica::database::is_checkpoint;
-use crate::state::replica::frozen::uncompressed_bytes;
+use crate::state::replica::frozen::{EncodeFn, Encoded, uncompressed_bytes};
 use crate::state::views::JobControl;
 use crate::state::witness;
 use crate::storage::run_job;
@@ -67,7 +69,9 @@ pub(super) struct SnapshotManager {
     /// The callers that wait for a snapshot, each with the index that the snapshot must reach.
     requests: Vec<(Index, SnapshotReply)>,
     /// Set if the state is in a database, whose snapshots on this disk are usually checkpoints.
-    exporter: Option<Exporter>,
+    pub(super) exporter: Option<Exporter>,
+    /// The full snapshot that was fetched for a lost database, until it is saved.
+    pub(super) fetched: Option<(EntryId, Vec<Bytes>)>,
     /// The term and the chunk size of each offer that waits for an export.
     deferred_offers: BTreeMap<MemberId, (Term, u64)>,
     /// Whether the snapshot before the newest one still holds a whole database.
@@ -165,6 +169,7 @@ impl SnapshotManager {
             outgoing,
             requests: Vec::new(),
             exporter: (state_kind == StateKind::Database).then(Exporter::default),
+            fetched: None,
             deferred_offers: BTreeMap::new(),
             retains_image: false,
         }
@@ -286,6 +291,10 @@ impl SnapshotManager {
         log: &LogWriter,
         applier: &mut ApplierHandle,
     ) -> Result<(), Stop> {
+        if applier.is_database_lost() {
+            return self.save_fetched(cx, log, applier);
+        }
+        self.fetched.take().into_iter().for_each(|fetched| cx.drop_in_background(fetched));
         let last = applier.sent();
         if self.exporter.as_ref().is_some_and(|exporter| exporter.is_due(cx, applier)) {
             let meta = self.meta_at(cx, log, last)?;
@@ -312,6 +321,52 @@ impl SnapshotManager {
         // The applier responds with a point-in-time copy of the state, which is then saved.
         applier.freeze(meta);
         Ok(())
+    }
+
+    /// Saves a fetched snapshot like one of this member's own, once the local log has committed its
+    /// last entry. A load that a crash interrupts is then repeated from that file.
+    fn save_fetched(
+        &mut self,
+        cx: &Context,
+        log: &LogWriter,
+        applier: &ApplierHandle,
+    ) -> Result<(), Stop> {
+        let committed = applier.committed().max(Index(self.index()));
+        let can_save = self.save_state == SaveState::Idle && cx.ticks >= self.retry_at;
+        let fetched = self.fetched.as_ref().filter(|(last, _)| can_save && last.index <= committed);
+        let Some((last, parts)) = fetched.cloned() else { return Ok(()) };
+        let meta = self.meta_at(cx, log, last.index)?;
+        if meta.last != last {
+            let problem =
+                format!("another member's database has entry {last}, which the log contradicts");
+            return Err(Stop::Disk(format!("{problem}; run `holm status`")));
+        }
+        self.save_state = SaveState::Busy(last, 0);
+        let encode: EncodeFn = Box::new(|_, _| Ok(Encoded::Spooled(parts)));
+        self.save(cx, StateCopy { meta, encode });
+        Ok(())
+    }
+
+    /// Responds to the member `to`, which has lost its database.
+    pub(super) fn serve_fetch(
+        &mut self,
+        cx: &Context,
+        applier: &ApplierHandle,
+        (to, request): (NodeId, FetchRequest),
+    ) -> Result<Bytes, CallError> {
+        let index_min = Index(request.index_min);
+        let has_state =
+            applier.sent() >= index_min.max(applier.read_floor()) && !cx.raft.has_diverged();
+        let exporter = self.exporter.as_mut().filter(|_| has_state).ok_or(CallError::Unserved)?;
+        let export = exporter.get_for_fetch(cx, to, index_min)?;
+        let response = encode_chunk(&export, request);
+        if request.offset.saturating_add(request.bytes) >= export.id.length
+            && !std::mem::replace(&mut self.is_verifying, true)
+        {
+            let job = Box::new(move || export.verify());
+            cx.env.disk.run(job, cx.disk_callback(DiskEvent::ExportVerified));
+        }
+        Ok(response)
     }
 
     /// Requests a copy of the state that includes all entries sent to the applier so far. Replies
@@ -379,6 +434,14 @@ impl SnapshotManager {
         }
         let saved = self.files.take_saved().expect("the job has saved a snapshot");
         self.corrupt_index = self.files.newest_corrupt();
+        if applier.is_database_lost() {
+            // The database will have no receipts for a replay from an older snapshot.
+            cx.raft.handle(Event::Compact(saved.meta.log_start()));
+            cx.metrics.record_snapshot_install();
+            cx.drop_in_background(self.newest.replace(saved.clone()));
+            applier.restore(saved);
+            return Ok(());
+        }
         // A snapshot from the leader may have superseded this one in the meantime. A checkpoint at
         // the index of an image has replaced the image's file.
         let (index, had_image) = (saved.meta.last.index.0, self.newest_has_image());
@@ -568,15 +631,15 @@ impl SnapshotManager {
     /// Handles the result of verifying a sent export. A corrupt export is discarded.
     pub(super) fn on_export_verified(&mut self, cx: &Context, result: io::Result<()>) {
         if result.is_err() {
-            self.discard_export(cx);
+            self.discard_export(cx, Exporter::discard_all);
         }
         self.on_verified(cx, result);
     }
 
-    fn discard_export(&mut self, cx: &Context) {
+    fn discard_export(&mut self, cx: &Context, discard: fn(&mut Exporter, &Context)) {
         if let Some(exporter) = &mut self.exporter {
             self.outgoing.clear();
-            exporter.discard(cx);
+            discard(exporter, cx);
         }
     }
 
@@ -604,9 +667,12 @@ impl SnapshotManager {
     pub(super) fn release_sent_snapshots(&mut self, cx: &Context, log: &LogWriter) {
         let installing: Vec<NodeId> = cx.raft.installing().collect();
         self.outgoing.retain(|node, _| installing.contains(node));
-        let is_outdated = |exporter: &Exporter| exporter.is_outdated(log.wal().start().id.index);
-        if installing.is_empty() || self.exporter.as_ref().is_some_and(is_outdated) {
-            self.discard_export(cx);
+        let is_obsolete = |exporter: &Exporter| {
+            exporter.is_outdated(log.wal().start().id.index)
+                || (installing.is_empty() && !exporter.is_being_fetched())
+        };
+        if self.exporter.as_ref().is_some_and(is_obsolete) {
+            self.discard_export(cx, Exporter::discard);
         }
     }
 }

@@ -317,6 +317,7 @@ impl StatusPublisher {
             matched,
             trails,
             reached: if node == cx.me.node { Route::Local } else { Route::None }.encode(),
+            last_error: cx.problem.as_ref().filter(|_| node == cx.me.node).map(ToString::to_string),
             ..MemberStatus::default()
         };
         let Some(peer) = view.peer(node) else { return status };
@@ -328,7 +329,7 @@ impl StatusPublisher {
             sent_bytes: peer.sent.bytes,
             received_bytes: peer.received.bytes,
             lost: lost.collect(),
-            last_error: peer.last_error.clone(),
+            last_error: cx.capabilities.describe_mismatch(node).or(peer.last_error.clone()),
             ..status
         }
     }

@@ -12,9 +12,9 @@ use crate::StateMachine;
 use crate::cluster::status::Status;
 use crate::config::Config;
 use crate::config::environment::Environment;
-use crate::driver::LinkOptions;
 use crate::driver::memory_budget::MemoryBudget;
 use crate::driver::open::{BootstrapPolicy, DriverHandle, start};
+use crate::driver::{LinkOptions, UnknownDatabase};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};
@@ -114,6 +114,15 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Default: `true`.
     pub fn upgrade_automatically(self, upgrades_automatically: bool) -> Self {
         Self { upgrades_automatically, ..self }
+    }
+
+    /// If `true`, a member of an existing cluster replaces a database that Holm has never written
+    /// to, even if it has data that a new database lacks. The member first saves that data to a
+    /// file in its storage. Default: `false`, which refuses such a database.
+    pub fn replace_unknown_database(mut self, replace: bool) -> Self {
+        self.link_options.unknown_database =
+            if replace { UnknownDatabase::Replace } else { UnknownDatabase::Refuse };
+        self
     }
 
     /// If `true`, the member adapts its timeouts and its in-flight windows to the measured round

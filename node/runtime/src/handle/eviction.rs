@@ -38,3 +38,28 @@ impl<S: StateMachine> Node<S> {
         Box::pin(async { deadline.run(evict).await == Some(true) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::state::replica::idempotency_key;
+    use crate::testing::{Cluster, Counter};
+    use crate::{Error, Index, ProposeOptions};
+    use holm_raft_core::LogTime;
+
+    #[tokio::test(start_paused = true)]
+    async fn large_reply_gives_way_to_new_keys() {
+        let cluster = Cluster::<Counter>::start(2).await;
+        let propose = async |node, key: &'static str| {
+            let options = ProposeOptions { key: Some(key.into()), timeout: None };
+            cluster[node].propose_with(1, options).await.map(|applied| applied.reply)
+        };
+        assert_eq!((propose(1, "small").await, propose(2, "small").await), (Ok(1), Ok(1)));
+        let key = idempotency_key("large".into(), &cluster[1].encode(&1).unwrap(), u64::MAX);
+        for node in cluster.nodes() {
+            node.system.retries().insert(&key, LogTime(0), vec![0; 64 << 20], Index(1));
+        }
+        assert_eq!((propose(1, "large").await, propose(1, "new").await), (Ok(0), Ok(2)));
+        assert_eq!(propose(2, "large").await, Err(Error::ReplyLost));
+        assert_eq!((propose(2, "small").await, propose(2, "new").await), (Ok(1), Ok(2)));
+    }
+}

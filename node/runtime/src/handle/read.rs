@@ -7,6 +7,7 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
+use crate::cluster::problem::StateProblem;
 use crate::driver::memory_budget::Reservation;
 use crate::driver::{DriverRequest, ReadMode};
 use crate::handle::{Deadline, Node};
@@ -14,6 +15,7 @@ use crate::state::reply::{AnyRead, BoxedRead, RequestError, Watcher};
 use holm_raft_core::Index;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -101,7 +103,7 @@ impl<S: StateMachine> Node<S> {
     /// be arbitrarily stale. The result includes the applied index.
     ///
     /// # Errors
-    /// [`Error::Busy`] or [`Error::Stopped`].
+    /// As for [`read_with`](Self::read_with).
     pub async fn read_local<R: Send + 'static>(
         &self,
         read: impl FnOnce(&S) -> R + Send + 'static,
@@ -129,6 +131,7 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the requested consistency was not reached before the timeout,
+    /// [`Error::StateUnavailable`] if the state machine caused the timeout,
     /// [`Error::Busy`] if too many requests are waiting, or [`Error::Stopped`].
     ///
     /// # Panics
@@ -169,7 +172,9 @@ impl<S: StateMachine> Node<S> {
                     None => RequestError::Refused,
                 };
             if failure != RequestError::Refused || !self.pause_before_retry(&deadline).await {
-                return Err(deadline.error(failure));
+                let has_leader = self.status.borrow().leader.is_some();
+                let error = if has_leader { Self::read_error } else { Self::request_error };
+                return Err(error(self, &deadline, failure));
             }
         }
     }
@@ -190,11 +195,22 @@ impl<S: StateMachine> Node<S> {
         })?;
         match deadline.run(read.await_result(&mut response, failure_receiver)).await {
             Some(Ok(result)) => Ok(result),
-            Some(Err(Some(failure))) => Err(deadline.error(failure)),
+            Some(Err(Some(failure))) => Err(self.read_error(deadline, failure)),
             // A failure without a reason means that the member has stopped.
             Some(Err(None)) => Err(self.wait_for_stop_error().await),
             // A timeout. `Refused` is reported as `Error::Unavailable`.
-            None => Err(deadline.error(RequestError::Refused)),
+            None => Err(self.read_error(deadline, RequestError::Refused)),
+        }
+    }
+
+    /// Like `request_error`, but also names a state machine that was busy for most of the wait.
+    fn read_error(&self, deadline: &Deadline, failure: RequestError) -> Error {
+        let busy = Duration::from_millis(self.system.applier_busy_ms.load(Ordering::Relaxed));
+        match self.request_error(deadline, failure) {
+            Error::Unavailable { waited } if busy > waited / 2 => {
+                Error::StateUnavailable { problem: StateProblem::Stalled }
+            }
+            error => error,
         }
     }
 }

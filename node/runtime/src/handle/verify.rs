@@ -83,8 +83,8 @@ impl<S: StateMachine> Node<S> {
     /// Each member takes a snapshot or a view, and [hashes](StateMachine::hash_state) it in the
     /// background, so writes continue. The call takes as long as the slowest member needs to read
     /// its whole state. The order of hash maps and differences between builds never count as a
-    /// divergence. To repair a member that differs, move its storage aside and
-    /// [readmit it](crate::members::Change::Readmit).
+    /// divergence. To repair a member that differs, restart it with a new database. For a state in
+    /// memory, move its storage aside and [readmit it](crate::members::Change::Readmit).
     ///
     /// Dropping the future cancels the hashing on all members.
     ///

@@ -9,6 +9,7 @@
 //! item took less than `SLOW_MS`.
 
 use crate::StateMachine;
+use crate::cluster::identity::{Contents, Identity};
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Clock;
 use crate::config::metrics::MetricsRecorder;
@@ -19,7 +20,7 @@ use crate::state::replica::{Replica, ReplicaError};
 use crate::state::reply::{AnyProposer, BoxedRead, ProposalResult, Watcher, send_result};
 use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug, limit};
 use holm_state::machine::Position;
-use holm_wal::Snapshot;
+use holm_wal::{Disk, Snapshot};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{mpsc, oneshot};
@@ -47,6 +48,8 @@ pub(crate) enum Work {
     Export(SnapshotMeta),
     /// Replace the state with a snapshot received from the leader.
     Restore(Snapshot),
+    /// Save the contents of a new database to a file.
+    Preserve(Contents),
     /// The oldest retained snapshot now ends at this index.
     ReleaseReceipts(Index),
 }
@@ -100,6 +103,8 @@ pub(crate) struct ApplierShared {
     /// The index of the command being applied, or 0 between batches. Used to name the command after
     /// a panic.
     pub(crate) current_index: Arc<AtomicU64>,
+    /// The number of finished work items.
+    pub(crate) finished: Arc<AtomicU64>,
     /// Set if the applier has panicked.
     pub(crate) panicked: Arc<AtomicBool>,
 }
@@ -123,6 +128,16 @@ impl Drop for Channels {
 
 /// A [`Replica`] with the type of its state machine erased.
 pub(crate) trait AnyReplica: Send {
+    /// See [`Replica::identify`].
+    fn identify(&mut self, _: &dyn Disk) -> Result<Identity, ReplicaError> {
+        Ok(Identity::default())
+    }
+
+    /// See [`Replica::preserve`].
+    fn preserve(&mut self, _: &Arc<dyn Disk>, _: Contents) -> Result<(), ReplicaError> {
+        Ok(())
+    }
+
     /// See [`Replica::open`].
     fn open(
         &mut self,
@@ -136,6 +151,14 @@ pub(crate) trait AnyReplica: Send {
 }
 
 impl<S: StateMachine> AnyReplica for Replica<S> {
+    fn identify(&mut self, disk: &dyn Disk) -> Result<Identity, ReplicaError> {
+        Self::identify(self, disk)
+    }
+
+    fn preserve(&mut self, disk: &Arc<dyn Disk>, contents: Contents) -> Result<(), ReplicaError> {
+        Self::preserve(self, disk, contents)
+    }
+
     fn open(
         &mut self,
         home: Home,
@@ -230,6 +253,7 @@ impl<S: StateMachine> Applier<S> {
     fn may_block(&self, work: &Work) -> bool {
         match work {
             Work::Freeze(_) | Work::Copy(..) | Work::Export(_) | Work::Restore(_) => true,
+            Work::Preserve(_) => true,
             Work::ReleaseReceipts(_) => false,
             Work::Apply(batch) => {
                 let mut modes = batch.commands.iter().map(|command| &command.envelope.dedup);
@@ -294,6 +318,7 @@ impl<S: StateMachine> Applier<S> {
                 let _ = reply.send(Some(StateCopy { meta, encode: self.replica.copy_whole() }));
                 Ok(())
             }
+            Work::Preserve(contents) => self.replica.preserve(&self.replica.disk(), contents),
             Work::Restore(snapshot) => self.restore(&snapshot),
         };
         // A transaction is still open only after an error, or if the member is stopping.
@@ -302,6 +327,7 @@ impl<S: StateMachine> Applier<S> {
             self.channels.shared.stopping.store(true, Ordering::Relaxed);
             self.report(Report::Failed(error));
         }
+        self.channels.shared.finished.fetch_add(1, Ordering::Relaxed);
         let elapsed_ms = self.channels.clock.now().saturating_sub(start_time);
         if limit::is_reached("quick_work_ms_max", elapsed_ms, SLOW_MS) {
             Pace::Slow

@@ -9,6 +9,7 @@ mod error;
 pub(crate) mod frozen;
 #[doc(hidden)]
 pub mod harness;
+mod initial;
 #[cfg(test)]
 mod tests;
 

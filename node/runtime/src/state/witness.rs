@@ -7,6 +7,7 @@ use crate::state::replica::database::Home;
 use crate::state::replica::frozen::{EncodeFn, Encoded};
 use holm_raft_core::{EntryId, Index};
 use holm_wal::Snapshot;
+use std::sync::atomic::Ordering;
 use tokio::task::JoinHandle;
 
 /// The data of a witness's snapshot: only a format version, which no state machine can load.
@@ -25,6 +26,7 @@ impl AnyReplica for Stateless {
             while let Some(work) = channels.work.recv().await {
                 // Sending fails only if the driver has stopped.
                 let _ = channels.reports.send(acknowledge(work));
+                channels.shared.finished.fetch_add(1, Ordering::Relaxed);
             }
         })
     }
@@ -42,6 +44,8 @@ fn acknowledge(work: Work) -> Report {
         Work::Read(_) | Work::Watch(..) | Work::Copy(..) => {
             unreachable!("the handle of a witness refuses requests for data")
         }
-        Work::Export(_) | Work::ReleaseReceipts(_) => unreachable!("a witness has no database"),
+        Work::Export(_) | Work::Preserve(_) | Work::ReleaseReceipts(_) => {
+            unreachable!("a witness has no database")
+        }
     }
 }

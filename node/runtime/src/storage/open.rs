@@ -140,19 +140,13 @@ pub(crate) fn initial_system_state(
     Arc::new(system)
 }
 
-/// Opens the replica from the snapshot, if there is one. If the state is in a database, returns the
-/// last entry that the database contains.
-pub(crate) fn open_replica(
-    replica: &mut dyn AnyReplica,
-    home: Home,
-    snapshot: Option<&Snapshot>,
-) -> Result<Option<EntryId>, OpenError> {
-    replica.open(home, snapshot).map_err(|error| match error {
+pub(crate) fn replica_error(error: ReplicaError) -> OpenError {
+    match error {
         ReplicaError::Command { .. } | ReplicaError::Snapshot { .. } => {
             OpenError::Storage(error.to_string())
         }
         _ => OpenError::State(error.to_string()),
-    })
+    }
 }
 
 /// Whether the storage is empty, so that a new log may be created in it.
@@ -356,7 +350,8 @@ pub fn check_storage<S: StateMachine>(
     let configuration = raft.configuration();
     let system = initial_system_state(config, env, configuration);
     let home = storage.home(&config.cluster, &env.disk);
-    open_replica(&mut Replica::new(state, system), home, storage.snapshot.as_ref())?;
+    AnyReplica::open(&mut Replica::new(state, system), home, storage.snapshot.as_ref())
+        .map_err(replica_error)?;
     if configuration.contains(me) {
         // Only validate the members and their keys.
         configured_peers(config, configuration)?;

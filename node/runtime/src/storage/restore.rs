@@ -58,6 +58,9 @@ pub enum RestoreError {
     /// changed.
     #[error("the backup's log index is too close to 2^53; copy its data into a new cluster")]
     IndexesExhausted,
+    /// The state of an [import](crate::import) can't be saved. Nothing was changed.
+    #[error("the state can't be imported: {0}")]
+    State(String),
 }
 
 /// A description of a restored cluster.
@@ -94,7 +97,7 @@ pub async fn restore(
 ) -> Result<Restored, RestoreError> {
     // The new cluster starts from the backup's state, with no further entries to apply.
     let state = || Ok(EpochStart::new(Some((backup.header().meta(), backup.data())), Vec::new()));
-    restore_members(backup.header(), &state, source_cluster, members).await
+    restore_members(check_source(backup.header(), source_cluster)?, &state, members).await
 }
 
 /// Like [`restore`], but copies the backup from its file, so that it need not fit into memory. If
@@ -107,19 +110,24 @@ pub async fn restore_from(
     source_cluster: &str,
     members: &[(Config, Environment)],
 ) -> Result<Restored, RestoreError> {
-    restore_members(backup.header(), &|| backup.epoch_start(), source_cluster, members).await
+    let meta = check_source(backup.header(), source_cluster)?;
+    restore_members(meta, &|| backup.epoch_start(), members).await
 }
 
-async fn restore_members(
-    backup: &BackupHeader,
-    state: &(dyn Fn() -> io::Result<EpochStart> + Sync),
+fn check_source<'a>(
+    backup: &'a BackupHeader,
     source_cluster: &str,
-    members: &[(Config, Environment)],
-) -> Result<Restored, RestoreError> {
+) -> Result<&'a SnapshotMeta, RestoreError> {
     if backup.cluster() != source_cluster {
         let (found, expected) = (backup.cluster().to_owned(), source_cluster.to_owned());
         return Err(RestoreError::Cluster { found, expected });
     }
+    Ok(backup.meta())
+}
+
+/// Checks that the members can form a cluster and have empty storage. Returns the first one's
+/// configuration.
+pub(super) fn check_storages(members: &[(Config, Environment)]) -> Result<&Config, RestoreError> {
     let first = check_members(members)?;
     for (config, env) in members {
         let storage_error = |error| RestoreError::Storage { node: config.node, error };
@@ -127,12 +135,21 @@ async fn restore_members(
             return Err(RestoreError::NotEmpty { node: config.node });
         }
     }
+    Ok(first)
+}
+
+pub(super) async fn restore_members(
+    backup: &SnapshotMeta,
+    state: &(dyn Fn() -> io::Result<EpochStart> + Sync),
+    members: &[(Config, Environment)],
+) -> Result<Restored, RestoreError> {
+    let first = check_storages(members)?;
     // The first member's entropy and clock determine two values for all members: the new epoch, a
     // number that distinguishes this cluster from the old one, and the entry at which the log
     // continues.
     let (_, Environment { clock, entropy, .. }) = &members[0];
-    let epoch = next_epoch(epoch_of(&backup.meta().configuration), entropy.draw());
-    let last = first_entry_of_epoch(backup.meta().last.term, backup.index(), clock.wall_time());
+    let epoch = next_epoch(epoch_of(&backup.configuration), entropy.draw());
+    let last = first_entry_of_epoch(backup.last.term, backup.last.index, clock.wall_time());
     let last = last.ok_or(RestoreError::IndexesExhausted)?;
     let new_member = |(config, env): &(Config, Environment)| {
         let id = MemberId::new(NodeId(config.node), Incarnation(env.entropy.draw()));
@@ -143,7 +160,7 @@ async fn restore_members(
     let configuration = mark_witness(Configuration::new(members.iter().map(new_member)));
     let mut meta = SnapshotMeta {
         last,
-        time: backup.meta().time,
+        time: backup.time,
         configuration: configuration.clone(),
         configuration_index: last.index,
     };

@@ -17,8 +17,8 @@ const FILE_BYTES_MIN: u64 = if cfg!(madsim) { 256 } else { 1 << 20 };
 const SYNC_STEP_BYTES: u64 = 4 << 20;
 
 /// A writer whose bytes end up in mapped files.
-pub struct Spool<'a> {
-    disk: &'a dyn Disk,
+pub struct Spool {
+    disk: Arc<dyn Disk>,
     name: String,
     parts: Vec<Bytes>,
     /// The file that is being filled, and the number of bytes in it.
@@ -26,9 +26,9 @@ pub struct Spool<'a> {
     length: u64,
 }
 
-impl<'a> Spool<'a> {
+impl Spool {
     /// Creates an empty spool. `number` must differ between the spools of a disk.
-    pub fn new(disk: &'a dyn Disk, number: u64) -> Self {
+    pub fn new(disk: Arc<dyn Disk>, number: u64) -> Self {
         let name = format!("{NAME_PREFIX}{number:016x}.tmp");
         Self { disk, name, parts: Vec::new(), current: None, length: 0 }
     }
@@ -39,6 +39,18 @@ impl<'a> Spool<'a> {
         Ok(std::mem::take(&mut self.parts))
     }
 
+    /// Durably stores the written bytes as the file `name`, unless there are none.
+    pub fn persist(mut self, name: &str) -> io::Result<()> {
+        self.seal()?;
+        if self.length > 0 {
+            let file = self.disk.create_to_fill(&self.name, self.length)?;
+            file.write(0, &self.parts.iter().map(|part| &part[..]).collect::<Vec<_>>())?;
+            file.sync()?;
+            self.disk.rename(&self.name, name)?;
+        }
+        self.disk.sync_directory()
+    }
+
     fn seal(&mut self) -> io::Result<()> {
         let Some((file, used)) = &self.current else { return Ok(()) };
         self.parts.push(file.read(0, usize::try_from(*used).map_err(io::Error::other)?)?);
@@ -47,7 +59,7 @@ impl<'a> Spool<'a> {
     }
 }
 
-impl Write for Spool<'_> {
+impl Write for Spool {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (file, used) = match &mut self.current {
             Some(current) => current,
@@ -75,7 +87,7 @@ impl Write for Spool<'_> {
     }
 }
 
-impl Drop for Spool<'_> {
+impl Drop for Spool {
     fn drop(&mut self) {
         if self.current.take().is_some() {
             // A file that remains is removed at the next start.
@@ -84,7 +96,8 @@ impl Drop for Spool<'_> {
     }
 }
 
-/// Returns whether a file belongs to a spool. At startup, such a file is left over from a crash.
-pub fn is_spool(name: &str) -> bool {
-    name.starts_with(NAME_PREFIX)
+/// Removes the files that a crash has left over. No spool may be open.
+pub fn remove_leftovers(disk: &dyn Disk) -> io::Result<()> {
+    let names = disk.list()?;
+    names.iter().filter(|name| name.starts_with(NAME_PREFIX)).try_for_each(|name| disk.remove(name))
 }

@@ -20,7 +20,7 @@ use bytes::{Buf, Bytes};
 use holm_raft_core::{EntryId, Index, LogTime, Term, bug};
 use holm_state::compression::Compressor;
 use holm_state::durable::receipts::{Ledger, Owner};
-use holm_state::durable::spool::{Spool, is_spool};
+use holm_state::durable::spool::{Spool, remove_leftovers};
 use holm_state::durable::{AnyView, Database, ViewUse};
 use holm_state::machine::{StateMachine, StateResult};
 use holm_state::{codec, compression};
@@ -32,7 +32,7 @@ pub(super) const VERSION: u8 = 5;
 const HEADER_BYTES: usize = 17;
 /// The file that exists in the member's storage while the database loads an image. After a crash,
 /// the file shows that the database's contents mean nothing.
-const LOADING_MARKER: &str = "database-loading";
+pub(super) const LOADING_MARKER: &str = "database-loading";
 
 /// What a replica knows about its database.
 pub(super) struct DatabaseState {
@@ -72,7 +72,7 @@ impl<S: StateMachine> Replica<S> {
             (None, Some(_)) => {}
         }
         if self.database.as_ref().is_some_and(|state| state.is_loading) {
-            return Err(ReplicaError::unusable_database(INTERRUPTED_LOAD));
+            return Err(ReplicaError::Lost(INTERRUPTED_LOAD.into()));
         }
         Ok(self.database.as_ref().map(|state| state.ledger.stored))
     }
@@ -81,9 +81,7 @@ impl<S: StateMachine> Replica<S> {
     fn read_receipts(&mut self, Home { owner, disk }: Home) -> Result<(), ReplicaError> {
         let Some(database) = self.state.holm_database() else { return Ok(()) };
         let names = disk.list().map_err(storage_error)?;
-        for name in names.iter().filter(|name| is_spool(name)) {
-            disk.remove(name).map_err(storage_error)?;
-        }
+        remove_leftovers(&*disk).map_err(storage_error)?;
         let mut ledger = Ledger::new(owner);
         let mut is_loading = names.iter().any(|name| name == LOADING_MARKER);
         bug!(InterruptedLoadIgnored => is_loading = false);
@@ -106,6 +104,11 @@ impl<S: StateMachine> Replica<S> {
         self.database.as_ref().is_some_and(|state| index <= state.ledger.stored.index)
     }
 
+    /// Returns the storage of a replica whose state is in a database.
+    pub(crate) fn disk(&self) -> Arc<dyn Disk> {
+        Arc::clone(&self.database.as_ref().expect("the state is in a database").disk)
+    }
+
     pub(super) fn stored_version(&self) -> u32 {
         self.database.as_ref().map_or(0, |state| state.ledger.version)
     }
@@ -121,9 +124,9 @@ impl<S: StateMachine> Replica<S> {
             return Ok(());
         };
         let reply = state.ledger.take_reply(index).ok_or_else(|| {
-            ReplicaError::unusable_database(&format!(
+            ReplicaError::Mismatch(format!(
                 "the database contains entry {index}, but not its receipt (`commit` must keep one \
-                 receipt for each key)"
+                 receipt for each key); move the database aside, and restart"
             ))
         })?;
         self.store_reply(dedup, now, index, reply.into());
@@ -215,15 +218,15 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Takes a view of the database, and returns the encoder of a full snapshot.
-    pub(super) fn export(&mut self) -> EncodeFn {
+    pub(super) fn export(&mut self, disk: &Arc<dyn Disk>) -> EncodeFn {
         let (own, shared) = (self.own_state(), Arc::clone(&self.system));
-        let (database, state) = self.database_parts();
+        let database = self.state.holm_database().expect("the state is in a database");
         // An encoder that never runs must not keep the storage open.
-        let (view, disk) = (database.0.view(), Arc::downgrade(&state.disk));
+        let (view, disk) = (database.0.view(), Arc::downgrade(disk));
         Box::new(move |_, control| {
             let parts = shared.views.run(control, || {
                 let disk = disk.upgrade().ok_or("the member has stopped")?;
-                let spool = Spool::new(&*disk, shared.views.next_number());
+                let spool = Spool::new(disk, shared.views.next_number());
                 let image = view.and_then(|view| spool_image(view, spool, control));
                 let image = image.map_err(|error| error.to_string())?;
                 Ok([vec![encode_checkpoint(&own)?], image].concat())
@@ -253,10 +256,10 @@ impl<S: StateMachine> Replica<S> {
                 self.load(image, u64::from_le_bytes(*length), index, own.system.version)?;
             }
             None if state.is_loading => {
-                return Err(ReplicaError::unusable_database(INTERRUPTED_LOAD));
+                return Err(ReplicaError::Lost(INTERRUPTED_LOAD.into()));
             }
             None => {
-                return Err(ReplicaError::unusable_database(&format!(
+                return Err(ReplicaError::Lost(format!(
                     "the database ends at entry {stored}, although it was synced at entry {index}: \
                      it was deleted or reverted, or its `sync` is not durable"
                 )));
@@ -317,7 +320,7 @@ impl<S: StateMachine> Replica<S> {
 
 const INTERRUPTED_LOAD: &str = "a crash interrupted the loading of a snapshot that is now corrupt";
 
-fn storage_error(error: io::Error) -> ReplicaError {
+pub(super) fn storage_error(error: io::Error) -> ReplicaError {
     ReplicaError::Mismatch(format!("the storage failed ({error}); check the disk, then restart"))
 }
 
@@ -333,7 +336,7 @@ fn encode_checkpoint(own: &OwnState) -> Result<Bytes, String> {
 }
 
 /// Saves the view into the spool, and returns the compressed image followed by its plain length.
-fn spool_image(view: AnyView, spool: Spool<'_>, control: &JobControl) -> StateResult<Vec<Bytes>> {
+fn spool_image(view: AnyView, spool: Spool, control: &JobControl) -> StateResult<Vec<Bytes>> {
     let mut compressor = Compressor::new(spool)?;
     view(ViewUse::Save(&mut Cancellable(&mut compressor, control)))?;
     let length = compressor.written();

@@ -35,6 +35,9 @@ pub(crate) enum ReplicaError {
          an older build can't start: check the database, or run a corrected build"
     )]
     Upgrade { version: u32, reason: String },
+    /// The database lacks data that the storage can't provide. Another member can.
+    #[error("{0}; put the database back, or restore a backup")]
+    Lost(String),
     /// The database and the member's storage do not belong together.
     #[error("{0}")]
     Mismatch(String),
@@ -67,6 +70,7 @@ impl From<ReplicaError> for Stop {
             ReplicaError::TooOld { .. } => Self::Refused(message),
             ReplicaError::Database { .. }
             | ReplicaError::Upgrade { .. }
+            | ReplicaError::Lost(_)
             | ReplicaError::Mismatch(_) => Self::Disk(message),
             _ => Self::Fault(message),
         }

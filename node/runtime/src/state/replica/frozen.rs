@@ -154,7 +154,7 @@ impl<S: StateMachine> Replica<S> {
     /// Returns the encoder of a snapshot with the whole state, for a backup or for a follower.
     pub(crate) fn copy_whole(&mut self) -> EncodeFn {
         if self.is_durable() {
-            return self.export();
+            return self.export(&self.disk());
         }
         let mut frozen = self.freeze();
         bug!(BackupWithoutRetries => frozen.own.retries.keys = Default::default());

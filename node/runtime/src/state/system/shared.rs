@@ -5,6 +5,7 @@ use super::{Command, Reply, State};
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
+use crate::cluster::problem::StateProblem;
 use crate::config::environment::{Clock, Entropy};
 use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
@@ -58,6 +59,9 @@ pub struct SharedState {
     pub(crate) eviction_lock: tokio::sync::Mutex<u64>,
     /// The work on views of the state that runs beside the applier.
     pub(crate) views: Views,
+    problem: Mutex<Option<StateProblem>>,
+    /// The time since the applier was last seen idle, in milliseconds.
+    pub(crate) applier_busy_ms: AtomicU64,
     /// The URL of this member's web page, if the member serves one.
     page_url: OnceLock<String>,
 }
@@ -105,6 +109,8 @@ impl SharedState {
             snapshot_lock: tokio::sync::Mutex::default(),
             eviction_lock: tokio::sync::Mutex::default(),
             views: Views::default(),
+            problem: Mutex::default(),
+            applier_busy_ms: AtomicU64::new(0),
             page_url: OnceLock::new(),
         }
     }
@@ -202,6 +208,10 @@ impl SharedState {
     /// Returns the cluster's name.
     pub(crate) fn name(&self) -> &str {
         &self.name
+    }
+
+    pub(crate) fn problem(&self) -> MutexGuard<'_, Option<StateProblem>> {
+        self.problem.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks and returns the retry cache.

@@ -1,0 +1,101 @@
+//! What members compare before they share a log: their state machines, and the contents of their
+//! databases before the first entry. The fields are sent and stored in this order.
+
+use holm_state::machine::STORE_NAME;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    pub(crate) machine: MachineName,
+    /// The contents of a new database, to which the log applies. `None` if they are unknown.
+    pub(crate) initial: Option<Contents>,
+    /// Whether the member has applied the cluster's log with this state machine.
+    pub(crate) is_established: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MachineName {
+    pub(crate) name: String,
+    pub(crate) is_database: bool,
+}
+
+impl MachineName {
+    pub(crate) fn matches(&self, other: &Self) -> bool {
+        let names = [&*self.name, &*other.name];
+        let has_wildcard = names.contains(&"") && !names.contains(&STORE_NAME);
+        self.is_database == other.is_database && (self.name == other.name || has_wildcard)
+    }
+}
+
+impl fmt::Display for MachineName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = if self.is_database { "in a database" } else { "in memory" };
+        match &*self.name {
+            STORE_NAME if !self.is_database => write!(f, "the key-value store {STORE_NAME:?}"),
+            "" => write!(f, "an unnamed state machine {place}"),
+            name => write!(f, "the state machine {name:?} {place}"),
+        }
+    }
+}
+
+/// A summary of a database that has no receipts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Contents {
+    pub(crate) hash: u64,
+    /// Grows with the number of hashed values, and is 0 if there are none.
+    pub(crate) size: u64,
+    /// The `STATE_VERSION` of the build, on which the schema and the hash may depend.
+    pub(crate) version: u32,
+}
+
+/// How a new database relates to the cluster's initial state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Comparison {
+    Same,
+    /// The database lacks data that the cluster started with.
+    Smaller,
+    /// The database has data that the cluster never had.
+    Unexplained,
+    Unknown,
+}
+
+impl Contents {
+    pub(crate) fn compare(self, initial: Option<Self>) -> Comparison {
+        match initial {
+            Some(initial) if initial.hash == self.hash => Comparison::Same,
+            Some(initial) if initial.version != self.version => Comparison::Unknown,
+            Some(initial) if self.size < initial.size => Comparison::Smaller,
+            Some(_) => Comparison::Unexplained,
+            None if self.size == 0 => Comparison::Same,
+            None => Comparison::Unknown,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_name_matches_all_but_the_store() {
+        let named = |name: &str| MachineName { name: name.into(), is_database: false };
+        let matches = |name| ["", "a", STORE_NAME].map(|other| named(name).matches(&named(other)));
+        assert_eq!(matches(""), [true, true, false]);
+        assert_eq!(matches("b"), [true, false, false]);
+        assert_eq!(matches(STORE_NAME), [false, false, true]);
+        assert!(!named("a").matches(&MachineName { is_database: true, ..named("a") }));
+    }
+
+    /// A change of the hash would make members refuse new databases after an upgrade.
+    #[test]
+    fn encoding_and_hash_are_stable() {
+        let mut hasher = crate::StateHasher::new(Default::default());
+        hasher.add(&("table", 7_u64, vec![1_u8, 2])).unwrap();
+        let ((hash, size), name) = (hasher.summary(), "a".into());
+        let (machine, initial) =
+            (MachineName { name, is_database: true }, Some(Contents { hash, size, version: 3 }));
+        let encoded = postcard::to_stdvec(&Identity { machine, initial, is_established: true });
+        assert_eq!(encoded.unwrap(), [0]);
+    }
+}

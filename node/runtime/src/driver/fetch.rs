@@ -1,0 +1,209 @@
+//! Fetches a full snapshot for a member that has lost its database, but has its log.
+//!
+//! The transfer runs outside the Raft protocol, so the member keeps acknowledging entries and can
+//! even lead. Any member with a database can be the source.
+
+use super::context::{Context, DiskEvent};
+use super::export::{Export, FETCH_PAUSE_MS_MAX, checksum};
+use super::requests::DriverRequest;
+use crate::cluster::control::{Call, CallError, FetchRequest};
+use crate::cluster::status::Status;
+use crate::config::blocking::run_blocking;
+use crate::config::environment::Environment;
+use crate::state::system::SharedState;
+use bytes::Bytes;
+use holm_raft_core::{EntryId, Index, NodeId, SnapshotId, Term};
+use holm_state::durable::spool::Spool;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The size of a chunk, in bytes. It fits every member's limit for control messages.
+const CHUNK_BYTES_MAX: u64 = 32 << 10;
+/// The maximum number of chunks in flight.
+const WINDOW_CHUNKS_MAX: u64 = 64;
+/// Chunks share a queue with log entries, so the window shrinks if it takes longer than this.
+const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT_MS: u64 = 10_000;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The pause after a failure of the local disk.
+const DISK_PAUSE: Duration = Duration::from_secs(10);
+
+/// Encodes the response to a `FetchRequest`.
+pub(super) fn encode_chunk(export: &Export, request: FetchRequest) -> Bytes {
+    let SnapshotId { last, length, checksum } = export.id;
+    let header = postcard::to_stdvec(&(last.term.0, last.index.0, length, checksum));
+    let data = export.chunk(request.offset, request.bytes.min(CHUNK_BYTES_MAX)).data;
+    [&header.expect("integers are always serializable"), &data[..]].concat().into()
+}
+
+fn decode_chunk(response: &[u8]) -> Option<(SnapshotId, &[u8])> {
+    let ((term, index, length, checksum), data) = postcard::take_from_bytes(response).ok()?;
+    Some((SnapshotId { last: EntryId::new(Term(term), Index(index)), length, checksum }, data))
+}
+
+/// Starts and stops the task that fetches the snapshot.
+#[derive(Default)]
+pub(super) struct Fetcher {
+    /// The driver's own inbox, through which the task calls other members.
+    pub(super) requests: Option<mpsc::WeakSender<DriverRequest>>,
+    /// Dropping the sender ends the task after its current write.
+    running: Option<oneshot::Sender<()>>,
+    task: Option<JoinHandle<()>>,
+}
+
+impl Fetcher {
+    /// Starts the task, unless it has run before. It reports a snapshot that reaches `index_min`.
+    pub(super) fn start(&mut self, cx: &Context, status: watch::Receiver<Status>, index_min: u64) {
+        let Some(requests) = self.requests.take() else { return };
+        let (running, cancelled) = oneshot::channel();
+        let fetch = Fetch {
+            chunk_bytes: cx.config.snapshot_chunk_bytes.min(CHUNK_BYTES_MAX),
+            bytes_per_second: cx.config.snapshot_bytes_per_second.unwrap_or(u64::MAX),
+            env: cx.env.clone(),
+            system: Arc::clone(&cx.system),
+            requests,
+            index_min,
+            cancelled: Some(cancelled),
+        };
+        self.task = Some(tokio::task::spawn(fetch.run(status, cx.disk_events.clone())));
+        self.running = Some(running);
+    }
+
+    pub(super) fn cancel(&mut self) {
+        self.running = None;
+    }
+
+    /// Waits until the task no longer holds the storage open.
+    pub(super) async fn stop(mut self) {
+        self.cancel();
+        if let Some(task) = self.task {
+            // The panic hook has already reported any panic.
+            let _ = task.await;
+        }
+    }
+}
+
+struct Fetch {
+    chunk_bytes: u64,
+    bytes_per_second: u64,
+    env: Environment,
+    system: Arc<SharedState>,
+    requests: mpsc::WeakSender<DriverRequest>,
+    index_min: u64,
+    /// `None` once the task is cancelled.
+    cancelled: Option<oneshot::Receiver<()>>,
+}
+
+impl Fetch {
+    /// Tries the members in turn, beginning with the leader.
+    async fn run(
+        mut self,
+        status: watch::Receiver<Status>,
+        events: mpsc::UnboundedSender<DiskEvent>,
+    ) {
+        while self.wait(sleep(RETRY_PAUSE)).await.is_some() {
+            let Status { node, leader, mut members, .. } = status.borrow().clone();
+            members.sort_by_key(|member| Some(member.node) != leader);
+            for source in members.iter().map(|it| NodeId(it.node)).filter(|it| it.0 != node) {
+                match self.download(source).await {
+                    // Sending fails only if the driver has stopped.
+                    Some(Ok(event)) => return drop(events.send(event)),
+                    Some(Err(error)) => {
+                        tracing::warn!(node, "the copy of the database can't be stored: {error}");
+                        self.wait(sleep(DISK_PAUSE)).await;
+                    }
+                    None => {}
+                }
+            }
+        }
+    }
+
+    /// Downloads the snapshot into temporary files. Returns `None` if `source` fails to provide it.
+    async fn download(&mut self, source: NodeId) -> Option<io::Result<DiskEvent>> {
+        let id = loop {
+            match self.wait(self.request(source, 0, 0)).await? {
+                Ok(Err(CallError::Busy)) => self.wait(sleep(RETRY_PAUSE)).await?,
+                response => break decode_chunk(&response.ok()?.ok()?)?.0,
+            }
+        };
+        let mut spool = Spool::new(Arc::clone(&self.env.disk), self.system.views.next_number());
+        let (mut offset, mut window, mut received_at) = (0, 1, Instant::now());
+        while offset < id.length {
+            let started_at = Instant::now();
+            let data = self.read_window(source, id, offset, window).await?;
+            let bytes = data.len() as u64;
+            let is_quick = bytes > 0 && started_at.elapsed() < WINDOW_TIME_MAX;
+            window = if is_quick { window * 2 } else { window / 2 }.clamp(1, WINDOW_CHUNKS_MAX);
+            let mut pause = Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second);
+            if bytes > 0 {
+                (offset, received_at) = (offset + bytes, Instant::now());
+            } else if received_at.elapsed() < Duration::from_millis(FETCH_PAUSE_MS_MAX) {
+                pause = RETRY_PAUSE;
+            } else {
+                return None;
+            }
+            window = window.min(self.bytes_per_second / CHUNK_BYTES_MAX);
+            spool = match run_blocking(move || spool.write_all(&data).map(|()| spool)).await {
+                Ok(spool) => spool,
+                Err(error) => return Some(Err(error)),
+            };
+            self.wait(sleep_until(started_at + pause)).await?;
+        }
+        let verify = move |parts: Vec<Bytes>| {
+            (checksum(&parts) == id.checksum).then_some(DiskEvent::Fetched(id.last, parts))
+        };
+        run_blocking(move || spool.finish().map(verify).transpose()).await
+    }
+
+    /// Requests `window` chunks at once, and returns the bytes before the first lost one. Returns
+    /// `None` if `source` no longer has the snapshot `id`.
+    async fn read_window(
+        &mut self,
+        source: NodeId,
+        id: SnapshotId,
+        offset: u64,
+        window: u64,
+    ) -> Option<Vec<u8>> {
+        let bytes = self.chunk_bytes;
+        let offsets = (0..window).map(|chunk| offset + chunk * bytes).filter(|it| *it < id.length);
+        let calls: Vec<_> = offsets.map(|offset| self.request(source, offset, bytes)).collect();
+        let mut data = Vec::new();
+        for call in calls {
+            match self.wait(call).await? {
+                Ok(Ok(chunk)) => data.extend(decode_chunk(&chunk).filter(|it| it.0 == id)?.1),
+                Ok(Err(CallError::Unserved)) => return None,
+                _ => break,
+            }
+        }
+        Some(data)
+    }
+
+    /// Sends a call. The returned channel is closed if the driver's inbox is full.
+    fn request(
+        &self,
+        to: NodeId,
+        offset: u64,
+        bytes: u64,
+    ) -> oneshot::Receiver<Result<Bytes, CallError>> {
+        let (reply, response) = oneshot::channel();
+        let call = Call::Fetch(FetchRequest { index_min: self.index_min, offset, bytes });
+        let deadline = self.env.clock.now() + CALL_TIMEOUT_MS;
+        if let Some(requests) = self.requests.upgrade().filter(|_| self.cancelled.is_some()) {
+            let _ = requests.try_send(DriverRequest::Call { to, call, deadline, reply });
+        }
+        response
+    }
+
+    /// Runs `future`, unless the task is cancelled first.
+    async fn wait<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            _ = self.cancelled.as_mut()? => self.cancelled.take().and(None),
+            output = future => Some(output),
+        }
+    }
+}

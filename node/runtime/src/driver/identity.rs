@@ -1,0 +1,176 @@
+//! Keeps other state machines out of the log, and checks a new database before its first entry.
+//!
+//! A member is *established* once it has applied the cluster's log, and then records its identity.
+//! Until then it accepts Raft messages only from peers whose identity it has compared with its own.
+//! A program that was started by mistake therefore gets no votes, and finds no leader to write to.
+
+use super::applier::{ApplierHandle, Hold};
+use super::context::Context;
+use super::file_writer::FileWriter;
+use super::formation::Formation;
+use crate::cluster::identity::{Comparison, Contents, Identity};
+use crate::config::stop::Stop;
+use crate::state::applier::AnyReplica;
+use crate::state::replica::ReplicaError;
+use crate::storage::identity::{FILE, save};
+use bytes::Bytes;
+use holm_raft_core::{Index, MemberId, NodeId};
+use holm_wal::{Disk, Snapshot};
+use std::sync::Arc;
+
+const UNEXPLAINED: &str = "the database has data that the cluster's log does not explain, and is \
+    unchanged; to replicate it, import it into a new cluster (`holm::backup::import`), and \
+    otherwise move it aside, or use `NodeBuilder::replace_unknown_database`";
+
+/// What happens to a new database with data that the cluster never had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnknownDatabase {
+    Refuse,
+    Replace,
+}
+
+pub(super) struct IdentityCheck {
+    pub(super) own: Identity,
+    /// The contents of a new database, until they are compared with the cluster's initial state.
+    unchecked: Option<Contents>,
+    policy: UnknownDatabase,
+    writer: FileWriter,
+}
+
+impl IdentityCheck {
+    /// Compares a replica that is not open yet with the identity that its storage has recorded.
+    pub(super) fn open(
+        replica: &mut dyn AnyReplica,
+        disk: &Arc<dyn Disk>,
+        (recorded, snapshot): (Option<Identity>, Option<&Snapshot>),
+        policy: UnknownDatabase,
+    ) -> Result<(Self, Option<Hold>), ReplicaError> {
+        let (mut own, mut writer) = (replica.identify(&**disk)?, FileWriter::default());
+        let (contents, initial) = (own.initial, recorded.as_ref().and_then(|it| it.initial));
+        if let Some(Identity { machine, .. }) = recorded {
+            if !machine.matches(&own.machine) {
+                return Err(ReplicaError::Mismatch(format!(
+                    "this storage belongs to {machine}, but the program runs {}; start the \
+                     cluster's own program, or delete the file `{FILE}` if the two are compatible",
+                    own.machine
+                )));
+            } else if machine != own.machine {
+                writer.request();
+            }
+            (own.initial, own.is_established) = (initial, true);
+        }
+        let mut check = Self { own, unchecked: None, policy, writer };
+        let Some(contents) = contents else { return Ok((check, None)) };
+        if !check.own.is_established && snapshot.is_none() {
+            check.unchecked = Some(contents);
+            return Ok((check, Some(Hold::Unchecked)));
+        }
+        let comparison = contents.compare(initial);
+        let hold = check.hold_for(comparison).map_err(ReplicaError::Mismatch)?;
+        if comparison != Comparison::Same {
+            replica.preserve(disk, contents)?;
+        }
+        // With a snapshot, the replica finds out by itself whether it can replace the database.
+        Ok((check, hold.filter(|_| snapshot.is_none())))
+    }
+
+    fn hold_for(&self, comparison: Comparison) -> Result<Option<Hold>, String> {
+        match (comparison, self.policy) {
+            (Comparison::Same | Comparison::Unknown, _) => Ok(None),
+            (Comparison::Unexplained, UnknownDatabase::Refuse) => Err(UNEXPLAINED.into()),
+            (Comparison::Unexplained | Comparison::Smaller, _) => Ok(Some(Hold::Lost)),
+        }
+    }
+
+    /// Completes the response to a query for the capabilities. A witness has no identity.
+    pub(super) fn append_to(&self, cx: &Context, response: &[u8]) -> Bytes {
+        let identity = Some(&self.own).filter(|_| !cx.is_witness);
+        postcard::to_extend(&identity, response.to_vec()).expect("it is serializable").into()
+    }
+
+    /// Whether the core may see a message from `peer`, which retransmits what is dropped.
+    pub(super) fn admits(&self, cx: &Context, peer: MemberId) -> bool {
+        let is_checked = self.own.is_established
+            || cx.capabilities.of(peer.node).is_some()
+            || cx.is_witness
+            || cx.raft.configuration().is_witness(peer);
+        is_checked && cx.capabilities.other_state_machine(peer.node).is_none()
+    }
+
+    /// Whether `peer` would start a new cluster with the same data as this member.
+    pub(super) fn may_form_with(&self, cx: &Context, peer: NodeId) -> bool {
+        let Some(contents) = self.unchecked.filter(|_| cx.raft.configuration().is_empty()) else {
+            return true;
+        };
+        let initial = cx.capabilities.identity(peer).and_then(|identity| identity.initial);
+        cx.capabilities.of(peer).is_some()
+            && matches!(contents.compare(initial), Comparison::Same | Comparison::Unknown)
+    }
+
+    /// Compares a new database with the leader's initial state. Returns `true` when that is done.
+    pub(super) fn check_new_database(
+        &mut self,
+        cx: &Context,
+        formation: &Formation,
+        applier: &mut ApplierHandle,
+    ) -> Result<bool, Stop> {
+        let Some(contents) = self.unchecked else { return Ok(false) };
+        let peers = || cx.capabilities.identities().map(|(_, it)| it);
+        let peers = || peers().filter(|it| it.machine.matches(&self.own.machine));
+        let lacks_data = |it: &Identity| contents.compare(it.initial) == Comparison::Unexplained;
+        if formation.is_forming() && peers().any(lacks_data) {
+            return Err(Stop::Refused(UNEXPLAINED.into()));
+        }
+        let reference = match cx.raft.leader() {
+            // The first leader of a new cluster defines the initial state.
+            _ if cx.is_leader() => peers().find(|it| it.is_established).or(Some(&self.own)),
+            Some(leader) if cx.capabilities.of(leader.node).is_some() => {
+                cx.capabilities.identity(leader.node)
+            }
+            _ => return Ok(false),
+        };
+        let Identity { initial, is_established, .. } = reference.cloned().unwrap_or_default();
+        let comparison = contents.compare(initial);
+        applier.set_hold(match comparison {
+            Comparison::Unknown if is_established => Some(Hold::Lost),
+            _ => self.hold_for(comparison).map_err(Stop::Refused)?,
+        });
+        if comparison != Comparison::Same {
+            applier.preserve(contents);
+        }
+        (self.own.initial, self.unchecked) = (initial, None);
+        Ok(true)
+    }
+
+    /// Keeps a copy of a database that the leader's snapshot replaces before it could be compared.
+    pub(super) fn before_install(&mut self, applier: &ApplierHandle) {
+        self.unchecked.take().into_iter().for_each(|contents| applier.preserve(contents));
+    }
+
+    /// Records the identity once the member is established, or stops a member of another program.
+    /// Called on each tick.
+    pub(super) fn advance(&mut self, cx: &Context, applier: &ApplierHandle) -> Result<(), Stop> {
+        if !self.own.is_established && !cx.is_witness {
+            let (own, mut peers) = (&self.own.machine, cx.capabilities.identities());
+            if let Some((node, peer)) =
+                peers.find(|(_, it)| it.is_established && !it.machine.matches(own))
+            {
+                return Err(Stop::Refused(format!(
+                    "the cluster runs {}, according to member {node}, but this program runs {own}; \
+                     start the cluster's own program",
+                    peer.machine
+                )));
+            }
+            // The entry at index 1 needs no leader.
+            if cx.raft.leader().is_some() && applier.applied() >= applier.read_floor().max(Index(2))
+            {
+                self.own.is_established = true;
+                self.writer.request();
+            }
+        }
+        self.writer.advance(cx, FILE, || {
+            let (disk, me, own) = (Arc::clone(&cx.env.disk), cx.me, self.own.clone());
+            Box::new(move || save(&*disk, me, &own))
+        })
+    }
+}

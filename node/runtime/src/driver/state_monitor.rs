@@ -1,0 +1,89 @@
+//! Detects and publishes the problems of the state machine, and moves leadership away from a member
+//! that has one.
+
+use super::applier::ApplierHandle;
+use super::context::Context;
+use crate::cluster::problem::StateProblem;
+use crate::config::time::millis;
+use holm_raft_core::{Event, NodeId};
+use std::sync::atomic::Ordering;
+
+/// The time without progress after which the state machine is stalled, in milliseconds.
+const STALL_MS: u64 = 5_000;
+/// The time between a problem and the transfer of leadership, in election timeouts. A slow command
+/// stalls all members, and their announcements must arrive first.
+const TRANSFER_DELAY_TIMEOUTS: u64 = 3;
+/// The pause after a transfer, in election timeouts. Proposals wait during each attempt.
+const TRANSFER_PAUSE_TIMEOUTS: u64 = 10;
+
+/// All times are in ticks, so that a pause of the whole process does not count.
+#[derive(Default)]
+pub(super) struct StateMonitor {
+    progress: (u64, u64),
+    progressed_at: u64,
+    idle_at: u64,
+    transfer_at: u64,
+}
+
+impl StateMonitor {
+    /// Called on each tick. `save_error` is the reason why the database can't be saved.
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Context,
+        applier: &ApplierHandle,
+        save_error: Option<&str>,
+    ) {
+        let problem = self.detect(cx, applier);
+        let problem = problem.or(save_error.map(|it| StateProblem::CannotSave(it.into())));
+        let (node, timeout) = (cx.config.node, u64::from(cx.raft.effective_election_ticks()));
+        if problem != cx.problem {
+            match &problem {
+                None => tracing::info!(node, "the state machine has no problem any more"),
+                Some(StateProblem::Loading) => {}
+                Some(problem) => tracing::warn!(node, "{problem}"),
+            }
+            self.transfer_at = cx.ticks + TRANSFER_DELAY_TIMEOUTS * timeout;
+            cx.system.problem().clone_from(&problem);
+            cx.problem = problem;
+        }
+        if cx.problem.is_some()
+            && cx.is_leader()
+            && cx.ticks >= self.transfer_at
+            && let Some(to) = healthy_successor(cx)
+        {
+            tracing::info!(node, "transferring leadership to member {to}, which is healthy");
+            self.transfer_at = cx.ticks + TRANSFER_PAUSE_TIMEOUTS * timeout;
+            cx.raft.handle(Event::Transfer { to });
+        }
+    }
+
+    fn detect(&mut self, cx: &Context, applier: &ApplierHandle) -> Option<StateProblem> {
+        match applier.progress() {
+            None => (self.idle_at, self.progressed_at) = (cx.ticks, cx.ticks),
+            Some(progress) if progress == self.progress => {}
+            Some(progress) => (self.progress, self.progressed_at) = (progress, cx.ticks),
+        }
+        let elapsed_ms = |since: u64| (cx.ticks - since) * millis(cx.config.tick);
+        cx.system.applier_busy_ms.store(elapsed_ms(self.idle_at), Ordering::Relaxed);
+        let is_stalled = elapsed_ms(self.progressed_at) >= STALL_MS;
+        if applier.is_database_lost() {
+            Some(StateProblem::DatabaseLost)
+        } else if applier.is_loading() && (is_stalled || cx.problem.is_some()) {
+            Some(StateProblem::Loading)
+        } else {
+            is_stalled.then_some(StateProblem::Stalled)
+        }
+    }
+}
+
+/// Returns the voter with the longest log among those that could lead. The oldest builds announce
+/// nothing, and count as healthy.
+fn healthy_successor(cx: &Context) -> Option<NodeId> {
+    let (followers, connected) = (cx.raft.status().followers, cx.connected_nodes());
+    let candidates = cx.raft.configuration().data_voters().filter(|node| {
+        connected.contains(node)
+            && cx.raft.announcement_of(*node).is_none_or(|it| it.can_lead)
+            && !cx.raft.installing().any(|other| other == *node)
+    });
+    candidates.max_by_key(|node| followers.get(node).map(|progress| progress.matched))
+}

@@ -1,0 +1,95 @@
+//! The state before the first entry: identifying it, keeping a copy of it, and importing it.
+
+use super::database::{LOADING_MARKER, storage_error};
+use super::frozen::Encoded;
+use super::{Replica, ReplicaError};
+use crate::cluster::identity::{Contents, Identity, MachineName};
+use crate::compat::state_name;
+use crate::state::system::Command;
+use crate::state::views::JobControl;
+use bytes::Bytes;
+use holm_raft_core::{Index, LogTime};
+use holm_state::durable::ViewUse;
+use holm_state::durable::spool::{Spool, remove_leftovers};
+use holm_state::{StateHasher, StateMachine};
+use holm_wal::Disk;
+use std::io::{BufWriter, Write};
+use std::sync::Arc;
+
+impl<S: StateMachine> Replica<S> {
+    /// Names the state machine, and summarizes its database if that is new and can be hashed.
+    pub(crate) fn identify(&mut self, disk: &dyn Disk) -> Result<Identity, ReplicaError> {
+        let database = self.state.holm_database();
+        let machine =
+            MachineName { name: state_name::<S>().into(), is_database: database.is_some() };
+        let mut identity = Identity { machine, ..Identity::default() };
+        if let Some(database) = database
+            && !disk.list().map_err(storage_error)?.iter().any(|name| name == LOADING_MARKER)
+            && database.0.receipts().map_err(ReplicaError::database("receipts"))?.is_empty()
+        {
+            remove_leftovers(disk).map_err(storage_error)?;
+            database.0.set_state_version(0);
+            let mut hasher = StateHasher::new(Arc::default());
+            let mut add = || database.0.view()?(ViewUse::Hash(&mut hasher));
+            let result = self
+                .system
+                .views
+                .run(&JobControl::default(), || add().map_err(|it| it.to_string()));
+            let (hash, size) = hasher.summary();
+            match result {
+                Ok(()) => {
+                    identity.initial = Some(Contents { hash, size, version: S::STATE_VERSION })
+                }
+                Err(error) => tracing::warn!(
+                    "the database is assumed to be empty, because `hash_state` failed: {error}"
+                ),
+            }
+        }
+        Ok(identity)
+    }
+
+    /// Writes the output of `save` to a file in the storage, unless the database is empty.
+    pub(crate) fn preserve(
+        &mut self,
+        disk: &Arc<dyn Disk>,
+        contents: Contents,
+    ) -> Result<(), ReplicaError> {
+        let name = format!("database-found-{:016x}", contents.hash);
+        let Some(database) = self.state.holm_database().filter(|_| contents.size > 0) else {
+            return Ok(());
+        };
+        let mut spool = Spool::new(Arc::clone(disk), self.system.views.next_number());
+        let mut writer = BufWriter::new(&mut spool);
+        let saved = database.0.view().and_then(|view| view(ViewUse::Save(&mut writer)));
+        saved.map_err(ReplicaError::database("save"))?;
+        writer.flush().map_err(storage_error)?;
+        drop(writer);
+        spool.persist(&name).map_err(storage_error)?;
+        tracing::warn!(
+            "the new database is not empty, and may differ from the cluster's; the output of its \
+             `save` is in the storage's file `{name}`, which you can delete if it is only a schema"
+        );
+        Ok(())
+    }
+
+    /// Encodes the state, which has `version`, as a full snapshot. Only reads a database.
+    pub(crate) fn into_snapshot(
+        mut self,
+        disk: &Arc<dyn Disk>,
+        version: u32,
+    ) -> Result<Vec<Bytes>, ReplicaError> {
+        self.system.apply(Command::RaiseVersion(version), Index(0), LogTime(0));
+        let encode = match self.state.holm_database() {
+            Some(database) => {
+                database.0.set_state_version(version);
+                remove_leftovers(&**disk).map_err(storage_error)?;
+                self.export(disk)
+            }
+            None => self.copy_whole(),
+        };
+        match encode(u64::MAX, &JobControl::default())? {
+            Encoded::Spooled(parts) => Ok(parts),
+            encoded => Ok(vec![encoded.into_bytes()]),
+        }
+    }
+}

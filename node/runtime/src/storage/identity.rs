@@ -1,0 +1,30 @@
+//! The record file that names the state machine of a storage: `VERSION`, and the `Identity` in
+//! postcard.
+
+use crate::cluster::identity::Identity;
+use crate::storage::record_file;
+use holm_raft_core::MemberId;
+use holm_state::machine::STORE_NAME;
+use holm_wal::{Disk, Error};
+use std::io;
+
+pub(crate) const FILE: &str = "state-machine";
+const VERSION: u8 = 1;
+
+/// Returns the recorded identity. A file of an unknown version counts as absent.
+pub(crate) fn load(disk: &dyn Disk, me: MemberId) -> Result<Option<Identity>, Error> {
+    let failure = |source| Error::Io { doing: "reading", name: FILE.into(), source };
+    let body = record_file::load(disk, FILE, me).map_err(failure)?.unwrap_or_default();
+    Ok(body.strip_prefix(&[VERSION]).and_then(|rest| postcard::from_bytes(rest).ok()))
+}
+
+pub(crate) fn save(disk: &dyn Disk, me: MemberId, identity: &Identity) -> io::Result<()> {
+    let body = postcard::to_stdvec(&(VERSION, identity)).map_err(io::Error::other)?;
+    record_file::save(disk, FILE, me, &body)
+}
+
+/// Describes the recorded state machine, unless it is the built-in store.
+pub fn other_state_machine(disk: &dyn Disk, me: MemberId) -> Option<String> {
+    let machine = load(disk, me).ok()??.machine;
+    (machine.is_database || machine.name != STORE_NAME).then(|| machine.to_string())
+}

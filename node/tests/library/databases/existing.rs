@@ -1,0 +1,80 @@
+//! Databases that have data before Holm writes to them, and members that run another program.
+
+use super::*;
+use holm::backup::import_into;
+use holm::store::{Command, Store};
+use holm_runtime::testing::{TIMEOUT, wait_until};
+
+async fn stop_reason<S: holm::StateMachine>(member: &Node<S>) -> String {
+    tokio::time::timeout(TIMEOUT, member.stopped()).await.expect("it stops").to_string()
+}
+
+fn preserved(cluster: &Banks, node: u64) -> Vec<String> {
+    let files = fs::read_dir(cluster.path(node, "log")).unwrap().map(|it| it.unwrap().path());
+    let copies = files.filter(|path| path.to_string_lossy().contains("database-found-"));
+    copies.map(|path| fs::read_to_string(path).unwrap()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn populated_founder_is_refused_and_can_be_imported() {
+    let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    write_directly(&cluster, 2, 100);
+    let [first, second, third] = calls.open_three(&cluster).await;
+    assert!(stop_reason(&second).await.contains("does not explain"));
+    assert!(first.propose((1, 1)).await.is_err() && !third.status_now().formed);
+
+    let new = Banks::on(Medium::Files, 3);
+    let storages = [1, 2, 3].map(|node| (new.config(node), new.env(node)));
+    import_into(calls.database(&cluster, 2), 1, &storages).await.unwrap_err();
+    import_into(calls.database(&cluster, 2), 0, &storages).await.unwrap();
+    drop(storages);
+    assert_eq!(calls.count("commit"), 0);
+    write_directly(&new, 3, 7);
+    let members = calls.open_three(&new).await;
+    assert_eq!(deposit(&members[2], 1, "key").await.reply, 101);
+    assert!(members[0].verify().await.unwrap().all_match());
+    assert_eq!((preserved(&new, 1).len(), preserved(&new, 3)), (0, vec!["1 7\n".into()]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_database_is_compared_with_initial_state() {
+    let (mut cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    (1..=3).for_each(|node| write_directly(&cluster, node, 100));
+    let [first, _second, mut third] = calls.open_three(&cluster).await;
+    assert_eq!(deposit(&third, 1, "key").await.reply, 101);
+    for (initial, loads) in [(Some(100), 0), (None, 1), (Some(7), 2)] {
+        delete_database(&cluster, &third).await;
+        cluster.wipe(3);
+        initial.inspect(|balance| write_directly(&cluster, 3, *balance));
+        third = calls.open(&cluster, 3).await;
+        readmit(&first, 3).await;
+        if initial == Some(7) {
+            assert!(stop_reason(&third).await.contains("does not explain"));
+            let builder = cluster.builder(3).replace_unknown_database(true);
+            third = builder.open(calls.database(&cluster, 3)).await.unwrap();
+        }
+        assert_eq!((balance(&third).await, calls.count("load")), (101, loads));
+    }
+    assert_eq!(preserved(&cluster, 3), ["1 7\n"]);
+
+    delete_database(&cluster, &first).await;
+    write_directly(&cluster, 1, 7);
+    assert!(refusal(&cluster, 1).await.contains("does not explain"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_program_is_refused_by_peers_and_storage() {
+    let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    let members = [calls.open(&cluster, 1).await, calls.open(&cluster, 2).await];
+    let server = cluster.builder(3).open(Store::default()).await.unwrap();
+    server.propose(Command::Add { name: "visits".into(), by: 1 }).await.unwrap_err();
+    assert!(stop_reason(&server).await.contains("but this program runs the key-value store"));
+    assert_eq!((deposit(&members[0], 5, "key").await.reply, balance(&members[1]).await), (5, 5));
+    assert_eq!(calls.count("apply"), 2);
+
+    let third = calls.open(&cluster, 3).await;
+    wait_until(async || cluster.path(3, "log/state-machine").exists()).await;
+    third.shutdown().await;
+    let error = cluster.builder(3).open(Store::default()).await.err().unwrap().to_string();
+    assert!(error.contains("belongs to an unnamed state machine in a database"), "{error}");
+}

@@ -1,0 +1,93 @@
+//! Databases that hang, fail or are lost while the log is intact. A blocked call stops virtual
+//! time, so the tests with one run in real time.
+
+use super::*;
+use holm::Error;
+use holm::status::StateProblem;
+use holm_runtime::testing::wait_until;
+use std::time::Duration;
+
+/// Opens three members. The first one leads, and is the only one that reports to `calls`.
+async fn start(cluster: &Banks, calls: &Calls) -> [Member; 3] {
+    let others = Calls::default();
+    let members = [
+        calls.open(cluster, 1).await,
+        others.open(cluster, 2).await,
+        others.open(cluster, 3).await,
+    ];
+    wait_until(async || members[0].transfer(Some(1)).await.is_ok()).await;
+    deposit(&members[0], 5, "first").await;
+    members
+}
+
+async fn read_problem(member: &Member) -> StateProblem {
+    match member.with_request_timeout(Duration::from_secs(1)).read_local(|_| ()).await {
+        Err(Error::StateUnavailable { problem, .. }) => problem,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn leader_with_hung_database_transfers_leadership() {
+    let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    let [first, second, _third] = start(&cluster, &calls).await;
+    let hang = calls.hang("commit");
+    deposit(&second, 1, "second").await;
+    wait_until(async || first.state_problem().is_some()).await;
+    wait_until(async || second.status_now().leader > Some(1)).await;
+    assert_eq!(read_problem(&first).await, StateProblem::Stalled);
+    drop(hang);
+    assert_eq!(deposit(&first, 1, "third").await.reply, 7);
+    assert_eq!(first.state_problem(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_cannot_save_transfers_leadership() {
+    let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    let [first, second, third] = start(&cluster, &calls).await;
+    third.shutdown().await;
+    first.snapshot().await.and(second.snapshot().await).unwrap();
+    calls.fail("save");
+    assert_eq!(balance(&Calls::default().open(&cluster, 3).await).await, 5);
+    assert!(first.status_now().members[0].last_error.as_ref().unwrap().contains("out of ink"));
+    assert_eq!(deposit(&first, 1, "second").await.reply, 6);
+}
+
+/// Only the members without a database have the newest entry, so one of them must lead.
+#[tokio::test(start_paused = true)]
+async fn lost_databases_are_fetched_from_follower() {
+    let cluster = Banks::on(Medium::Files, 3).configure(|config| config.snapshot_chunk_bytes = 7);
+    let calls = Calls::default();
+    let [first, second, third] = start(&cluster, &calls).await;
+    first.snapshot().await.and(second.snapshot().await).unwrap();
+    assert_eq!(balance(&third).await, 5);
+    third.shutdown().await;
+    let applied = deposit(&first, 1, "second").await;
+    tokio::join!(delete_database(&cluster, &first), delete_database(&cluster, &second));
+
+    let (first, second) = (calls.open(&cluster, 1).await, calls.open(&cluster, 2).await);
+    wait_until(async || first.status_now().commit > applied.index.0).await;
+    assert_eq!(read_problem(&first).await, StateProblem::DatabaseLost);
+    let third = calls.open(&cluster, 3).await;
+    assert_eq!((deposit(&second, 1, "second").await, balance(&first).await), (applied, 6));
+    assert!(third.verify().await.unwrap().all_match());
+    first.shutdown().await;
+    assert_eq!(calls.open(&cluster, 1).await.state_problem(), None);
+}
+
+#[tokio::test]
+async fn cancelled_backup_and_verification_stop_scanning() {
+    let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
+    let member = calls.open(&cluster, 1).await;
+    member.propose_batch((1..=10).map(|account| (account, 1))).await.unwrap();
+    let (hang, backup) = (calls.hang("row"), || member.backup(ReadOptions::default()));
+    tokio::select! {
+        result = async { tokio::join!(backup(), member.verify()) } => panic!("{result:?}"),
+        () = wait_until(async || calls.count("row") == 2) => {}
+    }
+    assert_eq!(backup().await, Err(Error::Busy { limit: "backups_max" }));
+    drop(hang);
+    wait_until(async || backup().await.is_ok()).await;
+    member.shutdown().await;
+    assert_eq!(calls.count("row"), 2 + 10);
+}
