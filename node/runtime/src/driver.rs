@@ -684,7 +684,12 @@ impl Driver {
                 self.log.on_synced(&mut self.cx, self.applier.committed(), result)?
             }
             DiskEvent::SnapshotSaved(result) => {
-                self.snapshots.on_saved(&mut self.cx, &self.log, &mut self.applier, result)?
+                self.snapshots.on_saved(&mut self.cx, &self.log, &mut self.applier, result)?;
+                if let Some((last, _)) = self.snapshots.fetched
+                    && !self.applier.is_database_lost()
+                {
+                    self.pending.fail_covered_by_snapshot(last);
+                }
             }
             DiskEvent::SnapshotVerified(result) => self.snapshots.on_verified(&self.cx, result),
             DiskEvent::Exported(result) => {

@@ -294,7 +294,7 @@ impl<S: StateMachine> Node<S> {
                         return Err(deadline.error(failure));
                     }
                 }
-                other => return Err(deadline.error(other)),
+                other => return Err(self.request_error(deadline, other)),
             }
             if !self.pause_before_retry(deadline).await {
                 return Err(self.request_error(deadline, failure));
@@ -396,10 +396,10 @@ impl<S: StateMachine> Node<S> {
         self.system.problem().clone()
     }
 
-    /// Converts a failure to its error, which names the state machine if that caused a timeout.
+    /// Converts a failure to its error, which names the state machine if that is the cause.
     fn request_error(&self, deadline: &Deadline, failure: RequestError) -> Error {
         match self.state_problem().filter(StateProblem::blocks_requests) {
-            Some(problem) if failure == RequestError::Refused => {
+            Some(problem) if matches!(failure, RequestError::Refused | RequestError::Busy) => {
                 Error::StateUnavailable { problem }
             }
             _ => deadline.error(failure),

@@ -76,11 +76,13 @@ async fn balance(member: &Member) -> u64 {
     member.read(|bank| bank.balance(1)).await.unwrap()
 }
 
-/// Sets the balance in the database of a member that is not running.
-fn write_directly(cluster: &Banks, node: u64, balance: u64) {
+/// Sets the first balances in the database of a member that is not running.
+fn write_directly(cluster: &Banks, node: u64, balances: &[u64]) {
     let database = redb::Database::create(cluster.path(node, "bank")).unwrap();
     let transaction = database.begin_write().unwrap();
-    transaction.open_table(BALANCES).unwrap().insert(1, balance).unwrap();
+    for (account, balance) in (1..).zip(balances) {
+        transaction.open_table(BALANCES).unwrap().insert(account, balance).unwrap();
+    }
     transaction.commit().unwrap();
 }
 
@@ -239,7 +241,7 @@ async fn verify_names_member_with_edited_database() {
     second.shutdown().await;
     let verdicts = first.verify().await.unwrap();
     assert!(!verdicts.all_match() && verdicts.differing().is_empty(), "{verdicts:?}");
-    write_directly(&cluster, 2, 6);
+    write_directly(&cluster, 2, &[6]);
     let second = calls.open(&cluster, 2).await;
     wait_for_links(&second).await;
     assert_eq!(second.verify().await.unwrap().differing(), [2]);

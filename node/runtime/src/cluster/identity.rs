@@ -43,7 +43,7 @@ impl fmt::Display for MachineName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Contents {
     pub(crate) hash: u64,
-    /// Grows with the number of hashed values, and is 0 if there are none.
+    /// Each hashed value counts 1 or 2.
     pub(crate) size: u64,
     /// The `STATE_VERSION` of the build, on which the schema and the hash may depend.
     pub(crate) version: u32,
@@ -61,13 +61,17 @@ pub(crate) enum Comparison {
 }
 
 impl Contents {
+    /// Stands for a database whose `hash_state` has failed.
+    pub(crate) const UNHASHABLE: Self = Self { hash: u64::MAX, size: 0, version: u32::MAX };
+
     pub(crate) fn compare(self, initial: Option<Self>) -> Comparison {
         match initial {
             Some(initial) if initial.hash == self.hash => Comparison::Same,
             Some(initial) if initial.version != self.version => Comparison::Unknown,
             Some(initial) if self.size < initial.size => Comparison::Smaller,
+            // A schema may record the time of its creation. A single value could hide any data.
+            Some(initial) if self.size == initial.size && self.size > 2 => Comparison::Unknown,
             Some(_) => Comparison::Unexplained,
-            None if self.size == 0 => Comparison::Same,
             None => Comparison::Unknown,
         }
     }
@@ -96,6 +100,9 @@ mod tests {
         let (machine, initial) =
             (MachineName { name, is_database: true }, Some(Contents { hash, size, version: 3 }));
         let encoded = postcard::to_stdvec(&Identity { machine, initial, is_established: true });
-        assert_eq!(encoded.unwrap(), [0]);
+        assert_eq!(
+            encoded.unwrap(),
+            [1, 97, 1, 1, 203, 195, 196, 211, 165, 165, 135, 224, 4, 5, 3, 1]
+        );
     }
 }

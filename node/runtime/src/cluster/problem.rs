@@ -57,7 +57,7 @@ impl StateProblem {
             ),
             Self::DatabaseLost => ErrorMessage::new(
                 "the member has lost its database, and fetches a copy from another member",
-                "wait, or restore a backup if no member has the database",
+                "start or upgrade a member that has the database, or else restore a backup",
             ),
         }
     }

@@ -75,11 +75,12 @@ impl CapabilityTable {
         Some(format!("it runs {other}, not {own}; run the same program on all data members"))
     }
 
-    /// Records the identity from a response, after [`confirm`](Self::confirm). A peer with another
-    /// state machine is queried again, because it may become established.
+    /// Records the identity from a response, after [`confirm`](Self::confirm). A peer with a new
+    /// database or another state machine is queried until it is established.
     pub(super) fn set_identity(&mut self, node: NodeId, identity: Identity, sent_ms: u64) {
         if let Some(it) = self.connections.get_mut(&node).filter(|it| it.since_ms <= sent_ms) {
-            it.needs_refresh = !identity.machine.matches(&self.machine);
+            it.needs_refresh = !identity.is_established
+                && (identity.initial.is_some() || !identity.machine.matches(&self.machine));
             it.identity = Some(identity);
         }
     }

@@ -12,6 +12,7 @@ use crate::cluster::identity::{Comparison, Contents, Identity};
 use crate::config::stop::Stop;
 use crate::state::applier::AnyReplica;
 use crate::state::replica::ReplicaError;
+use crate::state::replica::frozen::uncompressed_bytes;
 use crate::storage::identity::{FILE, save};
 use bytes::Bytes;
 use holm_raft_core::{Index, MemberId, NodeId};
@@ -45,7 +46,7 @@ impl IdentityCheck {
         (recorded, snapshot): (Option<Identity>, Option<&Snapshot>),
         policy: UnknownDatabase,
     ) -> Result<(Self, Option<Hold>), ReplicaError> {
-        let (mut own, mut writer) = (replica.identify(&**disk)?, FileWriter::default());
+        let (mut own, mut writer) = (replica.identify(disk)?, FileWriter::default());
         let (contents, initial) = (own.initial, recorded.as_ref().and_then(|it| it.initial));
         if let Some(Identity { machine, .. }) = recorded {
             if !machine.matches(&own.machine) {
@@ -61,17 +62,19 @@ impl IdentityCheck {
         }
         let mut check = Self { own, unchecked: None, policy, writer };
         let Some(contents) = contents else { return Ok((check, None)) };
-        if !check.own.is_established && snapshot.is_none() {
+        let comparison = contents.compare(initial);
+        if comparison == Comparison::Unknown && snapshot.is_none() {
+            (check.own.initial, check.own.is_established) = (Some(contents), false);
             check.unchecked = Some(contents);
             return Ok((check, Some(Hold::Unchecked)));
         }
-        let comparison = contents.compare(initial);
         let hold = check.hold_for(comparison).map_err(ReplicaError::Mismatch)?;
         if comparison != Comparison::Same {
             replica.preserve(disk, contents)?;
         }
-        // With a snapshot, the replica finds out by itself whether it can replace the database.
-        Ok((check, hold.filter(|_| snapshot.is_none())))
+        // Any snapshot replaces the database or reveals its loss, except that of an early recovery.
+        let has_state = snapshot.is_some_and(|snapshot| uncompressed_bytes(&snapshot.data) > 0);
+        Ok((check, hold.filter(|_| !has_state)))
     }
 
     fn hold_for(&self, comparison: Comparison) -> Result<Option<Hold>, String> {
@@ -97,14 +100,21 @@ impl IdentityCheck {
         is_checked && cx.capabilities.other_state_machine(peer.node).is_none()
     }
 
-    /// Whether `peer` would start a new cluster with the same data as this member.
+    /// Whether `peer` would start a new cluster with the same data as this member. A witness would
+    /// elect either of two programs, so it also rules out another state machine.
     pub(super) fn may_form_with(&self, cx: &Context, peer: NodeId) -> bool {
-        let Some(contents) = self.unchecked.filter(|_| cx.raft.configuration().is_empty()) else {
+        let witness = cx.config.topology.members.iter().find(|member| member.is_witness());
+        let needs_check =
+            witness.map_or(self.unchecked.is_some(), |it| it.id != peer.0 && !cx.is_witness);
+        if !needs_check || !cx.raft.configuration().is_empty() {
             return true;
-        };
+        } else if cx.capabilities.other_state_machine(peer).is_some() {
+            return witness.is_none();
+        }
         let initial = cx.capabilities.identity(peer).and_then(|identity| identity.initial);
+        let comparison = self.unchecked.map(|contents| contents.compare(initial));
         cx.capabilities.of(peer).is_some()
-            && matches!(contents.compare(initial), Comparison::Same | Comparison::Unknown)
+            && !matches!(comparison, Some(Comparison::Smaller | Comparison::Unexplained))
     }
 
     /// Compares a new database with the leader's initial state. Returns `true` when that is done.
@@ -121,18 +131,20 @@ impl IdentityCheck {
         if formation.is_forming() && peers().any(lacks_data) {
             return Err(Stop::Refused(UNEXPLAINED.into()));
         }
+        let established = peers().find(|it| it.is_established);
         let reference = match cx.raft.leader() {
             // The first leader of a new cluster defines the initial state.
-            _ if cx.is_leader() => peers().find(|it| it.is_established).or(Some(&self.own)),
+            _ if cx.is_leader() => established.or(Some(&self.own)),
             Some(leader) if cx.capabilities.of(leader.node).is_some() => {
-                cx.capabilities.identity(leader.node)
+                cx.capabilities.identity(leader.node).or(established)
             }
             _ => return Ok(false),
         };
-        let Identity { initial, is_established, .. } = reference.cloned().unwrap_or_default();
+        let initial = reference.and_then(|identity| identity.initial);
         let comparison = contents.compare(initial);
         applier.set_hold(match comparison {
-            Comparison::Unknown if is_established => Some(Hold::Lost),
+            // Older builds have no identity, and no image to fetch.
+            Comparison::Unknown if reference.is_some() => Some(Hold::Lost),
             _ => self.hold_for(comparison).map_err(Stop::Refused)?,
         });
         if comparison != Comparison::Same {

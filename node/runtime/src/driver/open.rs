@@ -242,11 +242,12 @@ async fn start_applier(
     let (home, snapshot) = (storage.home(system.name(), &env.disk), storage.snapshot.clone());
     let me = storage.wal.identity().member;
     let recorded = identity::load(&*env.disk, me)?;
-    let is_alone = raft.configuration().members().map(|(member, _)| member.id).eq([me]);
+    let ids = raft.configuration().members().map(|(member, _)| member.id);
+    let is_alone = ids.filter(|id| !raft.configuration().is_witness(*id)).eq([me]);
     let open = move || {
         let found = (recorded, snapshot.as_ref());
         let (check, hold) = IdentityCheck::open(&mut *replica, &home.disk, found, policy)?;
-        let mut result = replica.open(home, snapshot.as_ref());
+        let mut result = replica.open(home, snapshot.as_ref().filter(|_| hold.is_none()));
         if result.is_ok() && hold == Some(Hold::Lost) {
             result =
                 Err(ReplicaError::Lost("the database lacks the cluster's initial data".into()));

@@ -177,6 +177,7 @@ impl SnapshotManager {
 
     /// Requests a snapshot of all entries that were sent to the applier so far.
     pub(super) fn request(&mut self, applier: &ApplierHandle, reply: SnapshotReply) {
+        self.requests.retain(|(_, reply)| !reply.is_closed());
         self.requests.push((applier.sent(), reply));
     }
 

@@ -22,6 +22,7 @@ pub(super) struct StateMonitor {
     progress: (u64, u64),
     progressed_at: u64,
     idle_at: u64,
+    stalled_at: u64,
     transfer_at: u64,
 }
 
@@ -65,7 +66,11 @@ impl StateMonitor {
         }
         let elapsed_ms = |since: u64| (cx.ticks - since) * millis(cx.config.tick);
         cx.system.applier_busy_ms.store(elapsed_ms(self.idle_at), Ordering::Relaxed);
-        let is_stalled = elapsed_ms(self.progressed_at) >= STALL_MS;
+        if elapsed_ms(self.progressed_at) >= STALL_MS {
+            self.stalled_at = cx.ticks;
+        }
+        // One finished step does not end a stall, or a very slow leader would keep leading.
+        let is_stalled = self.stalled_at > self.idle_at && elapsed_ms(self.stalled_at) <= STALL_MS;
         if applier.is_database_lost() {
             Some(StateProblem::DatabaseLost)
         } else if applier.is_loading() && (is_stalled || cx.problem.is_some()) {

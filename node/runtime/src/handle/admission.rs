@@ -92,10 +92,12 @@ impl<S: StateMachine> Node<S> {
 
 /// Measures a command's growth on a blocking thread, because a command may change many keys.
 async fn measure<S: StateMachine>(capacity: &Capacity, state: S::Snapshot, body: Body) -> u64 {
-    let _exclusive = capacity.trial_lock.lock().await;
+    let exclusive = capacity.trial_lock.clone().lock_owned().await;
     #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
-    let growth =
-        tokio::task::spawn_blocking(move || (S::HOLM_HOOKS.growth)(state, &mut body.commands()));
+    let growth = tokio::task::spawn_blocking(move || {
+        let _exclusive = exclusive;
+        (S::HOLM_HOOKS.growth)(state, &mut body.commands())
+    });
     // The task fails only if the runtime is shutting down, or if `apply` would panic too.
     growth.await.unwrap_or(0)
 }

@@ -79,7 +79,7 @@ impl<S: StateMachine> Node<S> {
     /// the caller should sync. A [database](crate::DurableStateMachine) is first saved to temporary
     /// files in the member's storage, so a slow writer does not prolong its view.
     ///
-    /// Dropping the future cancels the backup, unless the first bytes have reached `writer`.
+    /// Dropping the future cancels the backup, unless the state is already encoded.
     ///
     /// # Errors
     /// [`Error::Write`], or as for [`backup`](Self::backup).

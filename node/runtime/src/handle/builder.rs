@@ -176,6 +176,9 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// from, the method fails. To start such a member without the lost entries, use
     /// [`Recovery`](crate::Recovery).
     ///
+    /// If the future is dropped while the state is loaded, the storage stays locked until that
+    /// ends.
+    ///
     /// # Errors
     /// If the configuration, the storage or the listen address is unusable.
     pub async fn open(mut self, state: S) -> Result<Node<S>, OpenError> {

@@ -193,13 +193,18 @@ impl<S: StateMachine> Node<S> {
             deadline: self.clock_deadline_ms(deadline),
             serve,
         })?;
+        let error = |failure| {
+            let is_committed = from.0 <= self.status.borrow().commit;
+            let convert = if is_committed { Self::read_error } else { Self::request_error };
+            convert(self, deadline, failure)
+        };
         match deadline.run(read.await_result(&mut response, failure_receiver)).await {
             Some(Ok(result)) => Ok(result),
-            Some(Err(Some(failure))) => Err(self.read_error(deadline, failure)),
+            Some(Err(Some(failure))) => Err(error(failure)),
             // A failure without a reason means that the member has stopped.
             Some(Err(None)) => Err(self.wait_for_stop_error().await),
             // A timeout. `Refused` is reported as `Error::Unavailable`.
-            None => Err(self.read_error(deadline, RequestError::Refused)),
+            None => Err(error(RequestError::Refused)),
         }
     }
 
@@ -438,6 +443,10 @@ impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
 }
 
 impl<S: StateMachine, R: Send + 'static> Watcher for ActiveWatch<S, R> {
+    fn is_abandoned(&self) -> bool {
+        self.0.as_ref().is_none_or(|(_, sender)| sender.is_closed())
+    }
+
     /// Runs the closure if the state has changed since its last run, and sends a result to the
     /// stream. Returns whether the watch is still waiting for a result.
     fn poll(&mut self, state: &dyn Any, index: Index) -> bool {

@@ -8,6 +8,7 @@ use super::maintenance::{Request, explain};
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::handle::{Node, NodeInternals};
+use crate::state::views::Views;
 use bytes::Bytes;
 use holm_raft_core::bug;
 use holm_state::hash::StateHash;
@@ -86,7 +87,7 @@ impl<S: StateMachine> Node<S> {
     /// divergence. To repair a member that differs, restart it with a new database. For a state in
     /// memory, move its storage aside and [readmit it](crate::members::Change::Readmit).
     ///
-    /// Dropping the future cancels the hashing on all members.
+    /// Dropping the future cancels the hashing on all connected members, within 30 s at worst.
     ///
     /// # Errors
     /// As for [`propose`](Self::propose). A member that is down is [`Verdict::Unavailable`].
@@ -95,6 +96,7 @@ impl<S: StateMachine> Node<S> {
         let ids = members.iter().map(|member| member.node).filter(|node| *node != self.id());
         let (ids, marker): (Vec<u64>, _) = (ids.collect(), self.random());
         self.prepare_hash(marker);
+        let _request = EndOnDrop(&self.system.views, marker);
         let timeout = self.default_timeout();
         let responses = self.call_members::<()>(&ids, Request::PrepareHash(marker), timeout).await;
         let (mut prepared, mut hashes, mut older) = (Vec::new(), BTreeMap::new(), Vec::new());
@@ -128,12 +130,22 @@ impl<S: StateMachine> Node<S> {
 
     /// Waits for this member's hash at the entry with this marker, which is already committed.
     pub(super) async fn collect_hash(&self, marker: u64) -> Hashed {
+        let _request = EndOnDrop(&self.system.views, marker);
         let caught_up = self.read(|_| ()).await;
         let receiver = self.system.views.take_hash(&marker_key(marker));
         caught_up.map_err(|error| format!("the member has not caught up: {error}"))?;
         let (receiver, _guard) = receiver.ok_or(MISSED)?;
         let (index, hash) = receiver.await.map_err(|_| MISSED)??;
         Ok((index.0, hash))
+    }
+}
+
+/// Ends the request for the hash with this marker.
+struct EndOnDrop<'a>(&'a Views, u64);
+
+impl Drop for EndOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.take_hash(&marker_key(self.1));
     }
 }
 

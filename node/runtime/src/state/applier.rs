@@ -129,7 +129,7 @@ impl Drop for Channels {
 /// A [`Replica`] with the type of its state machine erased.
 pub(crate) trait AnyReplica: Send {
     /// See [`Replica::identify`].
-    fn identify(&mut self, _: &dyn Disk) -> Result<Identity, ReplicaError> {
+    fn identify(&mut self, _: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
         Ok(Identity::default())
     }
 
@@ -151,7 +151,7 @@ pub(crate) trait AnyReplica: Send {
 }
 
 impl<S: StateMachine> AnyReplica for Replica<S> {
-    fn identify(&mut self, disk: &dyn Disk) -> Result<Identity, ReplicaError> {
+    fn identify(&mut self, disk: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
         Self::identify(self, disk)
     }
 
@@ -295,6 +295,7 @@ impl<S: StateMachine> Applier<S> {
                 // A watcher waits for a condition on the state. `poll` evaluates the condition, and
                 // returns `true` if the watcher must keep waiting.
                 if start_index > self.applied || watcher.poll(&self.replica.state, self.applied) {
+                    self.watchers.retain(|(_, watcher)| !watcher.is_abandoned());
                     self.watchers.push((start_index, watcher));
                 }
                 Ok(())

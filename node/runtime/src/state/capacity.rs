@@ -55,7 +55,7 @@ pub(crate) struct Capacity {
     /// Whether the log has a warning about rejected writes, and no all-clear since.
     pub(crate) has_rejected: AtomicBool,
     /// Held during a trial run of a command, so that trials occupy at most one thread.
-    pub(crate) trial_lock: tokio::sync::Mutex<()>,
+    pub(crate) trial_lock: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The growth that one write in flight may cause. A charge that is dropped without

@@ -153,6 +153,9 @@ pub(crate) trait Watcher: Send {
     /// Evaluates the watcher against the state as of `index`. Returns whether the watcher is still
     /// waiting.
     fn poll(&mut self, state: &dyn Any, index: Index) -> bool;
+
+    /// Returns whether the stream was dropped.
+    fn is_abandoned(&self) -> bool;
 }
 
 /// A read that is waiting for access to the state.

@@ -97,6 +97,8 @@ pub struct State {
     pub(crate) version: u32,
     /// Whether the log has had a batch of commands, which rules out older binaries.
     pub(crate) has_batches: bool,
+    /// The same for an eviction of replies.
+    pub(crate) has_evictions: bool,
 }
 
 /// The snapshot format of the system state: the number and the encoded bytes of each non-empty
@@ -108,8 +110,9 @@ const KEYS: u8 = 2;
 const EPOCHS: u8 = 3;
 const CLAIMS: u8 = 4;
 const STATE_VERSION: u8 = 5;
-/// A part without bytes, whose presence is the information.
+/// Parts without bytes, whose presence is the information.
 const HAS_BATCHES: u8 = 6;
+const HAS_EVICTIONS: u8 = 7;
 
 impl State {
     /// Applies the system command of the log entry at `index`, whose timestamp is `now`. Each
@@ -139,7 +142,10 @@ impl State {
                 self.version = self.version.max(version);
                 Reply::VersionRaised
             }
-            Command::EvictLargeReplies => Reply::RepliesEvicted,
+            Command::EvictLargeReplies => {
+                self.has_evictions = true;
+                Reply::RepliesEvicted
+            }
         }
     }
 
@@ -164,7 +170,8 @@ impl State {
 impl From<State> for Parts {
     /// Encodes each non-empty part of the system state, tagged with its part number.
     fn from(state: State) -> Self {
-        let State { tickets, keys, mut epochs, claims, version, has_batches } = state;
+        let State { tickets, keys, mut epochs, claims, version, has_batches, has_evictions } =
+            state;
         bug!(SnapshotWithoutRevocations => epochs = EpochTable::default());
         let mut parts = Self::new();
         let mut add = |number, bytes: Result<Vec<u8>, postcard::Error>| {
@@ -184,6 +191,9 @@ impl From<State> for Parts {
         }
         if has_batches {
             add(HAS_BATCHES, Ok(Vec::new()));
+        }
+        if has_evictions {
+            add(HAS_EVICTIONS, Ok(Vec::new()));
         }
         bug!(SnapshotWithoutVersion => return parts);
         if version > 0 {
@@ -207,6 +217,7 @@ impl TryFrom<Parts> for State {
                 CLAIMS => postcard::from_bytes(&bytes).map(|claims| state.claims = claims),
                 STATE_VERSION => postcard::from_bytes(&bytes).map(|it| state.version = it),
                 HAS_BATCHES => postcard::from_bytes(&bytes).map(|()| state.has_batches = true),
+                HAS_EVICTIONS => postcard::from_bytes(&bytes).map(|()| state.has_evictions = true),
                 other => return Err(format!("unknown part {other} of the system state")),
             };
             result.map_err(|error| format!("part {number} of the system state: {error}"))?;

@@ -39,16 +39,17 @@ impl Spool {
         Ok(std::mem::take(&mut self.parts))
     }
 
-    /// Durably stores the written bytes as the file `name`, unless there are none.
-    pub fn persist(mut self, name: &str) -> io::Result<()> {
+    /// Durably stores the written bytes in a file, and returns its name: `prefix` and the length.
+    pub fn persist(mut self, prefix: &str) -> io::Result<String> {
+        let name = format!("{prefix}-{}", self.length);
         self.seal()?;
         if self.length > 0 {
             let file = self.disk.create_to_fill(&self.name, self.length)?;
             file.write(0, &self.parts.iter().map(|part| &part[..]).collect::<Vec<_>>())?;
             file.sync()?;
-            self.disk.rename(&self.name, name)?;
+            self.disk.rename(&self.name, &name)?;
         }
-        self.disk.sync_directory()
+        self.disk.sync_directory().map(|()| name)
     }
 
     fn seal(&mut self) -> io::Result<()> {

@@ -18,7 +18,7 @@ fn preserved(cluster: &Banks, node: u64) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn populated_founder_is_refused_and_can_be_imported() {
     let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
-    write_directly(&cluster, 2, 100);
+    write_directly(&cluster, 2, &[100]);
     let [first, second, third] = calls.open_three(&cluster).await;
     assert!(stop_reason(&second).await.contains("does not explain"));
     assert!(first.propose((1, 1)).await.is_err() && !third.status_now().formed);
@@ -29,7 +29,7 @@ async fn populated_founder_is_refused_and_can_be_imported() {
     import_into(calls.database(&cluster, 2), 0, &storages).await.unwrap();
     drop(storages);
     assert_eq!(calls.count("commit"), 0);
-    write_directly(&new, 3, 7);
+    write_directly(&new, 3, &[7]);
     let members = calls.open_three(&new).await;
     assert_eq!(deposit(&members[2], 1, "key").await.reply, 101);
     assert!(members[0].verify().await.unwrap().all_match());
@@ -39,26 +39,27 @@ async fn populated_founder_is_refused_and_can_be_imported() {
 #[tokio::test(start_paused = true)]
 async fn later_database_is_compared_with_initial_state() {
     let (mut cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
-    (1..=3).for_each(|node| write_directly(&cluster, node, 100));
+    (1..=3).for_each(|node| write_directly(&cluster, node, &[100]));
     let [first, _second, mut third] = calls.open_three(&cluster).await;
     assert_eq!(deposit(&third, 1, "key").await.reply, 101);
-    for (initial, loads) in [(Some(100), 0), (None, 1), (Some(7), 2)] {
+    for (initial, loads) in [(&[100][..], 0), (&[], 1), (&[7], 2), (&[7, 8], 3)] {
         delete_database(&cluster, &third).await;
         cluster.wipe(3);
-        initial.inspect(|balance| write_directly(&cluster, 3, *balance));
+        write_directly(&cluster, 3, initial);
         third = calls.open(&cluster, 3).await;
         readmit(&first, 3).await;
-        if initial == Some(7) {
+        if initial.len() == 2 {
             assert!(stop_reason(&third).await.contains("does not explain"));
             let builder = cluster.builder(3).replace_unknown_database(true);
             third = builder.open(calls.database(&cluster, 3)).await.unwrap();
         }
         assert_eq!((balance(&third).await, calls.count("load")), (101, loads));
+        assert_eq!(preserved(&cluster, 3).len(), usize::from(initial.contains(&7)));
     }
-    assert_eq!(preserved(&cluster, 3), ["1 7\n"]);
+    assert_eq!(preserved(&cluster, 3), ["1 7\n2 8\n"]);
 
     delete_database(&cluster, &first).await;
-    write_directly(&cluster, 1, 7);
+    write_directly(&cluster, 1, &[7, 8]);
     assert!(refusal(&cluster, 1).await.contains("does not explain"));
 }
 
@@ -77,4 +78,19 @@ async fn other_program_is_refused_by_peers_and_storage() {
     third.shutdown().await;
     let error = cluster.builder(3).open(Store::default()).await.err().unwrap().to_string();
     assert!(error.contains("belongs to an unnamed state machine in a database"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn witness_forms_no_cluster_of_two_programs() {
+    let (cluster, calls) = (Banks::on(Medium::Files, 3).with_witness(3), Calls::default());
+    let stock = async |node| cluster.builder(node).open(Store::default()).await.unwrap();
+    // The databases differ as the timestamps in a table of migrations would.
+    (1..=2).for_each(|node| write_directly(&cluster, node, &[0, node]));
+    let (server, second, _witness) =
+        (stock(1).await, calls.open(&cluster, 2).await, stock(3).await);
+    assert!(second.propose((1, 1)).await.is_err() && !server.status_now().formed);
+    server.shutdown().await;
+    let first = calls.open(&cluster, 1).await;
+    assert_eq!((deposit(&first, 5, "key").await.reply, balance(&second).await), (5, 5));
+    assert!(first.verify().await.unwrap().all_match());
 }

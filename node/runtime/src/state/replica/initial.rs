@@ -17,8 +17,8 @@ use std::io::{BufWriter, Write};
 use std::sync::Arc;
 
 impl<S: StateMachine> Replica<S> {
-    /// Names the state machine, and summarizes its database if that is new and can be hashed.
-    pub(crate) fn identify(&mut self, disk: &dyn Disk) -> Result<Identity, ReplicaError> {
+    /// Names the state machine, and summarizes its database if that is new.
+    pub(crate) fn identify(&mut self, disk: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
         let database = self.state.holm_database();
         let machine =
             MachineName { name: state_name::<S>().into(), is_database: database.is_some() };
@@ -27,7 +27,7 @@ impl<S: StateMachine> Replica<S> {
             && !disk.list().map_err(storage_error)?.iter().any(|name| name == LOADING_MARKER)
             && database.0.receipts().map_err(ReplicaError::database("receipts"))?.is_empty()
         {
-            remove_leftovers(disk).map_err(storage_error)?;
+            remove_leftovers(&**disk).map_err(storage_error)?;
             database.0.set_state_version(0);
             let mut hasher = StateHasher::new(Arc::default());
             let mut add = || database.0.view()?(ViewUse::Hash(&mut hasher));
@@ -36,13 +36,12 @@ impl<S: StateMachine> Replica<S> {
                 .views
                 .run(&JobControl::default(), || add().map_err(|it| it.to_string()));
             let (hash, size) = hasher.summary();
-            match result {
-                Ok(()) => {
-                    identity.initial = Some(Contents { hash, size, version: S::STATE_VERSION })
-                }
-                Err(error) => tracing::warn!(
-                    "the database is assumed to be empty, because `hash_state` failed: {error}"
-                ),
+            identity.initial = Some(Contents { hash, size, version: S::STATE_VERSION });
+            if let Err(error) = result {
+                tracing::warn!("the new database can't be checked, as `hash_state` fails: {error}");
+                // If its tables don't exist yet, `save` fails too.
+                let _ = self.preserve(disk, Contents { size: 1, ..Contents::UNHASHABLE });
+                identity.initial = Some(Contents::UNHASHABLE);
             }
         }
         Ok(identity)
@@ -60,11 +59,13 @@ impl<S: StateMachine> Replica<S> {
         };
         let mut spool = Spool::new(Arc::clone(disk), self.system.views.next_number());
         let mut writer = BufWriter::new(&mut spool);
-        let saved = database.0.view().and_then(|view| view(ViewUse::Save(&mut writer)));
+        let mut save = || database.0.view()?(ViewUse::Save(&mut writer));
+        let saved =
+            self.system.views.run(&JobControl::default(), || save().map_err(|it| it.to_string()));
         saved.map_err(ReplicaError::database("save"))?;
         writer.flush().map_err(storage_error)?;
         drop(writer);
-        spool.persist(&name).map_err(storage_error)?;
+        let name = spool.persist(&name).map_err(storage_error)?;
         tracing::warn!(
             "the new database is not empty, and may differ from the cluster's; the output of its \
              `save` is in the storage's file `{name}`, which you can delete if it is only a schema"

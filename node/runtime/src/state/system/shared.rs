@@ -193,9 +193,10 @@ impl SharedState {
 
     /// Returns the capabilities that the applied state requires of every member.
     pub(crate) fn in_use(&self) -> Capabilities {
-        let State { version, has_batches, .. } = self.read().state;
+        let State { version, has_batches, has_evictions, .. } = self.read().state;
         let in_use = Capabilities::from_extension(self.extension());
         let in_use = in_use.union(Capability::AutomaticVersion(version));
+        let in_use = if has_evictions { in_use.union(Capability::ReplyEviction) } else { in_use };
         if has_batches { in_use.union(Capability::Batches) } else { in_use }
     }
 
