@@ -50,10 +50,7 @@ fn parse_quantity(text: &str) -> bool {
     let parsers = [units::parse_ms, units::parse_s, units::parse_size];
     let accepted = parsers.into_iter().filter(|parse| {
         let Ok(number) = parse(text) else { return false };
-        // humantime counts milliseconds in nanoseconds, which overflow after 584 years.
-        if number <= u64::MAX / 1_000_000 {
-            assert_eq!(parse(&number.to_string()), Ok(number));
-        }
+        assert_eq!(parse(&number.to_string()), Ok(number));
         assert_eq!(parse(&format!(" {text}\r\n")), Ok(number));
         true
     });

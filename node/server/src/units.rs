@@ -1,6 +1,6 @@
-//! Parses the durations and sizes of all flags and settings.
+//! Parses the durations and sizes of all flags and settings. The library reads settings too, and
+//! its dependency budget has no room for a parser.
 
-use bytesize::ByteSize;
 use serde::de::{Deserializer, Error, Visitor};
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -10,6 +10,20 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 /// The longest lifetime of a key or a ticket.
 pub const TTL_MAX: Duration = Duration::from_secs(400 * 86_400);
+
+/// The names of each unit of time, and its length. A month has 30.44 days, and a year 365.25.
+const TIME_UNITS: [(&str, Duration); 10] = [
+    ("ns nsec nanos", Duration::from_nanos(1)),
+    ("us µs usec", Duration::from_micros(1)),
+    ("ms msec millis", MILLISECOND),
+    ("s sec secs second seconds", SECOND),
+    ("m min mins minute minutes", Duration::from_mins(1)),
+    ("h hr hrs hour hours", Duration::from_hours(1)),
+    ("d day days", Duration::from_hours(24)),
+    ("w wk wks week weeks", Duration::from_hours(7 * 24)),
+    ("month months", Duration::from_secs(2_630_016)),
+    ("y yr yrs year years", Duration::from_secs(31_557_600)),
+];
 
 /// Parses a duration within `range`, such as `500ms`, `1.5s`, `1h 30m` or `7 days`. A bare number
 /// means seconds.
@@ -24,10 +38,10 @@ pub fn parse_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Dur
 
 /// Formats a limit. Long ones are written in days, which are more exact than months and years.
 fn format_limit(limit: Duration) -> String {
-    match limit.as_secs() / 86_400 {
-        0 => humantime::format_duration(limit).to_string(),
-        days => format!("{days}d"),
-    }
+    let ms = limit.as_millis();
+    let mut units = [("d", 86_400_000), ("h", 3_600_000), ("s", 1_000)].into_iter();
+    let (name, unit_ms) = units.find(|(_, unit)| ms.is_multiple_of(*unit)).unwrap_or(("ms", 1));
+    format!("{}{name}", ms / unit_ms)
 }
 
 /// Parses the value of a `--timeout` flag.
@@ -58,22 +72,52 @@ fn parse_with_default_unit(text: &str, default_unit: &str) -> Result<Duration, S
     if text.split(|character: char| !character.is_alphabetic()).any(|unit| unit == "M") {
         return Err("the unit M is ambiguous; write m for minutes, or d for days".to_owned());
     }
-    // humantime ignores spaces between digits, and would read `1 30m` as 130 minutes.
-    let words: Vec<&str> = text.split_whitespace().collect();
-    let is_digit = |character: char| character.is_ascii_digit() || character == '.';
-    if words.windows(2).any(|pair| pair[0].ends_with(is_digit) && pair[1].starts_with(is_digit)) {
-        return Err("a number has no unit; write one for each number, such as 1h 30m".to_owned());
-    }
     let unit = if text.contains(char::is_alphabetic) { "" } else { default_unit };
-    let duration = humantime::parse_duration(&(text.to_lowercase() + unit));
-    duration.map_err(|_| "expected a duration, such as 500ms, 10s, 5m, 2h or 7d".to_owned())
+    let text = text.to_lowercase() + unit;
+    let (mut rest, mut total) = (text.as_str(), Duration::ZERO);
+    while !rest.is_empty() {
+        let (number, unit, next) = split_quantity(rest);
+        if unit.is_empty() && next.starts_with(|it: char| it.is_ascii_digit()) {
+            return Err("a number has no unit; write one for each number, such as 1h 30m".into());
+        }
+        let unit = TIME_UNITS.iter().find(|(names, _)| names.split(' ').any(|it| it == unit));
+        let nanos = unit.and_then(|(_, unit)| multiply(number, unit.as_nanos()));
+        let nanos = nanos.filter(|nanos| *nanos <= (Duration::MAX - total).as_nanos());
+        let nanos = nanos.ok_or("expected a duration, such as 500ms, 10s, 5m, 2h or 7d")?;
+        (rest, total) = (next, total + Duration::from_nanos_u128(nanos));
+    }
+    Ok(total)
+}
+
+/// Splits `text` into its first number, that number's unit, and the rest. Each may be empty.
+fn split_quantity(text: &str) -> (&str, &str, &str) {
+    let suffix = text.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
+    let rest = suffix.trim_start().trim_start_matches(char::is_alphabetic);
+    let unit = suffix[..suffix.len() - rest.len()].trim_start();
+    (&text[..text.len() - suffix.len()], unit, rest.trim_start())
+}
+
+/// Multiplies a decimal number by `factor`, and rounds down.
+fn multiply(number: &str, factor: u128) -> Option<u128> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u128 = [whole, fraction].concat().parse().ok()?;
+    Some(digits.checked_mul(factor)? / 10_u128.checked_pow(fraction.len().try_into().ok()?)?)
 }
 
 /// Parses a size in bytes, such as `5000000`, `20MB` or `1.5 GiB`. Units without an `i` are powers
 /// of 1,000.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let size = trim(text).parse::<ByteSize>().map(|size| size.as_u64());
-    size.map_err(|_| "expected a size, such as 5000000, 20MB or 4MiB".to_owned())
+    let text = trim(text).to_ascii_lowercase();
+    let (number, unit, rest) = split_quantity(&text);
+    let prefix = unit.strip_suffix('b').unwrap_or(unit);
+    let factor = |prefixes: &str, base: u128| {
+        (0..).zip(prefixes.split(',')).find(|it| it.1 == prefix).map(|(power, _)| base.pow(power))
+    };
+    let factor = factor(",k,m,g,t,p,e", 1_000).or(factor(",ki,mi,gi,ti,pi,ei", 1_024));
+    let is_complete = rest.is_empty() && !(unit.is_empty() && number.contains('.'));
+    let bytes = factor.filter(|_| is_complete).and_then(|factor| multiply(number, factor));
+    let bytes = bytes.ok_or("expected a size, such as 5000000, 20MB or 4MiB")?;
+    Ok(bytes.try_into().unwrap_or(u64::MAX))
 }
 
 /// Like [`parse_size`], for a size in memory.
@@ -144,6 +188,7 @@ mod tests {
             ("", "such as"),
             ("-1s", "such as"),
             ("1,5s", "such as"),
+            ("18446744073709551615s 1000ms", "such as"),
             ("1m30", "such as"),
             ("1 30m", "has no unit"),
             ("99999999999999999999d", "such as"),
@@ -161,7 +206,7 @@ mod tests {
         for text in ["1572864", "1536KiB", "1.5 mib", " 1572.864kB\n", "1572864b"] {
             assert_eq!(parse_size(text), Ok(1_572_864), "{text}");
         }
-        for text in ["", "-1", "1,5MB", "MB", "5 seconds"] {
+        for text in ["", "-1", "1,5MB", "MB", "1.5", "1ib", "1k 1k", "5 seconds"] {
             assert!(parse_size(text).is_err(), "{text}");
         }
     }
