@@ -6,10 +6,12 @@ pub mod environment;
 pub mod metrics;
 pub mod secrets;
 pub mod security;
+pub mod settings;
 pub mod setup;
 pub mod stop;
 pub mod text;
 pub(crate) mod time;
+pub mod units;
 
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::config::security::Security;

@@ -1,27 +1,23 @@
 //! The configuration of `holm serve`. [`ServeConfig`] merges the TOML file, environment variables
-//! and flags, and validates the result. The `settings` module defines all settings.
+//! and flags, and validates the result. The runtime's `config::settings` defines all settings.
 
-mod proxy;
 mod serving;
-mod settings;
 
-use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Topology, with_port};
+use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Topology};
 pub use holm_runtime::config::secrets;
 use holm_runtime::config::security::{Security, WrongKey};
-pub use holm_runtime::config::setup::check_cluster_name;
-pub use holm_runtime::config::text::{self, read};
-use holm_runtime::config::{Config, VerifyLog};
-use secrets::load_security;
-use serde::Deserialize;
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use serving::fuzz_settings;
-pub use serving::{HttpOptions, Serving};
-pub use settings::{
-    ELECTION_TIMEOUT_MS, HEARTBEAT_MS, HttpOverrides, IDEMPOTENCY_RETENTION_S, Overrides,
+pub use holm_runtime::config::settings::{
+    ELECTION_TIMEOUT_MS, HEARTBEAT_MS, HttpOverrides, IDEMPOTENCY_RETENTION_S, Memory, Overrides,
     ProxyOverrides, REQUEST_TIMEOUT_MS, SEGMENT_BYTES, SNAPSHOT_ENTRIES, SNAPSHOT_LOG_BYTES,
     ServingOverrides,
 };
-use settings::{Settings, env_var_name};
+use holm_runtime::config::settings::{Settings, missing_setting, with_default_port};
+pub use holm_runtime::config::setup::check_cluster_name;
+pub use holm_runtime::config::text::{self, read};
+use holm_runtime::config::{Config, VerifyLog};
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use serving::fuzz_settings;
+pub use serving::{HttpOptions, Serving};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -117,10 +113,13 @@ impl ServeConfig {
         let config = Self {
             cluster,
             node: settings.node.ok_or_else(|| missing_setting("node", "node = ID"))?,
-            storage: settings.choose_storage()?,
+            storage: match settings.choose_storage()? {
+                holm_runtime::Storage::Disk(path) => Storage::Directory(path),
+                holm_runtime::Storage::Memory => Storage::Memory,
+            },
             allow_memory_majority: settings.allow_memory_majority,
             listen: with_default_port("listen", settings.listen.as_deref(), MEMBER_PORT)?,
-            serving: settings.read_serving(&http)?,
+            serving: serving::read_serving(settings, &http)?,
             http,
             topology,
             security,
@@ -234,103 +233,5 @@ fn key_error(mismatch: WrongKey) -> FileError {
     }
 }
 
-/// Builds the error for a missing required setting, with a hint that names its TOML key, flag and
-/// variable.
-fn missing_setting(key: &str, example: &str) -> FileError {
-    let (flag, variable) = (key.replace('_', "-"), env_var_name(key));
-    FileError::new(key, "is missing", format!("add {example} (or --{flag}, or {variable})"))
-}
-
-/// Appends the default `port` to an address that has none. `key` names the setting in errors.
-fn with_default_port(
-    key: &str,
-    address: Option<&str>,
-    port: u16,
-) -> Result<Option<String>, FileError> {
-    let address = address.map(|text| with_port(text, port)).transpose();
-    address.map_err(|problem| FileError::new(key, problem, ""))
-}
-
-/// The only value of the `storage` setting. Disk storage is selected with `data_dir` instead.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum Memory {
-    /// Keep nothing on disk.
-    Memory,
-}
-
-impl Settings {
-    /// Selects disk or in-memory storage from the `data_dir` and `storage` settings.
-    fn choose_storage(&self) -> Result<Storage, FileError> {
-        let path = match (&self.data_dir, self.storage) {
-            (Some(path), _) => path,
-            (None, Some(Memory::Memory)) => return Ok(Storage::Memory),
-            (None, None) => {
-                return Err(missing_setting(
-                    "data_dir",
-                    "data_dir = \"DIR\" or storage = \"memory\"",
-                ));
-            }
-        };
-        if path.as_os_str().is_empty() {
-            return Err(FileError::new("data_dir", "is empty", "specify a directory"));
-        }
-        // If `data_dir` comes from an environment file with CRLF line endings, the path ends with a
-        // carriage return, and the member would start without its data in a new directory. Accept
-        // such a path only if the directory already exists.
-        if path.as_os_str().as_encoded_bytes().ends_with(b"\r") && !path.exists() {
-            let problem = format!("{path:?} ends with a carriage return");
-            let hint = "save the file that sets it with Unix line endings";
-            return Err(FileError::new("data_dir", problem, hint));
-        }
-        Ok(Storage::Directory(path.clone()))
-    }
-
-    /// Loads the shared secrets and private key for peer links, unless `insecure = true` is set.
-    fn read_security(&self) -> Result<Security, FileError> {
-        match (self.insecure, &self.secrets, &self.key) {
-            (true, None, None) => Ok(Security::Insecure),
-            (true, secrets, _) => {
-                let key = if secrets.is_some() { "secrets" } else { "key" };
-                let problem = "contradicts insecure = true, which disables encryption";
-                Err(FileError::new(key, problem, "remove one of the two"))
-            }
-            (false, Some(secrets), Some(key)) => load_security(secrets, key),
-            (false, None, _) => {
-                let missing = missing_setting("secrets", "secrets = \"FILE\"");
-                // `mend` is the error's hint.
-                let hint =
-                    format!("{}, as generated by `holm init`; or {INSECURE_HINT}", missing.mend);
-                Err(FileError { mend: hint, ..missing })
-            }
-            (false, Some(_), None) => Err(missing_setting("key", "key = \"FILE\"")),
-        }
-    }
-
-    /// Returns the topology, which is either inline in the configuration file or in the file named
-    /// by `topology`.
-    fn read_topology(&self) -> Result<Topology, FileError> {
-        let inline = Topology {
-            islands: self.islands.clone(),
-            members: self.members.clone(),
-            links: self.links.clone(),
-        };
-        let has_entries = inline != Topology::default();
-        match &self.topology {
-            Some(_) if has_entries => {
-                let problem = "names a file, but [[islands]], [[members]] or [[links]] are also \
-                               defined inline";
-                Err(FileError::new("topology", problem, "keep one of the two"))
-            }
-            Some(path) => Topology::parse(&read(path)?).map_err(|error| error.in_file(path)),
-            None if has_entries => inline.check().map(|()| inline),
-            None => {
-                let example = "topology = \"FILE\" or [[islands]] and [[members]] entries";
-                Err(missing_setting("topology", example))
-            }
-        }
-    }
-}
-
-const INSECURE_HINT: &str = "add insecure = true to accept that anyone who can reach `listen` or \
-                             intercept the traffic can read and change all data";
+#[cfg(test)]
+mod tests;

@@ -20,5 +20,6 @@ pub mod setup;
 pub mod signals;
 pub mod terminal;
 pub mod tls;
-pub mod units;
 pub mod web;
+
+pub use holm_runtime::config::units;

@@ -10,6 +10,7 @@ mod slots;
 pub(crate) use slots::{LongPollPermit, Slot, Slots};
 
 #[cfg(unix)]
+use holm_runtime::config::settings;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -20,13 +21,13 @@ use tokio::net::TcpStream;
 
 /// The bounds of `http_connections_max` and `http_connections_per_address_max`, in connections.
 #[doc(hidden)]
-pub const CONNECTIONS: RangeInclusive<usize> = 1..=65_536;
+pub const CONNECTIONS: RangeInclusive<usize> = settings::CONNECTIONS;
 /// The bounds of `http_requests_per_second`, in requests.
 #[doc(hidden)]
-pub const REQUESTS_PER_SECOND: RangeInclusive<u32> = 1..=1_000_000;
+pub const REQUESTS_PER_SECOND: RangeInclusive<u32> = settings::REQUESTS_PER_SECOND;
 /// The bounds of `http_header_timeout_ms` and `http_body_timeout_ms`, in milliseconds.
 #[doc(hidden)]
-pub const TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
+pub const TIMEOUT_MS: RangeInclusive<u64> = settings::TIMEOUT_MS;
 /// The default of `http_idle_timeout_ms`. It exceeds the usual idle timeout of proxies and
 /// connection pools, so that the client closes an idle connection first.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);

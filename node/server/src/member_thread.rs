@@ -2,6 +2,7 @@
 //! heartbeats and acknowledgements never wait behind a slow HTTP request, and the member's tasks
 //! need no cross-thread wake-ups.
 
+pub use holm_runtime::config::settings::ThreadLayout;
 use std::io;
 use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, Handle};
@@ -39,32 +40,6 @@ impl MemberThread {
         future: impl Future<Output = T> + Send + 'static,
     ) -> T {
         run_on(&self.handle, future).await
-    }
-}
-
-/// The assignment of HTTP work to threads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-#[allow(missing_docs, reason = "clap would print the comments")]
-pub enum ThreadLayout {
-    // Selects `Shared` on a machine with one or two cores, where a thread pool gains little
-    // parallelism, and `Separate` otherwise.
-    #[default]
-    Auto,
-    // The member's thread serves plaintext HTTP, and the main thread handles slow requests.
-    Shared,
-    // A pool with one thread per core serves HTTP.
-    Separate,
-}
-
-impl ThreadLayout {
-    /// Returns whether HTTP runs on the member's thread.
-    pub fn is_shared(self) -> bool {
-        match self {
-            Self::Auto => thread::available_parallelism().map_or(1, usize::from) <= 2,
-            Self::Shared => true,
-            Self::Separate => false,
-        }
     }
 }
 

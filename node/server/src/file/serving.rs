@@ -4,21 +4,20 @@
 //! field in the public `Serving` would break programs that construct it with a struct literal.
 
 use super::ServeConfig;
-use super::settings::Settings;
 use crate::http::{Gate, Guarded, KnownHosts, WebOrigin};
 use crate::limits::Limits;
 use crate::member_thread::ThreadLayout;
 use crate::routing::{Hosts, Options, Redirect};
 use crate::tls;
-use crate::web::access::{Grant, InvalidGrant, TokenEntry, TokenHash, TokenRole, Tokens};
+use crate::web::access::{Grant, InvalidGrant, TokenEntry, TokenHash, Tokens};
 use holm_runtime::cluster::topology::FileError;
+use holm_runtime::config::settings::{FileToken, Off, Settings};
 use holm_runtime::config::setup::is_loopback;
 use holm_runtime::courier::CHUNK_BYTES_MAX;
 use holm_runtime::store::Store;
 use holm_runtime::{Config, Node, NodeBuilder};
 use holm_transport::Proxy;
 use rustls::ServerConfig;
-use serde::Deserialize;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,123 +37,103 @@ pub struct Serving {
     pub points: Option<Options>,
 }
 
-/// The value of a setting whose only valid value is `"off"`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Off {
-    Off,
-}
-
-/// One `[[tokens]]` entry of the configuration file.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct FileToken {
-    name: String,
-    role: TokenRole,
-    prefixes: Option<Vec<String>>,
-    couriers: Option<Vec<String>>,
-    hash: String,
-}
-
 const TLS_SETTINGS: tls::FileLabels =
     tls::FileLabels { cert: "tls_cert", key: "tls_key", ca: "tls_client_ca" };
 
-impl Settings {
-    /// Validates the HTTP settings for the listen address `http`, and loads the certificate and key
-    /// files.
-    pub(super) fn read_serving(&self, http: &str) -> Result<Serving, FileError> {
-        let (cert, key, ca) = (&self.tls_cert, &self.tls_key, &self.tls_client_ca);
-        let tokens = parse_tokens(&self.tokens)?;
-        self.origins()?;
-        self.check_access(&tokens, http)?;
-        self.check_encryption(&tokens, http)?;
-        let tls = match (cert, key) {
-            (Some(cert), Some(key)) => {
-                Some(tls::server_config(&TLS_SETTINGS, cert, key, ca.as_deref())?)
-            }
-            (None, None) if ca.is_none() => None,
-            (None, _) => return Err(missing_tls_file("tls_cert")),
-            (Some(_), None) => return Err(missing_tls_file("tls_key")),
-        };
-        // `guarded` records whether clients must present a certificate.
-        let guarded = if ca.is_some() { Guarded::ByCertificates } else { Guarded::No };
-        // `points` holds the options for routing requests between members.
-        Ok(Serving { tokens, tls, guarded, limits: self.limits(), points: self.routing()? })
-    }
-
-    /// Rejects a configuration that lets other machines send requests without a token or client
-    /// certificate, unless `auth = "off"` is set. Also rejects `auth = "off"` combined with
-    /// authentication.
-    fn check_access(&self, tokens: &Tokens, http: &str) -> Result<(), FileError> {
-        let needs_certificate = self.tls_client_ca.is_some();
-        let has_auth = needs_certificate || !tokens.is_empty();
-        match self.auth {
-            Some(Off::Off) if has_auth => {
-                let other = if needs_certificate { "tls_client_ca" } else { "[[tokens]]" };
-                let problem = format!("contradicts {other}, which enables authentication");
-                Err(FileError::new("auth", problem, "remove one of the two"))
-            }
-            None if !has_auth && !is_loopback(http) => {
-                let problem = format!(
-                    "other machines can reach http = \"{http}\", and can read and change all \
-                     data without authentication"
-                );
-                let hint = "add [[tokens]] (`holm token new` generates one), or tls_client_ca; or \
-                            add auth = \"off\" to accept that";
-                Err(FileError::new("auth", problem, hint))
-            }
-            _ => Ok(()),
+/// Validates the HTTP settings for the listen address `http`, and loads the certificate and key
+/// files.
+pub(super) fn read_serving(settings: &Settings, http: &str) -> Result<Serving, FileError> {
+    let (cert, key, ca) = (&settings.tls_cert, &settings.tls_key, &settings.tls_client_ca);
+    let tokens = parse_tokens(&settings.tokens)?;
+    origins(settings)?;
+    check_access(settings, &tokens, http)?;
+    check_encryption(settings, &tokens, http)?;
+    let tls = match (cert, key) {
+        (Some(cert), Some(key)) => {
+            Some(tls::server_config(&TLS_SETTINGS, cert, key, ca.as_deref())?)
         }
-    }
+        (None, None) if ca.is_none() => None,
+        (None, _) => return Err(missing_tls_file("tls_cert")),
+        (Some(_), None) => return Err(missing_tls_file("tls_key")),
+    };
+    // `guarded` records whether clients must present a certificate.
+    let guarded = if ca.is_some() { Guarded::ByCertificates } else { Guarded::No };
+    // `points` holds the options for routing requests between members.
+    Ok(Serving { tokens, tls, guarded, limits: limits(settings), points: routing(settings)? })
+}
 
-    /// Rejects a configuration that sends tokens over the network without TLS, unless `tls = "off"`
-    /// is set. Also rejects `tls = "off"` combined with a certificate.
-    fn check_encryption(&self, tokens: &Tokens, http: &str) -> Result<(), FileError> {
-        let is_encrypted = self.tls_cert.is_some();
-        match self.tls {
-            Some(Off::Off) if is_encrypted => {
-                let problem = "contradicts tls_cert, which encrypts HTTP";
-                Err(FileError::new("tls", problem, "remove one of the two"))
-            }
-            None if !is_encrypted && !tokens.is_empty() && !is_loopback(http) => {
-                let problem = format!(
-                    "is missing: anyone who can intercept the traffic of http = \"{http}\" \
-                     could read the tokens"
-                );
-                let hint = "add tls_cert and tls_key; or add tls = \"off\" if something else \
-                            encrypts the connection";
-                Err(FileError::new("tls_cert", problem, hint))
-            }
-            _ => Ok(()),
+/// Rejects a configuration that lets other machines send requests without a token or client
+/// certificate, unless `auth = "off"` is set. Also rejects `auth = "off"` combined with
+/// authentication.
+fn check_access(settings: &Settings, tokens: &Tokens, http: &str) -> Result<(), FileError> {
+    let needs_certificate = settings.tls_client_ca.is_some();
+    let has_auth = needs_certificate || !tokens.is_empty();
+    match settings.auth {
+        Some(Off::Off) if has_auth => {
+            let other = if needs_certificate { "tls_client_ca" } else { "[[tokens]]" };
+            let problem = format!("contradicts {other}, which enables authentication");
+            Err(FileError::new("auth", problem, "remove one of the two"))
         }
-    }
-
-    /// Parses `http_origins`.
-    fn origins(&self) -> Result<Vec<WebOrigin>, FileError> {
-        let parse = |text: &String| {
-            WebOrigin::parse(text).ok_or_else(|| {
-                let problem = format!("`{}` is not an origin", text.escape_debug());
-                let hint = "use a scheme, a host and optionally a port, without a path, such as \
-                            https://holm.example.com";
-                FileError::new("http_origins", problem, hint)
-            })
-        };
-        self.http_origins.iter().map(parse).collect()
-    }
-
-    /// Returns the HTTP limits, with defaults for those that are not set.
-    fn limits(&self) -> Limits {
-        let default = Limits::default();
-        let timeout = |ms: Option<u64>, default| ms.map_or(default, Duration::from_millis);
-        Limits {
-            connections_max: self.http_connections_max.unwrap_or(default.connections_max),
-            connections_per_address_max: self
-                .http_connections_per_address_max
-                .unwrap_or(default.connections_per_address_max),
-            requests_per_second: self.http_requests_per_second,
-            header_timeout: timeout(self.http_header_timeout_ms, default.header_timeout),
-            body_timeout: timeout(self.http_body_timeout_ms, default.body_timeout),
+        None if !has_auth && !is_loopback(http) => {
+            let problem = format!(
+                "other machines can reach http = \"{http}\", and can read and change all \
+                 data without authentication"
+            );
+            let hint = "add [[tokens]] (`holm token new` generates one), or tls_client_ca; or \
+                        add auth = \"off\" to accept that";
+            Err(FileError::new("auth", problem, hint))
         }
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a configuration that sends tokens over the network without TLS, unless `tls = "off"`
+/// is set. Also rejects `tls = "off"` combined with a certificate.
+fn check_encryption(settings: &Settings, tokens: &Tokens, http: &str) -> Result<(), FileError> {
+    let is_encrypted = settings.tls_cert.is_some();
+    match settings.tls {
+        Some(Off::Off) if is_encrypted => {
+            let problem = "contradicts tls_cert, which encrypts HTTP";
+            Err(FileError::new("tls", problem, "remove one of the two"))
+        }
+        None if !is_encrypted && !tokens.is_empty() && !is_loopback(http) => {
+            let problem = format!(
+                "is missing: anyone who can intercept the traffic of http = \"{http}\" \
+                 could read the tokens"
+            );
+            let hint = "add tls_cert and tls_key; or add tls = \"off\" if something else \
+                        encrypts the connection";
+            Err(FileError::new("tls_cert", problem, hint))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Parses `http_origins`.
+fn origins(settings: &Settings) -> Result<Vec<WebOrigin>, FileError> {
+    let parse = |text: &String| {
+        WebOrigin::parse(text).ok_or_else(|| {
+            let problem = format!("`{}` is not an origin", text.escape_debug());
+            let hint = "use a scheme, a host and optionally a port, without a path, such as \
+                        https://holm.example.com";
+            FileError::new("http_origins", problem, hint)
+        })
+    };
+    settings.http_origins.iter().map(parse).collect()
+}
+
+/// Returns the HTTP limits, with defaults for those that are not set.
+fn limits(settings: &Settings) -> Limits {
+    let default = Limits::default();
+    let timeout = |ms: Option<u64>, default| ms.map_or(default, Duration::from_millis);
+    Limits {
+        connections_max: settings.http_connections_max.unwrap_or(default.connections_max),
+        connections_per_address_max: settings
+            .http_connections_per_address_max
+            .unwrap_or(default.connections_per_address_max),
+        requests_per_second: settings.http_requests_per_second,
+        header_timeout: timeout(settings.http_header_timeout_ms, default.header_timeout),
+        body_timeout: timeout(settings.http_body_timeout_ms, default.body_timeout),
     }
 }
 
@@ -186,28 +165,26 @@ fn missing_tls_file(key: &str) -> FileError {
     FileError::new(key, problem, format!("add {key} = \"FILE\" (or --{flag})"))
 }
 
-impl Settings {
-    /// Returns the options for routing requests between members, or `None` if `hosts_domain` is not
-    /// set.
-    pub(super) fn routing(&self) -> Result<Option<Options>, FileError> {
-        let Some(domain) = &self.hosts_domain else {
-            return match self.hosts_redirect {
-                None => Ok(None),
-                Some(_) => {
-                    let hint = "add hosts_domain = \"DOMAIN\", or remove it";
-                    Err(FileError::new("hosts_redirect", "needs hosts_domain", hint))
-                }
-            };
+/// Returns the options for routing requests between members, or `None` if `hosts_domain` is not
+/// set.
+pub(super) fn routing(settings: &Settings) -> Result<Option<Options>, FileError> {
+    let Some(domain) = &settings.hosts_domain else {
+        return match settings.hosts_redirect {
+            None => Ok(None),
+            Some(_) => {
+                let hint = "add hosts_domain = \"DOMAIN\", or remove it";
+                Err(FileError::new("hosts_redirect", "needs hosts_domain", hint))
+            }
         };
-        let hosts = Hosts::new(domain)
-            .map_err(|error| FileError::new("hosts_domain", error.detail(), error.hint()))?;
-        let redirect = self.hosts_redirect.as_deref().map(parse_redirect).transpose()?;
-        // Routing acquires no claim (exclusive lease) on the key. The data is replicated, so it is
-        // harmless if two members briefly serve the same key.
-        let options = Options { hosts: Some(hosts), redirect, claim: None, ..Options::default() };
-        // The limit fits a chunk of a bundle, and a listing with the largest value in base64.
-        Ok(Some(Options { body_bytes_max: CHUNK_BYTES_MAX, ..options }))
-    }
+    };
+    let hosts = Hosts::new(domain)
+        .map_err(|error| FileError::new("hosts_domain", error.detail(), error.hint()))?;
+    let redirect = settings.hosts_redirect.as_deref().map(parse_redirect).transpose()?;
+    // Routing acquires no claim (exclusive lease) on the key. The data is replicated, so it is
+    // harmless if two members briefly serve the same key.
+    let options = Options { hosts: Some(hosts), redirect, claim: None, ..Options::default() };
+    // The limit fits a chunk of a bundle, and a listing with the largest value in base64.
+    Ok(Some(Options { body_bytes_max: CHUNK_BYTES_MAX, ..options }))
 }
 
 /// Parses `hosts_redirect`: `http` or `https`, optionally with a port, such as `https:8443`.
@@ -262,7 +239,7 @@ impl HttpOptions {
             // `hosts_domain`.
             hosts: config.serving.points.as_ref().and_then(|points| points.hosts.clone()),
             // `read_serving` has rejected invalid origins.
-            origins: settings.origins().unwrap_or_default(),
+            origins: origins(settings).unwrap_or_default(),
         };
         Ok(Self {
             idle_timeout: settings.http_idle_timeout_ms.map(Duration::from_millis),
@@ -305,7 +282,7 @@ pub(crate) fn fuzz_settings(text: &str) -> bool {
     let is_valid = |text: &str| {
         let settings = Settings::parse(text, "".as_ref(), &<_>::default(), &<_>::default());
         settings.is_ok_and(|it| {
-            parse_tokens(&it.tokens).is_ok() & it.origins().is_ok() & it.routing().is_ok()
+            parse_tokens(&it.tokens).is_ok() & origins(&it).is_ok() & routing(&it).is_ok()
         })
     };
     let verdict = is_valid(text);

@@ -76,7 +76,7 @@ pub(super) fn authorize(
             Rule::Allowed | Rule::Handler => Ok(()),
         };
     }
-    if !role.includes(required) {
+    if !grant.includes(required) {
         let is_for_couriers = courier_rule(method, route) != Rule::Denied;
         return Err(role_error(role, required, if is_for_couriers { " or courier" } else { "" }));
     }

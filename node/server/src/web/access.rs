@@ -25,9 +25,8 @@ const TOKEN_BYTES: usize = 32;
 pub const TOKENS_MAX: usize = 1024;
 
 /// The permissions of a client. Each role includes the permissions of the preceding roles.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize, clap::ValueEnum,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Read counters, keys, status and metrics.
@@ -95,7 +94,7 @@ impl ForwardedClient {
     /// `[PREFIXES, COURIERS]` follow.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut fields = text.splitn(3, ' ');
-        let role = clap::ValueEnum::from_str(fields.next()?, false).ok()?;
+        let role = serde_json::from_value(fields.next()?.into()).ok()?;
         let connection = fields.next()?.parse().ok()?;
         let limits = fields.next().map_or(Ok((None, None)), serde_json::from_str);
         let (prefixes, couriers) = limits.ok()?;
@@ -344,7 +343,7 @@ mod tests {
         let tokens = Tokens::new(tokens).expect("valid tokens");
         let admit = |token: &Token, role| {
             let authorization = format!("bearer {}", token.reveal());
-            tokens.grant(Some(authorization.as_bytes())).map(|grant| grant.role().includes(role))
+            tokens.grant(Some(authorization.as_bytes())).map(|grant| grant.includes(role))
         };
         assert_eq!(admit(&reader, Role::Read), Ok(true));
         assert_eq!(admit(&writer, Role::Read), Ok(true));

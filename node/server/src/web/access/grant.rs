@@ -2,9 +2,7 @@
 //! to which the token is limited.
 
 use super::Role;
-use clap::ValueEnum;
-use serde::{Deserialize, Serialize};
-use std::fmt;
+pub use holm_runtime::config::settings::TokenRole;
 use std::sync::Arc;
 
 /// The maximum number of prefixes, or of couriers, of one token.
@@ -22,22 +20,6 @@ pub struct Grant {
     role: TokenRole,
     prefixes: Option<Arc<[String]>>,
     couriers: Option<Arc<[String]>>,
-}
-
-/// A role that a token can have. The public [`Role`] is ordered and exhaustive, so it can't express
-/// `Courier`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
-#[doc(hidden)]
-pub enum TokenRole {
-    /// Read counters, keys, status and metrics.
-    Read,
-    /// Like read, and change counters and keys.
-    Write,
-    /// Like write, and change the cluster and read data that contains secrets, such as backups.
-    Admin,
-    /// Only export and import the bundles of couriers.
-    Courier,
 }
 
 /// The reason why a role and its limits do not form a [`Grant`].
@@ -162,21 +144,15 @@ impl From<Role> for Grant {
     }
 }
 
-impl TokenRole {
-    /// Returns whether this role includes the role `required`. `Courier` includes no other role.
-    pub(crate) fn includes(self, required: Role) -> bool {
-        match self {
-            Self::Read => required == Role::Read,
-            Self::Write => required <= Role::Write,
-            Self::Admin => true,
-            Self::Courier => false,
+impl Grant {
+    /// Returns whether the role includes the role `required`. `Courier` includes no other role.
+    pub(crate) fn includes(&self, required: Role) -> bool {
+        match self.role {
+            TokenRole::Read => required == Role::Read,
+            TokenRole::Write => required <= Role::Write,
+            TokenRole::Admin => true,
+            TokenRole::Courier => false,
         }
-    }
-}
-
-impl fmt::Display for TokenRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.to_possible_value().expect("no role is hidden").get_name())
     }
 }
 

@@ -1,8 +1,8 @@
 //! The settings of the outbound proxy, which `holm serve`, `holm join` and `holm recover` share.
 
-use super::secrets::read_private_file;
-use super::settings::{ProxyOverrides, Settings};
-use holm_runtime::cluster::topology::FileError;
+use super::{ProxyOverrides, Settings};
+use crate::cluster::topology::FileError;
+use crate::config::secrets::read_private_file;
 use holm_transport::Proxy;
 use serde::{Deserialize, Deserializer};
 use zeroize::Zeroizing;
@@ -37,7 +37,8 @@ impl ProxyOverrides {
 }
 
 impl Settings {
-    pub(super) fn read_proxy(&self) -> Result<Option<Proxy>, FileError> {
+    /// Returns the proxy, if one is set.
+    pub fn read_proxy(&self) -> Result<Option<Proxy>, FileError> {
         let (proxy, no_proxy) = (self.proxy.clone(), self.no_proxy.clone());
         let proxy_credentials = self.proxy_credentials.clone();
         let loaded = ProxyOverrides { proxy, proxy_credentials, no_proxy }.load()?;
@@ -64,8 +65,8 @@ pub(super) fn deserialize_list<'de, D: Deserializer<'de>>(
 #[cfg(all(test, unix))]
 mod tests {
     use super::*;
-    use crate::file::{HttpOverrides, Overrides};
-    use crate::setup::write_private_file;
+    use crate::config::settings::{HttpOverrides, Overrides};
+    use crate::config::setup::write_private_file;
     use std::os::unix::fs::PermissionsExt;
 
     const SETTINGS: &str = "proxy = 'socks5://p'\nproxy_credentials = 'login'\n";

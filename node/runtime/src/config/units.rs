@@ -50,12 +50,12 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a setting in milliseconds: a bare number, or a duration with a unit.
-pub(crate) fn parse_ms(text: &str) -> Result<u64, String> {
+pub fn parse_ms(text: &str) -> Result<u64, String> {
     count_units(parse_with_default_unit(text, "ms")?, MILLISECOND, "milliseconds")
 }
 
 /// Parses a setting in seconds: a bare number, or a duration with a unit.
-pub(crate) fn parse_s(text: &str) -> Result<u64, String> {
+pub fn parse_s(text: &str) -> Result<u64, String> {
     count_units(parse_with_default_unit(text, "s")?, SECOND, "seconds")
 }
 

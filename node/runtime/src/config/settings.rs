@@ -1,16 +1,26 @@
-//! The definitions of all settings of `holm serve`: [`Settings`].
+//! The definitions of all settings of `holm.toml`: [`Settings`]. The library and `holm serve` share
+//! them, and the latter adds flags and environment variables.
 
-use super::Memory;
-use super::serving::{FileToken, Off};
-use crate::member_thread::ThreadLayout;
-use crate::{limits, units};
-use clap::Args;
-use holm_runtime::cluster::topology::{FileError, Island, Link, Member};
-use holm_runtime::config::{Config, VerifyLog};
+mod member;
+mod proxy;
+mod values;
+
+pub use member::{missing_setting, with_default_port};
+pub use values::{FileToken, Memory, Off, ThreadLayout, TokenRole};
+
+use crate::cluster::topology::{FileError, Island, Link, Member};
+use crate::config::{Config, VerifyLog, units};
 use serde::Deserialize;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+
+/// The bounds of `http_connections_max` and `http_connections_per_address_max`, in connections.
+pub const CONNECTIONS: RangeInclusive<usize> = 1..=65_536;
+/// The bounds of `http_requests_per_second`, in requests.
+pub const REQUESTS_PER_SECOND: RangeInclusive<u32> = 1..=1_000_000;
+/// The bounds of `http_header_timeout_ms` and `http_body_timeout_ms`, in milliseconds.
+pub const TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
 
 /// Generates [`Settings`] and the clap flag structs from one table. The table has a struct for each
 /// group of flags, followed by the keys that exist only in the file. Each row has this form:
@@ -45,9 +55,10 @@ macro_rules! settings {
         /// environment variables.
         #[derive(Default, Deserialize)]
         #[serde(default, deny_unknown_fields)]
-        pub(super) struct Settings {
-            $($($(#[serde($($serde)*)])? pub(super) $name: $type,)*)*
-            $(pub(super) $key: $value,)*
+        #[allow(missing_docs, reason = "see the flags")]
+        pub struct Settings {
+            $($($(#[serde($($serde)*)])? pub $name: $type,)*)*
+            $(pub $key: $value,)*
         }
 
         impl Settings {
@@ -58,33 +69,40 @@ macro_rules! settings {
             }
         }
 
-        #[cfg(test)]
-        const FLAGS: &[&str] = &[$($(stringify!($name),)*)*];
-        #[cfg(test)]
-        const FILE_ONLY: &[&str] = &[$(stringify!($key),)*];
+        /// The settings that have a flag.
+        pub const FLAGS: &[&str] = &[$($(stringify!($name),)*)*];
+        /// The other settings.
+        pub const FILE_ONLY: &[&str] = &[$(stringify!($key),)*];
 
         /// Returns the name, default and bounds of each numeric setting.
-        #[cfg(test)]
-        fn numbers() -> Vec<(&'static str, String, String)> {
+        #[cfg(feature = "testing")]
+        pub fn numbers() -> Vec<(&'static str, String, String)> {
+            // The first argument only determines the type of the bounds.
+            fn text_of<T: std::fmt::Debug>(_: &Option<T>, bounds: RangeInclusive<T>) -> String {
+                format!("{bounds:?}")
+            }
             vec![$($($((
                 stringify!($name),
                 $default.to_string(),
-                tests::text_of(&<$type>::default(), $bounds),
+                text_of(&<$type>::default(), $bounds),
             ),)?)*)*]
         }
 
         $(
             $(#[doc = $about])+
-            #[derive(Args, Clone, Debug, Default)]
+            #[derive(Clone, Debug, Default)]
+            #[cfg_attr(feature = "clap", derive(clap::Args))]
             $visibility struct $Flags {
                 $(
                     $(#[doc = $help])+
-                    #[arg(long, env = env_var_name(stringify!($name)), $($($arg)*)?)]
+                    #[cfg_attr(feature = "clap", arg(
+                        long, env = env_var_name(stringify!($name)), $($($arg)*)?
+                    ))]
                     $visibility $name: $type,
                 )*
                 $(
                     /// The HTTP settings
-                    #[command(flatten)]
+                    #[cfg_attr(feature = "clap", command(flatten))]
                     $visibility $group: $Group,
                 )?
             }
@@ -202,21 +220,21 @@ settings! {
         tls_client_ca: Option<PathBuf>;
         /// Maximum concurrent HTTP connections
         #[arg(value_name = "N")]
-        http_connections_max: Option<usize> = 1_024 in limits::CONNECTIONS;
+        http_connections_max: Option<usize> = 1_024 in CONNECTIONS;
         /// Maximum concurrent HTTP connections per client address
         #[arg(value_name = "N")]
-        http_connections_per_address_max: Option<usize> = 768 in limits::CONNECTIONS;
+        http_connections_per_address_max: Option<usize> = 768 in CONNECTIONS;
         /// Maximum HTTP requests per second per client address
         #[arg(value_name = "N")]
-        http_requests_per_second: Option<u32> = 10_000 in limits::REQUESTS_PER_SECOND;
+        http_requests_per_second: Option<u32> = 10_000 in REQUESTS_PER_SECOND;
         /// Timeout for the request line and headers, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
-        http_header_timeout_ms: Option<u64> = 10_000 in limits::TIMEOUT_MS;
+        http_header_timeout_ms: Option<u64> = 10_000 in TIMEOUT_MS;
         /// Timeout for the request body, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
-        http_body_timeout_ms: Option<u64> = 30_000 in limits::TIMEOUT_MS;
+        http_body_timeout_ms: Option<u64> = 30_000 in TIMEOUT_MS;
         /// Give each member the host name app-ID.DOMAIN, and route requests by host
         #[arg(value_name = "DOMAIN")]
         hosts_domain: Option<String>;
@@ -241,7 +259,7 @@ settings! {
         /// Timeout for idle HTTP connections, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
-        http_idle_timeout_ms: Option<u64> = 75_000 in limits::TIMEOUT_MS;
+        http_idle_timeout_ms: Option<u64> = 75_000 in TIMEOUT_MS;
         /// Whether HTTP shares the member's thread; auto shares it on one or two cores
         #[arg(value_name = "auto|shared|separate", hide_possible_values = true)]
         thread_layout: Option<ThreadLayout>;
@@ -258,7 +276,7 @@ settings! {
         proxy_credentials: Option<PathBuf>;
         /// Domains, addresses and CIDR ranges to dial without the proxy
         #[arg(value_name = "HOST,HOST")]
-        #[serde(deserialize_with = "super::proxy::deserialize_list")]
+        #[serde(deserialize_with = "proxy::deserialize_list")]
         no_proxy: Option<String>;
     }
 
@@ -278,7 +296,7 @@ impl Settings {
     /// Parses the configuration file's `text`, applies the overrides and checks the bounds. Paths
     /// in the file are relative to `directory`, and paths in overrides are relative to the working
     /// directory.
-    pub(super) fn parse(
+    pub fn parse(
         text: &str,
         directory: &Path,
         overrides: &Overrides,
@@ -332,7 +350,7 @@ impl Settings {
 
 /// Returns the name of a setting's environment variable. The string is leaked, because clap needs a
 /// `'static` name.
-pub(super) fn env_var_name(name: &str) -> &'static str {
+fn env_var_name(name: &str) -> &'static str {
     format!("HOLM_{}", name.to_uppercase()).leak()
 }
 
@@ -349,113 +367,5 @@ fn check_range<T: PartialOrd + Display>(
             Err(FileError::new(name, problem, hint))
         }
         _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::file::ServeConfig;
-    use crate::limits::IDLE_TIMEOUT;
-    use holm_runtime::config::Start;
-    use std::collections::{BTreeMap, BTreeSet};
-    use std::fmt::Debug;
-    use std::time::Duration;
-
-    const REQUIRED: &str = "cluster = \"a\"\nnode = 1\nstorage = \"memory\"\ninsecure = true\n\
-    http = \"127.0.0.1\"\nmembers = [{ id = 1, island = \"here\" }]\n\
-    islands = [{ name = \"here\" }]\n";
-
-    /// Formats bounds as text. The first argument only determines their type.
-    pub(super) fn text_of<T: Debug>(_: &Option<T>, bounds: RangeInclusive<T>) -> String {
-        format!("{bounds:?}")
-    }
-
-    /// Returns the debug output of a configuration that has the required settings plus `line`.
-    fn effective_config(line: &str) -> String {
-        let (overrides, http) = (Overrides::default(), HttpOverrides::default());
-        let text = format!("{REQUIRED}{line}");
-        let settings = Settings::parse(&text, Path::new(""), &overrides, &http).expect("sound");
-        let idle_timeout =
-            settings.http_idle_timeout_ms.map_or(IDLE_TIMEOUT, Duration::from_millis);
-        let config = ServeConfig::from_settings(&settings).expect("sound");
-        let limits = config.serving.limits.clone();
-        format!("{:?}, {limits:?}, {idle_timeout:?}", config.into_config(Start::Join))
-    }
-
-    #[test]
-    fn settings_accept_units() {
-        let parse = |text: &str, flag: &str| {
-            let command = Overrides::augment_args(clap::Command::new("serve"));
-            let matches = command.get_matches_from(["serve", "--request-timeout-ms", flag]);
-            let overrides = clap::FromArgMatches::from_arg_matches(&matches).unwrap();
-            Settings::parse(text, Path::new(""), &overrides, &HttpOverrides::default())
-        };
-        let text = "heartbeat_ms = 20\nsegment_bytes = '8 MiB'\nidempotency_retention_s = '1h'";
-        let read = parse(text, "1.5s").unwrap();
-        assert_eq!((read.heartbeat_ms, read.request_timeout_ms), (Some(20), Some(1500)));
-        assert_eq!((read.segment_bytes, read.idempotency_retention_s), (Some(8 << 20), Some(3600)));
-        let error = parse("\nsegment_bytes = '5s'", "1").err().expect("not a size");
-        assert_eq!((error.line, error.key.as_str()), (Some(2), "segment_bytes"));
-    }
-
-    #[test]
-    fn table_defaults_match_actual_defaults() {
-        for (name, default, _) in numbers() {
-            // The default rate limit exempts loopback clients, but an explicit value does not, so
-            // the two configurations differ.
-            let is_exempt = name == "http_requests_per_second";
-            if !is_exempt && default != "no limit" {
-                assert_eq!(
-                    effective_config(&format!("{name} = {default}")),
-                    effective_config(""),
-                    "{name}"
-                );
-            }
-        }
-    }
-
-    /// Returns the spellings of a number that the reference may use, such as 65,536, 64 KiB or
-    /// 2^16.
-    fn spellings(number: &str) -> Vec<String> {
-        let value: u64 = number.parse().expect("a number");
-        let groups = number.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy);
-        let mut forms = vec![groups.collect::<Vec<_>>().join(",")];
-        if value.is_power_of_two() {
-            forms.push(format!("2^{}", value.ilog2()));
-        }
-        let units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)].into_iter();
-        let units = units.filter(|(_, bits)| value.trailing_zeros() >= *bits);
-        forms.extend(units.map(|(unit, bits)| format!("{} {unit}", value >> bits)));
-        forms
-    }
-
-    #[test]
-    fn the_document_lists_each_setting_with_its_default_and_bounds() {
-        let document = include_str!("../../docs/reference/configuration.md");
-        let keys = document.split("\n## ").find(|section| section.starts_with("Keys\n"));
-        let mut rows = BTreeMap::new();
-        for row in keys.expect("keys").lines().filter(|line| line.starts_with("| `")) {
-            let (names, rest) = row[2..].split_once(" | ").expect("three columns");
-            rows.extend(names.split(", ").map(|name| (name.replace(['`', '[', ']'], ""), rest)));
-        }
-        for (name, default, bounds) in numbers() {
-            let default =
-                if default == "no limit" { default } else { spellings(&default).remove(0) };
-            let (low, high) = bounds.split_once("..=").expect("two ends");
-            let (lows, highs) = (spellings(low), spellings(high));
-            let row = rows[name];
-            let has_bounds = lows
-                .iter()
-                .any(|low| highs.iter().any(|high| row.contains(&format!(" {low} to {high}"))));
-            let is_right = has_bounds && row.starts_with(&format!("{default} | "));
-            assert!(is_right, "{name} is {default}, {bounds}, but in the document {row}");
-        }
-        // In the reference, a star marks the file-only keys. The topology keys are on a separate
-        // page.
-        let in_file = FILE_ONLY.iter().filter(|key| !["islands", "members", "links"].contains(key));
-        let expected = FLAGS.iter().map(|name| (*name).to_owned());
-        let expected: BTreeSet<_> = expected.chain(in_file.map(|key| format!("{key}*"))).collect();
-        assert_eq!(rows.into_keys().collect::<BTreeSet<_>>(), expected);
     }
 }
