@@ -19,6 +19,7 @@ mod leadership;
 mod maintenance;
 pub(crate) mod membership;
 pub mod read;
+mod settings;
 mod store_limits;
 pub(crate) mod tickets;
 mod verify;

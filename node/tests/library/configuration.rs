@@ -131,11 +131,15 @@ fn edited_directory_loads_or_reports_cause() {
         std::fs::write(member_directory.join("holm.toml"), before).unwrap();
         error
     };
-    let unknown = refused("snapshot_entries = 5");
+    let unknown = refused("snapshot_entry = 5");
     assert!(unknown.contains("holm.toml:"), "{unknown}");
-    assert!(unknown.contains("set the field of `Config` in your program"), "{unknown}");
+    assert!(unknown.contains("unknown field"), "{unknown}");
+    assert!(refused("snapshot_entries = 0").contains("out of bounds"));
+    for line in ["priority = 70", "adaptive_timeouts = false", "proxy = 'socks5://127.0.0.1'"] {
+        assert!(refused(line).contains("`NodeBuilder::from_dir`"), "{line}");
+    }
     assert!(refused("storage = \"memory\"").contains("data_dir: contradicts storage"));
-    assert!(refused("insecure = true").contains("insecure: contradicts secrets and key"));
+    assert!(refused("insecure = true").contains("secrets: contradicts insecure"));
     let none = Config::from_dir(Path::new("/nowhere")).unwrap_err().to_string();
     assert!(none.starts_with("/nowhere/holm.toml: cannot be read"), "{none}");
 }

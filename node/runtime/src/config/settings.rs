@@ -5,7 +5,7 @@ mod member;
 mod proxy;
 mod values;
 
-pub use member::{missing_setting, with_default_port};
+pub use member::{count_ticks, missing_setting, with_default_port};
 pub use values::{FileToken, Memory, Off, ThreadLayout, TokenRole};
 
 use crate::cluster::topology::{FileError, Island, Link, Member};

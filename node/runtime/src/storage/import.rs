@@ -5,6 +5,7 @@ use super::restore::{RestoreError, Restored, check_storages, restore_members};
 use crate::StateMachine;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
+use crate::config::settings::Settings;
 use crate::config::{Config, Storage};
 use crate::state::replica::Replica;
 use crate::state::replica::epoch_start::EpochStart;
@@ -75,8 +76,8 @@ fn open_members(directory: &Path) -> Result<Vec<(Config, Environment)>, RestoreE
     for entry in std::fs::read_dir(directory).map_err(|error| invalid(&error))? {
         let path = entry.map_err(|error| invalid(&error))?.path();
         if path.join("holm.toml").exists() {
-            let config =
-                Config::from_dir(&path).map_err(|it| RestoreError::Members(it.to_string()))?;
+            let config = Settings::load(&path, Settings::to_config)
+                .map_err(|it| RestoreError::Members(it.to_string()))?;
             // A member without a disk is added once the cluster runs.
             if let Storage::Disk(data) = &config.storage {
                 let env = Environment::in_directory(data).map_err(|error| invalid(&error))?;

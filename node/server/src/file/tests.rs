@@ -97,3 +97,16 @@ fn the_document_lists_each_setting_with_its_default_and_bounds() {
     let expected: BTreeSet<_> = expected.chain(in_file.map(|key| format!("{key}*"))).collect();
     assert_eq!(rows.into_keys().collect::<BTreeSet<_>>(), expected);
 }
+
+#[test]
+fn library_reads_each_setting_as_the_server_does() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut text = format!("{REQUIRED}verify_log = 'tail'\nallow_memory_majority = true\n");
+    for (name, _, bounds) in numbers().into_iter().filter(|(name, ..)| *name != "priority") {
+        text += &format!("{name} = {}\n", bounds.split_once("..=").unwrap().1);
+    }
+    let path = directory.path().join("holm.toml");
+    std::fs::write(&path, text).unwrap();
+    let server = ServeConfig::load(&path, &Overrides::default()).unwrap().into_config(Start::Join);
+    assert_eq!(format!("{:?}", Config::from_dir(&directory).unwrap()), format!("{server:?}"));
+}

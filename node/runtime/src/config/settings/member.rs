@@ -1,13 +1,99 @@
-//! Converts the settings into a member's storage, security and topology.
+//! Converts the settings into a member's [`Config`].
 
 use super::{Memory, Settings, env_var_name};
-use crate::cluster::topology::{FileError, Topology, with_port};
-use crate::config::Storage;
+use crate::cluster::topology::{FileError, MEMBER_PORT, Topology, with_port};
 use crate::config::secrets::load_security;
 use crate::config::security::Security;
+use crate::config::setup::CONFIG;
 use crate::config::text::read;
+use crate::config::{Config, Listen, Storage};
+use std::path::Path;
+use std::time::Duration;
+
+impl Config {
+    /// Reads a member directory that [`init`](Self::init), `holm init` or `holm join` has written,
+    /// such as `cluster/node1`. Its `holm.toml` has the same keys as for `holm serve`. Those of the
+    /// HTTP API and `store_bytes_max` have no effect here, and no environment variable is read.
+    ///
+    /// # Errors
+    /// Returns an error that names the first invalid file and the offending key. A `Config` can't
+    /// hold `priority`, `adaptive_timeouts` or `proxy`: read a file that changes any of them with
+    /// [`NodeBuilder::from_dir`](crate::NodeBuilder::from_dir).
+    pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
+        Settings::load(directory.as_ref(), |settings| {
+            let builder_keys = [
+                ("priority", settings.priority.is_some_and(|priority| priority != 50)),
+                ("adaptive_timeouts", settings.adaptive_timeouts == Some(false)),
+                ("proxy", settings.read_proxy()?.is_some()),
+            ];
+            let hint = "read the directory with `NodeBuilder::from_dir`";
+            match builder_keys.into_iter().find(|(_, is_set)| *is_set) {
+                Some((key, _)) => Err(FileError::new(key, "is not a field of `Config`", hint)),
+                None => settings.to_config(),
+            }
+        })
+    }
+}
+
+/// Returns the number of ticks in `duration`, rounded up.
+#[must_use]
+pub fn count_ticks(duration: Duration, tick: Duration) -> u32 {
+    let ticks = duration.as_millis().div_ceil(tick.as_millis().max(1)).max(1);
+    u32::try_from(ticks).unwrap_or(u32::MAX)
+}
 
 impl Settings {
+    /// Reads the file in a member's `directory` for a program that embeds Holm, and converts it.
+    pub fn load<T>(
+        directory: &Path,
+        convert: impl FnOnce(&Self) -> Result<T, FileError>,
+    ) -> Result<T, FileError> {
+        let path = directory.join(CONFIG);
+        let settings = Self::parse(&read(&path)?, directory, &<_>::default(), &<_>::default());
+        let result = settings.and_then(|mut settings| {
+            // The library has always read an empty `data_dir` as the member's directory.
+            if settings.data_dir.as_ref().is_some_and(|it| it.as_os_str().is_empty()) {
+                settings.data_dir = Some(directory.into());
+            }
+            convert(&settings)
+        });
+        result.map_err(|mut error| {
+            // Such a program lacks the flags that the hint offers.
+            error.mend.truncate(error.mend.find(" (or --").unwrap_or(usize::MAX));
+            if error.file.is_some() { error } else { error.in_file(&path) }
+        })
+    }
+
+    /// Returns the settings that are fields of `Config`, and reads the files that they name.
+    pub(crate) fn to_config(&self) -> Result<Config, FileError> {
+        let cluster = self.cluster.clone();
+        let cluster = cluster.ok_or_else(|| missing_setting("cluster", "cluster = \"NAME\""))?;
+        let node = self.node.ok_or_else(|| missing_setting("node", "node = ID"))?;
+        let base = Config::new(cluster, node, self.read_topology()?, self.read_security()?);
+        let listen = with_default_port("listen", self.listen.as_deref(), MEMBER_PORT)?;
+        let (ms, seconds) = (Duration::from_millis, Duration::from_secs);
+        let ticks = |count| count_ticks(ms(count), base.tick);
+        let (retention, relay_rate) = (self.idempotency_retention_s, self.relay_bytes_per_second);
+        Ok(Config {
+            storage: self.choose_storage()?,
+            listen: listen.map(Listen::Address),
+            allow_memory_majority: self.allow_memory_majority,
+            election_ticks: self.election_timeout_ms.map_or(base.election_ticks, ticks),
+            heartbeat_ticks: self.heartbeat_ms.map_or(base.heartbeat_ticks, ticks),
+            request_timeout: self.request_timeout_ms.map_or(base.request_timeout, ms),
+            idempotency_retention: retention.map_or(base.idempotency_retention, seconds),
+            snapshot_entries: self.snapshot_entries.unwrap_or(base.snapshot_entries),
+            snapshot_log_bytes: self.snapshot_log_bytes.unwrap_or(base.snapshot_log_bytes),
+            snapshot_bytes_per_second: self.snapshot_bytes_per_second,
+            relay_bytes_per_second: relay_rate.unwrap_or(base.relay_bytes_per_second),
+            relay_queue_bytes_max: self.relay_queue_bytes.unwrap_or(base.relay_queue_bytes_max),
+            frame_bytes_max: self.frame_bytes_max.unwrap_or(base.frame_bytes_max),
+            segment_bytes: self.segment_bytes.unwrap_or(base.segment_bytes),
+            verify_log: self.verify_log.unwrap_or_default(),
+            ..base
+        })
+    }
+
     /// Selects disk or in-memory storage from the `data_dir` and `storage` settings.
     pub fn choose_storage(&self) -> Result<Storage, FileError> {
         let path = match (&self.data_dir, self.storage) {
