@@ -33,6 +33,7 @@ pub use internals::NodeInternals;
 pub use leadership::Leadership;
 pub use maintenance::SnapshotReport;
 pub use verify::{MemberVerdict, Verdict, Verification};
+pub use versions::{MemberVersion, Versions};
 
 use crate::StateMachine;
 use crate::cluster::error::Error;

@@ -16,6 +16,10 @@ async fn open<S: StateMachine + Default>(cluster: &Cluster<Counter>, node: u64) 
     cluster.builder(node).open(S::default()).await.unwrap()
 }
 
+async fn holdback(node: &Node<new::Shop>, position: usize) -> String {
+    node.versions().await.unwrap().members.remove(position).holds_back.unwrap_or_default()
+}
+
 #[tokio::test(start_paused = true)]
 async fn version_rises_after_last_member_upgrades() {
     let cluster = Cluster::new(3);
@@ -32,10 +36,14 @@ async fn version_rises_after_last_member_upgrades() {
         "{refused}"
     );
     assert!(first.verify().await.unwrap().all_match(), "hash maps in two builds");
+    let members = third.versions().await.unwrap().members;
+    let versions = members.iter().map(|it| (it.supported_state_version, it.holds_back.is_some()));
+    assert!(versions.eq([(Some(1), false), (Some(1), false), (Some(0), true)]), "{members:?}");
 
     // Only the third member restarts from a snapshot, which lacks the new field.
     third.snapshot().await.unwrap();
     third.shutdown().await;
+    wait_until(async || holdback(&first, 2).await.contains("not connected")).await;
     let third = open::<new::Shop>(&cluster, 3).await;
     wait_until(async || second.version().await.unwrap() > 0).await;
     first.propose(new::Command::Restock(7)).await.unwrap();
@@ -62,7 +70,9 @@ async fn manual_upgrade_waits_for_raise_version() {
     assert!(matches!(refused, Error::NotUpgraded { node: 2, .. }), "{refused}");
     let refused = first.raise_version(2).await.unwrap_err();
     assert!(matches!(refused, Error::NotUpgraded { needed: 2, .. }), "{refused}");
+    assert!(holdback(&first, 1).await.contains("does not upgrade automatically"));
     first.raise_version(1).await.unwrap();
+    assert_eq!(holdback(&first, 1).await, "");
     assert_eq!(second.propose(new::Command::CountDeliveries(7)).await.unwrap().reply, 0);
 }
 

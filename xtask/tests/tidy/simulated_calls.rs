@@ -21,9 +21,10 @@ const RECEIVERS: [(&str, &[&str]); 11] = [
 ];
 
 /// The methods that the simulator does not call, each with the reason.
-const NOT_CALLED: [(&str, &str); 2] = [
+const NOT_CALLED: [(&str, &str); 3] = [
     ("Node::open", "`Node::builder` with the real disk, clock and network"),
     ("Node::open_or_form", "like `Node::open`"),
+    ("Node::versions", "a report for operators, on which no guarantee depends"),
 ];
 
 /// Returns the type and the name of each public, documented method in a file.

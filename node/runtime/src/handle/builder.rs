@@ -45,6 +45,7 @@ pub struct NodeBuilder<S: StateMachine> {
     upgrades_automatically: bool,
     env: Option<Environment>,
     proxy: Option<Proxy>,
+    build_name: Option<String>,
     startup_status: watch::Sender<Status>,
     pub(crate) store_bytes_max: Option<u64>,
     state_machine: PhantomData<fn() -> S>,
@@ -60,6 +61,7 @@ impl<S: StateMachine> Node<S> {
             upgrades_automatically: true,
             env: None,
             proxy: None,
+            build_name: None,
             startup_status: watch::Sender::default(),
             store_bytes_max: None,
             state_machine: PhantomData,
@@ -159,6 +161,12 @@ impl<S: StateMachine> NodeBuilder<S> {
         Self { proxy: Some(proxy), ..self }
     }
 
+    /// Names your program's build, such as `shop 2.1.0`, for [`Node::versions`], `holm status` and
+    /// the web page. The name has no other effect. Default: none.
+    pub fn build_name(self, name: impl Into<String>) -> Self {
+        Self { build_name: Some(name.into()), ..self }
+    }
+
     /// Publishes the member's status to `sender` during [`open`](Self::open), before a [`Node`]
     /// exists. The status is published while the member waits for peers to repair its corrupt log,
     /// and when the member refuses to start because log entries are lost. Once the member is open,
@@ -245,6 +253,9 @@ impl<S: StateMachine> NodeBuilder<S> {
         tokio::task::spawn(upgrade_in_background(WeakNode::downgrade(&node)));
         if let Some(limit) = store_bytes_max.filter(|_| !node.is_witness()) {
             spawn_limit_monitor(&node, limit);
+        }
+        if let Some(name) = self.build_name {
+            node.system.build_name.get_or_init(|| name);
         }
         spawn_maintenance(&node).await;
         Ok(node)

@@ -55,6 +55,8 @@ pub(super) enum Request {
     Hash(u64),
     /// The response is the number of the caller's other calls that the member is serving.
     CallsInFlight,
+    /// The response is the description of the member's build, a `String`.
+    Build,
 }
 
 impl<S: StateMachine> Node<S> {
@@ -168,6 +170,7 @@ impl<S: StateMachine> Node<S> {
                 }
                 Ok(Request::Hash(marker)) => encode_response(&self.collect_hash(marker).await),
                 Ok(Request::CallsInFlight) => encode_response(&calls_in_flight),
+                Ok(Request::Build) => encode_response(&self.system.build()),
                 // The request comes from a later version.
                 Ok(Request::Capabilities) | Err(_) => Bytes::new(),
             };

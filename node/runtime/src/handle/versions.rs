@@ -6,13 +6,89 @@
 //! in the meantime stops, so a race costs availability but never causes a divergence.
 
 use crate::StateMachine;
-use crate::cluster::capabilities::Capability;
+use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence};
 use crate::cluster::error::Error;
+use crate::handle::maintenance::Request;
 use crate::handle::{Deadline, Node};
 use crate::state::system::Command;
 use holm_raft_core::bug;
+use serde::{Deserialize, Serialize};
+
+/// The result of [`Node::versions`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Versions {
+    /// The cluster's [version](Node::version) of the state, as far as this member has applied it.
+    pub state_version: u32,
+    /// The members, in the order of their ids.
+    pub members: Vec<MemberVersion>,
+}
+
+/// The build of one member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemberVersion {
+    /// The member's id.
+    pub node: u64,
+    /// The [name of the build](crate::NodeBuilder::build_name) and the version of Holm. `None` if
+    /// the member did not respond, or runs Holm 0.1.2 or older.
+    pub build: Option<String>,
+    /// The [`STATE_VERSION`](StateMachine::STATE_VERSION) that the member last confirmed. `None`
+    /// if that is unknown, and for a witness.
+    pub supported_state_version: Option<u32>,
+    /// The reason why this member holds back a version that some member supports, as
+    /// `problem; hint`.
+    pub holds_back: Option<String>,
+}
+
+impl MemberVersion {
+    /// Describes a member of a cluster whose state could rise to the version `upgrade`.
+    fn new(member: &MemberSupport, upgrade: Option<u32>) -> Self {
+        let MemberSupport { node, presence, capabilities, .. } = *member;
+        let is_known = presence == Presence::Confirmed || capabilities != Capabilities::default();
+        let holds_back = upgrade.and_then(|version| {
+            let reason = match presence {
+                Presence::Offline => "it is not connected; start it with the new build",
+                Presence::Pending => return None,
+                _ if capabilities.version < version => "its build is too old; upgrade it",
+                _ if capabilities.automatic_version >= version => return None,
+                _ => "it does not upgrade automatically; call `Node::raise_version`",
+            };
+            Some(format!("member {node} holds back state version {version}: {reason}"))
+        });
+        let supported_state_version = is_known.then_some(capabilities.version);
+        Self { node, build: None, supported_state_version, holds_back }
+    }
+}
 
 impl<S: StateMachine> Node<S> {
+    /// Returns each member's build, and names the members that hold an upgrade of the state back.
+    /// The call needs no quorum, and waits for the other members until the request timeout.
+    /// Dropping the future cancels it.
+    ///
+    /// # Errors
+    /// [`Error::Witness`] on a witness, [`Error::Stopped`], or another error if this member is
+    /// overloaded.
+    pub async fn versions(&self) -> Result<Versions, Error> {
+        self.require_data()?;
+        let deadline = Deadline::new(self.default_timeout());
+        let survey = deadline.run(self.survey()).await.ok_or(deadline.unavailable())??;
+        let state_version = self.system.version();
+        let newest = survey.members.iter().map(|member| member.capabilities.version).max();
+        let upgrade = newest.filter(|newest| *newest > state_version);
+        let members = survey.members.iter().map(|member| MemberVersion::new(member, upgrade));
+        let witness = self.witness().map(|it| MemberVersion { node: it.node, ..<_>::default() });
+        let (mut members, mut others): (Vec<_>, Vec<_>) =
+            members.chain(witness).partition(|member| member.node == self.id());
+        members.iter_mut().for_each(|own| own.build = Some(self.system.build()));
+        let ids: Vec<u64> = others.iter().map(|member| member.node).collect();
+        let builds = self.call_members(&ids, Request::Build, deadline.remaining()).await;
+        others.iter_mut().zip(builds).for_each(|(it, build)| it.build = build.ok().flatten());
+        members.extend(others);
+        members.sort_by_key(|member| member.node);
+        Ok(Versions { state_version, members })
+    }
+
     /// Returns the cluster's version of the state, which starts at 0. By default it rises to the
     /// highest [`STATE_VERSION`](StateMachine::STATE_VERSION) that all members support, about a
     /// second after the last one was upgraded. It never falls, except by a restore from a backup.

@@ -64,6 +64,8 @@ pub struct SharedState {
     pub(crate) applier_busy_ms: AtomicU64,
     /// The URL of this member's web page, if the member serves one.
     page_url: OnceLock<String>,
+    /// The name of the application's build, if it has one.
+    pub(crate) build_name: OnceLock<String>,
 }
 
 struct AppliedState {
@@ -112,6 +114,7 @@ impl SharedState {
             problem: Mutex::default(),
             applier_busy_ms: AtomicU64::new(0),
             page_url: OnceLock::new(),
+            build_name: OnceLock::new(),
         }
     }
 
@@ -139,6 +142,12 @@ impl SharedState {
     /// Returns whether this member may have applied the entry at `index` before it restarted.
     pub(crate) fn may_have_applied(&self, index: Index) -> bool {
         index.0 <= self.applied_before_restart.load(Ordering::Relaxed)
+    }
+
+    /// Describes this member's build to operators.
+    pub fn build(&self) -> String {
+        let holm = concat!("holm ", env!("CARGO_PKG_VERSION"));
+        self.build_name.get().map_or(holm.into(), |name| format!("{name} ({holm})"))
     }
 
     /// Sets the URL of this member's web page, which is advertised to the other members.
@@ -182,7 +191,7 @@ impl SharedState {
     }
 
     /// Returns the version of the application's state, as applied on this member.
-    pub(crate) fn version(&self) -> u32 {
+    pub fn version(&self) -> u32 {
         self.read().state.version
     }
 
