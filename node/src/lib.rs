@@ -112,6 +112,7 @@
 //! | configure storage, addresses and keys | [`config`], [`topology`] |
 //! | add, remove or replace members | [`join`], [`members`] |
 //! | monitor a member, or detect a divergence | [`status`] |
+//! | use the `holm` command, the web page and Prometheus | the module `admin` |
 //! | call the application on another member | [`rpc`] |
 //! | back up, restore, or recover from a lost quorum | [`backup`] |
 //! | use a ready-made map or key-value store | [`Table`], [`store`] |
@@ -124,12 +125,16 @@
 //!
 //! A program that only embeds Holm should set `default-features = false`.
 //!
-//! - `server` (default): the HTTP API, the command line and the `holm` binary. Includes the other
-//!   two.
+//! - `server` (default): the HTTP API, the command line and the `holm` binary. Includes all other
+//!   features.
+//! - `admin`: the administrative HTTP API for your own state machine, without the command line.
+//!   Requires a C compiler.
 //! - `axum`: the session layer for axum.
 //! - `zstd`: faster snapshot compression with zstd's C library. Requires a C compiler.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "admin")]
+pub mod admin;
 mod compat;
 pub mod rendezvous;
 #[cfg(feature = "server")]
@@ -228,7 +233,10 @@ pub mod status {
     //! its log positions, its disk and its links. [`Node::metrics`](crate::Node::metrics) returns
     //! the counters and histograms in [`Metrics`]. [`Node::verify`](crate::Node::verify) compares
     //! the members' states, and returns a [`Verification`].
+    //! [`Node::versions`](crate::Node::versions) lists their builds.
 
+    #[doc(inline)]
+    pub use holm_runtime::handle::{MemberVersion, Versions};
     #[doc(inline)]
     pub use holm_runtime::{
         DiskState, DiskStatus, Distribution, LinksStatus, MemberStatus, MemberVerdict, Metrics,

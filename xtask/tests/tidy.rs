@@ -360,6 +360,12 @@ fn library_stays_in_dependency_budget() {
     assert_eq!(names, ["holm-sim", "holm-spec", "serde_fmt"]);
 }
 
+#[test]
+fn admin_feature_omits_the_command_line() {
+    let crates = compiled(&["--package", "holm", "--no-default-features", "--features", "admin"]);
+    assert!(!crates.iter().any(|name| name.starts_with("clap") || name.starts_with("holm-cli")));
+}
+
 /// Also fails if `fuzz/Cargo.lock` is outdated, because fuzzing would then change that file. To
 /// update it, run `cargo tree --manifest-path fuzz/Cargo.toml`.
 #[test]

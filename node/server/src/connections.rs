@@ -87,11 +87,12 @@ struct Acceptor {
     id_hasher: RandomState,
 }
 
-/// The request handler: the full API of a running member, or the reduced API of a member that is
-/// repairing its log.
+/// The request handler: the full API of a running member, the administrative API of an embedded
+/// one, or the reduced API of a member that is repairing its log.
 #[derive(Clone)]
 pub(crate) enum Routes {
     Member(Dispatcher),
+    Admin(axum::Router),
     Repairing(RepairRoutes),
 }
 
@@ -322,6 +323,8 @@ impl HttpServer {
         };
         let mut abort = pin!(Abort::wait(stopping(&mut drain), self.drain_timeout, input_closed));
         let mut is_draining = false;
+        let grace = self.drain_timeout + 2 * CLOSE_TIMEOUT;
+        let mut overdue = pin!(async { tokio::time::sleep(grace).await });
         let result = loop {
             tokio::select! {
                 biased;
@@ -336,6 +339,8 @@ impl HttpServer {
                         break Ok(());
                     }
                 }
+                // A download would otherwise continue for as long as its client reads.
+                () = &mut overdue, if is_draining => break Ok(()),
                 // The next poll of the connection makes the pending request respond.
                 abort = &mut abort, if state.abort.get().is_none() => {
                     state.abort.get_or_init(|| abort);
@@ -363,6 +368,10 @@ impl HttpServer {
             (request.method().clone(), Arc::clone(state), self.stop.clone());
         let mut handler = match &self.http {
             Routes::Member(http) => http.dispatch(request),
+            Routes::Admin(router) => {
+                let response = tower::ServiceExt::oneshot(router.clone(), request);
+                Box::pin(async move { response.await.unwrap_or_else(|never| match never {}) })
+            }
             Routes::Repairing(http) => Box::pin(std::future::ready(http.respond(&request))),
         };
         async move {
@@ -709,6 +718,17 @@ mod tests {
             assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "{response}");
             assert_last(&response, &format!("HTTP/1.1 {status}"));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dropped_server_ends_download() {
+        let mut member = Member::open_leader().await;
+        member.server.http = Routes::Admin(axum::Router::new().fallback(async || vec![0; 2 << 20]));
+        let mut client = member.send(LIVE.as_bytes()).await;
+        client.read_u8().await.expect("a response");
+        drop(member);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert!(client.read_to_end(&mut Vec::new()).await.expect("in memory") < 2 << 20);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! The configuration of `holm serve`. [`ServeConfig`] merges the TOML file, environment variables
 //! and flags, and validates the result. The runtime's `config::settings` defines all settings.
 
-mod serving;
+pub(crate) mod serving;
 
 use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Topology};
 pub use holm_runtime::config::secrets;

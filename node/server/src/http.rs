@@ -80,18 +80,31 @@ pub fn router_behind(gate: Arc<Gate>, node: Node<Store>) -> Router {
     build_router(Context::new(gate, node))
 }
 
+/// Returns the routes that do not depend on the state machine, and starts sampling for the charts.
+pub(crate) fn admin_router<S: StateMachine>(gate: Arc<Gate>, node: &Node<S>) -> Router {
+    let app = Arc::new(Context::without_store(gate, node.clone()));
+    page::start_recording(&app);
+    assemble_router(app, cluster::routes())
+}
+
+/// Renders the metrics of a node that serves no HTTP requests.
+pub(crate) fn node_metrics<S: StateMachine>(node: &Node<S>) -> String {
+    Context::without_store(Arc::default(), node.clone()).render_metrics(&[])
+}
+
 /// The state shared by all handlers, cloned for each request.
 type App<S = Store> = Arc<Context<S>>;
 
 pub(crate) struct Context<S: StateMachine = Store> {
     node: Arc<Node<S>>,
-    store: Arc<dyn cluster::StoreMonitor>,
+    /// `None` if only the administrative routes are served.
+    store: Option<Arc<dyn cluster::StoreMonitor>>,
     metrics: Arc<HttpMetrics>,
     gate: Arc<Gate>,
     claims: Arc<ClaimCache<S>>,
     shares: Arc<quotas::Quotas>,
     waits: Arc<store::long_polls::LongPolls>,
-    history: Arc<page::History>,
+    history: page::History,
     pages: Arc<page::PeerPages>,
 }
 
@@ -121,16 +134,9 @@ fn route_label(matched: &MatchedPath) -> &str {
 }
 
 impl Context {
-    /// Creates the state that all handlers share. `shares` holds the clients' quotas for
-    /// idempotency keys, `waits` the long polls, `history` the samples for the web page's charts,
-    /// and `pages` the URLs of the other members' web pages.
     fn new(gate: Arc<Gate>, node: Node<Store>) -> App {
-        let node = Arc::new(node);
-        let (metrics, claims) = (Arc::default(), Arc::default());
-        let (shares, waits) = (Arc::default(), Arc::default());
-        let (history, pages) = (Arc::default(), Arc::default());
-        let store = node.clone();
-        Arc::new(Self { node, store, metrics, gate, claims, shares, waits, history, pages })
+        let context = Self::without_store(gate, node);
+        Arc::new(Self { store: Some(context.node.clone()), ..context })
     }
 
     /// Returns the remaining TTL, in milliseconds, of a key that expires at the log time `expiry`.
@@ -140,6 +146,17 @@ impl Context {
 }
 
 impl<S: StateMachine> Context<S> {
+    /// Creates the state that all handlers share. `shares` holds the clients' quotas for
+    /// idempotency keys, `waits` the long polls, `history` the samples for the web page's charts,
+    /// and `pages` the URLs of the other members' web pages.
+    fn without_store(gate: Arc<Gate>, node: Node<S>) -> Self {
+        let node = Arc::new(node);
+        let (metrics, claims) = (Arc::default(), Arc::default());
+        let (shares, waits) = (Arc::default(), Arc::default());
+        let (history, pages) = (page::History::default(), Arc::default());
+        Self { node, store: None, metrics, gate, claims, shares, waits, history, pages }
+    }
+
     /// Returns a node handle that uses the request's `timeout`, or the default handle if the
     /// request has none.
     fn node_with_timeout(&self, timeout: Option<Duration>) -> Arc<Node<S>> {
@@ -179,21 +196,32 @@ impl<S: StateMachine> Context<S> {
     }
 }
 
-/// Builds the router, with middleware for metrics, access checks and the body size limit.
 fn build_router(app: App) -> Router {
-    route_table()
+    assemble_router(app, route_table())
+}
+
+/// Builds a router, with middleware for metrics, access checks and the body size limit.
+fn assemble_router<S: StateMachine>(
+    app: App<S>,
+    routes: Vec<(&str, MethodRouter<App<S>>)>,
+) -> Router {
+    routes
         .into_iter()
         .fold(Router::new(), |router, (path, route)| router.route(router_pattern(path), route))
-        .fallback(unknown_route)
+        .fallback(fallback::<S>)
         .method_not_allowed_fallback(method_not_allowed)
         .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
-        .layer(middleware::from_fn_with_state(app.clone(), gate::gate_middleware))
-        .layer(middleware::from_fn_with_state(app.clone(), metrics_middleware))
+        .layer(middleware::from_fn_with_state(app.clone(), gate::gate_middleware::<S>))
+        .layer(middleware::from_fn_with_state(app.clone(), metrics_middleware::<S>))
         .with_state(app)
 }
 
 /// Middleware that records every response of the router in the metrics.
-async fn metrics_middleware(State(app): State<App>, request: Request, next: Next) -> Response {
+async fn metrics_middleware<S: StateMachine>(
+    State(app): State<App<S>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let matched = request.extensions().get::<MatchedPath>().cloned();
     let method = request.method().clone();
     let started = Instant::now();
@@ -201,6 +229,17 @@ async fn metrics_middleware(State(app): State<App>, request: Request, next: Next
     let route = matched.as_ref().map_or("unknown", route_label);
     app.record_response(route, &method, &mut response, started.elapsed());
     response
+}
+
+async fn fallback<S: StateMachine>(State(app): State<App<S>>, request: Request) -> Problem {
+    if app.store.is_some() || !store::owns_path(request.uri().path()) {
+        return unknown_route(request).await;
+    }
+    // With 404, a client would conclude that a key does not exist.
+    let detail =
+        "this member is a program that embeds Holm, and serves no keys, counters or couriers";
+    let hint = "access its data through that program; administrative commands work here";
+    Problem::new(StatusCode::NOT_IMPLEMENTED, "no store", detail, hint)
 }
 
 async fn unknown_route(request: Request) -> Problem {

@@ -3,6 +3,7 @@
 //! This crate is internal. Depend on `holm`, which re-exports the public API.
 #![forbid(unsafe_code)]
 
+pub mod admin;
 mod compat;
 mod connections;
 pub mod encoding;

@@ -5,12 +5,13 @@
 //! with other members, without modifying the data directory. The check is safe while a member runs
 //! in that directory.
 //!
-//! On SIGHUP, `Reload` re-reads the shared secrets, the HTTP tokens and the TLS certificates. If
+//! On SIGHUP, the member re-reads the shared secrets, the HTTP tokens and the TLS certificates. If
 //! a file is invalid, the previous settings stay in effect and an error is logged.
 
+use crate::admin::{Admin, bind_error};
 use crate::connections::{HttpServer, Routes};
-use crate::file::{HttpOptions, ServeConfig, Serving, Storage, secrets};
-use crate::http::{Dispatcher, Gate, Guarded, RepairRoutes};
+use crate::file::{HttpOptions, ServeConfig, Storage};
+use crate::http::{Dispatcher, RepairRoutes};
 use crate::member_thread::{MemberThread, ThreadLayout};
 use crate::memory;
 use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
@@ -20,26 +21,21 @@ use holm_runtime::config;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::stop::Stop;
 use holm_runtime::config::{Config, Listen, Start, VerifyLog};
-use holm_runtime::handle::{Node, NodeBuilder, NodeInternals};
+use holm_runtime::handle::{Node, NodeBuilder};
 use holm_runtime::storage::open;
 use holm_runtime::storage::open::{JOIN_HINT, OpenError};
 use holm_runtime::store::Store;
 use holm_wal::ReadOnlyDisk;
 use rustix::io::Errno;
-use rustls::ServerConfig;
 use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
-
-const NO_AUTHENTICATION: &str = "HTTP authentication is disabled: anyone who can reach this \
-                                 address has full access; configure tokens (`holm token new`)";
 
 /// The reason why a member failed to start or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
@@ -83,60 +79,32 @@ async fn run_member(
     Control { stop, reload: reload_signal }: Control,
 ) -> Result<(), ServeError> {
     let member_id = config.node;
-    let http = TcpListener::bind(&config.http).await;
-    let http = http.map_err(|error| ServeError::Start(bind_error("http", &config.http, &error)))?;
-    let bound_address = http.local_addr().ok();
-    let is_loopback = bound_address.is_some_and(|address| address.ip().is_loopback());
-    let http_address = http.local_addr().map_or(config.http.clone(), |address| address.to_string());
-    let (peer_address, secrets_path) = (config.listen.clone(), config.secrets.clone());
-    let serving = config.serving.clone();
-    let scheme = if serving.tls.is_some() { "https" } else { "http" };
-    let address = config.topology.member(member_id).and_then(|member| member.address.clone());
-    let page_url = bound_address
-        .and_then(|bound| web_page_url(scheme, &config.http, bound, address.as_deref()));
+    let admin = &http_options.admin;
+    let http = admin.bind().await.map_err(|error| ServeError::Start(error.to_string()))?;
+    // `points` holds the options for routing requests between members, if routing is enabled.
+    let (peer_address, points) = (config.listen.clone(), config.serving.points.clone());
     let thread = MemberThread::start();
     let thread = thread
         .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
     let config = config.into_config(start);
     // Reserve two election timeouts of the shutdown for the leadership transfer.
     let drain_timeout = drain_timeout(config.tick * config.election_ticks.saturating_mul(2));
-    // `Guarded::No` means that no client certificate is required.
-    let is_unauthenticated = serving.tokens.is_empty() && serving.guarded == Guarded::No;
-    let gate = Gate::new(serving.tokens, serving.guarded, serving.limits)
-        .with_bodies_bytes_max(memory::bodies_bytes_max());
     let store_limit = memory::store_limit(http_options.store_bytes_max, &config);
     let is_default = http_options.store_bytes_max.is_none() && !config.is_witness();
     let default_limit = is_default.then_some(store_limit);
     let (layout, storage) = (http_options.thread_layout, config.storage.clone());
     let builder = http_options.node_builder(config).store_bytes_max(store_limit);
-    let gate = Arc::new(http_options.apply(gate, bound_address));
-    let tls = serving.tls.map(watch::Sender::new);
-    let interface = (&http, &gate, tls.as_ref().map(watch::Sender::subscribe));
-    let node_or_stopped = open(&thread, builder, &storage, interface, stop.clone()).await?;
+    let node_or_stopped = open(&thread, builder, &storage, (&http, admin), stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
-    log_addresses(&node, peer_address.as_deref(), &format!("{scheme}://{http_address}"));
-    if is_unauthenticated && !is_loopback {
-        tracing::warn!("{NO_AUTHENTICATION}");
-    }
-    if let Some(page) = page_url {
-        node.system().set_page_url(page);
-    }
+    log_addresses(&node, peer_address.as_deref());
+    admin.announce(&node, &http);
     // `with_history` starts recording samples for the charts on the web page.
-    let http_routes = Dispatcher::new(Arc::clone(&gate), node.clone()).with_history();
-    // `points` holds the options for routing requests between members, if routing is enabled.
-    let http_routes = match serving.points.filter(|_| !node.is_witness()) {
+    let http_routes = Dispatcher::new(Arc::clone(&admin.gate), node.clone()).with_history();
+    let http_routes = match points.filter(|_| !node.is_witness()) {
         Some(options) => http_routes.with_forwarding(node.clone(), options).await,
         None => http_routes,
     };
-    let reloader = Reload {
-        node: &node,
-        gate: Arc::clone(&gate),
-        guarded: serving.guarded,
-        secrets: secrets_path,
-        tls: tls.clone(),
-    };
-    let (tls, routes) = (tls.map(|tls| tls.subscribe()), Routes::Member(http_routes.clone()));
-    let server = HttpServer { http: routes, gate, tls, stop: stop.clone(), drain_timeout };
+    let server = admin.server(Routes::Member(http_routes.clone()), stop.clone(), drain_timeout);
     // Run until all connections have closed after a shutdown request, the time for draining them
     // expires, or the node stops. The last two branches never complete.
     let result = tokio::select! {
@@ -147,7 +115,7 @@ async fn run_member(
         }
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
         never = memory::limit_growth(&node, default_limit) => match never {},
-        never = reloader.run(load_config, &reload_signal) => match never {},
+        never = reload_on_signal((admin, &node), load_config, &reload_signal) => match never {},
     };
     node.shutdown().await;
     if result.is_ok() {
@@ -156,7 +124,7 @@ async fn run_member(
     result
 }
 
-fn log_addresses(node: &Node<Store>, peer_address: Option<&str>, http_url: &str) {
+fn log_addresses(node: &Node<Store>, peer_address: Option<&str>) {
     let member_id = node.id();
     if node.is_witness() {
         tracing::info!("member {member_id} is the witness: it relays and votes, and holds no data");
@@ -165,25 +133,7 @@ fn log_addresses(node: &Node<Store>, peer_address: Option<&str>, http_url: &str)
         Some(address) => tracing::info!("member {member_id} is listening for members on {address}"),
         None => tracing::info!("member {member_id} only dials: it does not listen for members"),
     }
-    tracing::info!("member {member_id} is listening for HTTP on {http_url}");
 }
-
-/// Returns the URL at which browsers on other machines reach this member's web page. The host is
-/// that of the `http` setting or, if HTTP listens on all interfaces, that of the member's peer
-/// `address`.
-fn web_page_url(
-    scheme: &str,
-    http: &str,
-    bound: SocketAddr,
-    address: Option<&str>,
-) -> Option<String> {
-    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
-    let host = host(if bound.ip().is_unspecified() { address? } else { http })?;
-    Some(format!("{scheme}://{host}:{}", bound.port()))
-}
-
-/// The HTTP listener, the access checks and the TLS configuration.
-type Interface<'a> = (&'a TcpListener, &'a Arc<Gate>, Option<watch::Receiver<Arc<ServerConfig>>>);
 
 /// Opens the node, or returns `None` if shutdown is requested first. A member with a corrupt log
 /// may wait here until its peers repair the log, and serves health and status requests meanwhile.
@@ -191,7 +141,7 @@ async fn open(
     thread: &MemberThread,
     builder: NodeBuilder<Store>,
     storage: &config::Storage,
-    interface: Interface<'_>,
+    interface: (&TcpListener, &Admin),
     mut stop: watch::Receiver<bool>,
 ) -> Result<Option<Node<Store>>, ServeError> {
     let (progress, status) = watch::channel(Status::default());
@@ -213,18 +163,17 @@ async fn open(
 /// Serves the health and status routes while the member waits for a log repair. Dropping the future
 /// closes the connections, so that clients reconnect to the running member.
 async fn serve_during_repair(
-    (http, gate, tls): Interface<'_>,
+    (http, admin): (&TcpListener, &Admin),
     mut status: watch::Receiver<Status>,
 ) -> Option<Infallible> {
     // A startup status is published only if the log is corrupt, so wait for the first one.
     status.changed().await.ok()?;
     let listener = socket2::SockRef::from(http).try_clone().ok()?;
     let listener = TcpListener::from_std(listener.into()).ok()?;
-    let http = Routes::Repairing(RepairRoutes { gate: Arc::clone(gate), status });
+    let http = Routes::Repairing(RepairRoutes { gate: Arc::clone(&admin.gate), status });
     // This server is never told to stop: the caller drops the future instead.
     let (_stop_sender, stop) = watch::channel(false);
-    let drain_timeout = Duration::ZERO;
-    HttpServer { http, gate: Arc::clone(gate), tls, stop, drain_timeout }.serve(listener).await;
+    admin.server(http, stop, Duration::ZERO).serve(listener).await;
     None
 }
 
@@ -286,21 +235,6 @@ fn data_dir_hint(error: &io::Error) -> &'static str {
     }
 }
 
-/// Formats the error for a failure to bind `address`, with a hint. `key` names the setting.
-fn bind_error(key: &str, address: &str, error: &io::Error) -> String {
-    let hint = match error.kind() {
-        ErrorKind::AddrInUse => "stop the process that uses the port, or choose another port",
-        ErrorKind::AddrNotAvailable => {
-            "use an address of this machine, or 0.0.0.0 for all interfaces"
-        }
-        ErrorKind::PermissionDenied => {
-            "choose a port of 1024 or above, or grant permission to bind this one"
-        }
-        _ => "choose another address",
-    };
-    format!("{key}: can't listen on {address}: {error}; {hint}")
-}
-
 /// Serves HTTP until the member shuts down.
 ///
 /// In the shared thread layout, connections are served on the member's thread: a typical request
@@ -345,11 +279,7 @@ impl ServeConfig {
             Storage::Directory(path) => config::Storage::Disk(path),
         };
         config.allow_memory_majority = self.allow_memory_majority;
-        let tick_ms = config.tick.as_millis().max(1);
-        let ticks = |duration: Duration| {
-            let ticks = duration.as_millis().div_ceil(tick_ms).max(1);
-            u32::try_from(ticks).unwrap_or(u32::MAX)
-        };
+        let ticks = |duration| config::settings::count_ticks(duration, config.tick);
         config.election_ticks = self.election_timeout.map_or(config.election_ticks, ticks);
         config.heartbeat_ticks = self.heartbeat.map_or(config.heartbeat_ticks, ticks);
         config.request_timeout = self.request_timeout.unwrap_or(config.request_timeout);
@@ -436,7 +366,10 @@ pub fn check(config: ServeConfig, start: Start) -> Result<String, ServeError> {
         none if none.is_empty() => "its files are intact".to_owned(),
         names => format!("the next start replaces the corrupt {names}"),
     };
-    Ok(format!("member {node} of cluster {cluster} can start: {file_summary}, and {log_summary}\n"))
+    let verdict = report.other_program.map_or("can start".into(), |machine| {
+        format!("runs {machine}, which only its own program can start or check")
+    });
+    Ok(format!("member {node} of cluster {cluster} {verdict}: {file_summary}, and {log_summary}\n"))
 }
 
 /// Fails if the current user may not create files in `directory` or open an existing lock file for
@@ -460,82 +393,20 @@ fn check_permissions(_dir: &Path, _lock: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The parts of a running member whose settings can be reloaded.
-pub(crate) struct Reload<'a> {
-    pub(crate) node: &'a Node<Store>,
-    pub(crate) gate: Arc<Gate>,
-    /// Whether clients must present a certificate. A reload can't change this setting.
-    pub(crate) guarded: Guarded,
-    /// The secrets file, or `None` if peer links are insecure.
-    pub(crate) secrets: Option<PathBuf>,
-    /// The TLS configuration for HTTP, or `None` without TLS.
-    pub(crate) tls: Option<watch::Sender<Arc<ServerConfig>>>,
-}
-
-impl Reload<'_> {
-    /// Reloads the secrets, tokens and certificates each time `signal` is notified, and logs the
-    /// outcome.
-    pub(crate) async fn run(
-        &self,
-        load: impl Fn() -> Result<ServeConfig, FileError>,
-        signal: &Notify,
-    ) -> Infallible {
-        loop {
-            signal.notified().await;
-            self.reload_secrets().await;
-            let result = load()
-                .map_err(|error| error.to_string())
-                .and_then(|config| self.apply(config.serving));
-            match result {
-                Ok(()) => tracing::info!("tokens and certificates for HTTP were reloaded"),
-                Err(error) => tracing::error!(
-                    "tokens and certificates for HTTP were not reloaded, the previous ones stay \
-                     in effect: {error}"
-                ),
-            }
+/// Reloads the secrets, tokens and certificates each time `signal` is notified, and logs errors.
+async fn reload_on_signal(
+    (admin, node): (&Admin, &Node<Store>),
+    load: impl Fn() -> Result<ServeConfig, FileError>,
+    signal: &Notify,
+) -> Infallible {
+    let outcome = "were not reloaded, the previous ones stay in effect";
+    loop {
+        signal.notified().await;
+        if let Err(error) = admin.reload_secrets(node).await {
+            tracing::error!("the secrets {outcome}: {error}");
         }
-    }
-
-    /// Re-reads the secrets file and passes the secrets to the node. On an error, logs the error
-    /// and keeps the previous secrets.
-    async fn reload_secrets(&self) {
-        let Some(path) = &self.secrets else {
-            tracing::info!("SIGHUP: no secrets to reload, because peer links are insecure");
-            return;
-        };
-        let result = match secrets::load_key_ring(path) {
-            Ok(ring) => {
-                let ids: Vec<_> = ring.ids().map(|id| id.to_string()).collect();
-                let change_result = self.node.change_secrets(ring).await;
-                change_result.map(|()| ids).map_err(|error| error.to_string())
-            }
-            Err(error) => Err(error.to_string()),
-        };
-        match result {
-            Ok(ids) => tracing::info!(ids = ids.join(" "), "the secrets were reloaded"),
-            Err(error) => {
-                tracing::error!(
-                    "the secrets were not reloaded, the previous ones stay in effect: {error}"
-                );
-            }
+        if let Err(error) = load().and_then(|config| admin.reload_serving(config.serving)) {
+            tracing::error!("tokens and certificates for HTTP {outcome}: {error}");
         }
-    }
-
-    /// Replaces the tokens and certificates together, or neither if the TLS mode has changed or a
-    /// removal would widen permissions. Open connections stay open: new tokens apply from the next
-    /// request, and new certificates from the next handshake.
-    fn apply(&self, Serving { tokens, tls, guarded, .. }: Serving) -> Result<(), String> {
-        if guarded != self.guarded || tls.is_some() != self.tls.is_some() {
-            return Err(
-                "enabling or disabling TLS or client certificates requires a restart; restart \
-             the member, or revert the change"
-                    .into(),
-            );
-        }
-        self.gate.reload_tokens(tokens)?;
-        if let (Some(current), Some(tls)) = (&self.tls, tls) {
-            current.send_replace(tls);
-        }
-        Ok(())
     }
 }

@@ -17,6 +17,7 @@ mod config_errors;
 mod corruption;
 mod couriers;
 mod disk_faults;
+mod embedded;
 mod hosts;
 mod init;
 mod islands;

@@ -69,6 +69,10 @@ fn to_json(survey: &Survey) -> Value {
         match status {
             Ok(status) => {
                 view["status"] = json!(status);
+                let other = survey.other_fields.get(&status.node).and_then(Value::as_object);
+                for (name, value) in other.into_iter().flatten() {
+                    view["status"][name] = value.clone();
+                }
                 if let Some(timeouts) = survey.timeouts_of(status.node) {
                     view["status"]["timeouts"] = json!(timeouts);
                 }
@@ -77,6 +81,10 @@ fn to_json(survey: &Survey) -> Value {
         }
         if let Some(witness) = status.as_ref().ok().and_then(|it| survey.witness_seen_by(it.node)) {
             view["status"]["witness"] = json!(witness);
+        }
+        if let (Reporter::Member(id), Some(versions)) = (reporter, &survey.versions) {
+            view["version"] = json!(versions.members.iter().find(|member| member.node == *id));
+            view["version"]["state_version"] = json!(versions.state_version);
         }
         view
     };

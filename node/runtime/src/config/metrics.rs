@@ -27,7 +27,7 @@ const fn doubling_bounds<const N: usize>(first: u64) -> [u64; N] {
 }
 
 /// A histogram of durations or counts.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Distribution {
     /// The inclusive upper bound of each bucket, in ascending order. Durations are in microseconds.
     pub bounds: &'static [u64],
@@ -39,7 +39,7 @@ pub struct Distribution {
 }
 
 /// A snapshot of a node's counters and histograms, accumulated since the node was opened.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Metrics {
     /// The number of times that the node has learned of a new leader.
     pub leader_changes: u64,

@@ -7,6 +7,7 @@
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
 use crate::cluster::identity::{Identity, MachineName};
 use crate::cluster::member_info::MemberInfo;
+use crate::cluster::status::SAME_PROGRAM_HINT;
 use crate::compat::capabilities::{AgedConfirmation, encode_capabilities};
 use bytes::Bytes;
 use holm_raft_core::{Configuration, Incarnation, MemberId, MemberRole, NodeId, bug};
@@ -72,7 +73,7 @@ impl CapabilityTable {
     /// Explains why `node` is refused, if it runs another state machine.
     pub(super) fn describe_mismatch(&self, node: NodeId) -> Option<String> {
         let (other, own) = (self.other_state_machine(node)?, &self.machine);
-        Some(format!("it runs {other}, not {own}; run the same program on all data members"))
+        Some(format!("it runs {other}, not {own}; {SAME_PROGRAM_HINT}"))
     }
 
     /// Records the identity from a response, after [`confirm`](Self::confirm). A peer with a new

@@ -318,6 +318,8 @@ pub struct StorageReport {
     /// The file names of corrupt snapshots that are not needed, because the log or another snapshot
     /// covers them.
     pub corrupt_snapshots: Vec<String>,
+    /// Describes the storage's state machine if that is another program's, and was not checked.
+    pub other_program: Option<String>,
 }
 
 /// Reads and verifies the log and the snapshots in the same way as startup does, and restores
@@ -350,8 +352,18 @@ pub fn check_storage<S: StateMachine>(
     let configuration = raft.configuration();
     let system = initial_system_state(config, env, configuration);
     let home = storage.home(&config.cluster, &env.disk);
-    AnyReplica::open(&mut Replica::new(state, system), home, storage.snapshot.as_ref())
-        .map_err(replica_error)?;
+    let mut other_program = super::identity::other_state_machine(&*env.disk, me);
+    if other_program.is_none()
+        && !config.is_witness()
+        && let Err(error) =
+            AnyReplica::open(&mut Replica::new(state, system), home, storage.snapshot.as_ref())
+    {
+        if super::identity::load(&*env.disk, me)?.is_some() {
+            return Err(replica_error(error));
+        }
+        // The checksums match, and this build reads the store of every release without a record.
+        other_program = Some("another state machine than this build's key-value store".into());
+    }
     if configuration.contains(me) {
         // Only validate the members and their keys.
         configured_peers(config, configuration)?;
@@ -363,5 +375,6 @@ pub fn check_storage<S: StateMachine>(
         )));
     }
     let last = Some(durable_state(&storage)?.last).filter(|last| last.0 > 0);
-    Ok(StorageReport { last, corrupt_snapshots: storage.snapshots.corrupt_files().to_vec() })
+    let corrupt_snapshots = storage.snapshots.corrupt_files().to_vec();
+    Ok(StorageReport { last, corrupt_snapshots, other_program })
 }

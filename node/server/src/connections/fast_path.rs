@@ -39,7 +39,7 @@ impl HttpServer {
         stream: &mut TimedStream<I>,
         caller: ClientInfo,
     ) -> Option<Vec<u8>> {
-        // A member that is repairing its log has no fast path, so hyper takes over at once.
+        // Only the store's routes have a fast path. Without them, hyper takes over at once.
         let Routes::Member(http) = &self.http else { return Some(Vec::new()) };
         let (mut input, mut encoder) = (Vec::with_capacity(BYTES_MAX), ResponseEncoder::default());
         let mut request = Request::new(Body::empty());

@@ -4,7 +4,8 @@
 //! field in the public `Serving` would break programs that construct it with a struct literal.
 
 use super::ServeConfig;
-use crate::http::{Gate, Guarded, KnownHosts, WebOrigin};
+use crate::admin::Admin;
+use crate::http::{Guarded, WebOrigin};
 use crate::limits::Limits;
 use crate::member_thread::ThreadLayout;
 use crate::routing::{Hosts, Options, Redirect};
@@ -18,7 +19,6 @@ use holm_runtime::store::Store;
 use holm_runtime::{Config, Node, NodeBuilder};
 use holm_transport::Proxy;
 use rustls::ServerConfig;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ const TLS_SETTINGS: tls::FileLabels =
 
 /// Validates the HTTP settings for the listen address `http`, and loads the certificate and key
 /// files.
-pub(super) fn read_serving(settings: &Settings, http: &str) -> Result<Serving, FileError> {
+pub(crate) fn read_serving(settings: &Settings, http: &str) -> Result<Serving, FileError> {
     let (cert, key, ca) = (&settings.tls_cert, &settings.tls_key, &settings.tls_client_ca);
     let tokens = parse_tokens(&settings.tokens)?;
     origins(settings)?;
@@ -110,7 +110,7 @@ fn check_encryption(settings: &Settings, tokens: &Tokens, http: &str) -> Result<
 }
 
 /// Parses `http_origins`.
-fn origins(settings: &Settings) -> Result<Vec<WebOrigin>, FileError> {
+pub(crate) fn origins(settings: &Settings) -> Result<Vec<WebOrigin>, FileError> {
     let parse = |text: &String| {
         WebOrigin::parse(text).ok_or_else(|| {
             let problem = format!("`{}` is not an origin", text.escape_debug());
@@ -210,10 +210,7 @@ fn parse_redirect(text: &str) -> Result<Redirect, FileError> {
 pub struct HttpOptions {
     priority: Option<u8>,
     adaptive_timeouts: bool,
-    idle_timeout: Option<Duration>,
-    known_hosts: KnownHosts,
-    /// Set by `auth = "off"`: a request without an `Origin` header may use any host name.
-    allows_any_host: bool,
+    pub(crate) admin: Admin,
     /// Whether the member and the HTTP server share a thread.
     pub thread_layout: ThreadLayout,
     pub(crate) store_bytes_max: Option<u64>,
@@ -222,32 +219,16 @@ pub struct HttpOptions {
 }
 
 impl HttpOptions {
-    /// Collects the options. The allowed host names are those of the HTTP address, the member's
-    /// peer address, `hosts_domain` and `http_origins`.
     pub(super) fn from_settings(
         settings: &Settings,
         config: &ServeConfig,
     ) -> Result<Self, FileError> {
-        let member = config.topology.member(config.node);
-        let addresses = [Some(&config.http), member.and_then(|member| member.address.as_ref())];
-        let host = |address: &String| {
-            address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).to_owned()
-        };
-        let known_hosts = KnownHosts {
-            configured: addresses.into_iter().flatten().map(host).collect(),
-            // `points` holds the routing options, which include the host names under
-            // `hosts_domain`.
-            hosts: config.serving.points.as_ref().and_then(|points| points.hosts.clone()),
-            // `read_serving` has rejected invalid origins.
-            origins: origins(settings).unwrap_or_default(),
-        };
+        let ServeConfig { http, serving, topology, .. } = config;
         Ok(Self {
-            idle_timeout: settings.http_idle_timeout_ms.map(Duration::from_millis),
-            known_hosts,
+            admin: Admin::new(settings, http.clone(), serving.clone(), Some(topology))?,
             // `Settings::parse` has checked the bounds.
             priority: settings.priority.and_then(|priority| priority.try_into().ok()),
             adaptive_timeouts: settings.adaptive_timeouts.unwrap_or(true),
-            allows_any_host: settings.auth == Some(Off::Off),
             thread_layout: settings.thread_layout.unwrap_or_default(),
             store_bytes_max: settings.store_bytes_max,
             proxy: settings.read_proxy()?,
@@ -259,19 +240,6 @@ impl HttpOptions {
         let builder = Node::builder(config).adaptive_timeouts(self.adaptive_timeouts);
         let builder = self.proxy.iter().cloned().fold(builder, NodeBuilder::proxy);
         self.priority.into_iter().fold(builder, NodeBuilder::priority)
-    }
-
-    /// Applies the idle timeout and the allowed host names to `gate`, the HTTP access check. If the
-    /// listen `address` is a loopback address, the host names apply to every request. Otherwise
-    /// they apply only to browser requests with an `Origin` header.
-    pub(crate) fn apply(self, gate: Gate, address: Option<SocketAddr>) -> Gate {
-        // The fold calls `with_idle_timeout` only if the timeout is set.
-        let gate = self.idle_timeout.into_iter().fold(gate, Gate::with_idle_timeout);
-        if !self.allows_any_host && address.is_some_and(|address| address.ip().is_loopback()) {
-            gate.require_known_hosts(self.known_hosts)
-        } else {
-            gate.with_known_hosts(self.known_hosts)
-        }
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) fn routes<S: StateMachine>() -> Vec<(&'static str, MethodRouter<App<S
         ("/health/live", get(monitoring::live)),
         ("/health/ready", get(monitoring::ready::<S>)),
         ("/metrics", get(monitoring::metrics::<S>)),
-        ("/openapi.json", get(monitoring::openapi)),
+        ("/openapi.json", get(monitoring::openapi::<S>)),
         ("/", get(page::index::<S>).options(monitoring::ready_without_details::<S>)),
         ("/page.css", get(page::asset)),
         ("/page.js", get(page::asset)),

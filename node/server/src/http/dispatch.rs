@@ -103,7 +103,7 @@ impl Dispatcher {
 
     /// Starts recording samples for the charts on the web page.
     pub(crate) fn with_history(self) -> Self {
-        page::start_recording(&self.app.history, Node::clone(&self.app.node));
+        page::start_recording(&self.app);
         self
     }
 

@@ -20,6 +20,7 @@ use axum::http::StatusCode;
 use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use holm_runtime::StateMachine;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -93,7 +94,7 @@ impl Gate {
     }
 
     /// Returns whether clients must present a token.
-    pub(super) fn requires_token(&self) -> bool {
+    pub(crate) fn requires_token(&self) -> bool {
         !self.tokens.read().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
@@ -225,7 +226,7 @@ fn forwarded_grant(request: &Request) -> Option<&Grant> {
     request.extensions().get::<ForwardedClient>().map(|client| &client.grant)
 }
 
-impl Context {
+impl<S: StateMachine> Context<S> {
     /// Like [`Gate::admit`], and rejects the routes that a witness does not serve.
     pub(super) fn admit(
         &self,
@@ -239,8 +240,8 @@ impl Context {
 }
 
 /// Middleware that runs the access checks and body limits before passing a request to its handler.
-pub(super) async fn gate_middleware(
-    State(app): State<App>,
+pub(super) async fn gate_middleware<S: StateMachine>(
+    State(app): State<App<S>>,
     mut request: Request,
     next: Next,
 ) -> Response {

@@ -8,8 +8,11 @@ use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::config::metrics::{Distribution, Metrics};
 use holm_runtime::courier::Summary;
+use holm_runtime::handle::{Node, NodeInternals};
 use holm_runtime::store::StoreUsage;
-use holm_runtime::{WitnessState, WitnessStatus};
+use holm_runtime::{StateMachine, StateProblem, WitnessState, WitnessStatus};
+use serde::{Serialize, Serializer};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::{Mutex, PoisonError};
@@ -31,6 +34,30 @@ struct RouteMetrics {
     /// The number of responses by method and status code.
     responses: BTreeMap<(&'static str, u16), u64>,
     durations: Distribution,
+}
+
+/// The state machine's part of the status and the metrics.
+#[derive(Serialize)]
+pub(super) struct StateHealth {
+    pub(super) state_version: u32,
+    pub(super) supported_state_version: u32,
+    #[serde(serialize_with = "serialize_problem")]
+    pub(super) state_problem: Option<StateProblem>,
+}
+
+fn serialize_problem<T: Serializer>(it: &Option<StateProblem>, to: T) -> Result<T::Ok, T::Error> {
+    it.as_ref().map(|it| json!({ "kind": it.kind(), "message": it.to_string() })).serialize(to)
+}
+
+impl StateHealth {
+    /// Returns `None` on a witness, which runs no state machine.
+    pub(super) fn of<S: StateMachine>(node: &Node<S>) -> Option<Self> {
+        (!node.is_witness()).then(|| Self {
+            state_version: node.system().version(),
+            supported_state_version: S::STATE_VERSION,
+            state_problem: node.state_problem(),
+        })
+    }
 }
 
 impl HttpMetrics {
@@ -73,7 +100,7 @@ impl HttpMetrics {
         proposal_latency: &Distribution,
         rejections: &BTreeMap<&'static str, u64>,
         corruptions: &[(&str, u64)],
-        (store, couriers): (&StoreUsage, &[Summary]),
+        (state, store, couriers): (Option<StateHealth>, Option<StoreUsage>, &[Summary]),
     ) -> String {
         let mut text = PrometheusWriter::default();
         write_gauges(&mut text, status);
@@ -84,7 +111,8 @@ impl HttpMetrics {
         write_histograms(&mut text, node_metrics, proposal_latency);
         write_peers(&mut text, status, node_metrics);
         write_links(&mut text, status);
-        write_store(&mut text, store);
+        state.iter().for_each(|state| write_state(&mut text, state));
+        write_store(&mut text, store.as_ref());
         write_couriers(&mut text, couriers);
         self.write_http_metrics(&mut text, rejections);
         let help = "Log lines dropped because standard error was blocked.";
@@ -232,13 +260,25 @@ fn write_witness(text: &mut PrometheusWriter, status: &Status, witness: Option<&
     }
 }
 
-/// Appends the store's number of keys, size and size limit.
-fn write_store(text: &mut PrometheusWriter, store: &StoreUsage) {
-    text.single("holm_store_keys", "gauge", "Keys in the store.", store.keys);
-    let help = "Size of the store, as counted against its limit.";
-    text.single("holm_store_bytes", "gauge", help, store.bytes);
+fn write_state(text: &mut PrometheusWriter, state: &StateHealth) {
+    text.single("holm_state_version", "gauge", "The version of the state.", state.state_version);
+    let help = "The highest version of the state that this build supports.";
+    text.single("holm_supported_state_version", "gauge", help, state.supported_state_version);
+    text.family("holm_state_problem", "gauge", "1 for the current problem of the state machine.");
+    let current = state.state_problem.as_ref().map(StateProblem::kind);
+    for kind in StateProblem::KINDS {
+        text.sample(&[("kind", kind)], u8::from(current == Some(kind)));
+    }
+}
+
+/// Appends the store's number of keys, size and size limit. Without a store, there are no samples.
+fn write_store(text: &mut PrometheusWriter, store: Option<&StoreUsage>) {
+    text.family("holm_store_keys", "gauge", "Keys in the store.");
+    store.iter().for_each(|store| text.sample(&[], store.keys));
+    text.family("holm_store_bytes", "gauge", "Size of the store, as counted against its limit.");
+    store.iter().for_each(|store| text.sample(&[], store.bytes));
     text.family("holm_store_limit_bytes", "gauge", "The lowest store_bytes_max of any member.");
-    store.limit_bytes.iter().for_each(|limit| text.sample(&[], limit));
+    store.iter().flat_map(|store| store.limit_bytes).for_each(|limit| text.sample(&[], limit));
 }
 
 /// Appends the number of pending proposals, and the counters of events since the member started.

@@ -7,8 +7,8 @@
 #[doc(hidden)]
 pub mod assets;
 
-use super::App;
 use super::input::Query;
+use super::{App, Context};
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, Request, State};
 use axum::http::StatusCode;
@@ -117,18 +117,18 @@ struct Sample {
 }
 
 impl History {
-    /// Records a sample at each interval, until the history is dropped.
-    pub(super) async fn record<S: StateMachine>(history: Weak<Self>, node: Node<S>) {
-        let mut previous = node.proposal_latencies();
+    /// Records a sample at each interval, until the routes are dropped. The task holds no handle
+    /// in between, which would keep the member running.
+    async fn record<S: StateMachine>(app: Weak<Context<S>>, mut previous: Distribution) {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            let Some(history) = history.upgrade() else { return };
-            let current = node.proposal_latencies();
-            let mut samples = history.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let Some(app) = app.upgrade() else { return };
+            let current = app.node.proposal_latencies();
+            let mut samples = app.history.0.lock().unwrap_or_else(PoisonError::into_inner);
             if samples.len() == SAMPLES_MAX {
                 samples.pop_front();
             }
-            samples.push_back(Sample::capture(&node, &previous, &current));
+            samples.push_back(Sample::capture(&app.node, &previous, &current));
             drop(samples);
             previous = current;
         }
@@ -190,9 +190,9 @@ pub(super) async fn history<S: StateMachine>(
     Ok(json_response(StatusCode::OK, &json!({ "every_ms": every_ms, "samples": samples })))
 }
 
-/// Spawns the task that records samples into `history`.
-pub(super) fn start_recording<S: StateMachine>(history: &Arc<History>, node: Node<S>) {
-    tokio::spawn(History::record(Arc::downgrade(history), node));
+/// Spawns the task that records samples for the charts.
+pub(super) fn start_recording<S: StateMachine>(app: &App<S>) {
+    tokio::spawn(History::record(Arc::downgrade(app), app.node.proposal_latencies()));
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use axum::extract::Request;
 use axum::http::header::{AUTHORIZATION, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::{IntoResponse, Response};
+use holm_runtime::StateMachine;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::state::retries::RetryCache;
 use holm_runtime::store::Changed;
@@ -69,7 +70,7 @@ struct PeriodUsage {
 impl ClientId {
     /// Identifies a client by the hash of its token, or by its address. If the member requires no
     /// token, the header is ignored, because a client could change the unchecked value at will.
-    fn from_request(app: &App, caller: ClientInfo, headers: &HeaderMap) -> Self {
+    fn from_request(app: &App<impl StateMachine>, caller: ClientInfo, headers: &HeaderMap) -> Self {
         match headers.get(AUTHORIZATION).filter(|_| app.gate.requires_token()) {
             Some(header) => Self::from_authorization(header.as_bytes()),
             None => Self::Address(accounting_address(caller.address)),
@@ -137,17 +138,17 @@ impl Usage {
 }
 
 /// Returns the current time and the retention period of idempotency keys.
-fn period(app: &App) -> (Instant, Duration) {
+fn period(app: &App<impl StateMachine>) -> (Instant, Duration) {
     (Instant::now(), Duration::from_millis(app.node.retention_ms()))
 }
 
 /// Checks that the idempotency table has space for the request's idempotency key, within the
 /// client's quota. Resolves to an error response if the request must be rejected, and to `None`
 /// otherwise.
-pub(super) fn check_key_quota<'a>(
-    app: &'a App,
+pub(super) fn check_key_quota<'a, S: StateMachine>(
+    app: &'a App<S>,
     request: &Request,
-) -> impl Future<Output = Option<Response>> + Send + use<'a> {
+) -> impl Future<Output = Option<Response>> + Send + use<'a, S> {
     let request = KeyedRequest::from_request(app, request);
     async move { Box::pin(request?.check(app)).await }
 }
@@ -163,7 +164,7 @@ struct KeyedRequest {
 impl KeyedRequest {
     /// Returns `None` unless the request is a key or counter write with an idempotency key,
     /// received directly from a client.
-    fn from_request(app: &App, request: &Request) -> Option<Self> {
+    fn from_request(app: &App<impl StateMachine>, request: &Request) -> Option<Self> {
         let path = request.uri().path();
         let is_store = ["/v1/kv/", "/v1/counters/"].iter().any(|prefix| path.starts_with(prefix));
         let is_store = is_store || path == "/v1/kv";
@@ -179,7 +180,7 @@ impl KeyedRequest {
     }
 
     /// Returns the rejection if the table has no space for the key and the request is not a retry.
-    async fn check(self, app: &App) -> Option<Response> {
+    async fn check(self, app: &App<impl StateMachine>) -> Option<Response> {
         let detail = self.try_charge(app)?;
         reject_unless_retry(app, &self.key, detail).await
     }
@@ -188,7 +189,7 @@ impl KeyedRequest {
     /// the reason why the cluster's table of idempotency keys (`retries`) has no space for the key.
     /// A key that is already in the table is free. Once the table is 95% full, only clients with
     /// fewer than `KEYS_PER_CLIENT` keys may add more.
-    fn try_charge(&self, app: &App) -> Option<&'static str> {
+    fn try_charge(&self, app: &App<impl StateMachine>) -> Option<&'static str> {
         let node = &app.node;
         let retries = node.system().retries();
         if is_known(&self.key, &retries) {
@@ -230,7 +231,7 @@ impl Reservation {
     /// response if the client is over its quota and the table could become nearly full, unless the
     /// request is a retry.
     pub(super) async fn acquire(
-        app: &App,
+        app: &App<impl StateMachine>,
         (caller, headers): (Option<ClientInfo>, &HeaderMap),
         key: Option<&IdempotencyKey>,
         expect: &BTreeMap<String, u64>,
@@ -263,7 +264,7 @@ impl Reservation {
     }
 
     /// Refunds the part of the reservation that the actual reply does not use.
-    pub(super) fn settle(self, app: &App, reply: &Changed) {
+    pub(super) fn settle(self, app: &App<impl StateMachine>, reply: &Changed) {
         let needed = match reply {
             Changed::Applied { .. } => 0,
             Changed::Conflict { revisions } => conflict_bytes(revisions),
@@ -282,7 +283,11 @@ fn conflict_bytes(revisions: &BTreeMap<String, u64>) -> u64 {
 /// Returns a 503 response with `Retry-After`, or `None` if `key` is already in the idempotency
 /// table, because a retry needs no space. Another member may have served the first attempt, so this
 /// member catches up with the leader before the lookup.
-async fn reject_unless_retry(app: &App, key: &IdempotencyKey, detail: &str) -> Option<Response> {
+async fn reject_unless_retry(
+    app: &App<impl StateMachine>,
+    key: &IdempotencyKey,
+    detail: &str,
+) -> Option<Response> {
     let node = &app.node;
     if let Err(error) = node.catch_up().await {
         return Some(Problem::from_read_error(&error).into_response());

@@ -34,6 +34,12 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<App>)> {
     ]
 }
 
+/// Returns whether `path` is among or below the store's routes.
+pub(super) fn owns_path(path: &str) -> bool {
+    let resource = path.strip_prefix("/v1/").and_then(|rest| rest.split('/').next());
+    matches!(resource, Some("bundles" | "counters" | "couriers" | "kv"))
+}
+
 impl StoreMonitor for Node<Store> {
     fn usage(&self) -> StoreUsage {
         self.store_usage()

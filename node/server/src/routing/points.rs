@@ -71,6 +71,9 @@ impl<S: StateMachine> Clone for Point<S> {
 ///
 /// The bodies of forwarded requests and their responses are buffered in memory. Connection
 /// upgrades, such as WebSockets, are not forwarded (`501`).
+///
+/// Dropping a request's future cancels the request, unless it was forwarded and its method is not
+/// safe: the other member finishes such a request.
 pub struct Points<S: StateMachine>(Arc<PointsInner<S>>);
 
 struct PointsInner<S: StateMachine> {

@@ -5,6 +5,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUT
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_raft_core::Index;
+use holm_runtime::StateProblem;
 use holm_runtime::cluster::error::Error;
 use holm_runtime::handle::read::Consistency;
 use serde::Serialize;
@@ -215,6 +216,12 @@ impl Problem {
         }
     }
 
+    pub(crate) fn from_state_problem(problem: &StateProblem) -> Self {
+        let text = problem.to_string();
+        let (detail, hint) = text.rsplit_once("; ").unwrap_or((&text, "use another member"));
+        Self::unavailable(detail, hint)
+    }
+
     /// Returns a `500` for a library error that has no specific mapping.
     pub(crate) fn unexpected(error: &dyn std::error::Error) -> Self {
         let hint = "report this as a bug in Holm";
@@ -271,6 +278,7 @@ impl Problem {
             )
             .with_limit("store_bytes_max"),
             Error::Stopped { .. } => Self::unavailable(detail, "use another member"),
+            Error::StateUnavailable { problem, .. } => Self::from_state_problem(problem),
             Error::Witness => Self::witness(),
             Error::Unavailable { .. } | Error::Unknown { .. } => Self::unavailable(
                 detail,

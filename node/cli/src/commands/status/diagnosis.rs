@@ -7,7 +7,9 @@ use super::survey::{Reporter, Survey, authority};
 use bytesize::ByteSize;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::route::Route;
-use holm_runtime::cluster::status::{DiskState, MemberStatus, Outdated, Role, Status};
+use holm_runtime::cluster::status::{
+    DiskState, MemberStatus, Outdated, Role, SAME_PROGRAM_HINT, Status,
+};
 use holm_runtime::store::StoreUsage;
 use holm_runtime::{WitnessState, WitnessStatus};
 use holm_server::http::VALUE_BYTES_MAX;
@@ -48,6 +50,12 @@ pub(super) enum Severity {
 impl Severity {
     fn problem(self, description: impl Into<String>, hint: impl Into<String>) -> Problem {
         Problem { severity: self, description: description.into(), hint: hint.into() }
+    }
+
+    /// Converts a member's report of the form `problem; hint`.
+    fn reported(self, text: &str) -> Problem {
+        let (description, hint) = text.rsplit_once("; ").unwrap_or((text, "check its log output"));
+        self.problem(description, hint)
     }
 }
 
@@ -100,8 +108,14 @@ impl<'a> Cluster<'a> {
         for status in self.statuses.values() {
             problems.extend(self.find_role_problem(status).or_else(|| self.find_lag(status)));
             problems.extend(find_disk_problem(status));
+            // The error in a member's own row is the problem of its state machine.
+            let own =
+                last_error(status, status.node).map(|it| format!("member {}: {it}", status.node));
+            problems.extend(own.map(|text| Severity::Persistent.reported(&text)));
         }
         problems.extend(self.survey.store.as_ref().and_then(find_full_store));
+        let holdbacks = self.survey.member_versions().filter_map(|it| it.holds_back.as_ref());
+        problems.extend(holdbacks.map(|text| Severity::Warning.reported(text)));
         problems.extend(self.find_missing_routes());
         problems.extend(self.find_broken_links());
         problems.extend(self.find_clone());
@@ -240,6 +254,12 @@ impl<'a> Cluster<'a> {
                 format!("member {id} has lost data that it acknowledged, and is ignored"),
                 format!("start it on the newest copy of its storage, or {}", replace_hint(id)),
             ));
+        }
+        let error = member.last_error.as_ref();
+        if let Some(error) = error.filter(|error| error.ends_with(SAME_PROGRAM_HINT)) {
+            return Some(
+                Severity::Persistent.reported(&format!("member {id} is refused: {error}")),
+            );
         }
         let mut reports = self.statuses.values().filter_map(|status| peer(status, id));
         if let Some(Outdated { hint }) = reports.find_map(Outdated::of) {

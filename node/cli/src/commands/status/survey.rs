@@ -11,9 +11,11 @@ use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
+use holm_runtime::handle::{MemberVersion, Versions};
 use holm_runtime::store::StoreUsage;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -42,6 +44,10 @@ pub(super) struct Survey {
     pub(super) witness_reports: BTreeMap<u64, WitnessStatus>,
     /// The timeouts in effect on each endpoint that reports them, by member id.
     pub(super) endpoint_timeouts: BTreeMap<u64, Timeouts>,
+    /// The members' builds. Neither a witness nor an older version reports them.
+    pub(super) versions: Option<Versions>,
+    /// The further fields of each endpoint's status, by member id.
+    pub(super) other_fields: BTreeMap<u64, Value>,
     /// The statuses at the start of the survey, against which progress is measured.
     pub(super) baseline: BTreeMap<u64, Status>,
 }
@@ -70,6 +76,7 @@ struct ClusterStatus {
     /// The id of the member that served the request.
     asked: u64,
     members: Vec<MemberView>,
+    versions: Option<Versions>,
     timeouts: Option<Timeouts>,
     store: Option<StoreUsage>,
     witness: Option<WitnessStatus>,
@@ -82,6 +89,8 @@ struct EndpointStatus {
     status: Status,
     witness: Option<WitnessStatus>,
     timeouts: Option<Timeouts>,
+    #[serde(flatten)]
+    other: Value,
 }
 
 #[derive(Deserialize)]
@@ -100,7 +109,8 @@ impl Survey {
         let requests = endpoints.iter().map(|endpoint| get(client_args, endpoint, "/v1/status"));
         let mut survey = Self::default();
         for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
-            let status = response.map(|EndpointStatus { status, witness, timeouts }| {
+            let status = response.map(|EndpointStatus { status, witness, timeouts, other }| {
+                survey.other_fields.insert(status.node, other);
                 survey.witness_reports.extend(witness.map(|witness| (status.node, witness)));
                 survey.endpoint_timeouts.extend(timeouts.map(|timeouts| (status.node, timeouts)));
                 status
@@ -156,7 +166,7 @@ impl Survey {
         };
         self.members = cluster.members.into_iter().map(view).collect();
         (self.collector, self.store) = (Some(cluster.asked), cluster.store);
-        self.timeouts = cluster.timeouts;
+        (self.timeouts, self.versions) = (cluster.timeouts, cluster.versions);
         self.witness_reports.extend(cluster.witness.map(|witness| (cluster.asked, witness)));
     }
 
@@ -182,6 +192,10 @@ impl Survey {
     pub(super) fn timeouts_of(&self, id: u64) -> Option<&Timeouts> {
         let collected = self.timeouts.as_ref().filter(|_| self.collector == Some(id));
         self.endpoint_timeouts.get(&id).or(collected)
+    }
+
+    pub(super) fn member_versions(&self) -> impl Iterator<Item = &MemberVersion> {
+        self.versions.iter().flat_map(|versions| &versions.members)
     }
 
     fn is_same_cluster(&self, status: &Status) -> bool {

@@ -420,3 +420,14 @@ fn witness_ahead_explains_missing_leader() {
     survey(9).assert("unavailable", &["the running members lack writes", "member 2 is unreach"]);
     survey(0).assert("unavailable", &["a quorum of the voters is", "member 2 is unreachable"]);
 }
+
+#[test]
+fn other_program_degrades_but_held_upgrade_warns() {
+    let error = format!("it runs a, not b; {}", holm_runtime::cluster::status::SAME_PROGRAM_HINT);
+    let survey = Survey::healthy().with(2, |two| two.members[2].last_error = Some(error));
+    survey.assert("degraded", &["member 3 is refused: it runs a, not b"]);
+    let versions = json!({ "state_version": 4, "members": [{ "node": 3, "holds_back": "a; b" }] });
+    let survey = Survey { versions: serde_json::from_value(versions).ok(), ..Survey::healthy() };
+    survey.assert("healthy", &[]);
+    assert!(survey.summary().ends_with("4\nmember 3: unknown build\n\nwarning: a\nhint: b\n"));
+}

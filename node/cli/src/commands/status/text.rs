@@ -1,13 +1,16 @@
 //! The text output of `holm status`: the verdict, the member table and the problems.
 
 use super::details::{format_details, format_timeouts};
-use super::diagnosis::{Cluster, Problem, Severity, Verdict, describe_store, find_endpoint_errors};
+use super::diagnosis::{
+    Cluster, Problem, Severity, Verdict, describe_store, find_endpoint_errors, name_members,
+};
 use super::survey::Survey;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::status::Role;
+use holm_runtime::handle::Versions;
 use holm_runtime::{WitnessState, WitnessStatus};
 use holm_server::terminal::{align_columns, escape};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The columns of the member table. LAG is the number of log entries by which a member is behind
 /// the leader.
@@ -40,6 +43,12 @@ pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
     let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
     rows.extend(ids.into_iter().map(|id| row(&cluster, id)));
     append_table(&mut text, &rows);
+    // In a cluster of `holm serve`, the builds matter only during an upgrade.
+    let responding = survey.member_versions().filter(|it| cluster.statuses.contains_key(&it.node));
+    let is_mixed = responding.map(|it| &it.build).collect::<BTreeSet<_>>().len() > 1;
+    if is_mixed || survey.store.is_none() || detail == Detail::Verbose {
+        survey.versions.iter().for_each(|versions| append_versions(&mut text, versions));
+    }
     append_problems(&mut text, &problems);
     if detail == Detail::Verbose {
         text.push_str(&format_details(&cluster.statuses, cluster.latest));
@@ -105,6 +114,20 @@ fn row(cluster: &Cluster<'_>, id: u64) -> Vec<String> {
         number(lag),
         address.unwrap_or(UNKNOWN).into(),
     ]
+}
+
+/// Appends the version of the state, and one line for each build that members run.
+fn append_versions(text: &mut String, versions: &Versions) {
+    append_line(text, &format!("\nthe state has version {}", versions.state_version));
+    let mut builds = BTreeMap::<_, Vec<u64>>::new();
+    for member in &versions.members {
+        let build = member.build.as_deref().unwrap_or("unknown build");
+        builds.entry((build, member.supported_state_version)).or_default().push(member.node);
+    }
+    for ((build, version), ids) in builds {
+        let support = version.map_or(String::new(), |it| format!(", supports state version {it}"));
+        append_wrapped(text, &format!("{}: {build}{support}", name_members(&ids)));
+    }
 }
 
 fn append_problems(text: &mut String, problems: &[Problem]) {

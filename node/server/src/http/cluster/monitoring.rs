@@ -4,8 +4,9 @@
 //! yet. [`RepairRoutes`] serves the health and status routes during that time.
 
 use crate::http::input::Query;
+use crate::http::metrics::StateHealth;
 use crate::http::openapi::document;
-use crate::http::{App, Gate};
+use crate::http::{App, Context, Gate, store};
 use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::Extension;
@@ -13,19 +14,21 @@ use axum::extract::{RawQuery, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use holm_runtime::StateMachine;
 use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::status;
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::timeouts::Timeouts;
+use holm_runtime::courier::Summary;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
 use holm_runtime::handle::{Node, NodeInternals};
 use holm_runtime::store::StoreUsage;
+use holm_runtime::{StateMachine, StateProblem};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 // All routes accept `timeout_ms`. Most routes here respond immediately and only validate it.
 const PARAMS: &[&str] = &["timeout_ms"];
@@ -55,7 +58,9 @@ pub(crate) fn diverged_error(node: u64) -> Problem {
 struct StatusJson {
     #[serde(flatten)]
     status: Status,
-    /// A witness has no store.
+    build: String,
+    #[serde(flatten)]
+    state: Option<StateHealth>,
     #[serde(skip_serializing_if = "Option::is_none")]
     store: Option<StoreUsage>,
     timeouts: Timeouts,
@@ -70,9 +75,10 @@ pub(crate) async fn status<S: StateMachine>(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
-    let store = (!app.node.is_witness()).then(|| app.store.usage());
+    let store = app.store_usage().filter(|_| !app.node.is_witness());
+    let (build, state) = (app.node.system().build(), StateHealth::of(&app.node));
     let (timeouts, witness) = (app.node.timeouts(), app.node.witness());
-    let body = StatusJson { status: app.node.status_now(), store, timeouts, witness };
+    let body = StatusJson { status: app.node.status_now(), build, state, store, timeouts, witness };
     Ok(json_response(StatusCode::OK, &body))
 }
 
@@ -90,9 +96,14 @@ pub(crate) async fn cluster<S: StateMachine>(
     // Wait for at most half of the client's timeout, so that the response arrives in time even if a
     // member is down.
     let wait = timeout.map_or(wait, |timeout| (timeout / 2).min(wait));
-    let mut body = cluster_body(app.node.id(), &grant, &collect_member_views(&app, wait).await);
-    if !app.node.is_witness() {
-        body["store"] = json!(app.store.usage());
+    let node = app.node.with_request_timeout(wait);
+    let (views, versions) = tokio::join!(collect_member_views(&app, wait), node.versions());
+    let mut body = cluster_body(app.node.id(), &grant, &views);
+    if let Ok(versions) = versions {
+        body["versions"] = json!(versions);
+    }
+    if let Some(store) = app.store_usage().filter(|_| !app.node.is_witness()) {
+        body["store"] = json!(store);
     }
     if let Some(witness) = app.node.witness() {
         body["witness"] = json!(witness);
@@ -116,18 +127,19 @@ pub(crate) async fn collect_member_views<S: StateMachine>(
     let own_status = app.node.status().borrow().clone();
     let mut ids: BTreeSet<u64> = own_status.members.iter().map(|member| member.node).collect();
     ids.insert(own_status.node);
-    let spawn_request = |id: u64| {
+    let request = |id: u64| {
         let node = Node::clone(&app.node);
-        (id, tokio::spawn(async move { node.remote_status(id, wait).await }))
+        async move { (id, node.remote_status(id, wait).await) }
     };
     let others = ids.into_iter().filter(|id| *id != own_status.node);
-    let tasks: Vec<_> = others.map(spawn_request).collect();
+    // Dropping the set cancels the requests.
+    let tasks: JoinSet<_> = others.map(request).collect();
     let page = app.node.system().page_url();
     let own_view = json!({ "node": own_status.node, "status": own_status, "page": page });
     let mut views = BTreeMap::from([(own_status.node, own_view)]);
     let witness = app.node.witness().map(|witness| witness.node);
-    for (id, task) in tasks {
-        let view = match task.await.unwrap_or_else(|_| Err("the status request failed".into())) {
+    for (id, response) in tasks.join_all().await {
+        let view = match response {
             // A browser that failed over to the witness's page would be asked for its token there.
             Ok((status, _)) if Some(id) == witness => {
                 json!({ "node": id, "status": status, "page": null })
@@ -153,19 +165,31 @@ pub(crate) fn live_response() -> Response {
     json_response(StatusCode::OK, &json!({ "health": "live" }))
 }
 
-pub(crate) async fn openapi(RawQuery(query): RawQuery) -> Result<Response, Problem> {
+pub(crate) async fn openapi<S: StateMachine>(
+    State(app): State<App<S>>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    if app.store.is_none() {
+        let mut body: Value = serde_json::from_str(document().text()).expect("it is JSON");
+        let paths = body["paths"].as_object_mut().expect("the document has paths");
+        paths.retain(|path, _| !store::owns_path(path));
+        return Ok(json_response(StatusCode::OK, &body));
+    }
     Ok(([(CONTENT_TYPE, "application/json")], document().text()).into_response())
 }
 
-/// Handles `GET /health/ready`: returns 200 if the member knows a leader and is neither repairing
-/// nor diverged, and 503 otherwise.
+/// Handles `GET /health/ready`: returns 200 if the member knows a leader, is neither repairing
+/// nor diverged, and has a state machine that serves requests. Returns 503 otherwise.
 pub(crate) async fn ready<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     let status = app.node.status().borrow().clone();
+    if let Some(problem) = app.node.state_problem().filter(StateProblem::blocks_requests) {
+        return Err(Problem::from_state_problem(&problem));
+    }
     match status.leader {
         _ if status.role() == status::Role::Repairing => Err(repairing_error(status.node)),
         _ if status.role() == status::Role::Diverged => Err(diverged_error(status.node)),
@@ -209,23 +233,33 @@ pub(crate) async fn metrics<S: StateMachine>(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
-    let status = app.node.status().borrow().clone();
-    let (node_metrics, proposal_latency) = (app.node.metrics(), app.node.proposal_latencies());
     // Only the courier metrics require a read of the state machine. If the state machine is busy or
     // stopped, omit them rather than fail, so that the other metrics stay available.
     let options =
         ReadOptions { consistency: Consistency::Local, timeout: Some(STATE_READ_TIMEOUT) };
-    let couriers = app.store.couriers(options).await;
-    let (rejections, corruptions) = (app.gate.rejections(), app.node.corruptions());
-    let text = app.metrics.render(
-        (&status, &app.node.timeouts(), app.node.witness().as_ref()),
-        &node_metrics,
-        &proposal_latency,
-        &rejections,
-        &corruptions,
-        (&app.store.usage(), &couriers),
-    );
+    let text = match &app.store {
+        Some(store) => app.render_metrics(&store.couriers(options).await),
+        None => app.render_metrics(&[]),
+    };
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
+}
+
+impl<S: StateMachine> Context<S> {
+    fn store_usage(&self) -> Option<StoreUsage> {
+        self.store.as_ref().map(|store| store.usage())
+    }
+
+    pub(in crate::http) fn render_metrics(&self, couriers: &[Summary]) -> String {
+        let node = &self.node;
+        self.metrics.render(
+            (&node.status_now(), &node.timeouts(), node.witness().as_ref()),
+            &node.metrics(),
+            &node.proposal_latencies(),
+            &self.gate.rejections(),
+            &node.corruptions(),
+            (StateHealth::of(node), self.store_usage(), couriers),
+        )
+    }
 }
 
 /// Serves the health and status routes during a log repair, without a node.

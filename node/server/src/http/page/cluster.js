@@ -14,6 +14,7 @@ import { drawIslands } from "./picture.js";
  * @property {Integer | null} trails The lag in entries.
  * @property {string} reached The route.
  * @property {number | null} round_trip_us
+ * @property {string | null} last_error In a member's own row, the problem of its state machine.
  */
 /**
  * The response of `/v1/status`.
@@ -49,6 +50,9 @@ const WORKING_ROLES = ["leader", "follower", "candidate", "pre-candidate"];
 
 /** @param {string} reached */
 const isLinked = (reached) => reached === "direct" || reached === "inbound";
+
+/** @type {(status: Status | undefined, node: Id) => string | null | undefined} */
+const lastError = (status, node) => status?.members.find((it) => it.node === node)?.last_error;
 
 /**
  * Merges each member's own status, if it responded, with the reports of the other members.
@@ -138,6 +142,9 @@ export function findProblems(ownId, members, links) {
       const duration = formatDuration(status.disk.for_ms);
       problems.push(`The disk of member ${node} has been ${status.disk.state} for ${duration}.`);
     }
+    if (lastError(status, node)) problems.push(`Member ${node}: ${lastError(status, node)}.`);
+    if (lastError(own, node)?.endsWith("run the same program on all data members"))
+      problems.push(`Member ${node} is refused: ${lastError(own, node)}.`);
     if (status?.stopped) problems.push(`Member ${node} has stopped: ${status.stopped}.`);
     else if (status && !WORKING_ROLES.includes(status.role))
       problems.push(`Member ${node} is ${status.role}.`);
@@ -189,5 +196,6 @@ function describeTrouble({ status, lag }) {
   if (!status) return "unreachable";
   if (!WORKING_ROLES.includes(status.role)) return status.role;
   if (status.disk.state !== "ok") return `disk ${status.disk.state}`;
+  if (lastError(status, status.node)) return "state problem";
   return Number(lag) > 1000 ? `${lag} behind` : "";
 }

@@ -20,4 +20,3 @@ byId("search").onsubmit = (event) => event.preventDefault();
 setInterval(showFreshness, 500);
 pollCluster();
 pollDetails();
-restartWatch();

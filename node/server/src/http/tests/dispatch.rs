@@ -8,7 +8,6 @@ use crate::member_thread::MemberThread;
 use crate::routing::FORWARDED_BY;
 use crate::web::access::{ForwardedClient, KnownToken, Role, Token, Tokens};
 use axum::http::Version;
-use holm_runtime::handle::NodeInternals;
 
 #[tokio::test(start_paused = true)]
 async fn direct_dispatch_matches_router() {
@@ -72,15 +71,7 @@ async fn direct_dispatch_matches_router() {
     // The durations differ between the two paths, but the counts must match.
     let is_timing = |line: &str| line.contains("_seconds_bucket") || line.contains("_seconds_sum");
     let http_metrics = |app: &App| -> Vec<String> {
-        let status = app.node.status().borrow().clone();
-        let text = app.metrics.render(
-            (&status, &app.node.timeouts(), None),
-            &app.node.metrics(),
-            &app.node.proposal_latencies(),
-            &app.gate.rejections(),
-            &[],
-            (&app.node.store_usage(), &[]),
-        );
+        let text = app.render_metrics(&[]);
         let lines = text.lines().filter(|line| line.starts_with("holm_http_") && !is_timing(line));
         lines.map(str::to_owned).collect()
     };

@@ -218,7 +218,12 @@ fn render_sample() -> String {
     let couriers = [serde_json::from_value(courier).expect("a summary")];
     let (refused, corruptions) = (Gate::default().rejections(), [("log", 1)]);
     let store = json!({ "keys": 2, "bytes": 900, "limit_bytes": 1_024, "limit_node": 1 });
-    let state = (&serde_json::from_value(store).expect("a usage"), &couriers[..]);
+    let health = crate::http::metrics::StateHealth {
+        state_version: 1,
+        supported_state_version: 2,
+        state_problem: None,
+    };
+    let state = (Some(health), serde_json::from_value(store).expect("a usage"), &couriers[..]);
     let mut timeouts = holm_runtime::Timeouts::default();
     (timeouts.base_election_timeout_ms, timeouts.election_timeout_ms) = (150, 2_400);
     let witness = json!({ "node": 3, "state": "active", "redundant": false });

@@ -5,7 +5,7 @@ import { byId, element, find, revealed, sleep, updateChildren } from "./dom.js";
 import { editCounter, editKey } from "./editor.js";
 import { count, escape, formatDuration } from "./format.js";
 import { readKey } from "./keys.js";
-import { isOnWitness, POLL_INTERVAL_MS, state } from "./state.js";
+import { POLL_INTERVAL_MS, state } from "./state.js";
 import { fromBase64, preview } from "./values.js";
 
 /** @import { Integer } from "./api.js" */
@@ -38,6 +38,7 @@ export function restartWatch() {
   find("#data .revision", HTMLElement).textContent = kind.value === "keys" ? "Revision" : "";
   const prefix = find("#prefix", HTMLInputElement).value.toWellFormed();
   const query = `prefix=${encodeURIComponent(prefix)}`;
+  if (!state.store) return;
   (kind.value === "keys" ? watchKeys : pollCounters)(query, watchController.signal);
 }
 
@@ -71,7 +72,7 @@ async function watchKeys(query, signal) {
   let since = "";
   let isComplete = false;
   countDown(mirror, signal);
-  while (!signal.aborted && !isOnWitness()) {
+  while (!signal.aborted) {
     try {
       // After a failure, don't wait for a change before the list is shown as live again.
       const path = `v1/kv?${query}${since}&timeout_ms=${status.hasFailed ? 3000 : 25000}`;

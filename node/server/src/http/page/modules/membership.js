@@ -105,12 +105,14 @@ function showTicket({ ticket, node }) {
     join
       ? "Run these commands on the new machine."
       : `Run holm join there, with the ticket ${ticket}.`,
+    ...(state.store ? [] : [`Then start your program with the directory node${node}.`]),
     "The ticket is shown only once.",
   ];
   dialog({
     title: `Member ${node} can join`,
     text: [steps.join(" ").trim()],
-    line: () => join && `${join} && holm serve --config node${node}/holm.toml`,
+    line: () =>
+      join && state.store ? `${join} && holm serve --config node${node}/holm.toml` : join,
     lineNote: "Replace THIS-MACHINE with the new machine's address.",
     buttons: [],
   });

@@ -40,6 +40,7 @@ export function showCluster() {
   const limits = state.prefixes ? `, limited to ${state.prefixes.map(escape).join(", ")}` : "";
   byId("role").textContent = `Role: ${state.role}${limits}`;
 
+  showVersions();
   showTimeouts();
 
   const problems = [
@@ -74,6 +75,16 @@ function showWitness(members) {
   return witness.state === "active" ? ["The witness is active: too few data voters respond."] : [];
 }
 
+/** Shows the version of the state, and the members that hold an upgrade back. */
+function showVersions() {
+  byId("versions").hidden = !state.versions;
+  if (!state.versions) return;
+  const reasons = state.versions.members.flatMap((member) => member.holds_back ?? []);
+  const sentences = reasons.map((text) => ` ${text.charAt(0).toUpperCase()}${text.slice(1)}.`);
+  byId("versions").textContent =
+    `The state has version ${state.versions.state_version}.${escape(sentences.join(""))}`;
+}
+
 /** Shows the timeouts in effect on the member that serves the page. */
 function showTimeouts() {
   const own = state.timeouts;
@@ -89,7 +100,7 @@ function showTimeouts() {
 
 /** Shows the size of the store. Returns a problem if the store is nearly full. */
 function showStore() {
-  byId("store").hidden = !state.store;
+  byId("data-section").hidden = !state.store;
   if (!state.store) return [];
   const { keys, bytes, limit_bytes: limit, limit_node: node } = state.store;
   const percent = limit ? Math.floor((100 * bytes) / limit) : 0;
@@ -201,6 +212,7 @@ function memberRow({
       ? "leader"
       : (witnessRole ?? status?.role ?? "unreachable");
   const learner = standing && standing !== "voter" ? ` (${standing})` : "";
+  const version = state.versions?.members.find((member) => member.node === node);
   const disk = status?.disk.state ?? "?";
   const roundTrip = roundTripUs && !isDown ? formatMicros(roundTripUs) : "";
   return element(
@@ -213,6 +225,8 @@ function memberRow({
     cell(disk, disk === "ok" || isDown ? "" : "bad"),
     cell(status ? formatBytes(status.log_bytes) : ""),
     cell(node === state.memberId ? "(this member)" : roundTrip),
+    cell(escape(version?.build ?? "")),
+    cell(version?.supported_state_version ?? "", version?.holds_back ? "warn" : ""),
     element("td", {}, element("span", { className: "buttons" }, ...actions)),
   );
 }

@@ -7,7 +7,7 @@ import { isLoginOpen } from "./dialog.js";
 import { byId, sleep } from "./dom.js";
 import { formatDuration } from "./format.js";
 import { otherPages, showCluster, showCouriers, showOutage } from "./overview.js";
-import { isOnWitness, POLL_INTERVAL_MS, state } from "./state.js";
+import { POLL_INTERVAL_MS, state } from "./state.js";
 
 /** The time without a response after which the page marks its data as stale. */
 const STALE_AFTER_MS = 3000;
@@ -45,11 +45,13 @@ async function updateCluster() {
       timeoutMs: timeout + 1000,
     });
     const wasStale = state.isStale;
+    const hadStore = Boolean(state.store);
     Object.assign(state, {
       memberId: cluster.asked,
       role: cluster.role,
       prefixes: cluster.prefixes ?? null,
       views: cluster.members,
+      versions: cluster.versions ?? null,
       store: cluster.store ?? null,
       timeouts: cluster.timeouts ?? null,
       witness: cluster.witness ?? null,
@@ -59,7 +61,7 @@ async function updateCluster() {
     updatedAt = performance.now();
     failure = null;
     // The long poll may hang on a connection from before the outage.
-    if (wasStale) restartWatch();
+    if (wasStale || hadStore !== Boolean(state.store)) restartWatch();
   } catch (error) {
     failure = /** @type {Error} */ (error);
     if (!(error instanceof ApiError || error instanceof NoResponse)) reportError(error);
@@ -118,8 +120,8 @@ export async function pollDetails() {
     const [history, members, listed] = await Promise.all([
       get("v1/history", "samples"),
       get("v1/members?consistency=local", "members"),
-      // A token that is limited to prefixes may not list the couriers, and a witness has none.
-      state.prefixes || isOnWitness()
+      // A token that is limited to prefixes may not list the couriers.
+      state.prefixes || !state.store
         ? { couriers: [] }
         : get("v1/couriers?consistency=local", "couriers"),
     ]);

@@ -20,6 +20,11 @@
  * @property {{ round_trip_ms: number }[]} peers
  */
 /** @typedef {{ node: Id, state: string, redundant: boolean | null }} Witness */
+/**
+ * The version of the state, and each member's build.
+ * @typedef {{ state_version: number, members: { node: Id, build: string | null,
+ *   supported_state_version: number | null, holds_back: string | null }[] }} Versions
+ */
 
 export const POLL_INTERVAL_MS = 1000;
 const ROLES = ["read", "write", "admin"];
@@ -32,6 +37,8 @@ export const state = {
   prefixes: /** @type {string[] | null} */ (null),
   views: /** @type {MemberView[]} */ ([]),
   members: /** @type {Membership | null} */ (null),
+  versions: /** @type {Versions | null} */ (null),
+  /** Null on a witness, and in a program that embeds Holm. */
   store: /** @type {StoreUsage | null} */ (null),
   timeouts: /** @type {Timeouts | null} */ (null),
   witness: /** @type {Witness | null} */ (null),

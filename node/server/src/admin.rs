@@ -1,0 +1,262 @@
+//! [`Admin`]: the address, authentication, TLS and limits of a member's HTTP API. Programs that
+//! embed Holm serve the administrative routes with it, and `holm serve` adds those of the store.
+
+use crate::connections::{HttpServer, Routes};
+use crate::file::serving::{origins, read_serving};
+use crate::file::{Serving, secrets};
+use crate::http::{self, Gate, Guarded, KnownHosts};
+use crate::memory;
+use axum::Router;
+use axum::extract::Request;
+use holm_runtime::cluster::topology::{FileError, Topology};
+use holm_runtime::config::settings::{Settings, with_default_port};
+use holm_runtime::config::setup::HTTP_PORT;
+use holm_runtime::handle::NodeInternals;
+use holm_runtime::{Node, StateMachine, Stop};
+use rustls::ServerConfig;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tower::ServiceExt;
+
+/// The time for which requests may continue after [`Admin::serve`] has stopped accepting.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+const NO_AUTHENTICATION: &str = "HTTP authentication is disabled: anyone who can reach this \
+                                 address has full access; configure tokens (`holm token new`)";
+
+/// The administrative HTTP API of a member with any state machine: status, membership, snapshots,
+/// verification, backups, claims, session keys, metrics, health checks and the web page.
+///
+/// The settings and their defaults are those of `holm serve`, so an address that other machines
+/// can reach requires authentication, and tokens require TLS. Clones share their settings.
+///
+/// ```no_run
+/// # use {holm_runtime::{Node, StateMachine, StateResult}, holm_server::admin::Admin};
+/// # async fn run(node: Node<impl StateMachine>) -> StateResult<()> {
+/// let reason = Admin::from_dir("cluster/node1")?.serve(&node).await?;
+/// eprintln!("the member has stopped: {reason}");
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Admin {
+    http: String,
+    /// The address at which the other members dial this one.
+    peer_address: Option<String>,
+    pub(crate) gate: Arc<Gate>,
+    /// Whether clients must present a certificate.
+    guarded: Guarded,
+    is_auth_off: bool,
+    tls: Option<watch::Sender<Arc<ServerConfig>>>,
+    /// The secrets file, or `None` if peer links are insecure.
+    secrets: Option<PathBuf>,
+}
+
+/// Returns the node's metrics in the Prometheus text format, for a program that has its own
+/// `/metrics` route. They are the metrics that [`Admin`] serves, without its HTTP requests.
+#[must_use]
+pub fn metrics<S: StateMachine>(node: &Node<S>) -> String {
+    http::node_metrics(node)
+}
+
+impl Admin {
+    /// Reads the HTTP settings from the `holm.toml` in a member's directory. The default of `http`
+    /// is `127.0.0.1:7680`. The keys `hosts_domain`, `hosts_redirect` and `thread_layout` have no
+    /// effect.
+    ///
+    /// # Errors
+    /// Names the first invalid or unsafe setting.
+    pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
+        Settings::load(directory.as_ref(), Self::from_settings)
+    }
+
+    /// Like [`from_dir`](Self::from_dir), for a member that is configured in code. `text` needs
+    /// only the HTTP settings, and its paths are relative to the working directory.
+    ///
+    /// # Errors
+    /// Names the first invalid or unsafe setting.
+    pub fn from_toml(text: &str) -> Result<Self, FileError> {
+        Self::from_settings(&Settings::parse(text, "".as_ref(), &<_>::default(), &<_>::default())?)
+    }
+
+    /// Serves the API on the address `http` until the member stops, and returns the reason.
+    ///
+    /// Dropping the future closes the listener at once, and all connections within about two
+    /// seconds. The member keeps running.
+    ///
+    /// # Errors
+    /// If the address cannot be bound.
+    pub async fn serve<S: StateMachine>(&self, node: &Node<S>) -> io::Result<Stop> {
+        let listener = self.bind().await?;
+        self.announce(node, &listener);
+        let routes = Routes::Admin(http::admin_router(Arc::clone(&self.gate), node));
+        let (stop_sender, stop) = watch::channel(false);
+        let stopped = async {
+            let reason = node.stopped().await;
+            stop_sender.send_replace(true);
+            reason
+        };
+        Ok(tokio::join!(stopped, self.server(routes, stop, DRAIN_TIMEOUT).serve(listener)).0)
+    }
+
+    /// Returns the routes for your own axum server. Mount them with
+    /// `Router::nest_service("/holm", routes)`, or with `Router::merge` if your router has no
+    /// fallback. They check tokens and limit request bodies. TLS, and the limits on connections and
+    /// request rates, are up to your server. Call this method within a tokio runtime.
+    ///
+    /// # Errors
+    /// Holm can't tell who reaches your server, so the settings must have `[[tokens]]` or
+    /// `auth = "off"`. They must not have `tls_client_ca`, which the routes can't enforce.
+    pub fn router<S: StateMachine>(&self, node: &Node<S>) -> Result<Router, FileError> {
+        if self.guarded != Guarded::No {
+            let hint = "use `Admin::serve`, or remove it and check the certificates in your server";
+            return Err(FileError::new("tls_client_ca", "a router can't enforce it", hint));
+        }
+        if !self.gate.requires_token() && !self.is_auth_off {
+            let problem = "anyone who can reach the router would control the cluster";
+            let hint = "add [[tokens]] (`holm token new` generates one); or add auth = \"off\" if \
+                        your server authenticates its clients";
+            return Err(FileError::new("auth", problem, hint));
+        }
+        let routes = http::admin_router(Arc::clone(&self.gate), node);
+        Ok(Router::new().fallback_service(routes.map_request(|mut request: Request| {
+            // axum would add the outer router's prefix to the route that selects the role.
+            request.extensions_mut().clear();
+            request
+        })))
+    }
+
+    /// Reloads the cluster secrets, and the tokens and certificates of the `holm.toml` in
+    /// `directory`, as `holm serve` does on SIGHUP. If the future is dropped, a part of the change
+    /// may take effect.
+    ///
+    /// # Errors
+    /// If a file is invalid, or the change requires a restart. The settings that the error
+    /// concerns stay as they were.
+    pub async fn reload<S: StateMachine>(
+        &self,
+        node: &Node<S>,
+        directory: impl AsRef<Path>,
+    ) -> Result<(), FileError> {
+        let reload = |settings: &Settings| self.reload_serving(read_serving(settings, &self.http)?);
+        Settings::load(directory.as_ref(), reload).and(self.reload_secrets(node).await)
+    }
+
+    fn from_settings(settings: &Settings) -> Result<Self, FileError> {
+        let http = with_default_port("http", settings.http.as_deref(), HTTP_PORT)?;
+        let http = http.unwrap_or_else(|| format!("127.0.0.1:{HTTP_PORT}"));
+        let serving = read_serving(settings, &http)?;
+        // The topology only supplies a host name, and opening the member reports its errors.
+        Self::new(settings, http, serving, settings.read_topology().ok().as_ref())
+    }
+
+    /// The allowed host names are those of the HTTP address, the member's peer address,
+    /// `hosts_domain` and `http_origins`.
+    pub(crate) fn new(
+        settings: &Settings,
+        http: String,
+        Serving { tokens, tls, guarded, limits, points }: Serving,
+        topology: Option<&Topology>,
+    ) -> Result<Self, FileError> {
+        let peer_address = topology.and_then(|it| it.member(settings.node?)?.address.clone());
+        let known_hosts = KnownHosts {
+            configured: peer_address.iter().chain([&http]).map(|it| host(it).into()).collect(),
+            hosts: points.and_then(|points| points.hosts),
+            origins: origins(settings)?,
+        };
+        let gate = Gate::new(tokens, guarded, limits);
+        let idle_timeout = settings.http_idle_timeout_ms.map(Duration::from_millis);
+        let gate = idle_timeout.into_iter().fold(gate, Gate::with_idle_timeout);
+        // Without `auth = "off"`, only a loopback listener may lack authentication.
+        let is_auth_off = settings.auth.is_some();
+        let set_hosts =
+            if is_auth_off { Gate::with_known_hosts } else { Gate::require_known_hosts };
+        let gate = set_hosts(gate, known_hosts).with_bodies_bytes_max(memory::bodies_bytes_max());
+        let (tls, secrets) = (tls.map(watch::Sender::new), settings.secrets.clone());
+        Ok(Self { http, peer_address, gate: Arc::new(gate), guarded, is_auth_off, tls, secrets })
+    }
+
+    pub(crate) async fn bind(&self) -> io::Result<TcpListener> {
+        let listener = TcpListener::bind(&self.http).await;
+        listener.map_err(|it| io::Error::new(it.kind(), bind_error("http", &self.http, &it)))
+    }
+
+    /// Logs the listener's address, and advertises the web page to the other members.
+    pub(crate) fn announce<S: StateMachine>(&self, node: &Node<S>, listener: &TcpListener) {
+        let Ok(bound) = listener.local_addr() else { return };
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        tracing::info!("member {} is listening for HTTP on {scheme}://{bound}", node.id());
+        if self.is_auth_off && !bound.ip().is_loopback() {
+            tracing::warn!("{NO_AUTHENTICATION}");
+        }
+        // A listener on all interfaces has no host that a browser could use.
+        let own = Some(&self.http).filter(|_| !bound.ip().is_unspecified());
+        if let Some(address) = own.or(self.peer_address.as_ref()) {
+            node.system().set_page_url(format!("{scheme}://{}:{}", host(address), bound.port()));
+        }
+    }
+
+    pub(crate) fn server(
+        &self,
+        http: Routes,
+        stop: watch::Receiver<bool>,
+        drain_timeout: Duration,
+    ) -> HttpServer {
+        let tls = self.tls.as_ref().map(watch::Sender::subscribe);
+        HttpServer { http, gate: Arc::clone(&self.gate), tls, stop, drain_timeout }
+    }
+
+    /// Reads the secrets file again, and passes the secrets to the node.
+    pub(crate) async fn reload_secrets(
+        &self,
+        node: &Node<impl StateMachine>,
+    ) -> Result<(), FileError> {
+        let Some(path) = &self.secrets else {
+            tracing::info!("no secrets to reload, because no file of secrets is configured");
+            return Ok(());
+        };
+        let ring = secrets::load_key_ring(path)?;
+        let ids: Vec<_> = ring.ids().map(|id| id.to_string()).collect();
+        node.change_secrets(ring).await.map_err(|it| FileError::new("", it.to_string(), ""))?;
+        tracing::info!(ids = ids.join(" "), "the secrets were reloaded");
+        Ok(())
+    }
+
+    /// Replaces the tokens and certificates together, or neither if the TLS mode has changed or a
+    /// removal would widen permissions. Open connections stay open: new tokens apply from the next
+    /// request, and new certificates from the next handshake.
+    pub(crate) fn reload_serving(&self, new: Serving) -> Result<(), FileError> {
+        if new.guarded != self.guarded || new.tls.is_some() != self.tls.is_some() {
+            let problem = "enabling or disabling TLS or client certificates requires a restart";
+            return Err(FileError::new("", problem, "restart the member, or revert the change"));
+        }
+        self.gate.reload_tokens(new.tokens).map_err(|problem| FileError::new("", problem, ""))?;
+        if let (Some(current), Some(tls)) = (&self.tls, new.tls) {
+            current.send_replace(tls);
+        }
+        tracing::info!("tokens and certificates for HTTP were reloaded");
+        Ok(())
+    }
+}
+
+fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Formats the error for a failure to bind `address`, with a hint. `key` names the setting.
+pub(crate) fn bind_error(key: &str, address: &str, error: &io::Error) -> String {
+    let hint = match error.kind() {
+        ErrorKind::AddrInUse => "stop the process that uses the port, or choose another port",
+        ErrorKind::AddrNotAvailable => {
+            "use an address of this machine, or 0.0.0.0 for all interfaces"
+        }
+        ErrorKind::PermissionDenied => {
+            "choose a port of 1024 or above, or grant permission to bind this one"
+        }
+        _ => "choose another address",
+    };
+    format!("{key}: can't listen on {address}: {error}; {hint}")
+}
