@@ -6,6 +6,9 @@ use rusqlite::hooks::{AuthAction::*, AuthContext, Authorization, Authorization::
 use rusqlite::{Connection, Error, ErrorCode::*, MAIN_DB, OpenFlags, params_from_iter, types};
 use std::{fs, io, path::Path, time::Duration};
 
+const CREATE_RECEIPTS: &str =
+    "CREATE TABLE IF NOT EXISTS holm_receipts (key INTEGER PRIMARY KEY, receipt BLOB)";
+
 /// A parameter of a statement, or a column of a row.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Value(#[serde(with = "ValueDef")] pub types::Value);
@@ -31,21 +34,47 @@ impl Sqlite {
         // With NORMAL, a power failure loses the newest commits. With OFF, it corrupts the file.
         db.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA journal_size_limit = 67108864;
-             PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON;
-             CREATE TABLE IF NOT EXISTS holm_receipts (key INTEGER PRIMARY KEY, receipt BLOB)",
+             PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON",
         )?;
+        db.execute_batch(CREATE_RECEIPTS)?;
         // Unlike the authorizer, overriding a function also covers a column's DEFAULT.
         let names = "random randomblob current_date current_time current_timestamp changes \
                      total_changes last_insert_rowid sqlite_version sqlite_source_id";
         for name in names.split(' ') {
             let error = move || Error::UserFunctionError(format!("{name} is not allowed").into());
-            db.create_scalar_function(name, -1, <_>::default(), move |_| Err::<i64, _>(error()))?;
+            // Any other arity would admit a schema that a new connection can't parse.
+            let (arity, flags) = (i32::from(name == "randomblob"), <_>::default());
+            db.create_scalar_function(name, arity, flags, move |_| Err::<i64, _>(error()))?;
         }
         Ok(Self(db))
+    }
+
+    /// Copies an existing database into the empty `directory`, for an import. `file` is only read.
+    pub fn copy_of(file: &Path, directory: &Path) -> StateResult<Self> {
+        let source = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        source.execute_batch("BEGIN")?; // The checks and the copy see the same snapshot.
+        let format = "SELECT page_size = 4096 AND encoding = 'UTF-8'
+                      FROM pragma_page_size, pragma_encoding";
+        if !source.query_row(format, [], |row| row.get(0))? {
+            Err("the database must have pages of 4096 bytes, and be in UTF-8; see README.md")?;
+        }
+        let schema = "SELECT sql FROM sqlite_schema WHERE sql NOT NULL";
+        for sql in source.prepare(schema)?.query_map([], |row| row.get(0))? {
+            let sql: String = sql?;
+            let is_virtual = sql.starts_with("CREATE VIRTUAL");
+            if let Some(word) = refused_word(&sql).or(is_virtual.then_some("VIRTUAL")) {
+                Err(format!("{word} is not allowed in `{sql}`; see README.md"))?;
+            }
+        }
+        let mut copy = Self::open(directory)?;
+        Backup::new(&source, &mut copy.0)?.run_to_completion(1000, Duration::ZERO, None)?;
+        copy.0.execute_batch(CREATE_RECEIPTS)?;
+        Ok(copy)
     }
 }
 
 impl DurableStateMachine for Sqlite {
+    const STATE_NAME: &str = "sqlite";
     type Command = (String, Vec<Value>); // One statement and its parameters.
     type Reply = Result<Vec<Vec<Value>>, String>; // Its rows, or the reason for its rejection.
     type View = Connection; // A read-only connection with an open transaction.
@@ -75,8 +104,9 @@ impl DurableStateMachine for Sqlite {
     }
     /// A write with FULL syncs the whole WAL. A checkpoint may sync nothing while a view is open.
     fn sync(&mut self) -> StateResult<()> {
-        let sql = "PRAGMA synchronous = FULL; PRAGMA user_version = 0; PRAGMA synchronous = NORMAL";
-        Ok(self.0.execute_batch(sql)?)
+        self.0.execute_batch("PRAGMA synchronous = FULL")?;
+        self.0.pragma_update(None, "user_version", user_version(&self.0)?)?;
+        Ok(self.0.execute_batch("PRAGMA synchronous = NORMAL")?)
     }
     fn view(&self) -> StateResult<Connection> {
         let path = self.0.path().ok_or("the path is not UTF-8")?;
@@ -100,13 +130,23 @@ impl DurableStateMachine for Sqlite {
     }
     fn hash_state(view: Connection, hasher: &mut StateHasher) -> StateResult<()> {
         hasher.declare_canonical(); // A table scan returns the rows in the order of their keys.
-        let schema = "SELECT sql, iif(type = 'table', format('\"%w\"', name), NULL)
-                      FROM sqlite_schema WHERE name != 'holm_receipts' ORDER BY type, name";
+        match user_version(&view)? {
+            0 => {} // A new database must add nothing.
+            version => hasher.add(&version)?,
+        }
+        // `*` omits the rowid, and a column may hide any of its three names.
+        let schema = "SELECT sql, (
+                          SELECT format('SELECT %s* FROM \"%w\" NOT INDEXED', (
+                              SELECT column1 || ', ' FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
+                              WHERE NOT wr AND column1 NOT IN
+                                  (SELECT lower(name) FROM pragma_table_xinfo(s.name))
+                          ), s.name) FROM pragma_table_list(s.name) WHERE s.type = 'table'
+                      ) FROM sqlite_schema s WHERE name != 'holm_receipts' ORDER BY type, name";
         for object in view.prepare(schema)?.query_map([], |row| row.try_into())? {
-            let (definition, table): (Option<String>, Option<String>) = object?;
+            let (definition, select): (Option<String>, Option<String>) = object?;
             hasher.add(&definition)?;
-            let Some(table) = table else { continue };
-            let mut scan = view.prepare(&format!("SELECT * FROM {table} NOT INDEXED"))?;
+            let Some(select) = select else { continue };
+            let mut scan = view.prepare(&select)?;
             let (columns, mut rows) = (scan.column_count(), scan.raw_query());
             while let Some(row) = rows.next()? {
                 for it in (0..columns).map(|column| row.get_ref_unwrap(column)) {
@@ -122,10 +162,7 @@ impl DurableStateMachine for Sqlite {
 
 /// Runs a user's statement, and returns its rows. To query, pass a view as `db`.
 pub fn run(db: &mut Connection, sql: &str, params: &[Value]) -> Result<Vec<Vec<Value>>, Error> {
-    // The first three can make the whole batch fail, and the authorizer does not see them.
-    let refused = ["rollback", "deferred", "autoincrement", "holm_receipts", "dbstat"];
-    let mut words = sql.split(|it: char| !it.is_alphanumeric() && it != '_');
-    if let Some(word) = words.find(|word| refused.iter().any(|it| word.eq_ignore_ascii_case(it))) {
+    if let Some(word) = refused_word(sql) {
         return Err(Error::UserFunctionError(format!("{word} is not allowed").into()));
     }
     db.authorizer(Some(|context: AuthContext| match context.action {
@@ -141,6 +178,17 @@ pub fn run(db: &mut Connection, sql: &str, params: &[Value]) -> Result<Vec<Vec<V
         statement.query_map(params_from_iter(params), read)?.collect()
     });
     db.authorizer(None::<fn(AuthContext) -> Authorization>).and(rows)
+}
+
+fn refused_word(sql: &str) -> Option<&str> {
+    // The first three can make the whole batch fail, and the authorizer does not see them.
+    let refused = ["rollback", "deferred", "autoincrement", "holm_receipts", "dbstat"];
+    let mut words = sql.split(|it: char| !it.is_alphanumeric() && it != '_');
+    words.find(|word| refused.iter().any(|it| word.eq_ignore_ascii_case(it)))
+}
+
+fn user_version(db: &Connection) -> Result<i32, Error> {
+    db.pragma_query_value(None, "user_version", |row| row.get(0))
 }
 
 /// Creates a file next to the database, because the system's temporary directory may be in memory.

@@ -1,11 +1,12 @@
 //! Runs one member, which reads SQL and dot commands from standard input. See README.md.
-use holm::{Config, Durable, DurableStateMachine, Node, ProposeOptions, StateResult};
-use holm::{backup, env::Environment, members::Change::Readmit, topology::Topology};
+use holm::{Config, Durable, DurableStateMachine, Node, NodeBuilder, ProposeOptions, StateResult};
+use holm::{admin::Admin, backup, env::Environment, members::Change::Readmit, topology::Topology};
 use sqlite::{Sqlite, run};
 use std::{fs::File, io::stdin, path::Path};
 
 #[tokio::main]
 async fn main() -> StateResult<()> {
+    tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["init", dir, _, ..] => Config::init(dir, "sqlite", Topology::from_addresses(&args[2..]))?,
@@ -15,16 +16,37 @@ async fn main() -> StateResult<()> {
             let members = members.collect::<StateResult<Vec<_>>>()?;
             backup::restore_from(&backup::BackupFile::open(file)?, "sqlite", &members).await?;
         }
+        ["import", file, dir] => {
+            let scratch = tempfile::tempdir_in(dir)?;
+            let existing = Sqlite::copy_of(file.as_ref(), scratch.path())?;
+            backup::import(Durable::new(existing), 0, Path::new(dir)).await?;
+        }
         [verb @ ("run" | "join"), dir] => {
-            let builder = Node::builder(Config::from_dir(dir)?).form_if_new(verb == "run");
+            let admin = Admin::from_dir(dir)?;
+            let builder = NodeBuilder::from_dir(dir)?.form_if_new(verb == "run");
+            let builder = builder.build_name(concat!("sqlite ", env!("CARGO_PKG_VERSION")));
             let node = builder.open(Durable::new(Sqlite::open(dir.as_ref())?)).await?;
-            for line in stdin().lines() {
-                let response = respond(&node, &line?).await;
-                println!("{}", response.unwrap_or_else(|error| format!("error: {error}")));
+            let handle = node.clone();
+            tokio::spawn(async move { admin.serve(&handle).await.map_err(|it| eprintln!("{it}")) });
+            tokio::select! {
+                reason = node.stopped() => Err(format!("the member has stopped: {reason}"))?,
+                result = serve_input(&node) => result?,
             }
             node.shutdown().await;
         }
-        _ => Err("usage: init DIR ADDRESS... | run DIR | join DIR | restore FILE DIR...")?,
+        _ => Err("usage: init DIR ADDRESS... | import FILE DIR | run DIR | join DIR | \
+                  restore FILE DIR...")?,
+    }
+    Ok(())
+}
+
+/// Responds to each line of standard input. A thread reads it, because a read can't be cancelled.
+async fn serve_input(node: &Node<Durable<Sqlite>>) -> StateResult<()> {
+    let (sender, mut lines) = tokio::sync::mpsc::channel(1);
+    std::thread::spawn(move || stdin().lines().try_for_each(|line| sender.blocking_send(line)));
+    while let Some(line) = lines.recv().await {
+        let response = respond(node, &line?).await;
+        println!("{}", response.unwrap_or_else(|error| format!("error: {error}")));
     }
     Ok(())
 }

@@ -73,6 +73,8 @@ fn rejected_statement_changes_nothing() {
         // These are not deterministic.
         "INSERT INTO t VALUES (RANDOM())",
         "INSERT INTO t VALUES (last_insert_rowid() + 1)",
+        "CREATE TABLE u (x CHECK (x < random(10)))",
+        "SELECT randomblob(1)",
         "INSERT INTO stamped (id) VALUES (1)",
     ] {
         assert!(apply(&mut db, sql).is_err(), "{sql}");
@@ -139,6 +141,21 @@ fn view_is_unchanged_by_commit_and_load() {
     target.load(&mut &image[..]).unwrap();
     assert_eq!(select_all(target.view().unwrap()), [[Value(Integer(1))]]);
     assert_eq!(select_all(old_view), [[Value(Integer(2))]]);
+}
+
+#[test]
+fn copy_refuses_what_members_cannot_run() {
+    for (sql, reason) in [
+        ("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT)", "AUTOINCREMENT is not allowed"),
+        ("create virtual table t USING fts5(body)", "VIRTUAL is not allowed"),
+        ("PRAGMA page_size = 1024; CREATE TABLE t (id)", "4096 bytes"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("old");
+        rusqlite::Connection::open(&file).unwrap().execute_batch(sql).unwrap();
+        let error = Sqlite::copy_of(&file, directory.path()).err().expect(sql).to_string();
+        assert!(error.contains(reason), "{error}");
+    }
 }
 
 #[test]

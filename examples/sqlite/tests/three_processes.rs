@@ -1,5 +1,5 @@
 //! Runs three processes through a crash under load, a wiped member, a backup with its restore, and
-//! an edited database. Also runs two sites with the `holm` binary as their witness.
+//! an edited database. The `holm` binary operates an imported cluster, and is a witness.
 
 use holm::{Config, topology::Topology};
 use std::io::{BufRead, BufReader, Write};
@@ -26,10 +26,38 @@ fn free_addresses(offset: u32) -> impl Iterator<Item = String> {
     addresses.filter(|address| TcpListener::bind(address).is_ok())
 }
 
-/// Creates the members' directories in `directory/name`.
-fn init(directory: &Path, name: &str) {
-    let addresses = free_addresses(0).take(3);
-    assert!(sqlite(directory).args(["init", name]).args(addresses).status().unwrap().success());
+/// Creates the members' directories in `directory/name`, and returns their HTTP addresses.
+fn init(directory: &Path, name: &str, offset: u32) -> [String; 3] {
+    let mut addresses = free_addresses(offset);
+    let peers = addresses.by_ref().take(3);
+    assert!(sqlite(directory).args(["init", name]).args(peers).status().unwrap().success());
+    assign_http(&directory.join(name), addresses)
+}
+
+/// Replaces the members' default HTTP addresses, which may be in use.
+fn assign_http(cluster: &Path, mut addresses: impl Iterator<Item = String>) -> [String; 3] {
+    [1, 2, 3].map(|id| {
+        let (path, http) = (cluster.join(format!("node{id}/holm.toml")), addresses.next().unwrap());
+        let text = fs::read_to_string(&path).unwrap().replace("http = ", "# ");
+        fs::write(path, format!("{text}http = '{http}'\nsegment_bytes = '8 MiB'\n")).unwrap();
+        http
+    })
+}
+
+/// Repeats a command of the stock binary until it has this exit code and prints `expected`.
+fn holm(directory: &Path, endpoint: &str, line: &str, (code, expected): (i32, &str)) {
+    let holm = std::env::var_os("TEST_HOLM_BINARY").expect("NOT RUN: TEST_HOLM_BINARY is not set");
+    let (mut command, deadline) = (Command::new(holm), Instant::now() + Duration::from_secs(60));
+    command.args(line.split(' ')).env("HOLM_ENDPOINT", endpoint).current_dir(directory);
+    loop {
+        let output = command.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        if output.status.code() == Some(code) && text.contains(expected) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{line}: {}: {text}", output.status);
+        thread::sleep(Duration::from_millis(20));
+    }
 }
 
 /// A member's process, which is killed with SIGKILL when this value is dropped.
@@ -121,7 +149,7 @@ fn cluster_survives_kill_wipe_and_restore() {
     let temporary = tempfile::tempdir().unwrap();
     let directory = temporary.path();
     let start = |cluster: &str, id| Member::start(directory, "run", &format!("{cluster}/node{id}"));
-    init(directory, "old");
+    init(directory, "old", 0);
     let mut members = Vec::from([1, 2, 3].map(|id| start("old", id)));
     members[0].retry("@schema CREATE TABLE events (id INTEGER PRIMARY KEY, number INTEGER)");
     let first_reply = members[0].retry(&insert(0));
@@ -167,7 +195,7 @@ fn cluster_survives_kill_wipe_and_restore() {
     members[1].request(".backup backup").parse::<u64>().expect("the backup's index");
     members[1].retry("DELETE FROM events");
     members.clear();
-    init(directory, "new");
+    init(directory, "new", 0);
     let restore = ["restore", "backup", "new/node1", "new/node2", "new/node3"];
     assert!(sqlite(directory).args(restore).status().unwrap().success());
     let mut members = [1, 2, 3].map(|id| start("new", id));
@@ -178,6 +206,56 @@ fn cluster_survives_kill_wipe_and_restore() {
     let edited = rusqlite::Connection::open(directory.join("new/node2/db.sqlite")).unwrap();
     assert_eq!(edited.execute("UPDATE events SET number = -1 WHERE id = 7", []), Ok(1));
     assert_eq!(members[0].verdicts(), ["Matches", "Differs", "Matches"]);
+}
+
+#[test]
+#[ignore = "needs the path of holm in TEST_HOLM_BINARY; run `cargo test -- --ignored`"]
+fn stock_binary_operates_imported_database() {
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = temporary.path();
+    let open = |file: &str| rusqlite::Connection::open(directory.join(file)).unwrap();
+    let populate = "PRAGMA user_version = 7; CREATE TABLE events (id INTEGER PRIMARY KEY, number);
+        WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 5000)
+        INSERT INTO events SELECT i, i FROM n;
+        CREATE TABLE notes AS SELECT 'x' AS RowId; CREATE TABLE tags (t PRIMARY KEY) WITHOUT ROWID";
+    open("shop.db").execute_batch(populate).unwrap();
+    let original = fs::read(directory.join("shop.db")).unwrap();
+    let [http, ..] = init(directory, "old", 1000);
+    assert!(sqlite(directory).args(["import", "shop.db", "old"]).status().unwrap().success());
+    assert!(fs::read(directory.join("shop.db")).unwrap() == original, "the source was modified");
+    let start = |cluster: &str, id| Member::start(directory, "run", &format!("{cluster}/node{id}"));
+    let mut members = Vec::from([1, 2, 3].map(|id| start("old", id)));
+    assert_eq!(members[1].retry(&insert(0)), "[[Value(Integer(5001))]]");
+    let holm = |line, expected| holm(directory, &http, line, expected);
+    holm("status", (0, "members 1, 2, 3: sqlite 0.1.0 (holm "));
+    holm("kv put a b", (1, "serves no keys"));
+    holm("snapshot", (0, ""));
+
+    members.pop();
+    holm("serve --check --config old/node3/holm.toml", (0, "its files are intact"));
+    fs::remove_dir_all(directory.join("old/node3/data")).unwrap();
+    for name in ["db.sqlite", "db.sqlite-wal", "db.sqlite-shm"] {
+        _ = fs::remove_file(directory.join("old/node3").join(name));
+    }
+    members.push(Member::start(directory, "join", "old/node3"));
+    holm("members replace 3", (0, ""));
+    assert_eq!(members[2].retry(COUNT), counted(5001));
+    holm("transfer --to 3", (0, ""));
+    holm("status", (0, "is healthy"));
+    holm("verify", (0, ""));
+    holm("backup saved", (0, "cluster sqlite"));
+    open("old/node2/db.sqlite").execute_batch("UPDATE notes SET oid = 9").unwrap();
+    assert_eq!(members[0].verdicts(), ["Matches", "Differs", "Matches"]);
+    holm("members remove 2", (0, ""));
+    assert!(members[1].1.fill_buf().unwrap().is_empty(), "a stopped member exits");
+    assert_eq!(members[1].0.wait().unwrap().code(), Some(1));
+
+    members.clear();
+    init(directory, "new", 1000);
+    holm("restore saved --config new/node1/holm.toml", (0, "restored"));
+    assert_eq!(start("new", 1).retry(COUNT), counted(5001));
+    let restored = open("new/node1/db.sqlite");
+    assert_eq!(restored.pragma_query_value(None, "user_version", |row| row.get(0)), Ok(7));
 }
 
 /// Returns whether a file directly in `directory` contains `text`.
@@ -194,8 +272,9 @@ fn stock_binary_is_the_witness() {
     let directory = temporary.path();
     let sites = Topology::from_sites(&[("north", &[]), ("south", &[])]);
     let mut addresses = free_addresses(500);
-    let (address, http) = (addresses.next().unwrap(), addresses.next().unwrap());
+    let address = addresses.next().unwrap();
     Config::init(directory.join("db"), "sqlite", sites.with_witness(&address)).unwrap();
+    let [.., http] = assign_http(&directory.join("db"), addresses);
     let wait_for_standby = || {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
@@ -209,10 +288,8 @@ fn stock_binary_is_the_witness() {
     };
     let start_witness = |flags: &[&str]| {
         let mut command = Command::new(&holm);
-        command.args(["serve", "--config", "db/node3/holm.toml", "--http", &http]);
-        Member::spawn(
-            command.args(["--segment-bytes", "8388608"]).args(flags).current_dir(directory),
-        )
+        command.args(["serve", "--config", "db/node3/holm.toml"]);
+        Member::spawn(command.args(flags).current_dir(directory))
     };
     let start = |id| Member::start(directory, "run", &format!("db/node{id}"));
     let witness = start_witness(&["--bootstrap"]);
@@ -236,6 +313,7 @@ fn stock_binary_is_the_witness() {
     }
     members[0].retry_until(".verify", |it| it.matches("verdict: Matches").count() == 2);
     drop((members, witness));
+    self::holm(directory, &http, "serve --check --config db/node3/holm.toml", (0, "can start"));
     assert!(contains(&directory.join("db/node1/data"), "INSERT INTO events"));
     assert!(!contains(&directory.join("db/node3/data"), "events"));
 }
