@@ -258,4 +258,28 @@ holm_raft_core::mutations! {
     CourierForgetsReplacedKey,
     /// Courier rule 16: the import time is taken from the sender's clock.
     CourierTrustsExportTime,
+    /// A database that ends before its checkpoint is used as it is.
+    LostDatabaseAccepted,
+    /// A member without its database waits for the leader to send a snapshot.
+    LostDatabaseNotFetched,
+    /// A leader whose applier hangs keeps leading.
+    HungApplierIgnored,
+    /// A leader whose `save` fails keeps leading.
+    FailedSaveIgnored,
+    /// A leader whose `save` hangs keeps leading.
+    HungSaveIgnored,
+    /// An idle applier counts as stalled.
+    IdleApplierStalls,
+    /// Members do not compare their state machines.
+    OtherProgramAccepted,
+    /// The log is applied to a new database that already has data.
+    ExistingDataAccepted,
+    /// A new database that can't be compared is replaced without a copy.
+    ExistingDataNotCopied,
+    /// An import omits the version of its data.
+    ImportWithoutVersion,
+    /// A full retry cache keeps its large replies.
+    LargeRepliesKept,
+    /// A database is not told the version of the image that it loads.
+    ImageVersionNotAnnounced,
 }

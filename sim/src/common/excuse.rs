@@ -54,6 +54,7 @@ excuses! {
         "A request that finds a queue or a table full fails with an error that names the limit.";
     MemberStopped: "node/runtime/src/cluster/error.rs",
         "The node has stopped. A proposal that was in flight may or may not take effect.";
+    ReplyEvicted: "docs/guide/guarantees.md", "A full cache evicts replies above 1 MiB";
     RetentionOver: "docs/guide/guarantees.md",
         "for as long as the cluster retains the key or the client's session";
     SameChange: "docs/guide/members.md",
@@ -107,6 +108,9 @@ excuses! {
         "Keep space free for one compressed copy on each member";
     LoadNeedsSpace: "docs/guide/databases.md",
         "member whose disk is full when it loads the copy stops";
+    NoRecentDatabase: "docs/guide/guarantees.md",
+        "provided that it reaches a member whose database is recent enough for its log to continue";
+    NoHealthyVoter: "docs/guide/guarantees.md", "if an up-to-date voter has no such problem";
     UnknownAddresses: "docs/guide/members.md",
         "The returning member can't be dialled, and none of the addresses that it knows is \
          still in use";

@@ -8,7 +8,7 @@ use crate::common::outage::Target;
 use crate::common::schedule::{MEMBER_KEYS, Mode, Site};
 use crate::core_sim::plan::{Fidelity, Latency, Variation};
 use crate::node_sim::action::Action;
-use crate::node_sim::plan::step::{Call, KINDS, Step};
+use crate::node_sim::plan::step::{Call, KINDS, StateFault, Step};
 use crate::node_sim::plan::topologies::Shape;
 use crate::node_sim::plan::wide_area::BUFFER_BYTES;
 use crate::{core_sim, node_sim};
@@ -189,6 +189,12 @@ impl Step {
                 Self::Call(Call { kind, client, key: key & Call::KEY_MAX, value, at })
             }
             Action::CutAmidStall { member, lasting: 0 } => Self::CrashPoint { member },
+            Action::RestartLoop { member, times: 0, period }
+                if let Some(fault) =
+                    StateFault::ALL.into_iter().find(|it| *it as u64 == period) =>
+            {
+                Self::StateFault { fault, member }
+            }
             _ => Self::Action(action.clone()),
         }
     }
@@ -198,6 +204,9 @@ impl Step {
             Self::Action(ref action) => action.clone(),
             Self::Call(Call { kind, client, key, value, at }) => {
                 Action::Put { client, key: (kind as u64 + 1) << KEY_BITS | key, value, at }
+            }
+            Self::StateFault { fault, member } => {
+                Action::RestartLoop { member, times: 0, period: fault as u64 }
             }
             Self::CrashPoint { member } => Action::CutAmidStall { member, lasting: 0 },
         }

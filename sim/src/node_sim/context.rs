@@ -8,6 +8,7 @@ pub(crate) mod conditions;
 pub(crate) mod configurations;
 pub(crate) mod findings;
 pub(crate) mod limits;
+pub(crate) mod state_faults;
 
 use crate::common::excuse;
 use crate::common::outcome::Tracing;

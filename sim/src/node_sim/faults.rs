@@ -9,6 +9,7 @@ mod links;
 mod machines;
 mod operators;
 pub(crate) mod outages;
+mod state_machines;
 
 use crate::common::random::Random;
 use crate::node_sim::action::{Action, Class};
@@ -112,6 +113,9 @@ impl Nemesis {
             || planned.action.corruption().is_some();
         match planned.action.class() {
             _ if matches!(step, Step::CrashPoint { .. }) => self.crash_between_steps(planned).await,
+            _ if let Step::StateFault { fault, member } = step => {
+                self.inject_state_fault(fault, member).await
+            }
             _ if loses_data => self.inject_data_loss(planned).await,
             Class::Link => self.inject_link_fault(planned).await,
             Class::Process => self.inject_process_fault(planned).await,

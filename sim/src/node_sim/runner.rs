@@ -183,6 +183,7 @@ async fn run_phases(
     let recovery_timeout = Duration::from_micros(settings.patience);
     let nemesis = Nemesis::new(plan, net, Rc::clone(members), started);
     spawn_local(nemesis.clone().readmit_members());
+    spawn_local(nemesis.clone().monitor_state_machines());
     nemesis.run().await;
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     nemesis.check_recovery().await;
@@ -327,6 +328,7 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
         let (true, Ok(ReadResult { value: state, .. })) = (caught_up, state) else {
             return report!("liveness", "member {} serves no read", member.node);
         };
+        old_cluster::check_import(member.node, &state);
         // Expect all acknowledged commands, plus any number of the commands whose outcome is
         // unknown.
         let (tracked, uncertain) = outcomes::tracked_counts();

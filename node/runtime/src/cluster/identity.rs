@@ -1,6 +1,7 @@
 //! What members compare before they share a log: their state machines, and the contents of their
 //! databases before the first entry. The fields are sent and stored in this order.
 
+use holm_raft_core::bug;
 use holm_state::machine::STORE_NAME;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -22,6 +23,7 @@ pub(crate) struct MachineName {
 
 impl MachineName {
     pub(crate) fn matches(&self, other: &Self) -> bool {
+        bug!(OtherProgramAccepted => return true);
         let names = [&*self.name, &*other.name];
         let has_wildcard = names.contains(&"") && !names.contains(&STORE_NAME);
         self.is_database == other.is_database && (self.name == other.name || has_wildcard)
@@ -65,6 +67,7 @@ impl Contents {
     pub(crate) const UNHASHABLE: Self = Self { hash: u64::MAX, size: 0, version: u32::MAX };
 
     pub(crate) fn compare(self, initial: Option<Self>) -> Comparison {
+        bug!(ExistingDataAccepted => if initial.is_some() { return Comparison::Same });
         match initial {
             Some(initial) if initial.hash == self.hash => Comparison::Same,
             Some(initial) if initial.version != self.version => Comparison::Unknown,

@@ -11,7 +11,7 @@ use crate::state::applier::StateCopy;
 use crate::state::replica::frozen::Encoded;
 use crate::state::views::JobControl;
 use bytes::Bytes;
-use holm_raft_core::{Chunk, Index, NodeId, SnapshotId, SnapshotMeta};
+use holm_raft_core::{Chunk, Index, NodeId, SnapshotId, SnapshotMeta, bug};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -160,8 +160,10 @@ impl Exporter {
             && elapsed_ms(self.wrote_at) > SILENCE_MS_MIN
             && silence > 2 * self.longest_silence
         {
+            bug!(HungSaveIgnored => return None);
             return Some("`save` writes nothing");
         }
+        bug!(FailedSaveIgnored => return None);
         self.failure.as_ref().filter(|(at, _)| elapsed_ms(*at) < FAILURE_MS).map(|(_, it)| &**it)
     }
 
@@ -194,7 +196,15 @@ impl Exporter {
         let (events, control) = (cx.disk_events.clone(), self.control.clone());
         let encode = move || DiskEvent::Exported(Export::encode(copy, &control));
         // Sending fails only if the driver has stopped.
-        drop(run_blocking(move || drop(events.send(encode()))));
+        let start = move || drop(run_blocking(move || drop(events.send(encode()))));
+        #[cfg(madsim)]
+        let start = || {
+            tokio::task::spawn(async {
+                crate::config::blocking::simulate_hang("hang-save").await;
+                start();
+            })
+        };
+        start();
     }
 
     pub(super) fn on_saved(&mut self, cx: &Context, result: Result<Export, String>) {

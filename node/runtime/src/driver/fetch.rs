@@ -12,7 +12,7 @@ use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::state::system::SharedState;
 use bytes::Bytes;
-use holm_raft_core::{EntryId, Index, NodeId, SnapshotId, Term};
+use holm_raft_core::{EntryId, Index, NodeId, SnapshotId, Term, bug};
 use holm_state::durable::spool::Spool;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -58,6 +58,7 @@ pub(super) struct Fetcher {
 impl Fetcher {
     /// Starts the task, unless it has run before. It reports a snapshot that reaches `index_min`.
     pub(super) fn start(&mut self, cx: &Context, status: watch::Receiver<Status>, index_min: u64) {
+        bug!(LostDatabaseNotFetched => return);
         let Some(requests) = self.requests.take() else { return };
         let (running, cancelled) = oneshot::channel();
         let fetch = Fetch {

@@ -5,7 +5,7 @@ use super::applier::ApplierHandle;
 use super::context::Context;
 use crate::cluster::problem::StateProblem;
 use crate::config::time::millis;
-use holm_raft_core::{Event, NodeId};
+use holm_raft_core::{Event, NodeId, bug};
 use std::sync::atomic::Ordering;
 
 /// The time without progress after which the state machine is stalled, in milliseconds.
@@ -59,7 +59,10 @@ impl StateMonitor {
     }
 
     fn detect(&mut self, cx: &Context, applier: &ApplierHandle) -> Option<StateProblem> {
-        match applier.progress() {
+        let mut progress = applier.progress();
+        bug!(HungApplierIgnored => progress = None);
+        bug!(IdleApplierStalls => progress = progress.or(Some(self.progress)));
+        match progress {
             None => (self.idle_at, self.progressed_at) = (cx.ticks, cx.ticks),
             Some(progress) if progress == self.progress => {}
             Some(progress) => (self.progress, self.progressed_at) = (progress, cx.ticks),

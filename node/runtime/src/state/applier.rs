@@ -206,6 +206,8 @@ impl<S: StateMachine> Applier<S> {
                 limit::record_hit("applier_delay_ms");
                 tokio::time::sleep(std::time::Duration::from_millis(delay)).await;
             }
+            #[cfg(madsim)]
+            crate::config::blocking::simulate_hang("hang-applier").await;
             if pace == Pace::Slow || self.may_block(&work) {
                 #[allow(
                     deprecated,

@@ -87,7 +87,8 @@ impl CachedReply {
     }
 
     fn is_large(&self) -> bool {
-        self.reply.len() > limit::value("retained_reply_bytes_max", RETAINED_REPLY_BYTES_MAX)
+        bug!(LargeRepliesKept => return false);
+        limit::is_exceeded("retained_reply_bytes_max", self.reply.len(), RETAINED_REPLY_BYTES_MAX)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A successful proposal returns the log index and the reply of its own command.
-//! - After an error other than `Unknown` and `Stopped`, the command never takes effect.
+//! - After an error other than `Unknown`, `Stopped` and `ReplyLost`, the command has no effect.
 //! - A state has all commands of a batch or none.
 
 use crate::node_sim::context::RunState;
@@ -44,7 +44,7 @@ pub(crate) trait ProposalError: Display {
 
 impl ProposalError for Error {
     fn is_uncertain(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::Stopped { .. })
+        matches!(self, Self::Unknown { .. } | Self::Stopped { .. } | Self::ReplyLost)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The lowered limits of the current run.
 
-use super::RunState;
 use super::findings::{count_event, event_count, trace_note};
+use super::{RunState, state_faults};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::node_sim::plan::Plan;
@@ -42,7 +42,10 @@ pub(crate) fn choose(plan: &Plan) {
     }
     let values = drawn.into_iter().map(|(name, _, value)| (name, value));
     Lowered::with(|Lowered(lowered)| lowered.extend(values));
-    let lowered = |name| Lowered::with(|Lowered(lowered)| lowered.get(name).copied());
+    let lowered = |name: &'static str| {
+        Lowered::with(|Lowered(lowered)| lowered.get(name).copied())
+            .or_else(|| (name.starts_with("hang-") && state_faults::is_active(name)).then_some(1))
+    };
     HOOKS.set(Some(Hooks { lowered, on_hit: count_event }));
 }
 

@@ -107,6 +107,22 @@ impl Nemesis {
         planned.record_end();
     }
 
+    /// Sometimes starts a member that has lost its database, and crashes it during the repair.
+    pub(super) async fn crash_during_fetch(&self, member: &Member) {
+        let patterns = [None, None, None, Some("spool-"), Some(".holm.new"), Some("-loading")];
+        let Some(pattern) = self.pick(patterns.into_iter()).flatten() else { return };
+        member.disk_busy.set(true);
+        member.expect_disk_errors();
+        member.disk().stop_after_changes_of(pattern, self.between(1, 3), self.between(0, 3));
+        member.host.restart();
+        if wait_until(3 * TIMEOUT, POLL_INTERVAL, || member.disk().stopped_at().is_some()).await {
+            count_event("crashes while fetching a database");
+        }
+        self.random.borrow_mut().pick(&[Member::kill, Member::power_cut])(member);
+        member.end_disk_errors();
+        member.disk_busy.set(false);
+    }
+
     /// Sets a crash point, and causes the operation that reaches it. Returns its file name.
     async fn approach_crash_point(&self, member: &Member, random: &mut Random) -> &'static str {
         let has_database = uses_databases() && !uses_store();

@@ -76,6 +76,7 @@ impl Nemesis {
             return;
         }
         let leaving = match change {
+            Change::Remove { node } if self.is_source(node) => return,
             Change::Remove { node } => self.member(node),
             _ => None,
         };
@@ -170,7 +171,9 @@ impl Nemesis {
         let is_eligible = is_member || member.is_in_memory();
         let keeps_quorum = !self.is_operating.get()
             && configurations.iter().all(|config| config.has_quorum(remains_healthy));
-        is_eligible && !Excuse::MajorityLost.applies_if(!keeps_quorum)
+        is_eligible
+            && !self.is_source(member.node)
+            && !Excuse::MajorityLost.applies_if(!keeps_quorum)
     }
 
     /// Readmits members that have lost their disks, until the run ends. In-memory members are

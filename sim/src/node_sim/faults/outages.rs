@@ -108,6 +108,7 @@ impl Nemesis {
             };
             let leader = cluster::leader();
             has_more_time |= waiting.iter().any(|member| cluster::needs_snapshot(*member));
+            has_more_time |= configured(&self.members).any(|it| it.source.get().is_some());
             waiting.retain(|&node| {
                 !probes
                     .entry(node)
@@ -131,6 +132,7 @@ impl Nemesis {
                     action_count("fill") > 0 && self.leader().is_some_and(|it| it.disk_busy.get());
                 if uses_databases()
                     && is_leader_full
+                    && !self.has_healthy_successor()
                     && waiting.iter().any(|member| cluster::needs_snapshot(*member))
                 {
                     break Err(NoProgress::Excused(Excuse::TransferNeedsSpace));
@@ -206,6 +208,14 @@ impl Nemesis {
             })
         };
         find_excuse(&survivors, are_connected, is_quorum).map_or(Ok(()), Err)?;
+        for node in statuses.keys() {
+            let is_available = |source| {
+                survivors.iter().any(|it| it.node == source) && are_connected(*node, source)
+            };
+            if !self.member(*node).and_then(|it| it.source.get()).is_none_or(is_available) {
+                return Err(Excuse::NoRecentDatabase);
+            }
+        }
         let leader = cluster::leader();
         let followers = survivors.iter().filter(|it| !it.is_witness).map(|it| it.node);
         Ok(followers
@@ -215,7 +225,7 @@ impl Nemesis {
     }
 
     /// Returns the longest election timeout in effect among the voters, in microseconds.
-    fn election_timeout(&self) -> u64 {
+    pub(super) fn election_timeout(&self) -> u64 {
         let voters = configurations::latest_committed().voters();
         let nodes = configured(&self.members)
             .filter(|it| voters.contains(&it.node))

@@ -3,7 +3,7 @@
 
 mod calls;
 
-use super::step::Step;
+use super::step::{StateFault, Step};
 use super::topologies::Shape;
 use super::{Directed, Place, Plan, Quality, Settings};
 use crate::common::random::Random;
@@ -91,6 +91,7 @@ impl Plan {
             plan.vary_distance();
             plan.add_outages();
             plan.add_calls();
+            plan.happenings.extend(state_faults(&plan));
         }
         plan.happenings.sort();
         plan
@@ -264,6 +265,33 @@ fn crash_points(plan: &Plan) -> Actions {
             actions.push((time, Action::Transfer { member }));
         }
         actions.push((time + 150_001, Step::CrashPoint { member }.encode()));
+    }
+    actions
+}
+
+/// Generates faults of state machines. Each begins at a member that was just made the leader.
+fn state_faults(plan: &Plan) -> Actions {
+    let (random, founders) = (&mut Random::new(plan.settings.seed, 80), plan.founders());
+    let (has_database, mut actions) = (plan.uses_databases() && !plan.uses_store(), Actions::new());
+    for fault in StateFault::ALL {
+        let (member, time) = (random.between(1, founders), random.below(plan.settings.faults_end));
+        let after = |offset| (member + offset - 1) % founders + 1;
+        let count = match fault {
+            StateFault::HangApplier => u64::from(random.one_in(6)),
+            _ if !has_database => 0,
+            StateFault::LoseDatabase => random.pick(&[0, 1, founders, founders]),
+            _ if !random.one_in(3) => 0,
+            _ => {
+                // This follower will need a snapshot, whichever member leads.
+                actions.push((time, Action::Kill { member: after(1), lasting: 1_000_000 }));
+                founders
+            }
+        };
+        if count > 0 && !plan.is_wide_area() {
+            actions.push((time, Action::Transfer { member }));
+        }
+        let step = |offset| Step::StateFault { fault, member: after(offset) }.encode();
+        actions.extend((0..count).map(|offset| (time + 150_000, step(offset))));
     }
     actions
 }

@@ -66,6 +66,7 @@ pub(crate) const LIMITS: &[(&str, When, &[u64])] = &[
     ("idempotency_keys_max", When::Expiring, &[50, 100]),
     ("idempotency_retention", When::Near, &[3_000, 5_000]),
     ("leaf_rows_max", When::Always, &[2, 4]),
+    ("retained_reply_bytes_max", When::Expiring, &[8]),
     ("session_bytes_max", When::Expiring, &[1, 100]),
     ("session_replies_max", When::Always, &[1, 2]),
     ("session_retention", When::Always, &[]),

@@ -12,6 +12,28 @@ pub(crate) enum Step {
     CrashPoint {
         member: u64,
     },
+    StateFault {
+        fault: StateFault,
+        member: u64,
+    },
+}
+
+/// A fault of a member's state machine.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StateFault {
+    HangApplier,
+    HangSave,
+    FailSave,
+    LoseDatabase,
+}
+
+impl StateFault {
+    pub(crate) const ALL: [Self; 4] =
+        [Self::HangApplier, Self::HangSave, Self::FailSave, Self::LoseDatabase];
+
+    pub(crate) const fn keyword(self) -> &'static str {
+        ["hang-applier", "hang-save", "fail-save", "lose-database"][self as usize]
+    }
 }
 
 /// A request beyond those that [`Action`] lists. The meaning of `key` and `value` depends on the
@@ -135,7 +157,11 @@ pub(crate) enum BatchApi {
 
 impl Step {
     pub(crate) fn keyword(&self) -> &'static str {
-        if let Self::Call(call) = self { call.kind.keyword() } else { self.encode().keyword() }
+        match self {
+            Self::Call(call) => call.kind.keyword(),
+            Self::StateFault { fault, .. } => fault.keyword(),
+            _ => self.encode().keyword(),
+        }
     }
 
     /// Returns the client that sends this step, if the step is a request.
@@ -154,6 +180,9 @@ impl Step {
 
     /// Formats the step as it appears in a schedule, after the time.
     pub(crate) fn text(&self) -> String {
+        if let Self::StateFault { member, .. } = self {
+            return format!("{} member={member}", self.keyword());
+        }
         let Self::Call(Call { client, key, value, at, .. }) = self else {
             return self.encode().text();
         };
@@ -170,10 +199,15 @@ impl Step {
             let [client, key, value, at] = parse_values(words, ["client", "key", "value", "at"])?;
             return check_key(key).map(|()| Self::Call(Call { kind, client, key, value, at }));
         }
+        if let Some(fault) = StateFault::ALL.into_iter().find(|it| it.keyword() == keyword) {
+            return parse_values(words, ["member"])
+                .map(|[member]| Self::StateFault { fault, member });
+        }
         let is_known = Action::KEYWORDS.iter().any(|(known, ..)| *known == keyword);
         let action = Action::parse(keyword, words).map_err(|error| {
-            let calls = KINDS.iter().filter(|_| !is_known);
-            calls.fold(error, |error, (_, keyword)| format!("{error}, {keyword}"))
+            let others =
+                KINDS.iter().map(|it| it.1).chain(StateFault::ALL.map(StateFault::keyword));
+            others.filter(|_| !is_known).fold(error, |error, keyword| format!("{error}, {keyword}"))
         })?;
         check_key(action.field("key").unwrap_or(0)).map(|()| Self::decode(&action))
     }

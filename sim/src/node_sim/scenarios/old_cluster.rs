@@ -1,16 +1,17 @@
 //! Starts some clusters as if they had run for years: with a large log time, and with large log
 //! indexes, revisions and fencing tokens. The founders are restored from the backup of a cluster
-//! whose clock has jumped ahead.
+//! whose clock has jumped ahead. Other clusters import a state that has data.
 
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::node_sim::context::findings::{count_event, report};
+use crate::node_sim::context::findings::{count_event, ensure, event_count, report};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::workloads::backups::{WallClock, restore_env, single_member_config};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::host::{ProcessFault, SkewedClock};
 use crate::node_sim::world::member::Member;
+use crate::node_sim::world::register::{EXISTING_REGISTER, IMPORTED, Register};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::Store;
 use holm_runtime::{Config, Environment, Node, ReadOptions, Start, StateMachine};
@@ -37,10 +38,19 @@ pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
     founders.iter().for_each(|founder| founder.host.inject(ProcessFault::Kill));
     let wall_clock = FixedWallClock(Duration::from_micros(random.pick(&WALL_MICROS)));
     let log_millis = random.pick(&LOG_TIMES);
+    let storage = |founder: &Member| {
+        let env = Environment { clock: Arc::new(wall_clock), ..founder.host.state.env() };
+        (founder.founding_config(), env)
+    };
+    let storages: Vec<_> = founders.iter().map(storage).collect();
     let result = if plan.uses_store() {
-        restore(plan, founders, log_millis, wall_clock, Store::default()).await
+        restore(plan, &storages, log_millis, Store::default()).await
+    } else if random.one_in(3) {
+        count_event("states imported");
+        let state = Files::default().open().populated(IMPORTED);
+        holm_runtime::import_into(state, 1, &storages).await.map(drop).map_err(Into::into)
     } else {
-        restore(plan, founders, log_millis, wall_clock, Files::default().open()).await
+        restore(plan, &storages, log_millis, Files::default().open()).await
     };
     match result {
         Ok(()) => count_event("clusters with an old log"),
@@ -51,11 +61,17 @@ pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
     founders.iter().for_each(|founder| founder.host.restart());
 }
 
+pub(crate) fn check_import(member: u64, state: &Register) {
+    let expected = event_count("states imported") * IMPORTED;
+    ensure(state.value(EXISTING_REGISTER) == expected, "an import keeps its data", || {
+        format!("member {member} has other initial data than the cluster")
+    });
+}
+
 async fn restore(
     plan: &Plan,
-    founders: &[Member],
+    storages: &[(Config, Environment)],
     log_millis: u64,
-    wall_clock: FixedWallClock,
     state: impl StateMachine,
 ) -> Result<(), Box<dyn Error>> {
     let clock = Arc::new(SkewedClock::new(&plan.places[0]));
@@ -69,12 +85,7 @@ async fn restore(
     assert!(node.system().now().0 >= log_millis, "log time follows the clock");
     let backup = node.backup(ReadOptions::default()).await?;
     node.shutdown().await;
-    let storage = |founder: &Member| {
-        let env = Environment { clock: Arc::new(wall_clock), ..founder.host.state.env() };
-        (founder.founding_config(), env)
-    };
-    let storages: Vec<_> = founders.iter().map(storage).collect();
-    holm_runtime::restore(&backup, backup.cluster(), &storages).await?;
+    holm_runtime::restore(&backup, backup.cluster(), storages).await?;
     Ok(())
 }
 

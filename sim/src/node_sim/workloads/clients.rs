@@ -15,9 +15,9 @@ use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{
-    action_count, count_event, ensure, has_violation, now, report, trace_event,
+    action_count, count_event, ensure, event_count, has_violation, now, report, trace_event,
 };
-use crate::node_sim::context::{cluster, configurations, limits};
+use crate::node_sim::context::{cluster, configurations, limits, state_faults};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::{Call, Step};
 use crate::node_sim::world::member::Member;
@@ -148,7 +148,7 @@ impl NodeClient {
             match *step {
                 Step::Action(ref action) => self.perform(number, action, &mut session).await,
                 Step::Call(call) => self.perform_call(number, call).await,
-                Step::CrashPoint { .. } => unreachable!("a fault has no client"),
+                _ => unreachable!("a fault has no client"),
             }
         }
     }
@@ -467,6 +467,13 @@ pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
         }
         Error::Busy { limit } | Error::KeysFull { limit } | Error::SessionsFull { limit } => {
             Excuse::LimitReached.applies_if(limits::is_lowered(limit))
+        }
+        Error::StateUnavailable { problem, .. } => {
+            state_faults::check_problem(member, problem);
+            problem.blocks_requests()
+        }
+        Error::ReplyLost => {
+            Excuse::ReplyEvicted.applies_if(event_count("retained_reply_bytes_max") > 0)
         }
         Error::SessionExpired => {
             Excuse::RetentionOver.applies_if(limits::is_lowered("idempotency_retention"))

@@ -6,6 +6,7 @@
 use super::backups::{Failure, WallClock, restore_env, single_member_config};
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{ensure, report};
+use crate::node_sim::context::limits;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::session::{KeyState, SessionOptions};
 use holm_runtime::store::{Command, Store};
@@ -16,6 +17,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const NAME: &str = "lifetimes are exact";
+const EVICTION: &str = "only large replies are evicted";
 /// The time for which a ticket's consumer can repeat its call, in milliseconds.
 const TICKET_RETRY_MS: u64 = 600_000;
 const TICK: Duration = Duration::from_millis(2);
@@ -28,13 +30,38 @@ impl Clock for ManualClock {
     }
 }
 
-/// Runs the checks in a quarter of the seeds.
+/// Checks lifetimes in a quarter of the seeds, and evictions if their limits are lowered.
 pub(super) async fn check(seed: u64) {
     if seed.is_multiple_of(4)
         && let Err(error) = run(&mut Random::new(seed, 70)).await
     {
         report!(NAME, "a request to a single member without faults failed: {error}");
     }
+    if ["idempotency_bytes_max", "retained_reply_bytes_max"].into_iter().all(limits::is_lowered)
+        && let Err(error) = check_eviction(seed).await
+    {
+        report!(EVICTION, "in a full cache, {error}");
+    }
+}
+
+/// Fills the retry cache, and retries a command with a small reply and one with a large reply.
+async fn check_eviction(seed: u64) -> Result<(), Failure> {
+    let config = Config { start: Start::Bootstrap, ..single_member_config() };
+    let env = restore_env(seed, WallClock::from_random(0));
+    let node = Node::open_with(config, env, Store::default()).await?;
+    let add = |key: u64, count| {
+        let options = ProposeOptions { key: Some(format!("{key:128}").into()), timeout: None };
+        node.propose_batch_with(vec![Command::Add { name: "sum".into(), by: 1 }; count], options)
+    };
+    let (small, _large, mut key) = (add(0, 1).await?, add(1, 9).await?, 2);
+    while add(key, 30).await.is_ok() {
+        key += 1;
+    }
+    if add(0, 1).await? != small || add(1, 9).await != Err(Error::ReplyLost) {
+        return Err("the small reply changes, or the large one is not reported as lost".into());
+    }
+    node.shutdown().await;
+    Ok(())
 }
 
 async fn run(random: &mut Random) -> Result<(), Failure> {

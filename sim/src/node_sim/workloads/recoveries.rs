@@ -20,7 +20,7 @@ use crate::node_sim::world::database::Files;
 use crate::node_sim::world::member::Member;
 use bytes::Bytes;
 use holm_raft_core::EntryId;
-use holm_runtime::{Config, Environment, RecoverError, Recovery, RecoverySummary};
+use holm_runtime::{Config, Environment, RecoverError, Recovery, RecoverySummary, StateProblem};
 use holm_wal::{Options, SimDisk, Snapshots, Wal};
 use std::time::Duration;
 
@@ -45,6 +45,13 @@ impl Survivor {
             .ok()
             .filter(|it| !it.is_empty() && !is_witness(member.node))?;
         let (config, database) = member.copy_settings();
+        if Excuse::NoRecentDatabase.applies_if(
+            member.source.get().is_some()
+                || database.contents().0.is_unexplained()
+                || member.state_problem() == Some(StateProblem::DatabaseLost),
+        ) {
+            return None;
+        }
         Some(Self {
             config,
             files,

@@ -255,7 +255,7 @@ impl NodeClient {
                     return Some(applied.index.0);
                 }
                 Err(error) => {
-                    is_uncertain |= error.is_uncertain() || error == Error::ReplyLost;
+                    is_uncertain |= error.is_uncertain();
                     if !self.may_retry_write(node.id(), write, &method, &error) {
                         break;
                     }

@@ -5,11 +5,14 @@
 //! Receipts come in any order, and `save` and `load` keep or drop them. A load is not atomic, and
 //! any call may fail. The register's own checks show that no command is lost or applied twice.
 
-use super::register::{Command, Register};
+use super::register::{Command, Register, UNEXPLAINED};
 use crate::common::random::Random;
 use crate::node_sim::context::conditions::uses_databases;
-use crate::node_sim::context::findings::count_event;
+use crate::node_sim::context::findings::{count_event, ensure};
+use crate::node_sim::context::state_faults;
+use crate::node_sim::plan::step::StateFault;
 use holm_runtime::{DurableStateMachine, Position, StateHasher, StateMachine, StateResult};
+use holm_wal::SimDisk;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,6 +20,7 @@ use std::time::Duration;
 
 /// The error with which a call ends its process.
 pub(crate) const CRASH: &str = "a simulated crash";
+const EXISTING_DATA: &str = "existing data is neither used nor lost";
 
 type Receipts = BTreeMap<u32, Vec<u8>>;
 pub(crate) type Contents = Arc<(Register, Receipts)>;
@@ -34,6 +38,8 @@ struct Stored {
     calls_until_failure: Option<u64>,
     /// Decides on write-backs and crashes. Without it, there are none.
     faults: Option<Random>,
+    /// The storage that must have a copy of unexplained data before a load.
+    storage: Option<SimDisk>,
 }
 
 /// The connection of a running register to its database.
@@ -41,6 +47,8 @@ struct Stored {
 pub(crate) struct Connection {
     files: Files,
     receipts: Receipts,
+    /// The argument of the latest `set_state_version`.
+    version: Option<u32>,
 }
 
 impl Files {
@@ -54,7 +62,11 @@ impl Files {
     /// Returns the initial state of a process: the stored one, if the run uses databases.
     pub(crate) fn open(&self) -> Register {
         let (register, receipts) = Arc::unwrap_or_clone(self.contents());
-        register.connected(uses_databases().then(|| Connection { files: self.clone(), receipts }))
+        register.connected(uses_databases().then(|| Connection {
+            files: self.clone(),
+            receipts,
+            version: None,
+        }))
     }
 
     pub(crate) fn contents(&self) -> Contents {
@@ -71,6 +83,12 @@ impl Files {
         let copy = Self::default();
         copy.replace(self.contents());
         copy
+    }
+
+    /// Replaces the contents with data that no log explains.
+    pub(super) fn populate(&self, storage: SimDisk) {
+        self.replace(Arc::new((Register::default().populated(UNEXPLAINED), Receipts::new())));
+        self.lock().storage = Some(storage);
     }
 
     pub(crate) fn wipe(&self) {
@@ -103,6 +121,10 @@ impl Files {
     }
 }
 
+pub(super) fn has_file(disk: &SimDisk, prefix: &str) -> bool {
+    disk.duplicate().attach().list().unwrap_or_default().iter().any(|it| it.starts_with(prefix))
+}
+
 impl Register {
     fn database(&mut self) -> &mut Connection {
         self.connection.as_mut().expect("the run uses databases")
@@ -111,6 +133,12 @@ impl Register {
     fn connected(mut self, connection: Option<Connection>) -> Self {
         self.connection = connection;
         self
+    }
+
+    fn check_version(&mut self, actual: u32) {
+        ensure(self.database().version == Some(actual), "a database knows its version", || {
+            format!("a database works on data of version {actual} without being told")
+        });
     }
 
     fn write_back(&mut self) {
@@ -126,7 +154,7 @@ impl DurableStateMachine for Register {
     type View = Self;
 
     fn receipts(&mut self) -> StateResult<Vec<Vec<u8>>> {
-        let Connection { files, receipts } = self.database();
+        let Connection { files, receipts, .. } = self.database();
         files.count_call()?;
         let mut receipts: Vec<_> = receipts.values().cloned().collect();
         receipts.sort_by_cached_key(|receipt| crc32fast::hash(receipt));
@@ -134,11 +162,13 @@ impl DurableStateMachine for Register {
     }
 
     fn begin(&mut self) -> StateResult<()> {
+        ensure(!self.is_unexplained(), EXISTING_DATA, || "the log is applied to it".to_owned());
         self.database().files.count_call()
     }
 
     fn apply(&mut self, command: Command) -> StateResult<u64> {
         self.database().files.count_call()?;
+        self.check_version(self.version());
         Ok(StateMachine::apply(self, command))
     }
 
@@ -166,6 +196,9 @@ impl DurableStateMachine for Register {
 
     /// May include the receipts, as a copy of a database's file does.
     fn save(mut view: Self, to: &mut dyn Write) -> StateResult<()> {
+        if state_faults::is_active(StateFault::FailSave.keyword()) {
+            return Err(CRASH.into());
+        }
         let mut receipts = std::mem::take(&mut view.database().receipts);
         if view.database().files.happens(2) {
             receipts.clear();
@@ -178,6 +211,11 @@ impl DurableStateMachine for Register {
         from.read_to_end(&mut bytes)?;
         let (register, mut receipts): (Self, Receipts) = postcard::from_bytes(&bytes)?;
         let files = self.database().files.clone();
+        self.check_version(register.version());
+        if let Some(storage) = files.lock().storage.as_ref().filter(|_| self.is_unexplained()) {
+            let has_copy = has_file(storage, "database-found-");
+            ensure(has_copy, EXISTING_DATA, || "an image replaces it without a copy".to_owned());
+        }
         if files.happens(2) {
             receipts.append(&mut self.database().receipts);
         }
@@ -193,7 +231,8 @@ impl DurableStateMachine for Register {
             return Err(CRASH.into());
         }
         count_event("databases loaded");
-        *self = Self::restore(register).connected(Some(Connection { files, receipts }));
+        *self = Self::restore(register)
+            .connected(Some(Connection { receipts, ..self.database().clone() }));
         if self.database().files.happens(2) {
             self.write_back();
         }
@@ -216,6 +255,10 @@ impl DurableStateMachine for Register {
     fn on_new_epoch(&mut self, floor: u64) -> StateResult<()> {
         StateMachine::on_new_epoch(self, floor);
         Ok(())
+    }
+
+    fn set_state_version(&mut self, version: u32) {
+        self.database().version = Some(version);
     }
 
     fn on_upgrade(&mut self, version: u32) -> StateResult<()> {

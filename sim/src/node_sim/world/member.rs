@@ -1,7 +1,7 @@
 //! A member of the simulated cluster. [`Member`] represents its machine, whose disk and clock
 //! outlive the successive processes that run on it.
 
-use super::any_node::AnyNode;
+use super::any_node::{AnyNode, with_node};
 use super::database::Files;
 use super::host::{Host, HostState, ProcessFault, base_config};
 use super::network::{Net, proxy};
@@ -20,7 +20,7 @@ use holm_runtime::store::Store;
 use holm_runtime::topology::Topology;
 use holm_runtime::{
     Config, Environment, KeyPair, KeyRing, Node, NodeBuilder, OpenError, PublicKey, Role, Secret,
-    Security, Start, StateMachine, Status,
+    Security, Start, StateMachine, StateProblem, Status,
 };
 use holm_wal::{MemoryDisk, SimDisk};
 use std::cell::Cell;
@@ -36,6 +36,8 @@ pub(crate) struct Member {
     state: Arc<MemberState>,
     /// Whether a fault currently affects the member's disk.
     pub(crate) disk_busy: Cell<bool>,
+    /// While the database is lost, a member that has a recent one.
+    pub(crate) source: Cell<Option<u64>>,
 }
 
 /// The immutable state that all members of a run share.
@@ -131,7 +133,7 @@ impl Member {
         let task_state = Arc::clone(&state);
         let main = move || serve(Arc::clone(&task_state));
         let host = Host::start(format!("member {node}"), Arc::clone(&state.host), main);
-        Self { node, host, state, disk_busy: Cell::default() }
+        Self { node, host, state, disk_busy: Cell::default(), source: Cell::default() }
     }
 
     /// The running node, unless the member is the witness, which serves no clients.
@@ -157,6 +159,20 @@ impl Member {
     /// The status of the running node.
     pub(crate) fn status(&self) -> Option<Status> {
         Some(self.state.host.handle()?.status().borrow().clone())
+    }
+
+    pub(crate) fn state_problem(&self) -> Option<StateProblem> {
+        with_node!(self.any_node()?, node => node.state_problem())
+    }
+
+    /// Returns whether the member is running, and its state includes a part of the log.
+    pub(crate) fn has_state(&self) -> bool {
+        !is_witness(self.node)
+            && self.status().is_some_and(|it| it.applied > 0 && it.stopped.is_none())
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.state.is_leaving.load(Ordering::Relaxed)
     }
 
     /// Raises `durable_index`, the highest log index that this member must never lose, to the lower
@@ -394,6 +410,10 @@ impl Shared {
 }
 
 impl MemberState {
+    pub(super) fn plan(&self) -> &Plan {
+        &self.shared.plan
+    }
+
     /// Creates the environment for a new process. An in-memory member gets a fresh, empty disk.
     pub(crate) fn env(&self) -> Environment {
         if Random::new(self.shared.plan.settings.seed, 57).one_in(2) {
@@ -433,7 +453,10 @@ impl MemberState {
 
     /// Opens the member's node with its current keys and topology, and with settings that
     /// `vary_settings` may randomize. A founder tries to bootstrap first; all other members join.
-    async fn open_with<S: StateMachine, F: Future<Output = Result<Node<S>, OpenError>>>(
+    pub(super) async fn open_with<
+        S: StateMachine,
+        F: Future<Output = Result<Node<S>, OpenError>>,
+    >(
         &self,
         env: Environment,
         finish: impl Fn(NodeBuilder<S>) -> F,

@@ -9,19 +9,24 @@ use super::database;
 use super::host::{CLUSTER_NAME, Exit};
 use super::member::MemberState;
 use crate::common::excuse::Excuse;
+use crate::common::random::Random;
 use crate::common::restart_states::Found;
+use crate::common::schedule::Mode;
 use crate::compat::targets::PROCESS;
 use crate::node_sim::checkers::committed_log;
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
-use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{
     action_count, count_event, ensure, event_count, now, report, report_violation, trace_note,
 };
+use crate::node_sim::context::state_faults::StateFaults;
+use crate::node_sim::context::{RunState, configurations};
+use crate::node_sim::plan::step::StateFault;
 use holm_raft_core::EntryId;
 use holm_runtime::cluster::error::{LOST_DATA, TICKET_REFUSALS};
 use holm_runtime::join::{JoinError, JoinTicket, join};
 use holm_runtime::members::StorageKind;
+use holm_runtime::store::{Command, Store};
 use holm_runtime::{Environment, OpenError, Role, Status, Stop};
 use holm_state::durable::receipts::{Ledger, Owner};
 use holm_wal::{CommitHint, Options, Snapshots, Wal};
@@ -44,6 +49,14 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
     let env = state.env();
     if !try_join(&state, &env).await {
         return state.restart_later();
+    }
+    if let Some(exit) = state.start_by_mistake(&env).await {
+        return exit;
+    }
+    // A new database that can't be compared is fetched, and so is one whose image is corrupt.
+    if uses_databases() && (now() > 0 && state.database.contents().1.is_empty() || may_be_corrupt())
+    {
+        StateFaults::with(|it| it.causes.insert((state.node, StateFault::LoseDatabase)));
     }
     let Ok(node) = state.open(env).await.inspect_err(|error| state.check_open_error(error)) else {
         return state.restart_later();
@@ -75,6 +88,48 @@ pub(crate) const DURABLE: &str = "durability of acknowledgements";
 impl MemberState {
     fn restart_later(&self) -> Exit {
         Exit::RestartAfter(Duration::from_millis(self.host.random().between(50, 500)))
+    }
+
+    /// Makes an operator's mistakes at some starts of one member: puts data into a new database, or
+    /// runs the built-in store instead of the registers. Returns the exit of that program.
+    async fn start_by_mistake(&self, env: &Environment) -> Option<Exit> {
+        let settings = &self.plan().settings;
+        let random = &mut Random::new(settings.seed, 81);
+        let is_chosen = random.between(1, settings.members) == self.node && !is_witness(self.node);
+        let is_possible =
+            settings.mode() == Mode::Within && self.storage == StorageKind::Disk && !uses_store();
+        if !is_chosen || !is_possible || self.host.random().one_in(2) {
+            return None;
+        }
+        if !random.one_in(4) {
+            if uses_databases()
+                && self.database.contents().1.is_empty()
+                && !database::has_file(&self.host.disk(), "database-loading")
+            {
+                self.database.populate(self.host.disk());
+            }
+            return None;
+        }
+        count_event("starts of another program");
+        let node = self.open_with(env.clone(), |it| it.open(Store::default())).await.ok()?;
+        let proposal = node.propose(Command::Add { name: "sum".into(), by: 1 });
+        if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(2), proposal).await {
+            report!("another program can't write", "member {} writes to the store", self.node);
+        }
+        record_down(self.node, &format!("stopped: {}", node.shutdown().await));
+        self.host.disk().kill();
+        Some(self.restart_later())
+    }
+
+    /// Moves the database aside if `reason` rightly refuses its data. Returns whether it did.
+    fn discard_refused_database(&self, reason: &str) -> bool {
+        let is_refused =
+            reason.contains("log does not explain") && self.database.contents().0.is_unexplained();
+        if is_refused {
+            count_event("databases refused");
+            self.database.wipe();
+        }
+        is_refused
     }
 
     /// Counts the states of the files before a start. Fails if the log is corrupt.
@@ -144,6 +199,7 @@ impl MemberState {
                 count_event("members that left");
                 return Exit::StayOff;
             }
+            Stop::Refused(reason) if self.discard_refused_database(reason) => {}
             Stop::Shutdown if event_count(SHUTDOWNS) > 0 => {}
             other => report!(NAME, "member {} stopped: {other}", self.node),
         }
@@ -155,7 +211,8 @@ impl MemberState {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         let is_disk_full = matches!(error, OpenError::Log(holm_wal::Error::Full { .. }))
             || error.to_string().contains("no storage space");
-        let is_expected = is_set(&self.has_disk_errors)
+        let is_expected = self.discard_refused_database(&error.to_string())
+            || is_set(&self.has_disk_errors)
             || is_set(&self.is_suspect)
             || Excuse::StartNeedsSpace.applies_if(is_disk_full && action_count("fill") > 0);
         if !is_expected && !error.to_string().contains(database::CRASH) {

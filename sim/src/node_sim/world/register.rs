@@ -44,6 +44,11 @@ pub(crate) type Latest = (u64, Duration);
 /// The number of table keys that [`Change::Mark`] writes.
 const MARKED_KEYS: u64 = 4;
 
+/// The register that has the data from before the cluster, and its possible values.
+pub(crate) const EXISTING_REGISTER: u64 = u64::MAX;
+pub(crate) const IMPORTED: u64 = 1;
+pub(crate) const UNEXPLAINED: u64 = 2;
+
 /// The TTL of the entry for a client's latest command.
 pub(crate) const LATEST_TTL: Duration = Duration::from_secs(1);
 
@@ -108,6 +113,15 @@ impl Command {
 }
 
 impl Register {
+    /// Adds data of version 1 that no command has written.
+    pub(crate) fn populated(self, value: u64) -> Self {
+        Self { values: [(EXISTING_REGISTER, value)].into(), version: 1, ..self }
+    }
+
+    pub(crate) fn is_unexplained(&self) -> bool {
+        self.value(EXISTING_REGISTER) == UNEXPLAINED
+    }
+
     pub(crate) fn value(&self, register: u64) -> u64 {
         self.values.get(&register).copied().unwrap_or(0)
     }

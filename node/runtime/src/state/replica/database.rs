@@ -259,6 +259,7 @@ impl<S: StateMachine> Replica<S> {
                 return Err(ReplicaError::Lost(INTERRUPTED_LOAD.into()));
             }
             None => {
+                bug!(LostDatabaseAccepted => return Ok(own));
                 return Err(ReplicaError::Lost(format!(
                     "the database ends at entry {stored}, although it was synced at entry {index}: \
                      it was deleted or reverted, or its `sync` is not durable"
@@ -283,6 +284,7 @@ impl<S: StateMachine> Replica<S> {
         // After a process crash, an existing marker may not be durable yet.
         state.disk.sync_directory().map_err(storage_error)?;
         database.0.set_state_version(version);
+        bug!(ImageVersionNotAnnounced => database.0.set_state_version(state.ledger.version));
         let mut unread = 0;
         let loaded = if length == 0 {
             Ok(database.0.load(&mut io::empty()))

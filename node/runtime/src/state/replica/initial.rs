@@ -8,7 +8,7 @@ use crate::compat::state_name;
 use crate::state::system::Command;
 use crate::state::views::JobControl;
 use bytes::Bytes;
-use holm_raft_core::{Index, LogTime};
+use holm_raft_core::{Index, LogTime, bug};
 use holm_state::durable::ViewUse;
 use holm_state::durable::spool::{Spool, remove_leftovers};
 use holm_state::{StateHasher, StateMachine};
@@ -53,6 +53,7 @@ impl<S: StateMachine> Replica<S> {
         disk: &Arc<dyn Disk>,
         contents: Contents,
     ) -> Result<(), ReplicaError> {
+        bug!(ExistingDataNotCopied => return Ok(()));
         let name = format!("database-found-{:016x}", contents.hash);
         let Some(database) = self.state.holm_database().filter(|_| contents.size > 0) else {
             return Ok(());
@@ -77,8 +78,9 @@ impl<S: StateMachine> Replica<S> {
     pub(crate) fn into_snapshot(
         mut self,
         disk: &Arc<dyn Disk>,
-        version: u32,
+        mut version: u32,
     ) -> Result<Vec<Bytes>, ReplicaError> {
+        bug!(ImportWithoutVersion => version = 0);
         self.system.apply(Command::RaiseVersion(version), Index(0), LogTime(0));
         let encode = match self.state.holm_database() {
             Some(database) => {

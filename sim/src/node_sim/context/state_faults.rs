@@ -1,0 +1,40 @@
+//! The faults of the members' state machines.
+//!
+//! Invariant: a member reports a problem of its state machine only if a fault explains it.
+
+use super::findings::{action_count, ensure};
+use super::{RunState, limits};
+use crate::common::active_member;
+use crate::node_sim::plan::step::StateFault;
+use holm_runtime::StateProblem;
+use std::collections::BTreeSet;
+
+#[derive(Default)]
+pub(crate) struct StateFaults {
+    pub(crate) active: BTreeSet<(u64, StateFault)>,
+    /// The faults whose effects a member may still report.
+    pub(crate) causes: BTreeSet<(u64, StateFault)>,
+}
+
+impl RunState for StateFaults {}
+
+/// Returns whether the fault with this keyword affects the member whose code is running.
+pub(crate) fn is_active(keyword: &str) -> bool {
+    let matches = |(member, fault): &(u64, StateFault)| {
+        fault.keyword() == keyword && active_member::name() == Some(format!("member {member}"))
+    };
+    StateFaults::with(|faults| faults.active.iter().any(matches))
+}
+
+pub(crate) fn check_problem(member: u64, problem: &StateProblem) {
+    use StateFault::{FailSave, HangApplier, HangSave, LoseDatabase};
+    let had = |fault| StateFaults::with(|faults| faults.causes.contains(&(member, fault)));
+    let disk_faults = ["fill", "fail-read", "fail-sync", "fail-sync-and-cut", "cut-amid-stall"];
+    let has_cause = match problem {
+        StateProblem::Stalled => had(HangApplier) || limits::is_lowered("applier_delay_ms"),
+        StateProblem::Loading => had(HangApplier) || had(LoseDatabase),
+        StateProblem::DatabaseLost => had(LoseDatabase),
+        _ => had(FailSave) || had(HangSave) || disk_faults.map(action_count) != [0; 5],
+    };
+    ensure(has_cause, "a reported problem has a cause", || format!("member {member}: {problem}"));
+}

@@ -1,0 +1,132 @@
+//! Faults of a state machine beside an intact log.
+//!
+//! Invariants:
+//! - A member without its database counts towards the quorum, and gets its data back. (Outages and
+//!   the recovery phase check both.)
+//! - A leader that can't apply entries, or can't save its database for a follower, is replaced.
+
+use super::Nemesis;
+use super::crash_points::append_entries;
+use super::outages::POLL_INTERVAL;
+use crate::common::excuse::Excuse;
+use crate::common::outage::FAILOVER_TIMEOUTS;
+use crate::node_sim::context::findings::{count_event, now, report, trace_note};
+use crate::node_sim::context::state_faults::{StateFaults, check_problem};
+use crate::node_sim::context::{RunState, cluster, configurations, wait_until};
+use crate::node_sim::plan::step::StateFault;
+use crate::node_sim::world::member::{Member, configured};
+use holm_wal::Snapshots;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The documented times after which a hang is detected, on the slowest clock.
+const STALL_TIME: Duration = Duration::from_secs(6);
+const SILENT_SAVE_MICROS: u64 = 23_000_000;
+
+impl Nemesis {
+    pub(super) async fn inject_state_fault(&self, fault: StateFault, node: u64) {
+        let Some(member) = self.member(node).filter(|it| it.has_state()) else { return };
+        if fault == StateFault::LoseDatabase {
+            return self.lose_database(member).await;
+        }
+        count_event(fault.keyword());
+        trace_note(|| format!("{} begins on member {node}", fault.keyword()));
+        StateFaults::with(|it| (it.active.insert((node, fault)), it.causes.insert((node, fault))));
+        append_entries(member, 5).await;
+        if fault != StateFault::HangApplier {
+            self.compact_log().await;
+        }
+        // A member can't finish stopping while its applier hangs.
+        let is_stopping = || member.status().is_some_and(|it| it.stopped.is_some());
+        wait_until(STALL_TIME, POLL_INTERVAL, is_stopping).await;
+        let mut since = now();
+        while cluster::leader() == Some(node)
+            && !is_stopping()
+            && (fault == StateFault::HangApplier
+                || self.survey().is_ok_and(|it| it.into_iter().any(cluster::needs_snapshot)))
+            && !Excuse::NoHealthyVoter.applies_if(!self.has_healthy_successor())
+        {
+            // Each of these faults waits for the faults of other kinds.
+            if self.transient_faults.get() > StateFaults::with(|it| it.active.len() as u64) {
+                since = now();
+            }
+            let detection = if fault == StateFault::HangSave { SILENT_SAVE_MICROS } else { 0 };
+            let failover =
+                self.plan.settings.patience + FAILOVER_TIMEOUTS * self.election_timeout();
+            if now() > since + detection + failover {
+                let fault = fault.keyword();
+                report!("an unhealthy leader is replaced", "member {node} leads despite {fault}");
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        StateFaults::with(|faults| faults.active.remove(&(node, fault)));
+    }
+
+    /// Returns whether the leader is connected to a voter that could lead instead.
+    pub(super) fn has_healthy_successor(&self) -> bool {
+        let voters = configurations::latest_committed().voters();
+        self.survey().unwrap_or_default().into_iter().any(|node| {
+            let is_healthy = self.member(node).is_some_and(|it| it.state_problem().is_none());
+            let is_follower = voters.contains(&node) && cluster::leader() != Some(node);
+            is_follower && is_healthy && !cluster::needs_snapshot(node)
+        })
+    }
+
+    /// Deletes or reverts a database, provided that another member has a recent one.
+    async fn lose_database(&self, member: &Member) {
+        let (older, incarnation) = (member.database().contents(), member.incarnation());
+        sleep(Duration::from_millis(500)).await;
+        let is_idle =
+            || member.has_state() && !member.disk_busy.get() && !member.host.is_reserved();
+        if member.is_in_memory()
+            || !wait_until(Duration::from_secs(3), POLL_INTERVAL, is_idle).await
+            || member.incarnation() != incarnation
+        {
+            return;
+        }
+        member.host.try_reserve();
+        self.record_before_stop(member);
+        member.kill();
+        let snapshots = Snapshots::open_checked(member.disk().duplicate().attach());
+        let index = snapshots.map_or(u64::MAX, |it| it.1.map_or(0, |it| it.meta.last.index.0));
+        let source = configured(&self.members).find(|it| {
+            let is_durable = !it.is_suspect() && !it.is_in_memory() && !it.is_leaving();
+            is_durable && it.has_state() && it.status().is_some_and(|it| it.applied >= index)
+        });
+        if !self.is_source(member.node) && !Excuse::NoRecentDatabase.applies_if(source.is_none()) {
+            count_event(StateFault::LoseDatabase.keyword());
+            trace_note(|| format!("member {} loses its database", member.node));
+            let is_reverted = self.between(0, 2) == 0;
+            member.database().replace(if is_reverted { older } else { Default::default() });
+            member.source.set(source.map(|it| it.node));
+            StateFaults::with(|it| it.causes.insert((member.node, StateFault::LoseDatabase)));
+            let lost = configured(&self.members).filter_map(|it| it.source.get()).count();
+            if 2 * lost > configured(&self.members).count() {
+                count_event("databases lost on a majority");
+            }
+            self.crash_during_fetch(member).await;
+        }
+        member.host.restart();
+        member.host.release();
+    }
+
+    /// Returns whether the repair of a lost database relies on a member, which must keep its data.
+    pub(super) fn is_source(&self, node: u64) -> bool {
+        let is_needed = configured(&self.members).any(|it| it.source.get() == Some(node));
+        Excuse::NoRecentDatabase.applies_if(is_needed)
+    }
+
+    /// Checks the members' problems, and notices repaired databases, until the run ends.
+    pub(crate) async fn monitor_state_machines(self) {
+        loop {
+            sleep(2 * POLL_INTERVAL).await;
+            for member in self.members.iter() {
+                member.state_problem().inspect(|problem| check_problem(member.node, problem));
+                if member.has_state() && member.source.take().is_some() {
+                    count_event("databases repaired");
+                }
+            }
+        }
+    }
+}
