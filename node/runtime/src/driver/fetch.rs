@@ -10,6 +10,7 @@ use crate::cluster::control::{Call, CallError, FetchRequest};
 use crate::cluster::status::Status;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
+use crate::config::time::millis;
 use crate::state::system::SharedState;
 use bytes::Bytes;
 use holm_raft_core::{EntryId, Index, NodeId, SnapshotId, Term, bug};
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The size of a chunk, in bytes. It fits every member's limit for control messages.
 const CHUNK_BYTES_MAX: u64 = 32 << 10;
@@ -27,8 +28,12 @@ const CHUNK_BYTES_MAX: u64 = 32 << 10;
 const WINDOW_CHUNKS_MAX: u64 = 64;
 /// Chunks share a queue with log entries, so the window shrinks if it takes longer than this.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
-const CALL_TIMEOUT_MS: u64 = 10_000;
+/// The bounds on the wait for a response, which adapts to the link.
+const TIMEOUT_MIN: Duration = Duration::from_millis(200);
+const TIMEOUT_MAX: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The shortest time without data after which another source is tried.
+const PAUSE_MIN: Duration = Duration::from_secs(4);
 /// The pause after a failure of the local disk.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 
@@ -68,6 +73,7 @@ impl Fetcher {
             system: Arc::clone(&cx.system),
             requests,
             index_min,
+            timeout: WINDOW_TIME_MAX,
             cancelled: Some(cancelled),
         };
         self.task = Some(tokio::task::spawn(fetch.run(status, cx.disk_events.clone())));
@@ -95,6 +101,7 @@ struct Fetch {
     system: Arc<SharedState>,
     requests: mpsc::WeakSender<DriverRequest>,
     index_min: u64,
+    timeout: Duration,
     /// `None` once the task is cancelled.
     cancelled: Option<oneshot::Receiver<()>>,
 }
@@ -126,23 +133,29 @@ impl Fetch {
     /// Downloads the snapshot into temporary files. Returns `None` if `source` fails to provide it.
     async fn download(&mut self, source: NodeId) -> Option<io::Result<DiskEvent>> {
         let id = loop {
-            match self.wait(self.request(source, 0, 0)).await? {
-                Ok(Err(CallError::Busy)) => self.wait(sleep(RETRY_PAUSE)).await?,
-                response => break decode_chunk(&response.ok()?.ok()?)?.0,
+            let sent_at = Instant::now();
+            match self.response(self.request(source, 0, 0), sent_at).await? {
+                Err(CallError::Busy) => self.wait(sleep(RETRY_PAUSE)).await?,
+                response => break decode_chunk(&response.ok()?)?.0,
             }
         };
         let mut spool = Spool::new(Arc::clone(&self.env.disk), self.system.views.next_number());
-        let (mut offset, mut window, mut received_at) = (0, 1, Instant::now());
+        let began_at = Instant::now();
+        let (mut offset, mut window, mut received_at) = (0, 1, began_at);
         while offset < id.length {
             let started_at = Instant::now();
             let data = self.read_window(source, id, offset, window).await?;
             let bytes = data.len() as u64;
-            let is_quick = bytes > 0 && started_at.elapsed() < WINDOW_TIME_MAX;
+            let is_quick =
+                bytes == window * self.chunk_bytes && started_at.elapsed() < WINDOW_TIME_MAX;
             window = if is_quick { window * 2 } else { window / 2 }.clamp(1, WINDOW_CHUNKS_MAX);
             let mut pause = Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second);
+            // Another source must start again, so wait for this one as long as that would take.
+            let patience = (received_at - began_at)
+                .clamp(PAUSE_MIN, Duration::from_millis(FETCH_PAUSE_MS_MAX));
             if bytes > 0 {
                 (offset, received_at) = (offset + bytes, Instant::now());
-            } else if received_at.elapsed() < Duration::from_millis(FETCH_PAUSE_MS_MAX) {
+            } else if started_at - received_at < patience {
                 pause = RETRY_PAUSE;
             } else {
                 return None;
@@ -172,11 +185,11 @@ impl Fetch {
         let bytes = self.chunk_bytes;
         let offsets = (0..window).map(|chunk| offset + chunk * bytes).filter(|it| *it < id.length);
         let calls: Vec<_> = offsets.map(|offset| self.request(source, offset, bytes)).collect();
-        let mut data = Vec::new();
+        let (mut data, sent_at) = (Vec::new(), Instant::now());
         for call in calls {
-            match self.wait(call).await? {
-                Ok(Ok(chunk)) => data.extend(decode_chunk(&chunk).filter(|it| it.0 == id)?.1),
-                Ok(Err(CallError::Unserved)) => return None,
+            match self.response(call, sent_at).await? {
+                Ok(chunk) => data.extend(decode_chunk(&chunk).filter(|it| it.0 == id)?.1),
+                Err(CallError::Unserved) => return None,
                 _ => break,
             }
         }
@@ -192,11 +205,27 @@ impl Fetch {
     ) -> oneshot::Receiver<Result<Bytes, CallError>> {
         let (reply, response) = oneshot::channel();
         let call = Call::Fetch(FetchRequest { index_min: self.index_min, offset, bytes });
-        let deadline = self.env.clock.now() + CALL_TIMEOUT_MS;
+        let deadline = self.env.clock.now() + millis(TIMEOUT_MAX);
         if let Some(requests) = self.requests.upgrade().filter(|_| self.cancelled.is_some()) {
             let _ = requests.try_send(DriverRequest::Call { to, call, deadline, reply });
         }
         response
+    }
+
+    /// Waits for the response to a call. A relay can drop either without breaking a connection.
+    async fn response(
+        &mut self,
+        call: oneshot::Receiver<Result<Bytes, CallError>>,
+        sent_at: Instant,
+    ) -> Option<Result<Bytes, CallError>> {
+        let response = self.wait(timeout(self.timeout, call)).await?;
+        let next = match response {
+            Ok(Ok(Ok(_))) => 3 * sent_at.elapsed(),
+            Ok(_) => self.timeout,
+            Err(_) => 2 * self.timeout,
+        };
+        self.timeout = next.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        Some(response.ok().and_then(Result::ok).unwrap_or(Err(CallError::Broken)))
     }
 
     /// Runs `future`, unless the task is cancelled first.
