@@ -74,6 +74,10 @@ impl IdentityCheck {
         }
         // Any snapshot replaces the database or reveals its loss, except that of an early recovery.
         let has_state = snapshot.is_some_and(|snapshot| uncompressed_bytes(&snapshot.data) > 0);
+        if has_state && contents.size > 0 {
+            // The log never applied to these contents, so they explain no later database.
+            check.own.initial = initial;
+        }
         Ok((check, hold.filter(|_| !has_state)))
     }
 

@@ -34,6 +34,14 @@ async fn populated_founder_is_refused_and_can_be_imported() {
     assert_eq!(deposit(&members[2], 1, "key").await.reply, 101);
     assert!(members[0].verify().await.unwrap().all_match());
     assert_eq!((preserved(&new, 1).len(), preserved(&new, 3)), (0, vec!["1 7\n".into()]));
+
+    // The replaced data has not become the initial state, so the same data is copied again.
+    wait_until(async || new.path(3, "log/state-machine").exists()).await;
+    delete_database(&new, &members[2]).await;
+    write_directly(&new, 3, &[7]);
+    let saves = calls.count("save");
+    let _third = calls.open(&new, 3).await;
+    assert_eq!(calls.count("save"), saves + 1);
 }
 
 #[tokio::test(start_paused = true)]
