@@ -132,10 +132,12 @@ impl IdentityCheck {
         let peers = || cx.capabilities.identities().map(|(_, it)| it);
         let peers = || peers().filter(|it| it.machine.matches(&self.own.machine));
         let lacks_data = |it: &Identity| contents.compare(it.initial) == Comparison::Unexplained;
-        if formation.is_forming() && peers().any(lacks_data) {
+        let established = peers().find(|it| it.is_established);
+        // A founder may have got another database between the formation and its election.
+        let is_first_leader = cx.is_leader() && established.is_none();
+        if (formation.is_forming() || is_first_leader) && peers().any(lacks_data) {
             return Err(Stop::Refused(UNEXPLAINED.into()));
         }
-        let established = peers().find(|it| it.is_established);
         let reference = match cx.raft.leader() {
             // The first leader of a new cluster defines the initial state.
             _ if cx.is_leader() => established.or(Some(&self.own)),
