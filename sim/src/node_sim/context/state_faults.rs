@@ -27,14 +27,19 @@ pub(crate) fn is_active(keyword: &str) -> bool {
 }
 
 pub(crate) fn check_problem(member: u64, problem: &StateProblem) {
+    ensure(has_cause(member, problem), "a reported problem has a cause", || {
+        format!("member {member}: {problem}")
+    });
+}
+
+pub(crate) fn has_cause(member: u64, problem: &StateProblem) -> bool {
     use StateFault::{FailSave, HangApplier, HangSave, LoseDatabase};
     let had = |fault| StateFaults::with(|faults| faults.causes.contains(&(member, fault)));
     let disk_faults = ["fill", "fail-read", "fail-sync", "fail-sync-and-cut", "cut-amid-stall"];
-    let has_cause = match problem {
+    match problem {
         StateProblem::Stalled => had(HangApplier) || limits::is_lowered("applier_delay_ms"),
         StateProblem::Loading => had(HangApplier) || had(LoseDatabase),
         StateProblem::DatabaseLost => had(LoseDatabase),
         _ => had(FailSave) || had(HangSave) || disk_faults.map(action_count) != [0; 5],
-    };
-    ensure(has_cause, "a reported problem has a cause", || format!("member {member}: {problem}"));
+    }
 }

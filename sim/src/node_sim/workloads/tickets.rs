@@ -10,6 +10,7 @@ use crate::checkers::describe;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::system_model::SystemModel;
 use crate::node_sim::context::findings::{count_event, ensure, has_violation, report};
+use crate::node_sim::context::state_faults::has_cause;
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::register::Register;
@@ -147,7 +148,10 @@ impl NodeClient {
                 report!(NAME, "{ticket} {problem}");
             }
             Err(TicketError::Node(error)) => {
-                let is_other = matches!(other.read_local(|_| ()).await, Err(Error::Stopped { .. }));
+                let is_other = match &error {
+                    Error::StateUnavailable { problem, .. } => has_cause(other.id(), problem),
+                    _ => matches!(other.read_local(|_| ()).await, Err(Error::Stopped { .. })),
+                };
                 self.check_error(if is_other { other.id() } else { node.id() }, &error);
             }
             Err(other) => report!("expected errors", "no withdrawal: {other}"),
