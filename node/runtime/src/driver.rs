@@ -403,7 +403,9 @@ impl Driver {
         // On the leader, propose housekeeping entries, such as a timestamp that lets keys expire.
         self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
         // If this member is bootstrapping a new cluster, continue with that.
-        self.formation.advance(&mut self.cx)?;
+        if !self.identity.delays_formation(&self.cx, &self.formation) {
+            self.formation.advance(&mut self.cx)?;
+        }
         self.log.check_disk_stall(&self.cx, now);
         // On the leader, send all members' match indexes to the followers.
         self.status.broadcast_overview(&self.cx);
@@ -719,7 +721,8 @@ impl Driver {
             {
                 self.witness.refuse(&self.cx, from)
             }
-            Ok(ControlMessage::Ready(_)) if !self.identity.may_form_with(&self.cx, from.node) => {}
+            Ok(ControlMessage::Ready(_) | ControlMessage::Formed(_))
+                if !self.identity.may_form_with(&self.cx, from.node) => {}
             Ok(ControlMessage::Ready(storage)) => {
                 self.formation.on_member_ready(&self.cx, from, storage)
             }

@@ -36,6 +36,7 @@ pub(super) struct IdentityCheck {
     unchecked: Option<Contents>,
     policy: UnknownDatabase,
     writer: FileWriter,
+    has_recorded_founder: bool,
 }
 
 impl IdentityCheck {
@@ -47,8 +48,9 @@ impl IdentityCheck {
         policy: UnknownDatabase,
     ) -> Result<(Self, Option<Hold>), ReplicaError> {
         let (mut own, mut writer) = (replica.identify(disk)?, FileWriter::default());
+        let recorded = recorded.filter(|it| it.is_established || it.machine.matches(&own.machine));
         let (contents, initial) = (own.initial, recorded.as_ref().and_then(|it| it.initial));
-        if let Some(Identity { machine, .. }) = recorded {
+        if let Some(Identity { machine, is_established: true, .. }) = recorded {
             if !machine.matches(&own.machine) {
                 return Err(ReplicaError::Mismatch(format!(
                     "this storage belongs to {machine}, but the program runs {}; start the \
@@ -60,21 +62,23 @@ impl IdentityCheck {
             }
             (own.initial, own.is_established) = (initial, true);
         }
-        let mut check = Self { own, unchecked: None, policy, writer };
+        let mut check = Self { own, unchecked: None, policy, writer, has_recorded_founder: false };
         let Some(contents) = contents else { return Ok((check, None)) };
         let comparison = contents.compare(initial);
-        if comparison == Comparison::Unknown && snapshot.is_none() {
+        let hold = check.hold_for(comparison).map_err(ReplicaError::Mismatch)?;
+        let is_decided =
+            hold.is_some() || (check.own.is_established && comparison == Comparison::Same);
+        if !is_decided && snapshot.is_none() {
             (check.own.initial, check.own.is_established) = (Some(contents), false);
             check.unchecked = Some(contents);
             return Ok((check, Some(Hold::Unchecked)));
         }
-        let hold = check.hold_for(comparison).map_err(ReplicaError::Mismatch)?;
         if comparison != Comparison::Same {
             replica.preserve(disk, contents)?;
         }
         // Any snapshot replaces the database or reveals its loss, except that of an early recovery.
         let has_state = snapshot.is_some_and(|snapshot| uncompressed_bytes(&snapshot.data) > 0);
-        if has_state && contents.size > 0 {
+        if hold.is_some() || (has_state && contents.size > 0) {
             // The log never applied to these contents, so they explain no later database.
             check.own.initial = initial;
         }
@@ -102,6 +106,18 @@ impl IdentityCheck {
             || cx.is_witness
             || cx.raft.configuration().is_witness(peer);
         is_checked && cx.capabilities.other_state_machine(peer.node).is_none()
+    }
+
+    /// Records the new database of a founder, and returns whether the formation must wait for that.
+    /// After a restart, the founder may be elected before it meets another database.
+    pub(super) fn delays_formation(&mut self, cx: &Context, formation: &Formation) -> bool {
+        let is_founder = self.unchecked.is_some()
+            && formation.is_forming()
+            && cx.raft.configuration().is_empty();
+        if is_founder && !std::mem::replace(&mut self.has_recorded_founder, true) {
+            self.writer.request();
+        }
+        is_founder && !self.writer.is_idle()
     }
 
     /// Whether `peer` would start a new cluster with the same data as this member. A witness would

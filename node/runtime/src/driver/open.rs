@@ -242,6 +242,7 @@ async fn start_applier(
     let (home, snapshot) = (storage.home(system.name(), &env.disk), storage.snapshot.clone());
     let me = storage.wal.identity().member;
     let recorded = identity::load(&*env.disk, me)?;
+    let recorded = recorded.filter(|it| it.is_established || !raft.configuration().is_empty());
     let ids = raft.configuration().members().map(|(member, _)| member.id);
     let is_alone = ids.filter(|id| !raft.configuration().is_witness(*id)).eq([me]);
     let open = move || {

@@ -1,4 +1,4 @@
-//! Makes room in a retry cache that a few large replies have filled.
+//! Frees space in a retry cache that a few large replies have filled.
 //!
 //! Older builds cache replies of any size, and all members must reject the same commands. Large
 //! replies are therefore evicted by a log entry, and only once the cache is full.
@@ -9,7 +9,7 @@ use crate::handle::{Deadline, Node};
 use crate::state::system::Command;
 use std::pin::Pin;
 
-/// The pause after a search of the cache that has made no room, in milliseconds.
+/// The pause after a search of the cache that has freed nothing, in milliseconds.
 const SEARCH_PAUSE_MS: u64 = 1_000;
 
 impl<S: StateMachine> Node<S> {
@@ -22,7 +22,7 @@ impl<S: StateMachine> Node<S> {
         let evict = async {
             let mut next_search_ms = self.system.eviction_lock.lock().await;
             let mut copy = self.system.retries().clone();
-            // Another caller may have made room already.
+            // Another caller may have freed space already.
             if !copy.is_out_of_bytes() {
                 return true;
             }

@@ -39,7 +39,7 @@ pub(crate) enum Command {
     Claim(claims::Command),
     /// Raises the version of the application's state, unless it is already as high.
     RaiseVersion(u32),
-    /// Makes room in the retry cache.
+    /// Frees space in the retry cache.
     EvictLargeReplies,
 }
 

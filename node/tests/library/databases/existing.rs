@@ -82,7 +82,7 @@ async fn other_program_is_refused_by_peers_and_storage() {
     assert_eq!(calls.count("apply"), 2);
 
     let third = calls.open(&cluster, 3).await;
-    wait_until(async || cluster.path(3, "log/state-machine").exists()).await;
+    third.snapshot().await.unwrap();
     third.shutdown().await;
     let error = cluster.builder(3).open(Store::default()).await.err().unwrap().to_string();
     assert!(error.contains("belongs to an unnamed state machine in a database"), "{error}");
@@ -101,4 +101,15 @@ async fn witness_forms_no_cluster_of_two_programs() {
     let first = calls.open(&cluster, 1).await;
     assert_eq!((deposit(&first, 5, "key").await.reply, balance(&second).await), (5, 5));
     assert!(first.verify().await.unwrap().all_match());
+}
+
+#[tokio::test(start_paused = true)]
+async fn database_exchanged_before_first_election_is_refused() {
+    let cluster = Banks::on(Medium::Files, 3).configure(|config| config.election_ticks = 500);
+    let [first, _second, _third] = Calls::default().open_three(&cluster).await;
+    wait_for_links(&first).await;
+    first.shutdown().await;
+    assert!(first.status_now().commit <= 1);
+    write_directly(&cluster, 1, &[7]);
+    assert!(refusal(&cluster, 1).await.contains("does not explain"));
 }
