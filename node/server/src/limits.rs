@@ -9,8 +9,8 @@ mod slots;
 
 pub(crate) use slots::{LongPollPermit, Slot, Slots};
 
-#[cfg(unix)]
 use holm_runtime::config::settings;
+#[cfg(unix)]
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
