@@ -123,7 +123,7 @@ impl IdentityCheck {
     /// Whether `peer` would start a new cluster with the same data as this member. A witness would
     /// elect either of two programs, so it also rules out another state machine.
     pub(super) fn may_form_with(&self, cx: &Context, peer: NodeId) -> bool {
-        let witness = cx.config.topology.members.iter().find(|member| member.is_witness());
+        let witness = cx.config.topology.witness();
         let needs_check =
             witness.map_or(self.unchecked.is_some(), |it| it.id != peer.0 && !cx.is_witness);
         if !needs_check || !cx.raft.configuration().is_empty() {

@@ -6,6 +6,7 @@ use crate::StateMachine;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::settings::Settings;
+use crate::config::setup::CONFIG;
 use crate::config::{Config, Storage};
 use crate::state::replica::Replica;
 use crate::state::replica::epoch_start::EpochStart;
@@ -75,7 +76,7 @@ fn open_members(directory: &Path) -> Result<Vec<(Config, Environment)>, RestoreE
     let mut members = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(|error| invalid(&error))? {
         let path = entry.map_err(|error| invalid(&error))?.path();
-        if path.join("holm.toml").exists() {
+        if path.join(CONFIG).exists() {
             let config = Settings::load(&path, Settings::to_config)
                 .map_err(|it| RestoreError::Members(it.to_string()))?;
             // A member without a disk is added once the cluster runs.

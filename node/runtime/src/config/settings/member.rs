@@ -7,6 +7,7 @@ use crate::config::security::Security;
 use crate::config::setup::CONFIG;
 use crate::config::text::read;
 use crate::config::{Config, Listen, Storage};
+use holm_raft_core::Raft;
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,8 +22,9 @@ impl Config {
     /// [`NodeBuilder::from_dir`](crate::NodeBuilder::from_dir).
     pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
         Settings::load(directory.as_ref(), |settings| {
+            let default_priority = u64::from(Raft::DEFAULT_PRIORITY);
             let builder_keys = [
-                ("priority", settings.priority.is_some_and(|priority| priority != 50)),
+                ("priority", settings.priority.is_some_and(|it| it != default_priority)),
                 ("adaptive_timeouts", settings.adaptive_timeouts == Some(false)),
                 ("proxy", settings.read_proxy()?.is_some()),
             ];
