@@ -4,7 +4,7 @@
 pub(crate) mod alarm;
 pub mod backup;
 pub(crate) mod endorsements;
-pub mod identity;
+pub(crate) mod identity;
 pub mod import;
 pub mod index_jump;
 pub(crate) mod island;

@@ -4,7 +4,6 @@
 use crate::cluster::identity::Identity;
 use crate::storage::record_file;
 use holm_raft_core::MemberId;
-use holm_state::machine::STORE_NAME;
 use holm_wal::{Disk, Error};
 use std::io;
 
@@ -21,10 +20,4 @@ pub(crate) fn load(disk: &dyn Disk, me: MemberId) -> Result<Option<Identity>, Er
 pub(crate) fn save(disk: &dyn Disk, me: MemberId, identity: &Identity) -> io::Result<()> {
     let body = postcard::to_stdvec(&(VERSION, identity)).map_err(io::Error::other)?;
     record_file::save(disk, FILE, me, &body)
-}
-
-/// Describes the recorded state machine, unless it is the built-in store.
-pub fn other_state_machine(disk: &dyn Disk, me: MemberId) -> Option<String> {
-    let machine = load(disk, me).ok()??.machine;
-    (machine.is_database || machine.name != STORE_NAME).then(|| machine.to_string())
 }

@@ -23,6 +23,7 @@ use holm_raft_core::{
 };
 use holm_state::digest::digest;
 use holm_state::durable::receipts::Owner;
+use holm_state::machine::STORE_NAME;
 use holm_transport as transport;
 use holm_wal::{
     CommitHint, Disk, Durability, Error, Identity, Options, Recovered, Salvage, Snapshot,
@@ -352,13 +353,17 @@ pub fn check_storage<S: StateMachine>(
     let configuration = raft.configuration();
     let system = initial_system_state(config, env, configuration);
     let home = storage.home(&config.cluster, &env.disk);
-    let mut other_program = super::identity::other_state_machine(&*env.disk, me);
+    let recorded = super::identity::load(&*env.disk, me).map(|it| it.map(|it| it.machine));
+    let mut other_program = match &recorded {
+        Ok(Some(it)) if it.is_database || it.name != STORE_NAME => Some(it.to_string()),
+        _ => None,
+    };
     if other_program.is_none()
         && !config.is_witness()
         && let Err(error) =
             AnyReplica::open(&mut Replica::new(state, system), home, storage.snapshot.as_ref())
     {
-        if super::identity::load(&*env.disk, me)?.is_some() {
+        if recorded?.is_some() {
             return Err(replica_error(error));
         }
         // The checksums match, and this build reads the store of every release without a record.
