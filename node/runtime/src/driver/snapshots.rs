@@ -364,8 +364,7 @@ impl SnapshotManager {
         if request.offset.saturating_add(request.bytes) >= export.id.length
             && !std::mem::replace(&mut self.is_verifying, true)
         {
-            let job = Box::new(move || export.verify());
-            cx.env.disk.run(job, cx.disk_callback(DiskEvent::ExportVerified));
+            Self::verify_export(cx, export);
         }
         Ok(response)
     }
@@ -621,12 +620,13 @@ impl SnapshotManager {
                 let job = self.files.verify_job(snapshot);
                 cx.env.disk.run(job, cx.disk_callback(DiskEvent::SnapshotVerified));
             }
-            Source::Export(export) => {
-                let export = Arc::clone(export);
-                let job = Box::new(move || export.verify());
-                cx.env.disk.run(job, cx.disk_callback(DiskEvent::ExportVerified));
-            }
+            Source::Export(export) => Self::verify_export(cx, Arc::clone(export)),
         }
+    }
+
+    fn verify_export(cx: &Context, export: Arc<Export>) {
+        let job = Box::new(move || export.verify());
+        cx.env.disk.run(job, cx.disk_callback(DiskEvent::ExportVerified));
     }
 
     /// Handles the result of verifying a sent export. A corrupt export is discarded.
