@@ -44,20 +44,29 @@ fn assign_http(cluster: &Path, mut addresses: impl Iterator<Item = String>) -> [
     })
 }
 
+/// Repeats `attempt` until it succeeds. Panics with `line` and the last error after 60 s.
+fn wait_for<T>(line: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "{line}: {error}"),
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
 /// Repeats a command of the stock binary until it has this exit code and prints `expected`.
 fn holm(directory: &Path, endpoint: &str, line: &str, (code, expected): (i32, &str)) {
     let holm = std::env::var_os("TEST_HOLM_BINARY").expect("NOT RUN: TEST_HOLM_BINARY is not set");
-    let (mut command, deadline) = (Command::new(holm), Instant::now() + Duration::from_secs(60));
+    let mut command = Command::new(holm);
     command.args(line.split(' ')).env("HOLM_ENDPOINT", endpoint).current_dir(directory);
-    loop {
+    wait_for(line, || {
         let output = command.output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        if output.status.code() == Some(code) && text.contains(expected) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{line}: {}: {text}", output.status);
-        thread::sleep(Duration::from_millis(20));
-    }
+        let is_expected = output.status.code() == Some(code) && text.contains(expected);
+        if is_expected { Ok(()) } else { Err(format!("{}: {text}", output.status)) }
+    });
 }
 
 /// A member's process, which is killed with SIGKILL when this value is dropped.
@@ -83,15 +92,10 @@ impl Member {
 
     /// Repeats a request until `accept` returns true for the response, and returns that response.
     fn retry_until(&mut self, line: &str, accept: impl Fn(&str) -> bool) -> String {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
+        wait_for(line, || {
             let response = self.request(line);
-            if accept(&response) {
-                return response;
-            }
-            assert!(Instant::now() < deadline, "{line}: {response}");
-            thread::sleep(Duration::from_millis(20));
-        }
+            if accept(&response) { Ok(response) } else { Err(response) }
+        })
     }
 
     fn retry(&mut self, line: &str) -> String {
