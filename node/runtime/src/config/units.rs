@@ -1,5 +1,5 @@
 //! Parses the durations and sizes of all flags and settings. The library reads settings too, and
-//! its dependency budget has no room for a parser.
+//! a parser crate would exceed its dependency budget.
 
 use serde::de::{Deserializer, Error, Visitor};
 use std::fmt;

@@ -13,7 +13,7 @@ use tokio::sync::{RwLock, oneshot};
 
 /// The number of hash requests that a member remembers. A further request replaces the oldest.
 const HASH_REQUESTS_MAX: usize = 4;
-/// The time after which a hash that nobody has asked for is cancelled, in milliseconds.
+/// The time after which a hash that no caller has asked for is cancelled, in milliseconds.
 const UNCLAIMED_HASH_MS_MAX: u64 = 30_000;
 
 /// The index at which a state was hashed and the hash, or the reason why there is none.
