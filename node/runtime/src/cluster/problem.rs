@@ -46,7 +46,7 @@ impl StateProblem {
         match self {
             Self::Stalled => ErrorMessage::new(
                 "the member's state machine is stalled",
-                "use another member, and look for a hung database or a slow command or read",
+                "use another member, and look for a hung database or a slow read or command",
             ),
             Self::Loading => {
                 ErrorMessage::new("the member is loading a snapshot", "wait, or use another member")

@@ -9,14 +9,15 @@ use super::context::Context;
 use super::file_writer::FileWriter;
 use super::formation::Formation;
 use crate::cluster::identity::{Comparison, Contents, Identity};
+use crate::config::Config;
 use crate::config::stop::Stop;
 use crate::state::applier::AnyReplica;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::uncompressed_bytes;
 use crate::storage::identity::{FILE, save};
 use bytes::Bytes;
-use holm_raft_core::{Index, MemberId, NodeId};
-use holm_wal::{Disk, Snapshot};
+use holm_raft_core::{Index, MemberId, NodeId, Raft};
+use holm_wal::{Disk, Error, Snapshot};
 use std::sync::Arc;
 
 const UNEXPLAINED: &str = "the database has data that the cluster's log does not explain, and is \
@@ -30,6 +31,26 @@ pub(crate) enum UnknownDatabase {
     Replace,
 }
 
+/// Determines whether another program may take over the storage of a member that is not established.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum History {
+    Empty,
+    /// The log has only the first configuration, which any program may have accepted.
+    Formed,
+    /// The log has entries of the recorded program, or a witness, which would elect any program.
+    Bound,
+}
+
+impl History {
+    pub(super) fn of(raft: &Raft) -> Self {
+        match (raft.status_summary().last.index.0, raft.configuration().witness()) {
+            (0, _) => Self::Empty,
+            (1, None) => Self::Formed,
+            _ => Self::Bound,
+        }
+    }
+}
+
 pub(super) struct IdentityCheck {
     pub(super) own: Identity,
     /// The contents of a new database, until they are compared with the cluster's initial state.
@@ -37,6 +58,8 @@ pub(super) struct IdentityCheck {
     policy: UnknownDatabase,
     writer: FileWriter,
     has_recorded_founder: bool,
+    /// Whether the storage had neither a record of this program nor any history at the start.
+    is_unclaimed: bool,
 }
 
 impl IdentityCheck {
@@ -44,25 +67,35 @@ impl IdentityCheck {
     pub(super) fn open(
         replica: &mut dyn AnyReplica,
         disk: &Arc<dyn Disk>,
-        (recorded, snapshot): (Option<Identity>, Option<&Snapshot>),
+        (mut recorded, history, snapshot): (Option<Identity>, History, Option<&Snapshot>),
         policy: UnknownDatabase,
     ) -> Result<(Self, Option<Hold>), ReplicaError> {
         let (mut own, mut writer) = (replica.identify(disk)?, FileWriter::default());
-        let recorded = recorded.filter(|it| it.is_established || it.machine.matches(&own.machine));
+        if let Some(other) = recorded.take_if(|it| !it.machine.matches(&own.machine))
+            && (other.is_established || history == History::Bound)
+        {
+            return Err(ReplicaError::Mismatch(format!(
+                "this storage belongs to {}, but the program runs {}; start the cluster's own \
+                 program, or delete the file `{FILE}` if the two are compatible",
+                other.machine, own.machine
+            )));
+        }
+        let is_unclaimed = recorded.is_none() && history != History::Bound;
         let (contents, initial) = (own.initial, recorded.as_ref().and_then(|it| it.initial));
         if let Some(Identity { machine, is_established: true, .. }) = recorded {
-            if !machine.matches(&own.machine) {
-                return Err(ReplicaError::Mismatch(format!(
-                    "this storage belongs to {machine}, but the program runs {}; start the \
-                     cluster's own program, or delete the file `{FILE}` if the two are compatible",
-                    own.machine
-                )));
-            } else if machine != own.machine {
+            if machine != own.machine {
                 writer.request();
             }
             (own.initial, own.is_established) = (initial, true);
         }
-        let mut check = Self { own, unchecked: None, policy, writer, has_recorded_founder: false };
+        let mut check = Self {
+            own,
+            unchecked: None,
+            policy,
+            writer,
+            has_recorded_founder: false,
+            is_unclaimed,
+        };
         let Some(contents) = contents else { return Ok((check, None)) };
         let comparison = contents.compare(initial);
         let hold = check.hold_for(comparison).map_err(ReplicaError::Mismatch)?;
@@ -83,6 +116,21 @@ impl IdentityCheck {
             check.own.initial = initial;
         }
         Ok((check, hold.filter(|_| !has_state)))
+    }
+
+    /// Records the state machine of a new storage, before its log gets a command.
+    pub(super) fn claim_storage(
+        &self,
+        config: &Config,
+        disk: &dyn Disk,
+        me: MemberId,
+    ) -> Result<(), Error> {
+        if !self.is_unclaimed || config.is_witness() {
+            return Ok(());
+        }
+        let identity = Identity { machine: self.own.machine.clone(), ..Identity::default() };
+        let failure = |source| Error::Io { doing: "writing", name: FILE.into(), source };
+        save(disk, me, &identity).map_err(failure)
     }
 
     fn hold_for(&self, comparison: Comparison) -> Result<Option<Hold>, String> {

@@ -5,7 +5,7 @@
 use super::Driver;
 use super::applier::{ApplierHandle, Hold, StateKind};
 use super::context::ContextParts;
-use super::identity::{IdentityCheck, UnknownDatabase};
+use super::identity::{History, IdentityCheck, UnknownDatabase};
 use super::link_monitor::{LinkMonitor, LinkOptions};
 use super::log_writer::LogWriter;
 use super::negotiation::Negotiation;
@@ -138,6 +138,7 @@ pub(super) async fn open(
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
     let state = (replica, link_options.unknown_database);
     let applier = start_applier(state, &system, &env, &mut storage, &mut raft, &metrics).await?;
+    applier.1.claim_storage(&config, &*env.disk, me)?;
     probe::emit(|| Probe::Started { raft: &raft, is_witness: config.is_witness() });
     let ((transport, inbound), access) = match repair_links {
         // Reuse the transport that was started for the log repair. Its peers come from the topology
@@ -242,11 +243,12 @@ async fn start_applier(
     let (home, snapshot) = (storage.home(system.name(), &env.disk), storage.snapshot.clone());
     let me = storage.wal.identity().member;
     let recorded = identity::load(&*env.disk, me)?;
-    let recorded = recorded.filter(|it| it.is_established || !raft.configuration().is_empty());
+    let history = History::of(raft);
+    let recorded = recorded.filter(|it| it.is_established || history != History::Empty);
     let ids = raft.configuration().members().map(|(member, _)| member.id);
     let is_alone = ids.filter(|id| !raft.configuration().is_witness(*id)).eq([me]);
     let open = move || {
-        let found = (recorded, snapshot.as_ref());
+        let found = (recorded, history, snapshot.as_ref());
         let (check, hold) = IdentityCheck::open(&mut *replica, &home.disk, found, policy)?;
         let mut result = replica.open(home, snapshot.as_ref().filter(|_| hold.is_none()));
         if result.is_ok() && hold == Some(Hold::Lost) {

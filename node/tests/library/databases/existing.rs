@@ -3,7 +3,7 @@
 use super::*;
 use holm::backup::import_into;
 use holm::store::{Command, Store};
-use holm_runtime::testing::{TIMEOUT, wait_until};
+use holm_runtime::testing::{TIMEOUT, wait_for_status, wait_until};
 
 async fn stop_reason<S: holm::StateMachine>(member: &Node<S>) -> String {
     tokio::time::timeout(TIMEOUT, member.stopped()).await.expect("it stops").to_string()
@@ -85,6 +85,19 @@ async fn other_program_is_refused_by_peers_and_storage() {
     third.snapshot().await.unwrap();
     third.shutdown().await;
     let error = cluster.builder(3).open(Store::default()).await.err().unwrap().to_string();
+    assert!(error.contains("belongs to an unnamed state machine in a database"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn founder_beside_witness_keeps_its_program_before_first_election() {
+    let cluster = Banks::on(Medium::Files, 3).with_witness(3);
+    let cluster = cluster.configure(|config| config.election_ticks = 1_000);
+    let calls = Calls::default();
+    let (founder, _second) = (calls.open(&cluster, 1).await, calls.open(&cluster, 2).await);
+    let _witness = cluster.builder(3).open(Store::default()).await.unwrap();
+    assert_eq!(wait_for_status(&founder, |status| status.formed).await.leader, None);
+    founder.shutdown().await;
+    let error = cluster.builder(1).open(Store::default()).await.err().unwrap().to_string();
     assert!(error.contains("belongs to an unnamed state machine in a database"), "{error}");
 }
 
