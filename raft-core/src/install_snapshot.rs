@@ -224,6 +224,12 @@ impl SnapshotSender {
         matches!(self.state, Phase::Transfer { snapshot, .. } if snapshot.last.index <= matched)
     }
 
+    /// Returns the bytes that the follower has stored, and the length of the snapshot.
+    pub(crate) const fn stored_and_length(&self) -> Option<(u64, u64)> {
+        let Phase::Transfer { snapshot, stored, .. } = self.state else { return None };
+        Some((stored, snapshot.length))
+    }
+
     /// Returns the index after which the follower will need log entries once it has installed the
     /// snapshot. Returns `None` if the leader should stop retaining those entries: the follower has
     /// been silent for too long, or more than `retained_bytes_max` bytes were appended during the

@@ -136,6 +136,7 @@ mod snapshot;
 #[cfg(any(test, feature = "fuzzing"))]
 #[allow(dead_code, reason = "the integration tests use the rest")]
 mod testing;
+mod throttle;
 mod timeouts;
 mod types;
 mod witness;

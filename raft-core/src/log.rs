@@ -334,6 +334,12 @@ impl Weights {
         upper_sum.saturating_sub(self.sum_up_to(after))
     }
 
+    /// Estimates the size of the entries in `(after, to]`. Unlike the bounds of
+    /// [`between`](Self::between), the errors of adjacent ranges cancel out.
+    pub(crate) fn growth(&self, after: Index, to: Index) -> u64 {
+        self.sum_up_to(to).saturating_sub(self.sum_up_to(after))
+    }
+
     /// Returns the highest sampled index `end` for which the entries in `(after, end]` are certain
     /// to fit into `bytes`.
     pub(crate) fn last_index_within(&self, after: Index, bytes: u64) -> Index {

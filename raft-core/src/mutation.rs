@@ -239,6 +239,10 @@ mutations! {
     WitnessActiveEarly,
     /// The witness stays on standby while data voters respond, but store nothing.
     WitnessIgnoresStalls,
+    /// An active witness commits at full speed while a data voter catches up.
+    WitnessCommitsUnpaced,
+    /// A transfer activates the witness after a fixed time, although it advances.
+    TransferActivatesWitness,
     /// The witness campaigns, and the other members vote for it.
     WitnessMayCampaign,
     /// The witness receives uncommitted entries on standby.

@@ -23,7 +23,7 @@ const OVERTAKING_ROUNDS: u64 = 32;
 /// Below this rate, 1 Mbit/s, a link that is carrying data gets half as many heartbeats.
 const THIN_BYTES_PER_SECOND: u64 = 125_000;
 /// The rate that is assumed for a link until its rate is known: 128 kbit/s.
-const ASSUMED_BYTES_PER_SECOND: u64 = 16_000;
+pub(crate) const ASSUMED_BYTES_PER_SECOND: u64 = 16_000;
 
 /// A leader's timers for one follower. They run only if the leader adapts to its links.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -167,6 +167,20 @@ impl Core {
     pub(crate) fn snapshot_buffer_bytes(&self, leader: NodeId, configured: u64) -> u64 {
         let is_measured = self.peers.links.contains_key(&leader);
         if is_measured { configured.max(WINDOW_BYTES_MAX) } else { configured }
+    }
+
+    /// Returns for how many ticks the unacknowledged data may be in transit to a follower. That data
+    /// may get only half of the link's rate.
+    pub(crate) fn transmission_ticks(&self, progress: &Progress) -> u32 {
+        let bytes = match progress.snapshot_sender() {
+            Some(_) => self.config.snapshot_chunk_bytes,
+            None if progress.pipelined_appends().is_none() => 0,
+            None => self.weights.between(progress.matched, progress.next.prev()),
+        };
+        let rate = self.peers.links.get(&progress.member.node).and_then(|it| it.bytes_per_second);
+        self.config.ticks(
+            bytes.saturating_mul(2_000) / rate.unwrap_or(0).max(ASSUMED_BYTES_PER_SECOND / 2),
+        )
     }
 
     /// Returns for how many ticks a snapshot chunk may be in transit to `follower`, or 0 if nothing

@@ -19,6 +19,7 @@ use crate::repair::{Repair, Withdrawal};
 use crate::replication::Leader;
 use crate::requests::{Dedup, Forwarded, Lease};
 use crate::snapshot::SnapshotId;
+use crate::throttle::Throttle;
 use crate::timeouts::Timeouts;
 use crate::types::{EntryId, HardState, MemberId, Term, WriteNumber};
 use crate::writes::Writes;
@@ -86,6 +87,7 @@ pub(crate) struct Core {
     pub(crate) promise: Option<crate::promise::Promise>,
     pub(crate) peers: Peers,
     pub(crate) timeouts: Timeouts,
+    pub(crate) throttle: Throttle,
     pub(crate) preference: Preference,
     pub(crate) rng: Rng,
     /// The latest clock reading, in milliseconds.
@@ -144,6 +146,7 @@ impl Raft {
             promise: None,
             peers: Peers::default(),
             timeouts: Timeouts::new(config.election_ticks),
+            throttle: Throttle::default(),
             preference: Preference::NEW,
             rng: Rng::new(config.seed),
             now: 0,
@@ -250,6 +253,7 @@ impl Raft {
             self.core.reset_timer();
             self.on_election_timeout();
         }
+        self.tick_throttle();
     }
 
     /// Advances the core's clock to `now`, in milliseconds. Ignores readings that go backwards.

@@ -173,6 +173,7 @@ impl Raft {
             });
             needed_after.is_some_and(|index| index < start.id.index)
                 && !core.configuration().is_witness(progress.member)
+                || core.catches_up_from_log(progress, start.id.index)
         })
     }
 

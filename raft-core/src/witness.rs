@@ -7,7 +7,8 @@
 //!   consists of data voters. Every other quorum then has a data voter that the witness can elect.
 //! - The witness is *active* while the data voters fail to form a quorum. It then receives an entry
 //!   once its acknowledgement would complete a quorum. Any earlier, an entry that cannot commit
-//!   would make the witness refuse its vote to data voters that hold every committed entry.
+//!   would make the witness refuse its vote to data voters that hold every committed entry. The
+//!   [throttle](crate::throttle) delays entries further while a data voter catches up.
 
 #[cfg(test)]
 mod tests;
@@ -27,8 +28,9 @@ use bytes::Bytes;
 
 /// The witness becomes active after this many effective timeouts without a quorum of data voters.
 const ACTIVATION_TIMEOUTS: u32 = 2;
-/// The longest time by which entries in transit to the data voters postpone the activation.
-const TRANSIT_MILLIS_MAX: u64 = 10_000;
+/// Entries in transit postpone the activation by their transmission time, and at most this margin.
+/// Without a bound, other traffic on the link could hide a stalled disk.
+const TRANSIT_MARGIN_MILLIS: u64 = 10_000;
 /// The minimum number of data voters beside a voting witness.
 pub(crate) const DATA_VOTERS_MIN: usize = 2;
 
@@ -78,7 +80,7 @@ enum Mode {
     /// `transit_ticks` is the part in which the entries were in transit.
     Standby { stalled_ticks: u32, transit_ticks: u32 },
     /// The data voters have caught up once they reach `target` within an election timeout (thesis
-    /// §4.2.1). `target` was the leader's last index `catch_up_ticks` ago.
+    /// §4.2.1). `target` was the last entry that could commit `catch_up_ticks` ago.
     Active { target: Index, catch_up_ticks: u32 },
 }
 
@@ -91,6 +93,12 @@ impl Mode {
 
     const fn is_active(self) -> bool {
         matches!(self, Self::Active { .. })
+    }
+}
+
+impl Leader {
+    pub(crate) fn has_active_witness(&self) -> bool {
+        self.witness.as_ref().is_some_and(|witness| witness.mode.is_active())
     }
 }
 
@@ -179,7 +187,8 @@ impl Core {
         let quorum_index = quorum::committed(self.configuration(), |voter| {
             if voter == node { self.log.last().index } else { self.match_index(leader, voter) }
         });
-        durable.fold(Index(0), Index::max).min(quorum_index).max(self.log.committed())
+        let limit = durable.fold(Index(0), Index::max).min(quorum_index);
+        limit.min(self.paced_index().unwrap_or(limit)).max(self.log.committed())
     }
 
     /// Whether `progress` belongs to the witness, and has caught up with the entries released to
@@ -227,7 +236,8 @@ impl Core {
                 {
                     Mode::STANDBY
                 } else {
-                    Mode::active(last)
+                    // Under full load, the entries that wait for the throttle never run out.
+                    Mode::active(self.paced_index().map_or(last, |paced| paced.min(last)))
                 }
             }
             // Heartbeat responses are not enough: a voter may have a full or stalled disk, or lag
@@ -237,9 +247,7 @@ impl Core {
                 let mut is_in_transit = false;
                 if committed == last || committed > witness.released {
                     (stalled_ticks, transit_ticks) = (0, 0);
-                } else if transit_ticks < self.config.ticks(TRANSIT_MILLIS_MAX)
-                    && self.is_next_commit_in_transit(leader)
-                {
+                } else if self.is_next_commit_in_transit(leader, transit_ticks) {
                     (is_in_transit, transit_ticks) = (true, transit_ticks + 1);
                 } else {
                     stalled_ticks += 1;
@@ -258,12 +266,21 @@ impl Core {
 
     /// Whether a quorum of data voters holds an entry that it can commit, or is receiving one. An
     /// entry of an earlier term can't be committed by itself (§5.4.2).
-    fn is_next_commit_in_transit(&self, leader: &Leader) -> bool {
+    fn is_next_commit_in_transit(&self, leader: &Leader, transit_ticks: u32) -> bool {
         let committed = self.log.committed();
+        let late_ticks = transit_ticks.saturating_sub(self.config.ticks(TRANSIT_MARGIN_MILLIS));
+        bug!(TransferActivatesWitness => if late_ticks > 0 { return false });
+        let is_receiving = |progress: &Progress| {
+            let is_sent =
+                progress.pipelined_appends().is_some() && progress.next.prev() > committed;
+            (is_sent || progress.matched >= committed)
+                && self.is_transmitting_with(progress.member.node)
+                && late_ticks <= self.transmission_ticks(progress)
+        };
         self.has_data_quorum(|node| {
             let matched = self.match_index(leader, node);
             (matched > committed && self.log.term(matched) == Some(self.term))
-                || (matched >= committed && self.is_transmitting_with(node))
+                || leader.followers.get(&node).is_some_and(is_receiving)
         })
     }
 
@@ -285,7 +302,7 @@ impl Core {
     }
 
     /// Returns the highest index that a quorum of data voters holds durably.
-    fn data_quorum_index(&self, leader: &Leader) -> Index {
+    pub(crate) fn data_quorum_index(&self, leader: &Leader) -> Index {
         Index(self.data_quorum_value(|node| self.match_index(leader, node).0))
     }
 

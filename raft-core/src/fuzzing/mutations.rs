@@ -29,8 +29,10 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::SnapshotOfALaterConfiguration,
     Mutation::StaleAppendResetsTheTimer,
     Mutation::TimeoutIgnoresRoundTrips,
+    Mutation::TransferActivatesWitness,
     Mutation::WithdrawalIgnored,
     Mutation::WitnessActiveEarly,
+    Mutation::WitnessCommitsUnpaced,
     Mutation::WitnessIgnoresStalls,
 ];
 

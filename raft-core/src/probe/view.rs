@@ -121,6 +121,11 @@ impl<'a> View<'a> {
         })
     }
 
+    /// An upper bound for the size of the entries after `index`.
+    pub fn bytes_after(self, index: Index) -> u64 {
+        self.0.core.weights.between(index, self.0.core.log.last().index)
+    }
+
     /// The limits on the appends and on the bytes in flight to a follower.
     pub fn window(self, follower: NodeId) -> (usize, u64) {
         let limits = self.0.core.inflight_limits(follower);

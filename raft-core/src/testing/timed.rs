@@ -20,6 +20,8 @@ pub(crate) struct Cluster {
     pub(crate) unannounced: BTreeSet<u64>,
     /// The rate at which the entries of an append are transmitted. Other messages overtake them.
     pub(crate) bytes_per_second: u64,
+    /// The rate that the members measure.
+    pub(crate) reported_bytes_per_second: Option<u64>,
     busy_until: BTreeMap<(u64, u64), u64>,
     /// Messages for which this function returns true are lost.
     pub(crate) is_lost: fn(&Message) -> bool,
@@ -57,6 +59,7 @@ impl Cluster {
             stopped: BTreeSet::new(),
             unannounced: BTreeSet::new(),
             bytes_per_second: u64::MAX,
+            reported_bytes_per_second: None,
             busy_until: BTreeMap::new(),
             is_lost: |_| false,
             in_transit: BTreeMap::new(),
@@ -145,6 +148,7 @@ impl Cluster {
                 let mut link = PeerLink::default();
                 link.round_trip_millis = self.round_trip(node, *peer);
                 link.is_sending = self.busy_until.get(&(node, *peer)).is_some_and(|end| *end > now);
+                link.bytes_per_second = self.reported_bytes_per_second;
                 (NodeId(*peer), link)
             };
             let links: Vec<_> = running.iter().filter(|peer| **peer != node).map(link).collect();

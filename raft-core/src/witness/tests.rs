@@ -128,16 +128,61 @@ fn standby_sends_one_append_per_tick() {
 }
 
 #[test]
-fn entry_in_transit_postpones_activation() {
-    for (bytes, activates) in [(50_000, false), (150_000, true)] {
+fn entry_in_transit_postpones_activation_by_its_transmission_time() {
+    // A link that is busy for much longer than the entry needs is carrying something else.
+    for (reported, activates) in [(10_000, false), (1_000_000, true)] {
         let mut cluster = cluster(3, 20);
-        cluster.bytes_per_second = 10_000;
-        cluster.propose(bytes);
+        (cluster.bytes_per_second, cluster.reported_bytes_per_second) = (10_000, Some(reported));
+        cluster.propose(700_000);
         let last = cluster.raft(1).status().last.index;
         let millis = cluster.run_until(|cluster| {
             status(cluster).is_active || cluster.members[&1].raft.status().committed == last
         });
-        assert_eq!((status(&cluster).is_active, millis >= 5_000), (activates, true));
+        assert_eq!((status(&cluster).is_active, millis >= 10_000), (activates, true));
+    }
+}
+
+/// Keeps `clients` writes of 10 kB in flight for a second, and returns the number of commits.
+fn run_under_load(cluster: &mut Cluster, clients: u64) -> u64 {
+    let first = cluster.raft(1).status_summary().committed.0;
+    for _ in 0..100 {
+        let StatusSummary { last, committed, .. } = cluster.raft(1).status_summary();
+        (last.index.0 - committed.0..clients).for_each(|_| cluster.propose(10_000));
+        cluster.run(10);
+    }
+    cluster.raft(1).status_summary().committed.0 - first
+}
+
+#[test]
+fn stalled_site_catches_up_while_writes_continue() {
+    // A rate that is reported too high stands for a disk that is slower than its link.
+    for (clients, round_trip, reported) in
+        [(2, 20, 250_000), (64, 20, 250_000), (8, 20, 9_000_000), (64, 200, 250_000)]
+    {
+        let mut cluster = cluster(3, round_trip);
+        (cluster.bytes_per_second, cluster.reported_bytes_per_second) = (250_000, Some(reported));
+        (0..5).for_each(|_| _ = run_under_load(&mut cluster, clients));
+        cluster.stopped.insert(2);
+        (0..3).for_each(|_| _ = run_under_load(&mut cluster, clients));
+        assert!(status(&cluster).is_active);
+        cluster.stopped.clear();
+        let is_redundant = (0..30).any(|_| {
+            let (was_active, commits) =
+                (status(&cluster).is_active, run_under_load(&mut cluster, clients));
+            assert!(commits > 0 || !was_active || !status(&cluster).is_active, "writes stop");
+            status(&cluster).is_redundant
+        });
+        assert!(is_redundant, "{clients} clients at {round_trip} ms");
+    }
+}
+
+#[test]
+fn lost_site_limits_commits_only_at_first() {
+    for (count, site) in [(3, &[2][..]), (5, &[3, 4])] {
+        let mut cluster = cluster(count, 20);
+        cluster.stopped.extend(site);
+        let commits: Vec<u64> = (0..11).map(|_| run_under_load(&mut cluster, 4)).collect();
+        assert!((12..=13).contains(&commits[4]) && commits[10] >= 100, "{commits:?}");
     }
 }
 

@@ -81,7 +81,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The entries need not be durable on the leader (thesis §10.2.1).
+    /// The entries need not be durable on the leader (thesis §10.2.1). A leader may send fewer than
+    /// these rules allow, which is how Holm paces the commits beside an active witness.
     pub(crate) fn send(&mut self, me: Id, to: Id, index: Index) -> Check {
         let Leadership { log, commit, witness_mode, .. } = *self.leading(me)?;
         require(index <= log.index, "a leader sends only its own log")?;

@@ -47,7 +47,8 @@ excuses! {
     DiskFull: "node/runtime/src/cluster/error.rs",
         "The member's disk is full, so it accepts no proposals.";
     EntriesInTransit: "docs/guide/sites.md",
-        "Entries that are still in transit on a slow link postpone the activation by up to 10 s.";
+        "Entries in transit postpone the activation by up to 10 s plus twice their transmission \
+         time";
     InsecureRelay: "node/runtime/src/handle/calls.rs",
         "Only encrypted links protect against a faulty relay that duplicates the call.";
     LimitReached: "docs/guide/guarantees.md",

@@ -10,8 +10,10 @@ use holm_raft_core::{Index, Raft, Term};
 const NAME: &str = "witness becomes active on time";
 /// The ticks by which this checker may lag behind the core.
 const TOLERANCE_TICKS: u64 = 3;
-/// The longest time for which entries in transit may postpone the activation.
-const TRANSIT_MILLIS_MAX: u64 = 10_000;
+/// Entries in transit may postpone the activation by this time, plus twice their transmission time.
+const TRANSIT_MARGIN_MILLIS: u64 = 10_000;
+/// The lowest rate of a link for which that holds.
+const BYTES_PER_SECOND_MIN: u64 = 8_000;
 
 /// A leader's state at its previous tick.
 #[derive(Clone, Copy, Default)]
@@ -51,7 +53,8 @@ impl Activation {
         let is_settled = self.period == before.period && configuration.is_voter(witness.member);
         let is_in_transit = View(raft).links().values().any(|it| it.is_sending || it.is_receiving);
         self.transit_millis += u64::from(is_in_transit) * View(raft).config().tick_millis;
-        let is_postponed = is_in_transit && self.transit_millis <= TRANSIT_MILLIS_MAX;
+        let is_postponed = is_in_transit
+            && self.transit_millis <= TRANSIT_MARGIN_MILLIS + 2 * transmission_millis(View(raft));
         if !is_waiting || !is_settled || self.is_active {
             (self.stalled_ticks, self.transit_millis) = (0, 0);
         } else if !Excuse::EntriesInTransit.applies_if(is_postponed) {
@@ -74,6 +77,15 @@ impl Activation {
             format!("member {me} {action} the witness after {ticks} ticks without the data voters")
         })
     }
+}
+
+/// Returns the longest time that a connected follower's link needs for its missing entries.
+fn transmission_millis(view: View<'_>) -> u64 {
+    let times = view.followers().filter_map(|follower| {
+        let rate = view.links().get(&follower.member.node)?.bytes_per_second.unwrap_or(0);
+        Some(view.bytes_after(follower.matched) * 1_000 / rate.max(BYTES_PER_SECOND_MIN))
+    });
+    times.max().unwrap_or(0)
 }
 
 /// Returns the latest heartbeat round that a quorum has acknowledged without the witness.
