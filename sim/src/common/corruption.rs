@@ -51,8 +51,10 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
         _ => {
             files.remove(&name)?;
             let truncated = files.create(&name, offset as u64)?;
-            truncated.write(0, &[&bytes[..offset]])?;
-            truncated.sync()?;
+            // A planned sync failure would leave the retained bytes in the page cache only, which is
+            // a second corruption that shows at some later power cut.
+            let copy = || truncated.write(0, &[&bytes[..offset]]).and_then(|()| truncated.sync());
+            copy().or_else(|_| copy())?;
         }
     }
     files.sync_directory()
