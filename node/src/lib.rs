@@ -152,7 +152,7 @@ pub use holm_runtime::{
     SnapshotReport, StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
 };
 #[doc(inline)]
-pub use holm_runtime::{PeerTimeouts, Timeouts, WitnessState, WitnessStatus};
+pub use holm_runtime::{FaultTolerance, Loss, PeerTimeouts, Timeouts, WitnessState, WitnessStatus};
 #[doc(inline)]
 pub use holm_runtime::{courier, join, members, store, topology};
 

@@ -78,7 +78,7 @@ extern crate std;
 // Four more use the driver's measurements of the links: peers (the inputs), timeouts (the effective
 // election timeout), pacing (the traffic to each follower) and priority (the preferred leader).
 //
-// witness adds a voter that holds no data.
+// witness adds a voter that holds no data, and throttle paces the commits that depend on it.
 //
 // config, interface, message and types declare what a driver sees; ready collects the effects.
 

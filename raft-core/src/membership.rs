@@ -376,7 +376,7 @@ impl fmt::Display for ChangeError {
             ),
             Self::TooFewDataVoters => write!(
                 f,
-                "a witness needs {DATA_VOTERS_MIN} data voters; add a data voter or remove the \
+                "a witness needs {DATA_VOTERS_MIN} data voters; add a data voter or demote the \
                  witness first"
             ),
         }

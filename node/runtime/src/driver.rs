@@ -21,6 +21,7 @@ mod clock_entries;
 mod context;
 mod entry_cache;
 mod export;
+mod fault_tolerance;
 mod fetch;
 mod file_writer;
 mod formation;
@@ -413,12 +414,11 @@ impl Driver {
         self.access.advance(&mut self.cx, &self.formation, &self.status)?;
         self.removal_check.advance(&self.cx, &self.access)?;
         readmit_restarted_members(&mut self.cx);
-        self.witness.advance(&self.cx, &self.status)?;
         let members = self.cx.raft.configuration().members().count() as u64;
         if self.cx.ticks.is_multiple_of(1 + members / MEMBERS_PER_STATUS_TICK) {
             self.publish_status(None);
         }
-        Ok(())
+        self.witness.advance(&self.cx, &self.status)
     }
 
     /// Checks the state machine's identity and health, and replaces a lost database.

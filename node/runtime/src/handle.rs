@@ -37,6 +37,7 @@ pub use versions::{MemberVersion, Versions};
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
+use crate::cluster::fault_tolerance::{FaultTolerance, Situation};
 use crate::cluster::placement::Placement;
 use crate::cluster::problem::StateProblem;
 use crate::cluster::status::Status;
@@ -128,6 +129,7 @@ pub struct Node<S: StateMachine> {
     placement: watch::Receiver<Placement>,
     timeouts: watch::Receiver<Timeouts>,
     witness: watch::Receiver<Option<WitnessStatus>>,
+    situation: watch::Receiver<Option<Situation>>,
     stopped: watch::Receiver<Option<Stop>>,
     /// Notified when the known leader changes or the member stops. The status channel is not used
     /// for this purpose, because the order in which a `watch` channel wakes its waiters depends on
@@ -170,6 +172,7 @@ impl<S: StateMachine> Clone for Node<S> {
             placement: self.placement.clone(),
             timeouts: self.timeouts.clone(),
             witness: self.witness.clone(),
+            situation: self.situation.clone(),
             stopped: self.stopped.clone(),
             leader_changed: Arc::clone(&self.leader_changed),
             clock: Arc::clone(&self.clock),
@@ -333,6 +336,16 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn witness(&self) -> Option<WitnessStatus> {
         *self.witness.borrow()
+    }
+
+    /// Returns which losses of a member or a site the cluster would survive now, or `None` while
+    /// this member has no leader. A follower knows the progress from the leader's latest report, and
+    /// a silent failure shows only once the link has timed out.
+    #[must_use]
+    pub fn fault_tolerance(&self) -> Option<FaultTolerance> {
+        let (situation, links) =
+            (self.situation.borrow().clone()?, self.status.borrow().links.clone());
+        Some(situation.with_links(&links).fault_tolerance())
     }
 
     /// Fails on a witness.

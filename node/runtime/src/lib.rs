@@ -28,6 +28,7 @@ pub mod testing;
 use holm_state::mutation;
 
 pub use cluster::error::Error;
+pub use cluster::fault_tolerance::{FaultTolerance, Loss};
 pub use cluster::problem::StateProblem;
 pub use cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};
 pub use cluster::timeouts::{PeerTimeouts, Timeouts};

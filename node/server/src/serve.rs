@@ -369,7 +369,10 @@ pub fn check(config: ServeConfig, start: Start) -> Result<String, ServeError> {
     let verdict = report.other_program.map_or("can start".into(), |machine| {
         format!("runs {machine}, which only its own program can start or check")
     });
-    Ok(format!("member {node} of cluster {cluster} {verdict}: {file_summary}, and {log_summary}\n"))
+    let warnings = crate::terminal::format_warnings(&report.warnings);
+    Ok(format!(
+        "member {node} of cluster {cluster} {verdict}: {file_summary}, and {log_summary}\n{warnings}"
+    ))
 }
 
 /// Fails if the current user may not create files in `directory` or open an existing lock file for

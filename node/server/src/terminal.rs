@@ -118,6 +118,12 @@ fn hide_after(message: &str, marker: &str, length: impl Fn(&str) -> Option<usize
     hidden + rest
 }
 
+/// Formats one line for each warning.
+#[must_use]
+pub fn format_warnings(warnings: &[String]) -> String {
+    warnings.iter().map(|text| ["warning: ", &escape(text), "\n"].concat()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

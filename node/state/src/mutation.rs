@@ -188,6 +188,10 @@ holm_raft_core::mutations! {
     RetryPauseOverruns,
     /// The witness refuses requests with the wrong error.
     WitnessBlamesItsDisk,
+    /// The fault tolerance assumes that a lost member still relays.
+    LostWitnessStillRelays,
+    /// The fault tolerance assumes that every connected voter has every write.
+    LaggingVoterCountsAsCopy,
     /// A membership change is reported as committed without being made.
     ChangeReturnsEarly,
     /// A membership change ignores the expected configuration.

@@ -6,6 +6,7 @@ use crate::client::ClientRequest;
 use crate::progress::Spinner;
 use clap::Args;
 use holm_raft_core::Index;
+use holm_runtime::cluster::fault_tolerance::topology_warnings;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::{Start, Storage};
 use holm_runtime::storage::backup::{BackupFile, BackupHeader, BackupVerifier};
@@ -15,6 +16,7 @@ use holm_runtime::storage::recover::NodeIds;
 use holm_runtime::storage::restore;
 use holm_server::file::{Overrides, ServeConfig};
 use holm_server::setup::{parent_directory, persist};
+use holm_server::terminal::format_warnings;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -193,6 +195,8 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let restored = restore::restore_from(&file, &source_cluster, &members).await?;
     // The local clock is read through the first member's environment.
     warn_if_clock_unreliable(backup.index(), &members[0].1);
+    let mut topology = members[0].0.topology.clone();
+    topology.members.retain(|member| restored.members.contains(&member.id));
     let mut text = format!(
         "restored cluster {source_cluster} up to index {} to a new cluster {} of members {}.\n\
          Start them without --bootstrap. Members of the old cluster can't connect to them.\n",
@@ -207,5 +211,6 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
             "Not yet members; add them once the cluster is running: {excluded}.\n"
         ));
     }
+    text += &format_warnings(&topology_warnings(&topology));
     print(text.as_bytes())
 }

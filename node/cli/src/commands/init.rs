@@ -2,13 +2,12 @@
 
 use super::{Failure, print};
 use clap::{ArgGroup, Args};
-use holm_runtime::cluster::topology::{
-    FileError, Island, MEMBER_PORT, Member, Topology, with_port,
-};
+use holm_runtime::cluster::fault_tolerance::topology_warnings;
+use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Member, Topology, with_port};
 use holm_runtime::config::setup::is_loopback;
 use holm_server::file::{check_cluster_name, read};
 use holm_server::setup::{Setup, parent_directory};
-use holm_server::terminal::{escape, shell_path};
+use holm_server::terminal::{escape, format_warnings, shell_path};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -214,30 +213,17 @@ fn next_steps(setup: &Setup, dir: &Path, cluster: &str) -> String {
          channel. Then delete\nthe member's directory here.\n",
     );
     text + &describe_witness(setup.topology())
+        + &format_warnings(&topology_warnings(setup.topology()))
 }
 
-/// Names the witness, and each island whose loss leaves no quorum. Empty without a witness.
+/// Names the witness. Empty without a witness.
 fn describe_witness(topology: &Topology) -> String {
     let Some(Member { id, .. }) = topology.witness() else { return String::new() };
-    let mut text = format!(
+    format!(
         "\nMember {id} is the witness: it relays and votes, and never receives data. Its machine \
          must get\nonly topology.toml and node{id}/. Keep a copy of node{id}/member.key, to \
          rebuild a lost witness.\n"
-    );
-    let total = topology.members.len();
-    for Island { name } in &topology.islands {
-        let count = topology.members.iter().filter(|member| member.island == *name).count();
-        if count * 2 >= total {
-            let name = escape(name);
-            writeln!(
-                text,
-                "warning: `{name}` has {count} of the {total} voters, so the cluster does not \
-                 survive the loss of that site."
-            )
-            .expect("writing to a String can't fail");
-        }
-    }
-    text
+    )
 }
 
 /// Returns the command that starts a member, or a description if `config` can't be quoted. `flags`

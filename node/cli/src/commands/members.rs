@@ -1,7 +1,7 @@
 //! `holm members` and `holm transfer`: list and change the membership, and transfer leadership.
 
 use super::client::fetch_json;
-use super::status::{NOT_REDUNDANT, describe_witness};
+use super::status::{describe_witness, loss_warnings};
 use super::{ClientArgs, Failure, Output, parse_member_address, print_output};
 use crate::client::ClientRequest;
 use axum::http::Method;
@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use holm_runtime::cluster::members::{IncarnationNumber, Member, Members};
 use holm_runtime::cluster::topology::Topology;
 use holm_server::http::MemberList;
-use holm_server::terminal::align_columns;
+use holm_server::terminal::{align_columns, format_warnings};
 use holm_server::units::{TTL_MAX, parse_duration};
 use holm_transport::PublicKey;
 use serde_json::{Value, json};
@@ -382,7 +382,7 @@ impl MemberSettings {
 const COLUMNS: [&str; 7] = ["MEMBER", "ROLE", "INCARNATION", "ISLAND", "LAG", "REACHED", "ADDRESS"];
 
 /// Formats the table that `holm members list` prints.
-fn table(MemberList { members, witness }: &MemberList) -> String {
+fn table(MemberList { members, witness, fault_tolerance }: &MemberList) -> String {
     let row = |member: &Member| {
         // `trails` is the replication lag in log entries, `standing` the role (such as voter or
         // learner), and `reached` the route to the member.
@@ -409,9 +409,6 @@ fn table(MemberList { members, witness }: &MemberList) -> String {
     let mut text = format!("the membership was set at index {}\n{lines}\n", members.index);
     if let Some(witness) = witness {
         text += &format!("{}\n", describe_witness(witness));
-        if witness.redundant == Some(false) {
-            text += &format!("warning: {NOT_REDUNDANT}\n");
-        }
     }
-    text
+    text + &format_warnings(&loss_warnings(fault_tolerance.as_ref(), witness.as_ref()))
 }

@@ -11,7 +11,7 @@ mod text;
 
 use super::{ClientArgs, Failure, Output};
 use clap::Args;
-pub(super) use diagnosis::NOT_REDUNDANT;
+pub(super) use diagnosis::loss_warnings;
 use serde_json::{Value, json};
 use survey::{Reporter, StatusView, Survey};
 use text::Detail;

@@ -157,7 +157,8 @@ pub enum Change {
         node: u64,
     },
     /// Removes a member, which then stops with [`Stop::Removed`](crate::Stop::Removed). A leader
-    /// stops once its own removal is committed.
+    /// stops once its own removal is committed. If the member is down and only one data voter would
+    /// remain beside the witness, the witness becomes a learner in the same change.
     Remove {
         /// The member's id.
         node: u64,
@@ -302,7 +303,7 @@ pub enum Refusal {
     },
     /// A majority of the voters would store their log only in memory.
     MemoryMajority {
-        /// The number of in-memory voters after the change.
+        /// The number of in-memory voters after the change, including a witness.
         memory: usize,
         /// The number of voters after the change.
         voters: usize,

@@ -33,7 +33,7 @@
 //! ```
 
 mod member;
-mod reach;
+pub(crate) mod reach;
 mod sites;
 
 pub use member::Member;

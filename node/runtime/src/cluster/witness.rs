@@ -12,9 +12,9 @@ pub struct WitnessStatus {
     pub node: u64,
     /// Whether commits depend on the witness.
     pub state: WitnessState,
-    /// Whether a quorum of data voters holds every entry that the witness was sent. If not, recent
-    /// writes may exist at one site only, and the other site can't lead without that site. `None`
-    /// while the state is unknown.
+    /// Whether the witness is a voter on standby, and two sites hold every acknowledged write.
+    /// [`Node::fault_tolerance`](crate::Node::fault_tolerance) has the details. `None` while the
+    /// state is unknown.
     pub redundant: Option<bool>,
 }
 

@@ -9,9 +9,9 @@
 
 use super::context::Context;
 use crate::cluster::control::ControlMessage;
+use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::{MemberInfo, first_epoch, mark_witness};
 use crate::cluster::members::StorageKind;
-use crate::cluster::topology;
 use crate::config::Start;
 use crate::config::stop::Stop;
 use crate::storage::open::JOIN_HINT;
@@ -89,10 +89,8 @@ impl Formation {
         // An announcement is a member's id and storage kind. Only this member is missing from
         // `ready`.
         let announcement = |node| ready.get(&node).copied().unwrap_or(own_announcement);
-        let is_in_memory =
-            |member: &&topology::Member| announcement(NodeId(member.id)).1 == StorageKind::Memory;
-        let memory_voters = members.iter().filter(is_in_memory).count();
-        if memory_voters > members.len() / 2 && !cx.config.allow_memory_majority {
+        let layout = Layout::of_topology(&cx.config.topology, |id| announcement(NodeId(id)).1);
+        if layout.has_diskless_quorum() && !cx.config.allow_memory_majority {
             if cx.ticks < ready_since + 2 * READY_TICKS {
                 // Before refusing to form a cluster with an in-memory majority, keep announcing
                 // this member for a few more ticks. A peer needs all announcements to reach the
@@ -102,11 +100,12 @@ impl Formation {
                 }
                 return Ok(());
             }
+            let (diskless, voters) = layout.diskless_voters();
+            let witness = cx.config.topology.witness().map_or("", |_| " (counting the witness)");
             return Err(Stop::Refused(format!(
-                "{memory_voters} of {} voters keep nothing over a restart, so all data is lost if a \
-                 majority restarts; give one of them a data directory, or set \
-                 allow_memory_majority",
-                members.len()
+                "{diskless} of {voters} voters keep nothing over a restart{witness}, so all data is \
+                 lost if a majority restarts; give one of them a data directory, or set \
+                 allow_memory_majority"
             )));
         }
         // Only the data member with the lowest id writes the configuration. The epoch, a number

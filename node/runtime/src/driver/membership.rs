@@ -4,8 +4,10 @@
 //! append the new configuration, and responds once that configuration is committed.
 
 use super::context::Context;
+use super::fault_tolerance::is_connected;
 use super::rpc::{CallId, Rpc, RpcCaller, respond_to_call};
 use crate::cluster::control::{Call, CallNumber, RpcResponse};
+use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{
     Attempt, Change, LeaderRequest, LeaderResponse, Promotion, Refusal, Risk, StorageKind,
@@ -17,7 +19,7 @@ use holm_raft_core::{
     ChangeError, Configuration, EntryId, Event, Index, Leave, MemberId, MemberRole, NodeId,
     RequestNumber, Step, bug,
 };
-use holm_transport::{PeerStatus, Reachability};
+use holm_transport::Reachability;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
@@ -293,7 +295,8 @@ fn plan_change(
         // Another change came first. `now` is the index of the current configuration.
         return Err(Refusal::Moved { now: config_index.0 });
     }
-    let steps = change_steps(cx, change, current)?;
+    let mut steps = change_steps(cx, change, current)?;
+    steps.extend(witness_demotion(cx, change, current, &steps));
     let (next, plan) = match (change, &steps[..]) {
         (Change::Add { new, .. }, [Step::Joining(member)]) if new.member.is_witness() => {
             (current.add_witness(member.clone()), ChangePlan::AddWitness(member.clone()))
@@ -312,7 +315,7 @@ fn plan_change(
         check_quorum_reachable(cx, current, &next)?;
     }
     if !allow.contains(&Risk::MemoryMajority) {
-        check_memory_majority(current, &next)?;
+        check_memory_majority(cx, current, &next)?;
     }
     Ok(plan)
 }
@@ -379,6 +382,21 @@ fn change_steps(
         }
     };
     Ok(vec![step])
+}
+
+/// Demotes the witness together with a lost member that is one of two data voters, because neither
+/// change is possible alone. As a learner, the witness still relays for a rebuilt site.
+fn witness_demotion(
+    cx: &Context,
+    change: &Change,
+    current: &Configuration,
+    steps: &[Step],
+) -> Option<Step> {
+    let (Change::Remove { node } | Change::Demote { node }) = *change else { return None };
+    let witness = current.member(current.witness()?.node)?;
+    let is_lost = !is_connected(cx, &cx.transport.peers(), current.member(NodeId(node))?.id);
+    let is_needed = current.change(steps, Leave::Automatic) == Err(ChangeError::TooFewDataVoters);
+    (is_lost && is_needed).then(|| Step::Learner(witness.clone()))
 }
 
 /// Returns the connected peer that has the same node id as the member `configured` but another
@@ -454,52 +472,48 @@ fn check_topology(
     }
 }
 
-/// Refuses a change to the set of voters if the leader is not connected to a quorum of the new
-/// voters.
+/// Refuses a change after which the running members would have no connected quorum.
 fn check_quorum_reachable(
     cx: &Context,
     current: &Configuration,
     next: &Configuration,
 ) -> Result<(), Refusal> {
-    let voters = |configuration: &Configuration| -> Vec<MemberId> {
-        configuration.voters().map(|member| member.id).collect()
+    let (peers, running) = (cx.transport.peers(), cx.connected_nodes());
+    let check = |configuration: &Configuration| {
+        let (mut situation, mut down) =
+            (Layout::new(&cx.config.topology, configuration).planned(), Vec::new());
+        for (position, (member, _)) in configuration.members().enumerate() {
+            situation.health[position].is_up = is_connected(cx, &peers, member.id);
+            // A member that has lost its disk still relays.
+            if member.id.node != cx.me.node && !running.contains(&member.id.node) {
+                down.push(position);
+            }
+        }
+        situation.check_quorum(&down)
     };
-    let (before, after) = (voters(current), voters(next));
-    let peers = cx.transport.peers();
-    let is_reachable = |voter: &MemberId| {
-        let is_connected =
-            |peer: &PeerStatus| peer.member == Some(*voter) && peer.reached != Reachability::Not;
-        *voter == cx.me || peers.iter().any(is_connected)
-    };
-    let missing = after.iter().filter(|voter| !is_reachable(voter));
-    let missing: Vec<u64> = missing.map(|voter| voter.node.0).collect();
-    let (voters, reached) = (after.len(), after.len() - missing.len());
-    if before == after || reached > voters / 2 {
-        return Ok(());
+    let has_same_voters = current.voters().map(|it| it.id).eq(next.voters().map(|it| it.id));
+    match check(next) {
+        Err(missing) if !has_same_voters || check(current).is_ok() => {
+            let voters = next.voters().count();
+            Err(Refusal::NoQuorum { reached: voters - missing.len(), voters, missing })
+        }
+        _ => Ok(()),
     }
-    Err(Refusal::NoQuorum { reached, voters, missing })
 }
 
-/// Refuses a change that adds in-memory voters if they would then form a majority of the voters.
-fn check_memory_majority(current: &Configuration, next: &Configuration) -> Result<(), Refusal> {
-    let (before, _) = count_memory_voters(current);
-    let (memory, voters) = count_memory_voters(next);
-    if memory <= voters / 2 || memory <= before {
-        return Ok(());
+/// Refuses a change that adds a witness or an in-memory voter, if a write could then commit without
+/// reaching a disk.
+fn check_memory_majority(
+    cx: &Context,
+    current: &Configuration,
+    next: &Configuration,
+) -> Result<(), Refusal> {
+    let [before, after] = [current, next].map(|it| Layout::new(&cx.config.topology, it).settled());
+    let (memory, voters) = after.diskless_voters();
+    if after.has_diskless_quorum() && memory > before.diskless_voters().0 {
+        return Err(Refusal::MemoryMajority { memory, voters });
     }
-    Err(Refusal::MemoryMajority { memory, voters })
-}
-
-/// Returns the number of in-memory voters and the total number of voters. Learners that will be
-/// promoted automatically count as voters.
-fn count_memory_voters(configuration: &Configuration) -> (usize, usize) {
-    let counts_as_voter = |role: MemberRole| role.is_new_voter() || role == MemberRole::Joining;
-    let voters = configuration.members().filter(|(_, role)| counts_as_voter(*role));
-    let infos: Vec<_> = voters.map(|(member, _)| MemberInfo::decode(&member.info)).collect();
-    let is_in_memory = |info: &&Result<MemberInfo, _>| {
-        info.as_ref().is_ok_and(|info| info.storage == StorageKind::Memory)
-    };
-    (infos.iter().filter(is_in_memory).count(), infos.len())
+    Ok(())
 }
 
 /// Returns the configuration step that replaces the member `old` with `new`, the same node on new

@@ -15,6 +15,7 @@ use super::rollbacks::RollbackDetector;
 use super::snapshots::SnapshotManager;
 use super::status::StatusPublisher;
 use super::witness::{WitnessMonitor, check_kind};
+use crate::cluster::fault_tolerance::Situation;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::placement::Placement;
@@ -65,6 +66,7 @@ pub(crate) struct DriverHandle {
     pub(crate) placement: watch::Receiver<Placement>,
     pub(crate) timeouts: watch::Receiver<Timeouts>,
     pub(crate) witness: watch::Receiver<Option<WitnessStatus>>,
+    pub(crate) situation: watch::Receiver<Option<Situation>>,
     pub(crate) leader_changed: Arc<Notify>,
     pub(crate) system: Arc<system::SharedState>,
     pub(crate) unknown_peers: mpsc::Receiver<NonMemberRequest>,
@@ -177,6 +179,7 @@ pub(super) async fn open(
         placement,
         timeouts,
         witness,
+        situation: publisher.monitor.situation.subscribe(),
         leader_changed,
         system: Arc::clone(&system),
         unknown_peers,

@@ -5,6 +5,7 @@
 //! that reaches any one member can see the whole cluster.
 
 use super::context::Context;
+use super::fault_tolerance::SituationMonitor;
 use super::health_log::HealthLog;
 use super::overview_schedule::{OverviewSchedule, SLOT_TICKS};
 use super::rollbacks::RollbackDetector;
@@ -75,6 +76,7 @@ pub(super) struct StatusPublisher {
     /// Wakes the callers that wait for a leader.
     leader_changed: Arc<Notify>,
     health_log: HealthLog,
+    pub(super) monitor: SituationMonitor,
     /// The last reported configuration, and the decoded info of its members.
     decoded: (raft::Configuration, Vec<MemberInfo>),
 }
@@ -99,8 +101,17 @@ impl StatusPublisher {
         placement: watch::Sender<Placement>,
         leader_changed: Arc<Notify>,
     ) -> Self {
-        let (overview, overview_schedule, health_log, decoded) = Default::default();
-        Self { overview, overview_schedule, placement, status, leader_changed, health_log, decoded }
+        let (overview, overview_schedule, health_log, monitor, decoded) = Default::default();
+        Self {
+            overview,
+            overview_schedule,
+            placement,
+            status,
+            leader_changed,
+            health_log,
+            monitor,
+            decoded,
+        }
     }
 
     /// Returns the status channel and the notification of leader changes, which can report a stop
@@ -153,7 +164,9 @@ impl StatusPublisher {
             cx.metrics.record_leader_change();
         }
         let view = self.peer_view(cx, &raft_status);
-        self.decode_members(cx.raft.configuration());
+        self.decode_members(cx);
+        let overview = view.overview.as_ref().filter(|_| stop.is_none());
+        self.monitor.publish(cx, rollbacks, &view.peers, overview);
         cx.metrics.record_dropped(raft_status.dropped);
         let status = Status {
             cluster: cx.config.cluster.clone(),
@@ -206,8 +219,10 @@ impl StatusPublisher {
         }
     }
 
-    fn decode_members(&mut self, configuration: &raft::Configuration) {
+    fn decode_members(&mut self, cx: &Context) {
+        let configuration = cx.raft.configuration();
         if self.decoded.0 != *configuration {
+            self.monitor.on_new_configuration(cx);
             let infos = configuration.members().map(|(member, _)| MemberInfo::decode(&member.info));
             self.decoded = (configuration.clone(), infos.map(Result::unwrap_or_default).collect());
         }
@@ -224,7 +239,7 @@ impl StatusPublisher {
         // `u64::MAX` selects the newest configuration, committed or not.
         let (index, current) = cx.raft.configuration_at(Index(u64::MAX));
         let view = self.peer_view(cx, &raft_status);
-        self.decode_members(current);
+        self.decode_members(cx);
         let member = |((member, role), info): (&(raft::Member, MemberRole), MemberInfo)| {
             let MemberId { node, incarnation } = member.id;
             // `trails` is the member's lag in entries. `reached` describes the connection to the

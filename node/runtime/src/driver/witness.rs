@@ -9,6 +9,7 @@ mod tests;
 
 use super::context::Context;
 use super::status::StatusPublisher;
+use crate::cluster::fault_tolerance::Situation;
 use crate::cluster::witness::{WitnessState, WitnessStatus};
 use crate::config::Config;
 use crate::config::stop::Stop;
@@ -70,7 +71,9 @@ impl WitnessMonitor {
         let status = current_status(cx, publisher);
         self.status.send_replace(status);
         let node = cx.config.node;
-        match status.and_then(|status| status.redundant) {
+        // The log already has the warnings about a configuration that can't be redundant.
+        let own = cx.raft.witness_status().map(|status| status.is_redundant);
+        match own.or(status.and_then(|status| status.redundant)) {
             Some(false) if cx.raft.leader() == Some(cx.me) => {
                 self.exposed_ticks += 1;
                 if self.exposed_ticks == WARNING_TICKS {
@@ -105,7 +108,10 @@ fn current_status(cx: &Context, publisher: &StatusPublisher) -> Option<WitnessSt
         Some(_) => WitnessState::Standby,
         None => WitnessState::Unknown,
     };
-    Some(WitnessStatus { node, state, redundant: flags.map(|flags| flags.is_redundant) })
+    let situation = publisher.monitor.situation.borrow();
+    let redundant =
+        flags.map(|it| it.is_redundant && situation.iter().any(Situation::is_redundant));
+    Some(WitnessStatus { node, state, redundant })
 }
 
 /// On a witness, fails if a message carries data, before the data can reach the disk.

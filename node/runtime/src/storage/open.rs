@@ -6,7 +6,9 @@ mod repair;
 
 use super::alarm::Alarm;
 use crate::StateMachine;
+use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::epoch_of;
+use crate::cluster::members::StorageKind;
 use crate::config::environment::Environment;
 use crate::config::{Config, Start, Storage, VerifyLog};
 use crate::state::applier::AnyReplica;
@@ -321,6 +323,8 @@ pub struct StorageReport {
     pub corrupt_snapshots: Vec<String>,
     /// Describes the storage's state machine if that is another program's, and was not checked.
     pub other_program: Option<String>,
+    /// The losses that the cluster would not survive even with all members up.
+    pub warnings: Vec<String>,
 }
 
 /// Reads and verifies the log and the snapshots in the same way as startup does, and restores
@@ -381,5 +385,13 @@ pub fn check_storage<S: StateMachine>(
     }
     let last = Some(durable_state(&storage)?.last).filter(|last| last.0 > 0);
     let corrupt_snapshots = storage.snapshots.corrupt_files().to_vec();
-    Ok(StorageReport { last, corrupt_snapshots, other_program })
+    let layout = if configuration.is_empty() {
+        let is_in_memory = |id| id == config.node && config.storage == Storage::Memory;
+        let storage = |id| if is_in_memory(id) { StorageKind::Memory } else { StorageKind::Disk };
+        Layout::of_topology(&config.topology, storage)
+    } else {
+        Layout::new(&config.topology, configuration).settled()
+    };
+    let warnings = layout.planned().warnings();
+    Ok(StorageReport { last, corrupt_snapshots, other_program, warnings })
 }

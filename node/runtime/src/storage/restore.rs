@@ -5,7 +5,9 @@
 //! they have the same ids. The log continues at a much higher index and term, so that no revision
 //! or fencing token is ever repeated.
 
+use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
+use crate::cluster::members::StorageKind;
 use crate::cluster::topology::Member;
 use crate::config::Config;
 use crate::config::environment::Environment;
@@ -217,6 +219,14 @@ fn check_members(members: &[(Config, Environment)]) -> Result<&Config, RestoreEr
         return invalid(
             "a witness needs two members that store the data; name more members".into(),
         );
+    }
+    let mut restored = first.topology.clone();
+    restored.members.retain(|member| ids.contains(&member.id));
+    if Layout::of_topology(&restored, |_| StorageKind::Disk).planned().check_quorum(&[]).is_err() {
+        let problem = "no quorum of these members can reach each other";
+        return invalid(format!(
+            "{problem}; also name the member that relays for them (a witness gets no data)"
+        ));
     }
     Ok(first)
 }

@@ -10,7 +10,7 @@ use holm_runtime::config::metrics::{Distribution, Metrics};
 use holm_runtime::courier::Summary;
 use holm_runtime::handle::{Node, NodeInternals};
 use holm_runtime::store::StoreUsage;
-use holm_runtime::{StateMachine, StateProblem, WitnessState, WitnessStatus};
+use holm_runtime::{Loss, StateMachine, StateProblem, WitnessState, WitnessStatus};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -95,7 +95,7 @@ impl HttpMetrics {
     /// Renders all metrics of a member in the Prometheus text format.
     pub(super) fn render(
         &self,
-        (status, timeouts, witness): (&Status, &Timeouts, Option<&WitnessStatus>),
+        (status, timeouts, witness, losses): (&Status, &Timeouts, Option<&WitnessStatus>, &[Loss]),
         node_metrics: &Metrics,
         proposal_latency: &Distribution,
         rejections: &BTreeMap<&'static str, u64>,
@@ -106,6 +106,7 @@ impl HttpMetrics {
         write_gauges(&mut text, status);
         write_timeouts(&mut text, timeouts);
         write_witness(&mut text, status, witness);
+        write_losses(&mut text, losses);
         write_counters(&mut text, status, node_metrics);
         write_corruptions(&mut text, corruptions);
         write_histograms(&mut text, node_metrics, proposal_latency);
@@ -253,11 +254,27 @@ fn write_witness(text: &mut PrometheusWriter, status: &Status, witness: Option<&
     if let Some(state) = state.filter(|state| *state != WitnessState::Unknown) {
         text.sample(&[], u8::from(state == WitnessState::Active));
     }
-    let help = "1 if a quorum of data voters has all writes; 0 if some exist at one site only.";
+    let help = "1 if the witness is a voter on standby, and two sites have all writes.";
     text.family("holm_witness_redundant", "gauge", help);
     if let Some(is_redundant) = witness.and_then(|witness| witness.redundant) {
         text.sample(&[], u8::from(is_redundant));
     }
+}
+
+/// Appends the consequences of losing each site and member. Without a leader, there are no samples.
+fn write_losses(text: &mut PrometheusWriter, losses: &[Loss]) {
+    let mut gauge = |name, help, holds: fn(&Loss) -> bool| {
+        text.family(name, "gauge", help);
+        for loss in losses {
+            let node = loss.members[0].to_string();
+            let label = loss.site.as_deref().map_or(("node", &*node), |site| ("site", site));
+            text.sample(&[label], u8::from(holds(loss)));
+        }
+    };
+    let help = "1 if a connected quorum would remain after the loss of this site or member.";
+    gauge("holm_loss_keeps_quorum", help, |loss| loss.keeps_quorum);
+    let help = "1 if all writes would remain on a disk after the loss of this site or member.";
+    gauge("holm_loss_keeps_writes", help, |loss| loss.keeps_writes);
 }
 
 fn write_state(text: &mut PrometheusWriter, state: &StateHealth) {

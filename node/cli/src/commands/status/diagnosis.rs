@@ -5,20 +5,19 @@
 
 use super::survey::{Reporter, Survey, authority};
 use bytesize::ByteSize;
+use holm_runtime::cluster::fault_tolerance::ONE_SITE_ONLY;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::route::Route;
 use holm_runtime::cluster::status::{
     DiskState, MemberStatus, Outdated, Role, SAME_PROGRAM_HINT, Status,
 };
 use holm_runtime::store::StoreUsage;
-use holm_runtime::{WitnessState, WitnessStatus};
+use holm_runtime::{FaultTolerance, WitnessState, WitnessStatus};
 use holm_server::http::VALUE_BYTES_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of entries by which a member that makes progress may be behind the leader.
 const LAG_ENTRIES_MAX: u64 = 10_000;
-/// The warning while the cluster is not redundant.
-pub(in crate::commands) const NOT_REDUNDANT: &str = "recent writes exist at one site only";
 /// The reason under which a member counts the connections of a peer's second process.
 const RUNS_TWICE: &str = "runs_twice";
 
@@ -73,6 +72,18 @@ pub(super) fn is_unsettled(survey: &Survey) -> bool {
         || (cluster.statuses.values().any(has_seen_clone) && cluster.find_clone().is_none())
 }
 
+/// Returns a member's warnings about losses. An older version reports only the witness's state.
+pub(in crate::commands) fn loss_warnings(
+    tolerance: Option<&FaultTolerance>,
+    witness: Option<&WitnessStatus>,
+) -> Vec<String> {
+    match (tolerance, witness.and_then(|witness| witness.redundant)) {
+        (Some(tolerance), _) => tolerance.warnings.clone(),
+        (None, Some(false)) => vec![ONE_SITE_ONLY.into()],
+        (None, _) => Vec::new(),
+    }
+}
+
 /// Returns a problem for each endpoint that did not return a status.
 pub(super) fn find_endpoint_errors(survey: &Survey) -> Vec<Problem> {
     let hint = "check the endpoint, and that its member is running";
@@ -102,7 +113,7 @@ impl<'a> Cluster<'a> {
         let outage = self.find_outage();
         let is_unavailable = outage.is_some();
         let mut problems = Vec::from_iter(outage);
-        problems.extend(self.find_witness_problems());
+        problems.extend(self.find_fatal_losses());
         let members = self.latest.members.iter();
         problems.extend(members.filter_map(|member| self.find_absence(member)));
         for status in self.statuses.values() {
@@ -184,7 +195,9 @@ impl<'a> Cluster<'a> {
                  one, see `holm members add --help`",
             ));
         }
-        if let Err((up, voters)) = self.check_quorum(|id| self.is_up(id)) {
+        // A member that has lost its disk responds, but has no vote.
+        let is_empty = |id| self.statuses.get(&id).is_some_and(|it| it.role() == Role::Waiting);
+        if let Err((up, voters)) = self.check_quorum(|id| self.is_up(id) && !is_empty(id)) {
             return Some(Severity::Persistent.problem(
                 format!("only {up} of {voters} voters can be reached, which is no quorum"),
                 "start the other members; if they are running, check the network, and ask them \
@@ -226,22 +239,24 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Reports an active witness, and writes that a quorum of the data voters does not have yet.
-    fn find_witness_problems(&self) -> Vec<Problem> {
-        let Some(witness) = self.witness() else { return Vec::new() };
-        let is_exposed = witness.redundant == Some(false);
-        if witness.state != WitnessState::Active && !is_exposed {
-            return Vec::new();
-        }
+    /// Warns about the losses that the cluster would not survive. A cluster with a witness is
+    /// healthy only if either site may fail.
+    fn find_fatal_losses(&self) -> Vec<Problem> {
+        let warnings = loss_warnings(self.survey.fault_tolerance.as_ref(), self.witness());
         let all_up = self.latest.members.iter().all(|member| self.is_up(member.node));
         let severity = if all_up { Severity::Transient } else { Severity::Persistent };
-        let mut problems = vec![severity.problem(
-            "too few data voters are up to date, so the cluster depends on the witness",
-            "start the data voters that are down, and wait until they have caught up",
-        )];
-        let hint = "keep that site running: if it fails too, the cluster stops until it returns";
-        problems.extend(is_exposed.then(|| Severity::Warning.problem(NOT_REDUNDANT, hint)));
-        problems
+        let problem = self.witness().and_then(|witness| match witness.state {
+            WitnessState::Active => Some(severity.problem(
+                "too few data voters are up to date, so the cluster depends on the witness",
+                "start the data voters that are down, and wait until they have caught up",
+            )),
+            _ if warnings.is_empty() => None,
+            _ => Some(severity.problem("not every site may fail", "see the warnings")),
+        });
+        problem
+            .into_iter()
+            .chain(warnings.iter().map(|it| Severity::Warning.reported(it)))
+            .collect()
     }
 
     /// Reports a member that its peers ignore, or that did not respond.

@@ -7,12 +7,12 @@ use crate::client::{ClientRequest, Endpoint};
 use crate::commands::client::{check_status, fetch_json};
 use crate::commands::{ClientArgs, Failure};
 use futures_util::future::join_all;
-use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::handle::{MemberVersion, Versions};
 use holm_runtime::store::StoreUsage;
+use holm_runtime::{FaultTolerance, WitnessStatus};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -42,6 +42,8 @@ pub(super) struct Survey {
     pub(super) timeouts: Option<Timeouts>,
     /// The state of the witness according to each endpoint and the collector, by member id.
     pub(super) witness_reports: BTreeMap<u64, WitnessStatus>,
+    /// The collector's view. Neither a member without a leader nor an older version has one.
+    pub(super) fault_tolerance: Option<FaultTolerance>,
     /// The timeouts in effect on each endpoint that reports them, by member id.
     pub(super) endpoint_timeouts: BTreeMap<u64, Timeouts>,
     /// The members' builds. Neither a witness nor an older version reports them.
@@ -79,6 +81,7 @@ struct ClusterStatus {
     versions: Option<Versions>,
     timeouts: Option<Timeouts>,
     store: Option<StoreUsage>,
+    fault_tolerance: Option<FaultTolerance>,
     witness: Option<WitnessStatus>,
 }
 
@@ -167,6 +170,7 @@ impl Survey {
         self.members = cluster.members.into_iter().map(view).collect();
         (self.collector, self.store) = (Some(cluster.asked), cluster.store);
         (self.timeouts, self.versions) = (cluster.timeouts, cluster.versions);
+        self.fault_tolerance = cluster.fault_tolerance;
         self.witness_reports.extend(cluster.witness.map(|witness| (cluster.asked, witness)));
     }
 

@@ -412,6 +412,23 @@ fn active_witness_degrades_and_warns() {
 }
 
 #[test]
+fn fatal_loss_degrades_only_cluster_with_witness() {
+    let report = json!({ "losses": [], "warnings": ["a site is too large; balance the sites"] });
+    let survey =
+        Survey { fault_tolerance: serde_json::from_value(report).ok(), ..Survey::healthy() };
+    survey.assert("healthy", &[]);
+    assert!(survey.summary().contains("warning: a site is too large"));
+    survey.witness("standby", Some(true)).assert("degraded", &["not every site may fail"]);
+}
+
+#[test]
+fn emptied_member_is_no_part_of_quorum() {
+    let empty = |it: &mut Status| (it.role, it.leader, it.formed) = ("waiting".into(), None, false);
+    let survey = Survey::healthy().killed(2).with(1, lose_leader).with(3, empty);
+    survey.assert("unavailable", &["only 1 of 3 voters", "member 2 is unreach", "member 3"]);
+}
+
+#[test]
 fn witness_ahead_explains_missing_leader() {
     let survey = |last| {
         let survey = Survey::healthy().witness("unknown", None).killed(2).with(1, lose_leader);

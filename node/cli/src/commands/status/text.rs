@@ -8,7 +8,7 @@ use super::survey::Survey;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::status::Role;
 use holm_runtime::handle::Versions;
-use holm_runtime::{WitnessState, WitnessStatus};
+use holm_runtime::{Loss, WitnessState, WitnessStatus};
 use holm_server::terminal::{align_columns, escape};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,6 +55,7 @@ pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
         if let Some((id, timeouts)) = survey.collector.zip(survey.timeouts.as_ref()) {
             text.push_str(&format_timeouts(id, timeouts));
         }
+        survey.fault_tolerance.iter().for_each(|it| append_losses(&mut text, &it.losses));
         if let Some(store) = &survey.store {
             append_wrapped(&mut text, &describe_store(store));
         }
@@ -117,6 +118,14 @@ fn row(cluster: &Cluster<'_>, id: u64) -> Vec<String> {
 }
 
 /// Appends the version of the state, and one line for each build that members run.
+fn append_losses(text: &mut String, losses: &[Loss]) {
+    let cell = |is_kept| if is_kept { "kept" } else { "lost" }.to_owned();
+    let row = |it: &Loss| vec![it.to_string(), cell(it.keeps_quorum), cell(it.keeps_writes)];
+    let mut rows = vec![["AFTER LOSING", "QUORUM", "WRITES"].map(str::to_owned).to_vec()];
+    rows.extend(losses.iter().map(row));
+    append_table(text, &rows);
+}
+
 fn append_versions(text: &mut String, versions: &Versions) {
     append_line(text, &format!("\nthe state has version {}", versions.state_version));
     let mut builds = BTreeMap::<_, Vec<u64>>::new();

@@ -6,13 +6,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// The graph of the links that a topology allows. Members are identified by their position in the
 /// topology's member list.
-pub(super) struct LinkGraph<'a> {
+pub(crate) struct LinkGraph<'a> {
     topology: &'a Topology,
     /// The ordered island pairs `(from, to)` for which dialing is forbidden.
     forbidden: BTreeSet<(&'a str, &'a str)>,
     /// For each member, the members that it can dial or be dialed by. One connection carries
     /// traffic in both directions.
-    neighbors: Vec<Vec<usize>>,
+    pub(crate) neighbors: Vec<Vec<usize>>,
 }
 
 /// The members through which a path may lead.
@@ -28,7 +28,7 @@ impl<'a> LinkGraph<'a> {
     /// Builds the graph of possible links for a topology. Two members are neighbors if either may
     /// dial the other. `topology.links` holds the dialing rules between islands (networks of
     /// members).
-    pub(super) fn new(topology: &'a Topology) -> Self {
+    pub(crate) fn new(topology: &'a Topology) -> Self {
         let forbidden = topology.links.iter().filter(|link| !link.dial);
         let forbidden = forbidden.map(|link| (link.from.as_str(), link.to.as_str())).collect();
         let mut graph = Self { topology, forbidden, neighbors: Vec::new() };
@@ -58,23 +58,12 @@ impl<'a> LinkGraph<'a> {
         Ok(())
     }
 
-    /// Returns all members that `from` can reach, including itself, by breadth-first search.
+    /// Returns all members that `from` can reach, including itself.
     fn reachable_from(&self, from: usize, via: Via) -> BTreeSet<usize> {
-        let mut reachable = BTreeSet::from([from]);
-        let mut queue = VecDeque::from([from]);
-        while let Some(position) = queue.pop_front() {
-            let can_forward = match via {
-                Via::Relays => self.topology.members[position].relay,
-                Via::AnyMember => true,
-            };
-            // The first member sends its own traffic, so it need not be a relay.
-            if position == from || can_forward {
-                queue.extend(
-                    self.neighbors[position].iter().copied().filter(|to| reachable.insert(*to)),
-                );
-            }
-        }
-        reachable
+        reachable(&self.neighbors, from, |position| match via {
+            Via::Relays => self.topology.members[position].relay,
+            Via::AnyMember => true,
+        })
     }
 
     /// Returns an error for the smallest island (a network of members) that has no link to any
@@ -171,4 +160,21 @@ impl<'a> LinkGraph<'a> {
     fn link_allows(&self, from: &Member, to: &Member) -> bool {
         !self.forbidden.contains(&(from.island.as_str(), to.island.as_str()))
     }
+}
+
+/// Returns the members that `from` can reach, including itself, by breadth-first search.
+pub(crate) fn reachable(
+    neighbors: &[Vec<usize>],
+    from: usize,
+    can_forward: impl Fn(usize) -> bool,
+) -> BTreeSet<usize> {
+    let mut reachable = BTreeSet::from([from]);
+    let mut queue = VecDeque::from([from]);
+    while let Some(position) = queue.pop_front().filter(|_| reachable.len() < neighbors.len()) {
+        // The first member sends its own traffic, so it need not be a relay.
+        if position == from || can_forward(position) {
+            queue.extend(neighbors[position].iter().copied().filter(|to| reachable.insert(*to)));
+        }
+    }
+    reachable
 }

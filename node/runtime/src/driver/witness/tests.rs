@@ -118,6 +118,34 @@ async fn either_site_can_fail_and_witness_stores_no_data() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lost_site_is_removed_and_witness_keeps_relaying() {
+    let mut sites = two_sites();
+    let [north, south, _witness] = open_all(&mut sites).await;
+    until_state(&north, WitnessState::Standby, true).await;
+    let remove = async |node| north.change_members(Change::Remove { node }, None).await;
+    assert!(refusal(remove(2).await).to_string().ends_with("demote the witness first"));
+    south.shutdown().await;
+    write(&north, 1).await;
+    wait_for_status(&north, |status| !is_connected(status, 2)).await;
+    remove(2).await.unwrap();
+    until_state(&north, WitnessState::Standby, false).await;
+    let roles = north.members().await.unwrap().members.into_iter().map(|it| (it.node, it.standing));
+    assert!(roles.eq([(1, MemberRole::Voter), (WITNESS, MemberRole::Learner)]));
+    remove(WITNESS).await.unwrap();
+    write(&north, 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_without_the_only_relay_is_refused() {
+    let (mut sites, new) = (two_sites(), two_sites());
+    let [north, ..] = open_all(&mut sites).await;
+    let backup = north.backup(ReadOptions::default()).await.unwrap();
+    let members = [1, 2].map(|id| (new.config(id), new.env(id)));
+    let error = restore(&backup, &members[0].0.cluster, &members).await.unwrap_err();
+    assert!(error.to_string().starts_with("no quorum of these members can reach"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn wiped_witness_gets_snapshot_without_data() {
     let mut sites = two_sites();
     let [north, south, witness] = open_all(&mut sites).await;

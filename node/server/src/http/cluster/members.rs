@@ -11,7 +11,6 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use holm_raft_core::Index;
 use holm_runtime::StateMachine;
-use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::members::{
     Change, ChangeOptions, IncarnationNumber, Members, MembershipError, NewMember, Promotion,
     Refusal, StorageKind,
@@ -20,6 +19,7 @@ use holm_runtime::cluster::topology::Member;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
 use holm_runtime::session::TicketError;
+use holm_runtime::{FaultTolerance, WitnessStatus};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -33,6 +33,8 @@ pub struct MemberList {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub witness: Option<WitnessStatus>,
+    #[doc(hidden)]
+    pub fault_tolerance: Option<FaultTolerance>,
 }
 
 /// The JSON body of a membership change.
@@ -93,7 +95,8 @@ pub(crate) async fn list<S: StateMachine>(
     let options = query.read_options()?;
     let members =
         app.node.members_with(options).await.map_err(|error| Problem::from_read_error(&error))?;
-    Ok(json_response(StatusCode::OK, &MemberList { members, witness: app.node.witness() }))
+    let (witness, fault_tolerance) = (app.node.witness(), app.node.fault_tolerance());
+    Ok(json_response(StatusCode::OK, &MemberList { members, witness, fault_tolerance }))
 }
 
 /// Handles `POST /v1/members`: applies one membership change. With an idempotency key, a retry

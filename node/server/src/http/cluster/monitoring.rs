@@ -14,7 +14,6 @@ use axum::extract::{RawQuery, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use holm_runtime::WitnessStatus;
 use holm_runtime::cluster::status;
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::timeouts::Timeouts;
@@ -22,6 +21,7 @@ use holm_runtime::courier::Summary;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
 use holm_runtime::handle::{Node, NodeInternals};
 use holm_runtime::store::StoreUsage;
+use holm_runtime::{FaultTolerance, WitnessStatus};
 use holm_runtime::{StateMachine, StateProblem};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,10 +66,11 @@ struct StatusJson {
     timeouts: Timeouts,
     #[serde(skip_serializing_if = "Option::is_none")]
     witness: Option<WitnessStatus>,
+    fault_tolerance: Option<FaultTolerance>,
 }
 
 /// Handles `GET /v1/status`: returns this member's status, the size of its store, the timeouts
-/// in effect, and the state of the witness.
+/// in effect, the state of the witness, and the fault tolerance.
 pub(crate) async fn status<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
@@ -78,7 +79,8 @@ pub(crate) async fn status<S: StateMachine>(
     let store = app.store_usage().filter(|_| !app.node.is_witness());
     let (build, state) = (app.node.system().build(), StateHealth::of(&app.node));
     let (timeouts, witness) = (app.node.timeouts(), app.node.witness());
-    let body = StatusJson { status: app.node.status_now(), build, state, store, timeouts, witness };
+    let (status, fault_tolerance) = (app.node.status_now(), app.node.fault_tolerance());
+    let body = StatusJson { status, build, state, store, timeouts, witness, fault_tolerance };
     Ok(json_response(StatusCode::OK, &body))
 }
 
@@ -109,6 +111,7 @@ pub(crate) async fn cluster<S: StateMachine>(
         body["witness"] = json!(witness);
     }
     body["timeouts"] = json!(timeouts);
+    body["fault_tolerance"] = json!(app.node.fault_tolerance());
     Ok(json_response(StatusCode::OK, &body))
 }
 
@@ -251,8 +254,9 @@ impl<S: StateMachine> Context<S> {
 
     pub(in crate::http) fn render_metrics(&self, couriers: &[Summary]) -> String {
         let node = &self.node;
+        let losses = node.fault_tolerance().unwrap_or_default().losses;
         self.metrics.render(
-            (&node.status_now(), &node.timeouts(), node.witness().as_ref()),
+            (&node.status_now(), &node.timeouts(), node.witness().as_ref(), &losses),
             &node.metrics(),
             &node.proposal_latencies(),
             &self.gate.rejections(),

@@ -228,8 +228,9 @@ fn render_sample() -> String {
     (timeouts.base_election_timeout_ms, timeouts.election_timeout_ms) = (150, 2_400);
     let witness = json!({ "node": 3, "state": "active", "redundant": false });
     let witness = serde_json::from_value(witness).expect("a status");
+    let loss = json!({ "site": "a", "members": [1], "keeps_quorum": false, "keeps_writes": true });
     metrics.render(
-        (&status(), &timeouts, Some(&witness)),
+        (&status(), &timeouts, Some(&witness), &[serde_json::from_value(loss).expect("a loss")]),
         &node_metrics,
         &node_metrics.turns,
         &refused,
@@ -408,6 +409,8 @@ fn indexes_are_gauges_with_legacy_names() {
         "holm_witness 3",
         "holm_witness_active 1",
         "holm_witness_redundant 0",
+        "holm_loss_keeps_quorum{site=\"a\"} 0",
+        "holm_loss_keeps_writes{site=\"a\"} 1",
         "holm_election_timeout_seconds 2.4",
         "holm_trails_entries{node=\"2\"} 5",
         "# TYPE holm_commit_index gauge",

@@ -45,6 +45,7 @@ export function showCluster() {
 
   const problems = [
     ...showWitness(members),
+    ...showFaultTolerance(),
     ...findProblems(state.memberId, members, links),
     ...showStore(),
   ];
@@ -70,9 +71,28 @@ function showWitness(members) {
   byId("witness").textContent =
     `Member ${witness.node} is the witness: it relays and votes, and holds no data.` +
     (isOnWitness() ? " To see the data or change the cluster, open another member's page." : "");
-  if (witness.redundant === false)
-    return ["Recent writes exist at one site only. If that site fails too, the cluster stops."];
   return witness.state === "active" ? ["The witness is active: too few data voters respond."] : [];
+}
+
+/** @param {string} text */
+const toSentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+
+/** Shows the losses that the cluster would not survive. With a witness, they are problems. */
+function showFaultTolerance() {
+  byId("fault-tolerance").hidden = !state.faultTolerance;
+  if (!state.faultTolerance) return [];
+  const { losses, warnings } = state.faultTolerance;
+  const fatal = losses.filter((loss) => !loss.keeps_quorum);
+  const names = fatal.map(({ site, members }) => (site ? `site ${site}` : `member ${members}`));
+  const kinds = losses.some((loss) => loss.site) ? "member or site" : "member";
+  const summary = names.length
+    ? `No quorum would remain after the loss of: ${names.join(", ")}.`
+    : `A quorum would remain after the loss of any one ${kinds}.`;
+  const sentences = warnings.map(toSentence);
+  byId("fault-tolerance").textContent = escape(
+    [summary, ...(state.witness ? [] : sentences)].join(" "),
+  );
+  return state.witness ? sentences : [];
 }
 
 /** Shows the version of the state, and the members that hold an upgrade back. */
@@ -80,7 +100,7 @@ function showVersions() {
   byId("versions").hidden = !state.versions;
   if (!state.versions) return;
   const reasons = state.versions.members.flatMap((member) => member.holds_back ?? []);
-  const sentences = reasons.map((text) => ` ${text.charAt(0).toUpperCase()}${text.slice(1)}.`);
+  const sentences = reasons.map((text) => ` ${toSentence(text)}`);
   byId("versions").textContent =
     `The state has version ${state.versions.state_version}.${escape(sentences.join(""))}`;
 }

@@ -55,6 +55,7 @@ async function updateCluster() {
       store: cluster.store ?? null,
       timeouts: cluster.timeouts ?? null,
       witness: cluster.witness ?? null,
+      faultTolerance: cluster.fault_tolerance ?? null,
       isStale: false,
     });
     showCluster();

@@ -21,6 +21,10 @@
  */
 /** @typedef {{ node: Id, state: string, redundant: boolean | null }} Witness */
 /**
+ * @typedef {{ warnings: string[], losses: { site: string | null, members: Id[],
+ *   keeps_quorum: boolean, keeps_writes: boolean }[] }} FaultTolerance
+ */
+/**
  * The version of the state, and each member's build.
  * @typedef {{ state_version: number, members: { node: Id, build: string | null,
  *   supported_state_version: number | null, holds_back: string | null }[] }} Versions
@@ -41,6 +45,7 @@ export const state = {
   /** Null on a witness, and in a program that embeds Holm. */
   store: /** @type {StoreUsage | null} */ (null),
   timeouts: /** @type {Timeouts | null} */ (null),
+  faultTolerance: /** @type {FaultTolerance | null} */ (null),
   witness: /** @type {Witness | null} */ (null),
   /** Whether the member has stopped reporting the state of the cluster. */
   isStale: false,

@@ -1,0 +1,78 @@
+//! Observes the members' condition, from which a handle computes the cluster's fault tolerance on
+//! request. Also logs the warnings of each new configuration.
+
+use super::context::Context;
+use super::rollbacks::RollbackDetector;
+use crate::cluster::control::Overview;
+use crate::cluster::fault_tolerance::{Health, Layout, Situation};
+use holm_raft_core::probe::View;
+use holm_raft_core::{Announcement, Index, MemberId, bug, quorum};
+use holm_transport::{PeerStatus, Reachability};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+#[derive(Default)]
+pub(super) struct SituationMonitor {
+    layout: Arc<Layout>,
+    logged: Vec<String>,
+    /// `None` while this member knows no leader's view of the progress.
+    pub(super) situation: watch::Sender<Option<Situation>>,
+}
+
+impl SituationMonitor {
+    pub(super) fn on_new_configuration(&mut self, cx: &Context) {
+        self.layout = Arc::new(Layout::new(&cx.config.topology, cx.raft.configuration()));
+        let warnings = Layout::clone(&self.layout).settled().planned().warnings();
+        for warning in warnings.iter().filter(|it| !self.logged.contains(it)) {
+            tracing::warn!(node = cx.config.node, "{warning}");
+        }
+        self.logged = warnings;
+    }
+
+    pub(super) fn publish(
+        &self,
+        cx: &Context,
+        rollbacks: &RollbackDetector,
+        peers: &[PeerStatus],
+        overview: Option<&Overview>,
+    ) {
+        let configuration = cx.raft.configuration();
+        let situation = overview.filter(|_| !configuration.is_empty()).map(|overview| {
+            let acknowledged = acknowledged_index(cx, overview);
+            let health = |id: MemberId| {
+                let is_present = is_connected(cx, peers, id)
+                    && rollbacks.rollback_of(id).is_none()
+                    && cx.capabilities.other_state_machine(id.node).is_none();
+                let own = (id == cx.me).then(|| cx.raft.announcement());
+                let is_fit = |it: Announcement| it.can_lead || configuration.is_witness(id);
+                Health {
+                    is_up: is_present
+                        && own.or(cx.raft.announcement_of(id.node)).is_none_or(is_fit),
+                    has_writes: is_present && overview.matched.get(&id.node) >= Some(&acknowledged),
+                    is_electable: cx.raft.leader() == Some(id)
+                        || overview.witness.is_none_or(|flags| flags.is_redundant),
+                }
+            };
+            let health = configuration.members().map(|(member, _)| health(member.id)).collect();
+            Situation { layout: Arc::clone(&self.layout), health, neighbors: Vec::new() }
+        });
+        self.situation.send_replace(situation);
+    }
+}
+
+/// Whether `id` is this member, or is connected in that incarnation.
+pub(super) fn is_connected(cx: &Context, peers: &[PeerStatus], id: MemberId) -> bool {
+    id == cx.me || peers.iter().any(|it| it.member == Some(id) && it.reached != Reachability::Not)
+}
+
+/// Returns an upper bound for the commit index at the time of an overview. Until a quorum has an
+/// entry of the leader's term and configuration, any entry may have been committed earlier.
+fn acknowledged_index(cx: &Context, overview: &Overview) -> u64 {
+    bug!(LaggingVoterCountsAsCopy => return 0);
+    let (since, configuration) = cx.raft.configuration_at(Index(u64::MAX));
+    let matched = |node| Index(overview.matched.get(&node).copied().unwrap_or(0));
+    let (index, own) = (quorum::committed(configuration, matched), cx.raft.status_summary());
+    let entry = View(&cx.raft).entry(index.max(own.committed).min(own.last.index));
+    let is_exact = index >= since && entry.is_some_and(|entry| entry.term.0 == overview.term);
+    if is_exact { index.0 } else { overview.last }
+}
