@@ -27,6 +27,10 @@ const SEED_SPACING: u64 = 1_000_000;
 /// The number of mutations that are tested in parallel.
 const THREADS: usize = 2;
 
+/// The core's mutations that need the real transport's measurements, and so the node simulator.
+const NEED_TRANSPORT: [raft::Mutation; 2] =
+    [raft::Mutation::WitnessCommitsUnpaced, raft::Mutation::TransferActivatesWitness];
+
 /// The combined result of all searches for one mutation.
 #[derive(Default)]
 struct SearchResult {
@@ -223,7 +227,8 @@ fn all(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
     let mut all = vec![Mutant::None(world)];
     match world {
         World::Core => {
-            all.extend(raft::Mutation::ALL.iter().map(|bug| Mutant::Core(*bug)));
+            let own = raft::Mutation::ALL.iter().filter(|bug| !NEED_TRANSPORT.contains(bug));
+            all.extend(own.map(|bug| Mutant::Core(*bug)));
             all.extend(wal::Mutation::ALL.iter().map(|bug| Mutant::Log(*bug)));
         }
         World::Node | World::Couriers => all.extend(node_mutants(world, scope)?),
@@ -243,6 +248,8 @@ fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
     if scope == Scope::All {
         all.extend(wal::Mutation::ALL.iter().map(|bug| OfNode::Log(*bug)));
         all.extend(raft::Mutation::ALL.iter().map(|bug| OfNode::Core(*bug)));
+    } else {
+        all.extend(NEED_TRANSPORT.map(OfNode::Core));
     }
     all.retain(|bug| world == World::Node || bug.needs_couriers());
     Ok(all.into_iter().map(Mutant::OfNode).collect())

@@ -70,7 +70,7 @@ pub(crate) fn isolate(tracing: Tracing, run: impl FnOnce() + Send + 'static) -> 
 pub(crate) async fn wait_until(
     timeout: Duration,
     interval: Duration,
-    condition: impl Fn() -> bool,
+    mut condition: impl FnMut() -> bool,
 ) -> bool {
     let deadline = Instant::now() + timeout;
     while !condition() && !has_violation() && Instant::now() < deadline {

@@ -184,6 +184,7 @@ async fn run_phases(
     let nemesis = Nemesis::new(plan, net, Rc::clone(members), started);
     spawn_local(nemesis.clone().readmit_members());
     spawn_local(nemesis.clone().monitor_state_machines());
+    let copies = spawn_local(nemesis.clone().monitor_copies());
     nemesis.run().await;
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     nemesis.check_recovery().await;
@@ -191,6 +192,7 @@ async fn run_phases(
     wait_for_clients(&clients, recovery_timeout).await;
     workloads::check_at_end(&nemesis.plan, &nemesis.net, members).await;
     check_final_state(members, observations).await;
+    copies.abort();
     run_closing_scenarios(&nemesis).await;
 }
 
@@ -241,6 +243,8 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         stability::check(plan, members).await;
         if is_selected(2, 1) {
             divergence::check(nemesis).await;
+        } else if is_selected(2, 0) && plan.witness().is_some() {
+            nemesis.stall_thin_link().await;
         }
         return;
     }
@@ -259,6 +263,9 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         idle_expiry::check(members).await;
     }
     claims::clear();
+    if is_selected(3, 0) {
+        nemesis.fail_while_tolerated().await;
+    }
     if plan.witness().is_some() {
         nemesis.fail_sites_in_turn().await;
     }

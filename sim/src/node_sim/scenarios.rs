@@ -2,6 +2,7 @@
 
 pub(crate) mod address_change;
 pub(crate) mod divergence;
+mod fault_tolerance;
 pub(crate) mod first_use;
 pub(crate) mod idle_expiry;
 pub(crate) mod old_cluster;
@@ -9,3 +10,4 @@ pub(crate) mod recovery;
 pub(crate) mod site_failures;
 pub(crate) mod sleepers;
 pub(crate) mod stability;
+mod thin_link;

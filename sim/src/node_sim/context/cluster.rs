@@ -4,7 +4,7 @@
 use super::findings::{Findings, record_check, trace_event};
 use super::{RunState, findings};
 use crate::trace::{State, TraceEvent};
-use holm_raft_core::{Index, MemberId, Message, StatusSummary};
+use holm_raft_core::{Index, MemberId, Message, Raft, StatusSummary};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use tokio::sync::Notify;
@@ -25,6 +25,10 @@ struct ClusterState {
     ended: BTreeMap<u64, u64>,
     /// The members that have responded with `Stopped`.
     reported_as_stopped: BTreeSet<u64>,
+    /// Whether each member's core has no witness, or reports redundancy.
+    redundant: BTreeMap<u64, bool>,
+    /// The highest index that was ever durable on each member.
+    durable_max: BTreeMap<u64, u64>,
     sent: u64,
     /// The messages in flight, keyed by [`message_key`]. Each has the index of its `Sent` line in
     /// the trace, and its number.
@@ -37,6 +41,25 @@ impl RunState for ClusterState {}
 fn message_key(Message { from, to, term, body }: &Message) -> Option<String> {
     let is_traced = Findings::with(|findings| findings.trace.is_recording());
     is_traced.then(|| format!("{} {} {} {term} {body}", from.node, to.node, body.name()))
+}
+
+pub(crate) fn record_redundancy(member: u64, raft: &Raft) {
+    let is_redundant = raft.witness_status().is_some_and(|status| status.is_redundant);
+    let is_redundant = is_redundant || raft.configuration().witness().is_none();
+    ClusterState::with(|cluster| {
+        cluster.redundant.insert(member, is_redundant);
+        let durable = cluster.durable_max.entry(member).or_default();
+        *durable = raft.status_summary().durable.0.max(*durable);
+    });
+}
+
+/// Returns whether any majority can elect a leader, according to the core of `leader`.
+pub(crate) fn is_redundant(leader: u64) -> bool {
+    ClusterState::with(|cluster| cluster.redundant.get(&leader) == Some(&true))
+}
+
+pub(crate) fn was_durable(member: u64, index: u64) -> bool {
+    ClusterState::with(|cluster| cluster.durable_max.get(&member) >= Some(&index))
 }
 
 pub(crate) fn record_sent(message: &Message) {

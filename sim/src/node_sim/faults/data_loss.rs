@@ -8,10 +8,9 @@ use crate::common::corruption::{Corruption, corrupt_newest_segment, older_files}
 use crate::common::excuse::Excuse;
 use crate::common::schedule::Mode;
 use crate::node_sim::action::Action;
-use crate::node_sim::context::cluster::sync_count;
+use crate::node_sim::context::cluster::{is_redundant, sync_count};
 use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::context::{configurations, wait_until};
-use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_wal::Lie;
@@ -87,9 +86,7 @@ impl Nemesis {
 
     /// Returns whether the cluster has no witness, or its leader reports redundancy.
     pub(crate) fn is_redundant(&self) -> bool {
-        let status = || Some(with_node!(self.leader()?.any_node()?, node => node.witness()));
-        self.plan.witness().is_none()
-            || status().is_some_and(|status| status.is_none_or(|it| it.redundant == Some(true)))
+        self.plan.witness().is_none() || self.leader().is_some_and(|it| is_redundant(it.node))
     }
 
     /// Flips a bit or misdirects a write, then restarts the member, which must detect the

@@ -225,7 +225,7 @@ impl Nemesis {
     }
 
     /// Returns the longest election timeout in effect among the voters, in microseconds.
-    pub(super) fn election_timeout(&self) -> u64 {
+    pub(crate) fn election_timeout(&self) -> u64 {
         let voters = configurations::latest_committed().voters();
         let nodes = configured(&self.members)
             .filter(|it| voters.contains(&it.node))

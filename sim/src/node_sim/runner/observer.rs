@@ -29,12 +29,15 @@ pub(super) fn observe(probe: Probe<'_>) {
             log_time::record_iteration(member.node.0, status, applied);
             cluster::record_iteration(member, status, applied);
         }
+        Probe::Ready(raft, _) => {
+            cluster::record_redundancy(current_member(), raft);
+            protocol::observe(probe);
+        }
         Probe::Started { .. }
         | Probe::Handling(..)
         | Probe::Releasing(..)
         | Probe::Stepped(_)
         | Probe::Exchanging(_)
-        | Probe::Ready(..)
         | Probe::Written(..)
         | Probe::SyncStarted(_)
         | Probe::Synced(_) => protocol::observe(probe),

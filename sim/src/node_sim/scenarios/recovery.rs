@@ -66,7 +66,7 @@ impl Nemesis {
 
     /// Waits until all members that lost their disks are readmitted and all membership changes have
     /// finished.
-    async fn wait_for_members(&self) {
+    pub(super) async fn wait_for_members(&self) {
         let timeout = self.recovery_timeout();
         if !wait_until(timeout, POLL_INTERVAL, || self.is_membership_healthy()).await {
             let members = configurations::latest_committed().describe_members();
@@ -103,7 +103,7 @@ impl Nemesis {
 
     /// Waits until each member of the connected quorum serves a linearizable read and has applied
     /// all committed entries. Reports a liveness violation on timeout.
-    async fn check_liveness(&self) {
+    pub(super) async fn check_liveness(&self) {
         let quorum = self.quorum().expect("the remaining links connect a quorum");
         let timeout = self.recovery_timeout();
         let (start_micros, deadline) = (now(), Instant::now() + timeout);

@@ -44,7 +44,7 @@ impl Nemesis {
         let (completed, is_done) = (RefCell::new(Vec::new()), Cell::new(false));
         let client = async {
             for number in (0..).take_while(|_| !is_done.get() && !has_violation()) {
-                if self.write(number).await {
+                if self.write(CLIENT, number, MARKERS[0]).await {
                     completed.borrow_mut().push(number);
                 }
                 sleep(5 * POLL_INTERVAL).await;
@@ -62,10 +62,10 @@ impl Nemesis {
     }
 
     /// Makes one attempt to write through the leader. Returns whether the write has completed.
-    async fn write(&self, number: u64) -> bool {
+    pub(super) async fn write(&self, client: u64, number: u64, padding: &[u8]) -> bool {
         let Some(node) = self.leader().and_then(Member::running) else { return false };
-        let (change, padding) = (Change::Put(number), MARKERS[0].to_vec());
-        let command = Command { client: CLIENT, number, register: 0, change, padding };
+        let (change, padding) = (Change::Put(number), padding.to_vec());
+        let command = Command { client, number, register: 0, change, padding };
         let options = ProposeOptions { key: None, timeout: None };
         // The leader may lose power, and then never responds.
         let timeout = self.members[0].request_timeout();
@@ -73,18 +73,21 @@ impl Nemesis {
         matches!(result, Ok(Ok(_)))
     }
 
+    /// Returns whether the plan's links connect a quorum without the members in `lost`.
+    pub(super) fn has_quorum_after(&self, lost: &[u64]) -> bool {
+        let configuration = configurations::latest_committed();
+        let remains = |node| configuration.member(node).is_some() && !lost.contains(&node);
+        let links = self.plan.linked_pairs().into_iter();
+        let remaining = Reachability::new(&self.plan.layout(), links, remains);
+        remaining.quorum(&configuration.voters()).is_some()
+    }
+
     /// Cuts the power of an island until further writes have completed, and checks that the new
     /// leader has all `completed` writes.
     async fn fail_site(&self, island: u64, completed: &RefCell<Vec<u64>>) {
-        let configuration = configurations::latest_committed();
         let ids = (1..).zip(&self.plan.places).filter(|(_, place)| place.island == island);
         let site: Vec<u64> = ids.map(|(node, _)| node).collect();
-        let remains = |node| configuration.member(node).is_some() && !site.contains(&node);
-        let links = self.plan.linked_pairs().into_iter();
-        let remaining = Reachability::new(&self.plan.layout(), links, remains);
-        if has_violation()
-            || Excuse::NoMajority.applies_if(remaining.quorum(&configuration.voters()).is_none())
-        {
+        if has_violation() || Excuse::NoMajority.applies_if(!self.has_quorum_after(&site)) {
             return;
         }
         let is_lost = |member: &&Member| site.contains(&member.node) && member.status().is_some();

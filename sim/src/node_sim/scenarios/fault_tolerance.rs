@@ -1,0 +1,107 @@
+//! Tests the answer of `Node::fault_tolerance`.
+//!
+//! Invariants:
+//! - After a loss that is reported to keep the quorum, writes continue, and none is lost.
+//! - Once a cluster has settled, every loss that leaves a connected quorum is reported as such.
+//! - At any time, if a loss is reported to keep the writes, they have reached another member's disk.
+
+use crate::checkers::describe;
+use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::findings::{count_event, ensure, report};
+use crate::node_sim::context::{cluster, wait_until};
+use crate::node_sim::faults::Nemesis;
+use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::register::Register;
+use holm_runtime::{Loss, Role};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const NAME: &str = "fault tolerance is reported correctly";
+/// A client number that no other client uses.
+const CLIENT: u64 = 62;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Nemesis {
+    /// Causes one loss after another, for as long as a random member reports that one is tolerated.
+    pub(crate) async fn fail_while_tolerated(&self) {
+        let (mut down, mut numbers, mut written) = (Vec::new(), 0.., Vec::new());
+        loop {
+            let deadline = Instant::now() + self.recovery_timeout();
+            for number in numbers.by_ref() {
+                if self.write(CLIENT, number, &[]).await {
+                    written.push(number);
+                    break;
+                } else if Instant::now() > deadline {
+                    return report!(NAME, "writes stop without {}", describe::members(&down));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+            let written = written.clone();
+            let has_all = move |it: &Register| written.iter().all(|n| it.has_applied(CLIENT, *n));
+            if let Some(node) = self.leader().and_then(Member::running) {
+                ensure(node.read(has_all).await != Ok(false), NAME, || {
+                    format!("a write is lost with {}", describe::members(&down))
+                });
+            }
+            let Some(loss) = self.pick_tolerated_loss(&down).await else { break };
+            for member in self.members.iter().filter(|it| loss.members.contains(&it.node)) {
+                if !down.contains(&member.node) {
+                    member.power_cut();
+                    down.push(member.node);
+                }
+            }
+            count_event("tolerated losses");
+        }
+        down.iter().filter_map(|node| self.member(*node)).for_each(|it| it.host.restart());
+        self.wait_for_members().await;
+        self.check_liveness().await;
+    }
+
+    /// Waits until a member has noticed who is `down`, and picks a further loss that it tolerates.
+    async fn pick_tolerated_loss(&self, down: &[u64]) -> Option<Loss> {
+        let settled_losses = || {
+            let reporter = self.pick(configured(&self.members).filter(|it| it.is_up()))?;
+            let (status, losses) = (reporter.status()?, losses_seen_by(reporter)?);
+            let mut lost = status.members.iter().filter(|it| down.contains(&it.node));
+            let is_complete = |loss: &Loss| {
+                loss.keeps_quorum || !self.has_quorum_after(&[down, &loss.members].concat())
+            };
+            (lost.all(|it| !it.route().is_connected()) && losses.iter().all(is_complete))
+                .then_some(losses)
+        };
+        let mut losses = None;
+        let is_settled = || settled_losses().map(|it| losses = Some(it)).is_some();
+        if !wait_until(self.recovery_timeout(), POLL_INTERVAL, is_settled).await {
+            report!(NAME, "no member reports all tolerated losses, with {} down", down.len());
+        }
+        let is_new = |loss: &Loss| loss.members.iter().any(|node| !down.contains(node));
+        self.pick(losses?.into_iter().filter(|loss| loss.keeps_quorum && is_new(loss)))
+    }
+
+    /// Checks the copies on which the leader relies, until the task is aborted.
+    pub(crate) async fn monitor_copies(self) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let Some(leader) = self.leader() else { continue };
+            let Some(status) = leader.status().filter(|it| it.role() == Role::Leader) else {
+                continue;
+            };
+            let holders = self.members.iter().filter(|it| {
+                !is_witness(it.node)
+                    && !it.is_in_memory()
+                    && cluster::was_durable(it.node, status.commit)
+            });
+            let holders: Vec<u64> = holders.map(|it| it.node).collect();
+            for loss in losses_seen_by(leader).iter().flatten().filter(|it| it.keeps_writes) {
+                ensure(holders.iter().any(|it| !loss.members.contains(it)), NAME, || {
+                    format!("entry {} is on no disk after the loss of {loss}", status.commit)
+                });
+            }
+        }
+    }
+}
+
+fn losses_seen_by(member: &Member) -> Option<Vec<Loss>> {
+    Some(with_node!(member.any_node()?, node => node.fault_tolerance())?.losses)
+}
