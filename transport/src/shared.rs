@@ -431,6 +431,9 @@ fn epoch_mismatch(node: NodeId, peer_epoch: &str, local_epoch: Epoch) -> Handsha
 fn unknown_peer(node: NodeId) -> HandshakeError {
     HandshakeError::new(
         RefusalReason::Stranger,
-        format!("member {node} is not among this member's peers"),
+        format!(
+            "member {node} is not among this member's peers; if it is a current member and the \
+             refusals persist, add it to this member's topology file and restart this member"
+        ),
     )
 }

@@ -7,7 +7,7 @@
 //! | 0.1.1 | cancellation of calls |
 //! | 0.1.2 | announcements, batches, founding epochs, state format 4, `JoinWithExtension` |
 //! | 0.1.2 | the call for a log's last entry, and that entry in an empty repair offer |
-//! | 0.1.3 | reports, `JoinEncrypted`, a second snapshot with the same index |
+//! | 0.1.3 | reports, `JoinEncrypted`, forwarding by the witness, two snapshots at one index |
 
 pub(crate) mod capabilities;
 pub(crate) mod courier_requests;

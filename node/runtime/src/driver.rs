@@ -752,6 +752,7 @@ impl Driver {
                 self.access.on_chain_request(&self.cx, from, &recipients)
             }
             Ok(ControlMessage::Chain(chain)) => self.access.on_chain(&self.cx, chain),
+            Ok(ControlMessage::Introduction(it)) => self.access.on_relayed(&self.cx, it),
             Ok(ControlMessage::RepairRequest(missing)) => {
                 self.log.on_repair_request(&self.cx, from, missing)
             }
@@ -806,6 +807,7 @@ impl Driver {
             Call::Maintenance(request) => {
                 self.rpc.serve_call(&self.cx, Service::Maintenance, id, request)
             }
+            Call::NonMember(it) => self.rpc.serve_call(&self.cx, Service::NonMembers, id, it),
             // This member responds with a report instead.
             Call::Status if rollbacks::is_substitute(id.number) => {}
             Call::Status => {

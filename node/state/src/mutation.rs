@@ -47,6 +47,8 @@ holm_raft_core::mutations! {
     OlderRosterBelieved,
     /// A member with a stale log ignores endorsements.
     EndorsementsIgnored,
+    /// Members send no introductions through the witness.
+    WitnessForwardsNoIntroductions,
     /// A member sends only its own endorsement, without the chain that leads to it.
     EndorsementsNotChained,
     /// Endorsements are lost on restart.

@@ -53,17 +53,24 @@ fn witness_serves_only_monitoring() {
 }
 
 #[test]
-fn unsafe_joins_are_refused() {
-    let cluster = sites().bootstrap();
-    let witness_first = format!("{},{}", cluster.peer_address(3), cluster.peer_address(1));
-    for (invite, member, expected) in [
-        ("members invite", cluster.peer_address(3), "must not be sent tickets"),
-        ("members invite --witness --id 3", witness_first, "a join can't change its key"),
-    ] {
-        let ticket = cluster.holm(1, invite).ok();
-        let flags = format!("--member {member} --secret-file node1/secrets --dir {member}");
-        cluster.holm(1, &format!("join --ticket {ticket} {flags}")).fails(1, expected);
-    }
+fn witness_forwards_joins_and_needs_new_members_after_wipe() {
+    let mut cluster = sites().bootstrap();
+    let (witness, edge) = (cluster.peer_address(3), cluster.register(4));
+    let join = |invite: &str, flags: &str| {
+        let ticket = cluster.holm(1, &format!("members invite {invite}")).ok();
+        cluster.holm(1, &format!("join --ticket {ticket} --member {witness} {flags}"))
+    };
+    let flags = format!("--member {} --secret-file node1/secrets --dir w", cluster.peer_address(1));
+    join("--witness --id 3", &flags).fails(1, "a join can't change its key");
+    join("--learner", &edge).ok();
+    cluster.restart(4);
+    cluster.put(4, "key", "value");
+
+    (1..=3).for_each(|id| cluster.kill(id));
+    cluster.wipe(3);
+    cluster.restart(3);
+    cluster.wait_for_log(3, "add it to this member's topology file");
+    cluster.wait_for_log(4, "member 3 refuses the link: its storage is empty");
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub(super) struct JoinArgs {
     /// Join ticket, as printed by `holm members invite`
     #[arg(long, env = "HOLM_JOIN_TICKET", hide_env_values = true, value_name = "TICKET")]
     ticket: JoinTicket,
-    /// Peer address of an existing data member; several are tried in order [default port: 7600]
+    /// Peer address of an existing member; several are tried in order [default port: 7600]
     #[arg(long, required = true, value_name = "HOST:PORT", value_delimiter = ',',
           value_parser = parse_member_address)]
     member: Vec<String>,
@@ -64,8 +64,8 @@ pub(super) struct JoinArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_http_address,
           default_value = "127.0.0.1:7680")]
     http: String,
-    /// Island of this member [default: the contacted member's island, or a new one for a witness
-    /// or behind a proxy]
+    /// Island of this member [default: the contacted member's island, or a new one for a witness,
+    /// through a witness or behind a proxy]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     island: String,
     /// Fail unless the ticket is for a witness, so that this machine can't receive data by mistake

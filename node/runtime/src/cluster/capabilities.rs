@@ -20,6 +20,8 @@ pub(crate) enum Capability {
     MessageBatches,
     MaintenanceCalls,
     EncryptedTickets,
+    /// As the witness, the member forwards introductions.
+    ForwardsIntroductions,
     /// The system command `EvictLargeReplies`.
     ReplyEviction,
     /// The member sends its database to a member that has lost its own.

@@ -30,10 +30,13 @@
 //! 36  last entry call      │ boot │ number; the response is the entry's term │ index
 //! 37  fetch call           │ boot │ number │ FetchRequest (postcard); the response is the
 //!                          │ snapshot's term │ index │ length │ checksum (postcard) │ data
+//! 38  forwarded request    │ boot │ number │ a non-member's Party and JoinRequest; the response
+//!                          │ is a JoinResponse (`join_protocol.rs`)
+//! 39  introduction         │ Introduction (postcard)
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
-use crate::cluster::endorsement::Chain;
+use crate::cluster::endorsement::{Chain, Introduction};
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
 use crate::cluster::message_batch::MessageBatch;
 use crate::compat::capabilities::QUERY;
@@ -81,6 +84,8 @@ pub(crate) enum ControlMessage {
     ChainRequest(BTreeSet<u64>),
     /// An endorsement chain for one of the requested recipients.
     Chain(Chain),
+    /// A member's credential, on its way to or from the witness.
+    Introduction(Box<Introduction>),
     /// The version of the application's state that the sender has applied.
     Version(u32),
     /// Forwarded proposals, or the responses to them.
@@ -148,6 +153,8 @@ pub(crate) enum Call {
     /// respond.
     LastEntry,
     Fetch(FetchRequest),
+    /// A non-member's request, which the witness forwards to a data member.
+    NonMember(Bytes),
 }
 
 /// A request for a chunk of a full snapshot, from a member that has lost its database.
@@ -214,7 +221,7 @@ pub(crate) enum ControlMessageError {
 
 impl ControlMessage {
     /// Whether a witness may send this message. None of these reads or changes replicated data,
-    /// or decides who is a member.
+    /// or decides who is a member, except for forwarded ones that are authenticated end to end.
     pub(crate) fn is_allowed_from_witness(&self) -> bool {
         bug!(WitnessOffersRepairs => if let Self::RepairOffer(_) = self { return true });
         matches!(
@@ -222,7 +229,8 @@ impl ControlMessage {
             Self::Ready(_)
                 | Self::Announcement(_)
                 | Self::Report(..)
-                | Self::Call(_, Call::Status)
+                | Self::Introduction(_)
+                | Self::Call(_, Call::Status | Call::NonMember(_))
                 | Self::Response(_, RpcResponse::Service(_))
                 | Self::CallCancelled(_)
         )
@@ -293,11 +301,11 @@ impl ControlMessage {
             }
             Self::Call(number, Call::Status) => number.encode_into(18, &mut buffer),
             Self::Call(number, Call::Capabilities) => return number.encode_with(18, QUERY),
-            Self::Call(number, Call::Maintenance(request)) => {
-                return number.encode_with(18, request);
-            }
+            Self::Call(number, Call::Maintenance(it)) => return number.encode_with(18, it),
             Self::Call(number, Call::LastEntry) => number.encode_into(36, &mut buffer),
             Self::Call(number, Call::Fetch(it)) => return encode_call(37, *number, it),
+            Self::Call(number, Call::NonMember(it)) => return number.encode_with(38, it),
+            Self::Introduction(introduction) => return encode_with_kind(39, introduction),
             Self::CallCancelled(number) => number.encode_into(19, &mut buffer),
         }
         buffer.freeze()
@@ -351,6 +359,8 @@ impl ControlMessage {
             35 => MessageBatch::decode(buffer).map(Self::Batch),
             36 => CallNumber::decode(&mut buffer).map(|call| Self::Call(call, Call::LastEntry)),
             37 => decode_call(&buffer).map(|(id, it)| Self::Call(id, Call::Fetch(it))),
+            38 => CallNumber::decode(&mut buffer).map(|id| Self::Call(id, Call::NonMember(buffer))),
+            39 => postcard::from_bytes(&buffer).ok().map(Self::Introduction),
             _ => return Err(ControlMessageError::Unknown),
         };
         decoded.ok_or(ControlMessageError::Malformed)
@@ -584,6 +594,7 @@ mod tests {
             (call(Call::Status), bytes(18, &[300, 1], b"")),
             (call(Call::Maintenance(Bytes::from_static(b"?"))), bytes(18, &[300, 1], b"?")),
             (ControlMessage::CallCancelled(number), bytes(19, &[300, 1], b"")),
+            (call(Call::NonMember(Bytes::from_static(b"?"))), bytes(38, &[300, 1], b"?")),
             (call(Call::LastEntry), bytes(36, &[300, 1], b"")),
             (
                 ControlMessage::Response(number, RpcResponse::last_entry(id(3))),
@@ -624,7 +635,7 @@ mod tests {
                     Ok(shorter) => {
                         assert_eq!(shorter.encode(), truncated, "{message:?}");
                         assert!(
-                            [1, 4, 6, 16, 17, 18].contains(&bytes[0]),
+                            [1, 4, 6, 16, 17, 18, 38].contains(&bytes[0]),
                             "{message:?} was truncated"
                         );
                     }

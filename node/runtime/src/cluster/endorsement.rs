@@ -20,6 +20,7 @@ use holm_transport::{Epoch, KEY_BYTES, KeyPair, PublicKey};
 use orion::hazardous::ecc::x25519;
 use orion::util::secure_cmp;
 use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
 
 /// The bytes of a public key.
 pub(crate) type Key = [u8; KEY_BYTES];
@@ -72,6 +73,53 @@ pub(crate) struct Credential {
     pub(crate) chain: Option<Chain>,
 }
 
+/// A credential that the witness forwards between two members without a direct link. A MAC takes
+/// the place of the handshake, so the witness can neither forge nor alter the credential.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Introduction {
+    pub(crate) sender: Party,
+    pub(crate) recipient: u64,
+    pub(crate) credential: Credential,
+    mac: [u8; 32],
+}
+
+impl Introduction {
+    pub(crate) fn new(
+        (me, key_pair): (MemberId, &KeyPair),
+        recipient: Party,
+        credential: Credential,
+    ) -> Option<Self> {
+        let sender = Party::new(me, key_pair.public());
+        let unsigned = Self { sender, recipient: recipient.node, credential, mac: [0; 32] };
+        Some(Self { mac: unsigned.mac(key_pair, recipient.key)?, ..unsigned })
+    }
+
+    /// Whether the sender has created this introduction for the owner of `key_pair`.
+    pub(crate) fn is_authentic(&self, key_pair: &KeyPair) -> bool {
+        self.mac(key_pair, self.sender.key).is_some_and(|mac| secure_cmp(&mac, &self.mac).is_ok())
+    }
+
+    fn mac(&self, key_pair: &KeyPair, peer_key: Key) -> Option<[u8; 32]> {
+        let secret = shared_secret(key_pair, peer_key)?;
+        Some(mac("holm introduction", &secret, &(self.sender, self.recipient, &self.credential)))
+    }
+}
+
+/// Returns the X25519 shared secret of two members, or `None` if `peer_key` is a low-order point.
+pub(crate) fn shared_secret(key_pair: &KeyPair, peer_key: Key) -> Option<Zeroizing<[u8; 32]>> {
+    let private = x25519::PrivateKey::try_from(&**key_pair.private().bytes()).ok()?;
+    let shared = x25519::key_agreement(&private, &x25519::PublicKey::from(peer_key)).ok()?;
+    let bytes: &[u8] = shared.unprotected_as_ref();
+    bytes.try_into().ok().map(Zeroizing::new)
+}
+
+/// Computes the MAC of `message`. Each kind of message has its own `label`.
+pub(crate) fn mac(label: &str, secret: &[u8; 32], message: &impl Serialize) -> [u8; 32] {
+    let message = postcard::to_stdvec(message).expect("integers are always serializable");
+    // BLAKE2b is immune to length extension, so hashing the key followed by the message is a MAC.
+    digest::hash_parts(&[label.as_bytes(), secret, &message])
+}
+
 impl Party {
     pub(crate) const fn new(id: MemberId, key: PublicKey) -> Self {
         Self { node: id.node.0, incarnation: id.incarnation.0, key: key.0 }
@@ -95,15 +143,11 @@ impl Endorsement {
         recipient: Party,
         epoch: Epoch,
     ) -> Option<[u8; 32]> {
-        let private = x25519::PrivateKey::try_from(&**key_pair.private().bytes()).ok()?;
-        let shared = x25519::key_agreement(&private, &x25519::PublicKey::from(peer_key)).ok()?;
+        let secret = shared_secret(key_pair, peer_key)?;
         // The statement is: in this cluster epoch, the endorser tells the recipient that the
         // subject is in the configuration committed at the index.
         let statement = (epoch.0, recipient, self.endorser, self.subject, self.index);
-        let statement = postcard::to_stdvec(&statement).expect("integers are always serializable");
-        // BLAKE2b is immune to length extension, so hashing the key followed by the message is a
-        // MAC.
-        Some(digest::hash_parts(&[b"holm endorsement", shared.unprotected_as_ref(), &statement]))
+        Some(mac("holm endorsement", &secret, &statement))
     }
 }
 
@@ -263,6 +307,16 @@ mod tests {
         assert!(!proves(id(2), pair(2), Epoch::FIRST));
         assert!(!proves(MemberId::new(NodeId(3), Incarnation(8)), pair(3), Epoch::FIRST));
         assert!(!proves(id(3), pair(3), Epoch(1 << 48)));
+    }
+
+    #[test]
+    fn altered_introduction_is_rejected() {
+        let (info, recipient, chain) = (Vec::new(), None, None);
+        let credential = Credential { incarnation: 7, info, epoch: 0, index: 9, recipient, chain };
+        let mut introduction = Introduction::new((id(4), &pair(4)), party(3), credential).unwrap();
+        assert!(introduction.is_authentic(&pair(3)) && !introduction.is_authentic(&pair(2)));
+        introduction.credential.index += 1;
+        assert!(!introduction.is_authentic(&pair(3)));
     }
 
     #[test]

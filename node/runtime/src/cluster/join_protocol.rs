@@ -2,16 +2,24 @@
 //! them. Such a node can request to join with a single-use ticket, check whether it is still a
 //! member, or present a credential that proves its membership. Each request and response is a
 //! version byte followed by postcard data.
+//!
+//! The witness can't answer the first two, and forwards them to a data member. They are
+//! authenticated end to end, with the ticket or with the keys of the two members.
 
-use crate::cluster::endorsement::Credential;
+use crate::cluster::endorsement::{Credential, mac};
 use crate::cluster::topology::Link;
 use holm_raft_core::{Incarnation, MemberId, NodeId};
-use holm_transport::Epoch;
+use holm_state::digest;
+use holm_transport::{Epoch, PublicKey};
+use orion::util::secure_cmp;
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
 /// The refusal text for an undecodable request. Released versions send exactly this text.
 pub(crate) const OTHER_VERSION: &str = "it runs another version of holm";
+/// The response of a member with empty storage to a credential that it can't verify.
+pub(crate) const NOT_IN_TOPOLOGY_FILE: &str = "its storage is empty, and its topology file lacks \
+    this member; add the current members to that file, and restart it";
 
 /// A request from a node that has no member link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,8 +39,11 @@ pub(crate) enum JoinRequest {
     /// The credential of a member that may not be in the receiver's log yet.
     Credential(Credential),
     /// Like `JoinWithExtension`, with a ticket that only a data member can decrypt, and only for
-    /// this sender. Older versions refuse this request with [`OTHER_VERSION`].
+    /// this sender and these fields. Older versions refuse it with [`OTHER_VERSION`].
     JoinEncrypted { ticket: [u8; 16], info: Vec<u8>, extension: u8, version: Option<u32> },
+    /// Like `Occupant`, for the witness to forward to one of the `responders`. The nonce prevents
+    /// the replay of a response.
+    RelayedOccupant { responders: Vec<u64>, nonce: [u64; 2] },
 }
 
 /// A member's response to a node that has no member link.
@@ -46,6 +57,47 @@ pub(crate) enum JoinResponse {
     Occupant(Occupant),
     /// The responding member's own credential.
     Credential(Credential),
+    /// An encoded response to `JoinEncrypted` or `RelayedOccupant`, with its MAC.
+    Authenticated {
+        response: Vec<u8>,
+        mac: [u8; 32],
+    },
+}
+
+/// The key that authenticates the response to one request of one sender.
+pub(crate) struct ResponseKey([u8; 32]);
+
+impl ResponseKey {
+    /// Derives the key from a `secret` that the witness lacks, the sender's [`consumer_id`], and
+    /// the encoded request.
+    pub(crate) fn new(secret: &[u8; 32], sender: [u8; 32], request: &[u8]) -> Self {
+        Self(mac("holm response key", secret, &(sender, request)))
+    }
+
+    pub(crate) fn authenticate(&self, response: &JoinResponse) -> JoinResponse {
+        let response = encode(response);
+        JoinResponse::Authenticated { mac: self.mac(&response), response }
+    }
+
+    /// Returns the inner response if `bytes` is a response that was authenticated with this key.
+    pub(crate) fn verify(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let JoinResponse::Authenticated { response, mac } = decode(bytes)? else { return None };
+        secure_cmp(&self.mac(&response), &mac).is_ok().then_some(response)
+    }
+
+    fn mac(&self, response: &[u8]) -> [u8; 32] {
+        mac("holm response", &self.0, &response)
+    }
+}
+
+/// Returns the id under which a joining node consumes its ticket. It covers the node's `key`, so no
+/// other node can replay the request or retry with the consumed ticket.
+pub(crate) fn consumer_id(
+    MemberId { node, incarnation }: MemberId,
+    key: Option<PublicKey>,
+) -> [u8; 32] {
+    let key = key.map(|key| key.0).unwrap_or_default();
+    digest::hash_parts(&[b"holm join", &node.0.to_le_bytes(), &incarnation.0.to_le_bytes(), &key])
 }
 
 /// The cluster description that a newly admitted node receives.

@@ -61,6 +61,7 @@ impl From<Capability> for Capabilities {
             | Capability::MaintenanceCalls
             | Capability::RefusesLearners => RELEASE_0_1_2,
             Capability::EncryptedTickets
+            | Capability::ForwardsIntroductions
             | Capability::ReplyEviction
             | Capability::FetchCalls
             | Capability::RefusesVoters => RELEASE_0_1_3,

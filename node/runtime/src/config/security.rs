@@ -22,6 +22,14 @@ pub enum Security {
 }
 
 impl Security {
+    /// Returns this member's key pair, or `None` if links are insecure.
+    pub(crate) const fn key_pair(&self) -> Option<&KeyPair> {
+        match self {
+            Self::Sealed { pair, .. } => Some(pair),
+            Self::Insecure => None,
+        }
+    }
+
     /// Checks that every member of the topology has a public key, and that the key of `node`
     /// matches the configured private key. Insecure links need no keys.
     ///

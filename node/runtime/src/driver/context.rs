@@ -208,10 +208,7 @@ impl Context {
 
     /// This member's key pair, or `None` if links are insecure.
     pub(super) const fn key_pair(&self) -> Option<&KeyPair> {
-        match &self.config.security {
-            Security::Sealed { pair, .. } => Some(pair),
-            Security::Insecure => None,
-        }
+        self.config.security.key_pair()
     }
 
     /// Whether this member stores its log on disk or only in memory.

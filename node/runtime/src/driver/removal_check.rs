@@ -9,10 +9,15 @@
 //! configuration must also be newer than the locally committed one, and of the same cluster epoch.
 //! The member therefore cannot be stopped by a stale or removed peer, or by a peer that has started
 //! a new epoch in a disaster recovery.
+//!
+//! The witness is not trusted, so it forwards the query to a data member, whose response has a MAC.
 
 use super::context::Context;
 use super::peer_access::{PeerAccess, removal_reason};
-use crate::cluster::join_protocol::{Occupant, decode_occupant, occupant_request};
+use crate::cluster::endorsement::{Party, shared_secret};
+use crate::cluster::join_protocol::{
+    JoinRequest, Occupant, ResponseKey, consumer_id, decode_occupant, encode, occupant_request,
+};
 use crate::cluster::member_info::epoch_of;
 use crate::config::Config;
 use crate::config::environment::Environment;
@@ -41,6 +46,8 @@ pub(super) struct RemovalCheck {
     last_query: Option<(u64, (NodeId, String))>,
     /// The number of times that all addresses were queried since a leader was last known.
     rounds: u32,
+    /// The encoded request of the latest query.
+    request: Vec<u8>,
     in_flight: Option<oneshot::Receiver<Result<NonMemberResponse, NonMemberError>>>,
 }
 
@@ -62,14 +69,14 @@ impl RemovalCheck {
                 Err(oneshot::error::TryRecvError::Closed) => self.in_flight = None,
                 Ok(response) => {
                     self.in_flight = None;
-                    on_removal_response(cx, access, response)?;
+                    on_removal_response(cx, access, &self.request, response)?;
                 }
             }
         }
         let is_too_early =
             self.last_query.as_ref().is_some_and(|(sent_at, _)| cx.ticks < sent_at + PAUSE_TICKS);
         if !is_too_early && cx.ticks >= self.leader_seen_at + LEADERLESS_TICKS {
-            self.send_removal_query(cx);
+            self.send_removal_query(cx, access);
         }
         Ok(())
     }
@@ -77,7 +84,7 @@ impl RemovalCheck {
     /// Asks one disconnected member, in a background task, whether this member is still in the
     /// configuration. Successive calls cycle through the addresses of the members that this member
     /// may dial. Connected members are skipped, because they evidently still accept this member.
-    fn send_removal_query(&mut self, cx: &Context) {
+    fn send_removal_query(&mut self, cx: &Context, access: &PeerAccess) {
         let Ok(configured) = configured_peers(&cx.config, cx.raft.configuration()) else {
             return;
         };
@@ -104,9 +111,16 @@ impl RemovalCheck {
         let (mut reply, response) = oneshot::channel();
         self.last_query = Some((cx.ticks, (node, address.clone())));
         self.in_flight = Some(response);
+        // The request asks which incarnation occupies this member's id in the configuration.
+        let request = if access.is_witness(cx, node) {
+            let responders = data_members(cx, access).map(|party| party.node).collect();
+            let nonce = [cx.env.entropy.draw(), cx.env.entropy.draw()];
+            encode(&JoinRequest::RelayedOccupant { responders, nonce })
+        } else {
+            occupant_request()
+        };
+        self.request.clone_from(&request);
         tokio::task::spawn(async move {
-            // The request asks which incarnation occupies this member's id in the configuration.
-            let request = occupant_request();
             let query = request_as_non_member(&*network, &address, caller, &request, timing);
             tokio::select! { biased;
                 // Abandon the query if the driver no longer waits for it.
@@ -120,12 +134,21 @@ impl RemovalCheck {
     }
 }
 
+/// Returns the other data members of the newest configuration.
+fn data_members(cx: &Context, access: &PeerAccess) -> impl Iterator<Item = Party> {
+    let members = cx.raft.configuration().members().map(|(member, _)| member);
+    members
+        .filter(|member| member.id != cx.me && !access.is_witness(cx, member.id.node))
+        .filter_map(Party::from_member)
+}
+
 /// Handles a peer's response to the query whether this member is still in the configuration. Fails
 /// if a known peer reports a newer committed configuration, of the same cluster epoch, that lacks
 /// this member.
 fn on_removal_response(
     cx: &Context,
     access: &PeerAccess,
+    request: &[u8],
     response: Result<NonMemberResponse, NonMemberError>,
 ) -> Result<(), Stop> {
     let node = cx.config.node;
@@ -138,9 +161,21 @@ fn on_removal_response(
     };
     let is_trusted =
         access.is_known_peer(responder.node, key) && !access.is_witness(cx, responder.node);
+    let verify = |author: Party| {
+        let pair = cx.key_pair()?;
+        let (secret, me) = (shared_secret(pair, author.key)?, Some(pair.public()));
+        decode_occupant(
+            &ResponseKey::new(&secret, consumer_id(cx.me, me), request).verify(&response)?,
+        )
+    };
     // The occupant is the incarnation, if any, that holds this member's id in the peer's
     // configuration.
-    let Some(occupant) = decode_occupant(&response).filter(|_| is_trusted) else {
+    let occupant = if is_trusted {
+        decode_occupant(&response)
+    } else {
+        data_members(cx, access).find_map(verify)
+    };
+    let Some(occupant) = occupant else {
         tracing::debug!(node, by = %responder, "the removal query was inconclusive");
         return Ok(());
     };

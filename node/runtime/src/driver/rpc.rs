@@ -65,6 +65,8 @@ pub(crate) enum Service {
     Application,
     /// The handle's maintenance task, for `Call::Maintenance`.
     Maintenance,
+    /// The join server, for `Call::NonMember`.
+    NonMembers,
 }
 
 /// The remote procedure calls that are in flight, in both directions.

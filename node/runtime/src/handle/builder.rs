@@ -4,7 +4,7 @@ use super::admission::spawn_limit_monitor;
 use super::backup::BackupState;
 use super::capabilities::upgrade_in_background;
 use super::deadline::Settings;
-use super::join::server::serve_non_members;
+use super::join::server::JoinServer;
 use super::maintenance::spawn_maintenance;
 use super::read::WATCHES_MAX;
 use super::{Node, WeakNode};
@@ -209,7 +209,7 @@ impl<S: StateMachine> NodeBuilder<S> {
         let (clock, entropy) = (Arc::clone(&env.clock), Arc::clone(&env.entropy));
         let command_budget = MemoryBudget::new(config.waiting_bytes_max);
         let cluster = config.cluster.clone();
-        let links = config.topology.links.clone().into();
+        let join_server = JoinServer::new(&config);
         let make_replica =
             move |system| Box::new(Replica::new(state, system)) as Box<dyn AnyReplica>;
         let startup = (policy, startup_status, self.link_options);
@@ -251,7 +251,7 @@ impl<S: StateMachine> NodeBuilder<S> {
             metrics,
             state_machine: PhantomData,
         };
-        tokio::task::spawn(serve_non_members(non_members, WeakNode::downgrade(&node), links));
+        join_server.spawn(&node, non_members).await;
         tokio::task::spawn(upgrade_in_background(WeakNode::downgrade(&node)));
         if let Some(limit) = store_bytes_max.filter(|_| !node.is_witness()) {
             spawn_limit_monitor(&node, limit);

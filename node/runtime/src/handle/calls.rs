@@ -73,7 +73,7 @@ impl<S: StateMachine> Node<S> {
         to: u64,
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
-        if self.is_witness() && call != Call::Status {
+        if self.is_witness() && !matches!(call, Call::Status | Call::NonMember(_)) {
             return Err(RpcError::Refused(CallError::Unserved));
         }
         let deadline = Deadline::new(timeout);

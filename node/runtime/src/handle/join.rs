@@ -13,23 +13,21 @@ pub use crate::compat::join::*;
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capability, Presence};
 use crate::cluster::join_protocol::{
-    Admission, JoinRequest, JoinResponse, OTHER_VERSION, decode, encode,
+    Admission, JoinRequest, JoinResponse, OTHER_VERSION, ResponseKey, consumer_id, decode, encode,
 };
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::compat::join_requests::{fallbacks, is_too_old};
 use crate::config::Config;
 use crate::config::environment::Environment;
-use crate::config::security::Security;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
 use crate::handle::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError};
 use crate::handle::{Deadline, Node};
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::{MemberId, bug};
-use holm_state::digest;
 use holm_state::extension::Extension;
-use holm_transport::{self as transport, PublicKey, Timing};
+use holm_transport::{self as transport, KeyPair, Timing};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -44,7 +42,7 @@ const RESERVATION_PURPOSE: &str = "holm: invited";
 /// How long the cluster remembers an expired ticket, in log time. During that time, the ticket is
 /// reported as expired rather than unknown.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The start of a witness's refusal of a join request, in all versions.
+/// The start of a witness's refusal of a plaintext ticket, in all versions.
 const AT_WITNESS: &str = "the contacted member is the witness, which must not be sent tickets";
 /// The pause between two attempts to join.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -269,14 +267,17 @@ impl TicketKind {
 }
 
 /// Requests admission to a cluster from the members at `addresses` (`host:port` of their member
-/// ports), trying the addresses in turn until `timeout`. A witness is skipped, and does not learn
-/// the ticket. If the ticket was issued while the cluster had no witness, or a data member without
-/// encrypted tickets, a compromised witness can obtain the ticket by posing as such a member.
+/// ports), trying the addresses in turn until `timeout`. A witness forwards the request to a data
+/// member, and can't read the ticket, alter the request or forge an admission. The exception is a
+/// ticket that was issued while the cluster had no witness, or a data member older than 0.1.3: a
+/// compromised witness can obtain it by posing as such a member.
 ///
 /// `config` describes the new member. [`Config::cluster`] and [`Config::node`] must match the
 /// ticket, and [`Config::topology`] needs to list only the new member. If the name of the new
 /// member's island (its network) is `""`, the new member is placed on the island of the member that
-/// responds. On success, `config.topology` lists all members. Then open the member in the same
+/// responds. Through the witness, it gets the island of the replaced member, or `island-ID`.
+///
+/// On success, `config.topology` lists all members. Then open the member in the same
 /// `env` with [`Start::Join`](crate::Start::Join), and the leader replicates the log to the member.
 ///
 /// The ticket determines whether the new member is the witness, whose default island is that of the
@@ -327,7 +328,9 @@ async fn request_admission(
     (timeout, version): (Duration, Option<u32>),
 ) -> Result<(), JoinError> {
     let member_id = load_or_create_identity(config, env)?;
-    let requests = encode_requests(config, env, &ticket.ticket, member_id, version);
+    let consumer = consumer_id(member_id, config.security.key_pair().map(KeyPair::public));
+    let requests = encode_requests(config, env, &ticket.ticket, consumer, version);
+    let response_key = ResponseKey::new(&ticket.ticket.name().0, consumer, &requests[0]);
     let mut witnesses = BTreeSet::new();
     let deadline = deadline_after(timeout);
     let mut last_error = "no address was given".to_owned();
@@ -338,7 +341,7 @@ async fn request_admission(
             let (caller, round) =
                 (non_member_identity(config, env, member_id), attempt / addresses.len());
             let result = send_request(env, address, caller, request, (round, deadline)).await;
-            response = result.map(|reply| decode(&reply.answer));
+            response = result.map(|reply| decode_response(&reply.answer, &response_key, ticket));
             if !matches!(&response, Ok(Some(JoinResponse::Refused(why))) if why == OTHER_VERSION) {
                 break;
             }
@@ -353,7 +356,7 @@ async fn request_admission(
                 format!("{address} is too old for this ticket, so name an upgraded member")
             }
             Ok(Some(JoinResponse::Refused(why))) if why.starts_with(AT_WITNESS) => {
-                let why = format!("{AT_WITNESS}; join through a data member with the same ticket");
+                let why = format!("{AT_WITNESS}; upgrade it, or join through a data member");
                 witnesses.insert(address);
                 if addresses.iter().all(|address| witnesses.contains(address)) {
                     return Err(JoinError::Refused { why });
@@ -362,13 +365,11 @@ async fn request_admission(
             }
             Ok(Some(JoinResponse::Refused(why))) => return Err(JoinError::Refused { why }),
             Ok(Some(JoinResponse::Later(why))) => why,
-            Ok(Some(JoinResponse::Occupant(_) | JoinResponse::Credential(_))) => {
-                format!("{address} sent an unexpected response")
-            }
             Ok(Some(JoinResponse::Admitted(admission))) => {
                 config.topology = topology_from_admission(admission, address)?;
                 return Ok(());
             }
+            Ok(Some(_)) => format!("{address} sent an unexpected response"),
         };
         if logged_errors.insert(error.clone()) {
             tracing::info!(node = config.node, "not admitted yet: {error}");
@@ -382,13 +383,27 @@ async fn request_admission(
     Err(JoinError::Unanswered { waited: timeout, why: last_error })
 }
 
+/// Decodes the response to a join request. An admission must be authenticated, unless the ticket
+/// permits older members.
+fn decode_response(bytes: &[u8], key: &ResponseKey, ticket: &JoinTicket) -> Option<JoinResponse> {
+    if let Some(response) = key.verify(bytes) {
+        return decode(&response);
+    }
+    Some(match decode(bytes)? {
+        JoinResponse::Admitted(_) if ticket.ticket.requires_encryption() => {
+            JoinResponse::Later("the responding member does not know the ticket".into())
+        }
+        response => response,
+    })
+}
+
 /// Returns the requests to send to one address, newest format first. Each is sent only if the
 /// previous one was refused with [`OTHER_VERSION`].
 fn encode_requests(
     config: &Config,
     env: &Environment,
     ticket: &Ticket,
-    member_id: MemberId,
+    consumer: [u8; 32],
     version: Option<u32>,
 ) -> Vec<Zeroizing<Vec<u8>>> {
     let own_entry = config.topology.member(config.node).cloned();
@@ -398,21 +413,16 @@ fn encode_requests(
     let storage = env.disk.lasts().into();
     let info = MemberInfo { storage, ..MemberInfo::from(&own_entry) };
     let (info, extension) = (info.encode().to_vec(), Extension::NEWEST as u8);
-    let key = match &config.security {
-        Security::Sealed { pair, .. } => Some(pair.public()),
-        Security::Insecure => None,
-    };
     let fallbacks = fallbacks(ticket, &info, version);
-    let ticket = ticket.encrypt(&consumer_id(member_id, key));
+    let ticket = ticket.encrypt(&ticket_context(consumer, (&info, extension, version)));
     let newest = JoinRequest::JoinEncrypted { ticket, info, extension, version };
     [newest].iter().chain(&fallbacks).map(|request| Zeroizing::new(encode(request))).collect()
 }
 
-/// Returns the id under which a joining node encrypts and consumes its ticket. The handshake proves
-/// the node's `key`, so no other node can replay the request or retry with the consumed ticket.
-fn consumer_id(MemberId { node, incarnation }: MemberId, key: Option<PublicKey>) -> [u8; 32] {
-    let key = key.map(|key| key.0).unwrap_or_default();
-    digest::hash_parts(&[b"holm join", &node.0.to_le_bytes(), &incarnation.0.to_le_bytes(), &key])
+/// Returns the context for which a ticket is encrypted: the sender, and all other fields of its
+/// request. If the witness alters any of them, the ticket can't be decrypted.
+fn ticket_context(consumer: [u8; 32], fields: (&[u8], u8, Option<u32>)) -> Vec<u8> {
+    encode(&(consumer, fields))
 }
 
 /// Returns the joining member's id and incarnation (the number that identifies its storage). The

@@ -1,9 +1,9 @@
 //! An introduction connects two members when the log of one is too old to contain the other, and no
 //! third member is left to send it the newer configuration.
 //!
-//! Whichever of the two may dial connects as a non-member, and they exchange credentials. If the
-//! member with the older log has no leader, it then admits the newer member temporarily in two
-//! cases:
+//! Whichever of the two may dial connects as a non-member, and they exchange credentials. The newer
+//! member also sends its credential through the witness, which can't vouch itself. If the member
+//! with the older log has no leader, it then admits the newer member temporarily in two cases:
 //!
 //! - A chain of endorsements leads from a member that it knows to the newer member.
 //! - Its topology file lists the newer member's key, and that key is not retired (known to belong
@@ -12,9 +12,13 @@
 //! Once the two are connected, the newer member sends its committed configuration, which lets the
 //! remaining members connect too.
 
-use super::PeerAccess;
-use crate::cluster::endorsement::{Credential, Party};
-use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
+use super::{PeerAccess, witness_node};
+use crate::cluster::capabilities::Capability;
+use crate::cluster::control::ControlMessage;
+use crate::cluster::endorsement::{Credential, Introduction, Party};
+use crate::cluster::join_protocol::{
+    JoinRequest, JoinResponse, NOT_IN_TOPOLOGY_FILE, decode, encode,
+};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::topology::Member;
 use crate::driver::context::Context;
@@ -53,6 +57,8 @@ pub(super) struct Introductions {
     requested_at: u64,
     /// The number of consecutive rounds that had a peer to contact.
     rounds: u32,
+    /// The members with empty storage whose refusal was logged since a leader was last known.
+    refused_by: BTreeSet<NodeId>,
     /// The responses of the round in flight, each with the address from which it came.
     responses: Option<mpsc::Receiver<(String, NonMemberResponse)>>,
 }
@@ -67,9 +73,14 @@ impl PeerAccess {
         // as isolated.
         if cx.raft.leader().is_some() || formation.is_forming() {
             state.leader_seen_at = ticks;
+            state.refused_by.clear();
         }
         if state.admitted.extract_if(.., |_, (deadline, _)| *deadline < ticks).count() > 0 {
             self.update_peers(cx);
+        }
+        // This is independent of the rounds, which an unreachable address can prolong.
+        if ticks.is_multiple_of(PAUSE_TICKS) && !cx.is_witness {
+            self.introduce_through_witness(cx);
         }
         while let Some(responses) = &mut self.introductions.responses {
             // The pause before the next round counts from the end of this one, which is when all
@@ -92,24 +103,61 @@ impl PeerAccess {
         cx.ticks >= self.introductions.leader_seen_at + ISOLATED_TICKS
     }
 
+    /// Whether the log of the disconnected peer `node` may lack this member.
+    fn needs_introduction(&self, cx: &Context, node: NodeId) -> bool {
+        // `u64::MAX` selects the newest configuration. If its index is 1, it is the founding
+        // configuration, which all members know.
+        let (index, newest) = cx.raft.configuration_at(Index(u64::MAX));
+        let has_changed = index > Index(1) && newest.member(node).is_some();
+        self.is_isolated(cx) || has_changed && !self.endorsements.is_known_to(node)
+    }
+
+    /// Sends this member's credential through the witness to each disconnected member that may
+    /// need it, and that has a link to some other member.
+    fn introduce_through_witness(&self, cx: &Context) {
+        bug!(WitnessForwardsNoIntroductions => return);
+        let forwards = |node: &NodeId| {
+            cx.capabilities.supports(*node, Capability::ForwardsIntroductions) == Some(true)
+        };
+        let witness = self.configurations().filter_map(witness_node).find(forwards);
+        let (Some(witness), Some(pair)) = (witness, cx.key_pair()) else { return };
+        let linked: BTreeSet<_> =
+            cx.transport.link_matrix().into_iter().flat_map(|member| member.links).collect();
+        for &node in linked.difference(&cx.connected_nodes()) {
+            if node != cx.me.node
+                && self.needs_introduction(cx, node)
+                && let Some(member) = self.configurations().find_map(|it| it.member(node))
+                && let Some(recipient) = Party::from_member(member)
+                && let Some(introduction) =
+                    Introduction::new((cx.me, pair), recipient, self.credential_for(cx, node))
+            {
+                cx.send_control(witness, &ControlMessage::Introduction(introduction.into()));
+            }
+        }
+    }
+
+    /// On the witness, forwards an introduction. On its recipient, admits the sender under the same
+    /// conditions as on a direct connection.
+    pub(in crate::driver) fn on_relayed(&mut self, cx: &Context, introduction: Box<Introduction>) {
+        let (sender, recipient) = (introduction.sender, NodeId(introduction.recipient));
+        if cx.is_witness {
+            cx.send_control(recipient, &ControlMessage::Introduction(introduction));
+        } else if cx.key_pair().is_some_and(|pair| introduction.is_authentic(pair)) {
+            let (node, key) = (NodeId(sender.node), PublicKey(sender.key));
+            self.on_introduction(cx, node, Some(key), &introduction.credential);
+        }
+    }
+
     /// Sends this member's credential (its proof of membership) to each disconnected member whose
     /// log may not contain this member. If this member has had no leader for a long time, it sends
     /// the credential to all disconnected peers that it may dial, because an unknown new member may
     /// now listen at one of their addresses.
     fn start_introduction_round(&mut self, cx: &Context) {
         let (connected_nodes, is_isolated) = (cx.connected_nodes(), self.is_isolated(cx));
-        // `u64::MAX` selects the newest configuration. If its index is 1, it is the founding
-        // configuration, which all members know.
-        let (index, newest) = cx.raft.configuration_at(Index(u64::MAX));
-        let may_not_know_us = |node| {
-            index > Index(1)
-                && newest.member(node).is_some()
-                && !self.endorsements.is_known_to(node)
-        };
         let mut targets = BTreeSet::new();
         for peer in self.allowed_peers(cx).into_iter().chain(peers_from_file(&cx.config)) {
-            let is_target = !connected_nodes.contains(&peer.node)
-                && (is_isolated || may_not_know_us(peer.node));
+            let is_target =
+                !connected_nodes.contains(&peer.node) && self.needs_introduction(cx, peer.node);
             // `Dial::Dial` means that the topology allows this member to dial the peer.
             if is_target && peer.dial == Dial::Dial {
                 targets.extend(peer.address.map(|address| (peer.node, address)));
@@ -201,6 +249,13 @@ impl PeerAccess {
             // A member of an older version sends no credential, but the handshake has authenticated
             // its key.
             Some(JoinResponse::Refused(_)) => None,
+            Some(JoinResponse::Later(why)) if why == NOT_IN_TOPOLOGY_FILE => {
+                let peer = response.by.node;
+                if self.is_isolated(cx) && self.introductions.refused_by.insert(peer) {
+                    tracing::warn!(node = cx.config.node, "member {peer} refuses the link: {why}");
+                }
+                return;
+            }
             _ => return,
         };
         let peer = self.admit(cx, response.by.node, response.key, credential.as_ref());

@@ -11,6 +11,7 @@ use crate::config::Config;
 use crate::config::security::Security;
 use crate::driver::CallError;
 use crate::handle::RpcError;
+use crate::handle::join::join;
 use crate::testing::{
     Cluster, Medium, TIMEOUT, is_connected, readmit, wait_for_links, wait_for_status, wait_until,
 };
@@ -352,6 +353,54 @@ async fn member_of_another_kind_stops() {
     sites.topology.members[3].weight = 1;
     let error = sites.builder(4).open(Store::default()).await.err().unwrap();
     assert!(error.to_string().contains("this storage belongs to a witness"), "{error}");
+}
+
+/// Joins a new machine without an address through the witness, and waits until it votes. Returns
+/// its default island.
+async fn join_through_witness(sites: &mut Cluster<Store>, id: u64) -> String {
+    let ticket = sites[1].invite(Some(id), TIMEOUT).await.unwrap();
+    sites.add_machine(id, Medium::Files).address = None;
+    let (mut config, addresses) = (sites.config(id), [sites.address(WITNESS)]);
+    config.topology.members.last_mut().unwrap().island.clear();
+    join(&mut config, &sites.env(id), &ticket, &addresses, TIMEOUT).await.unwrap();
+    let node = sites.open(id).await;
+    let is_voter = |it: &ListedMember| it.node == id && it.standing == MemberRole::Voter;
+    wait_until(async || node.members().await.is_ok_and(|it| it.members.iter().any(is_voter))).await;
+    config.topology.member(id).unwrap().island.clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_site_admits_new_member_through_witness() {
+    for has_endorsements in [true, false] {
+        let mut sites = two_sites().started().await;
+        sites.stop([2]).await;
+        write(&sites[1], 1).await;
+        assert_eq!(join_through_witness(&mut sites, 4).await, "island-4");
+        sites.stop([1, 4]).await;
+        if !has_endorsements {
+            sites.env(4).disk.remove("endorsements").unwrap();
+        }
+        sites.open(4).await;
+        // South has only one of the two proofs: the endorsements, or its topology file.
+        sites.topology.members.retain(|member| member.id != 4 || !has_endorsements);
+        assert!(has_key(&sites.open(2).await.with_request_timeout(TIMEOUT), 1).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rebuilt_site_and_removed_member_reach_cluster_through_witness() {
+    let mut sites = two_sites().started().await;
+    sites.stop([2]).await;
+    write(&sites[1], 1).await;
+    assert_eq!(join_through_witness(&mut sites, 2).await, "south");
+
+    join_through_witness(&mut sites, 4).await;
+    sites.stop([4]).await;
+    sites[1].change_members(Change::Remove { node: 4 }, None).await.unwrap();
+    // Outlast the grace period, in which a removed member may still connect.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let stop = tokio::time::timeout(TIMEOUT, sites.open(4).await.stopped()).await;
+    assert!(matches!(stop, Ok(Stop::Removed(_))), "{stop:?}");
 }
 
 #[test]

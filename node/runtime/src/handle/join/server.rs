@@ -1,20 +1,22 @@
 //! The join server, which handles requests from nodes that are not known as members. The server
 //! admits nodes that have a valid one-time join ticket, tells a node whether it was removed, and
 //! exchanges credentials (proofs of membership) with members that the local log does not contain
-//! yet.
+//! yet. The witness forwards the first two kinds of request to a data member.
 //!
 //! Admission has three steps. The server consumes the ticket through the log on behalf of the
 //! joining node, adds the member, and finally marks the ticket as spent. After a crash between the
 //! steps, the same node can repeat its request and gets the same result. A spent ticket is refused,
 //! so a removed member cannot use its ticket to rejoin.
 
-use super::{AT_WITNESS, JOIN_PURPOSE, TicketKind, consumer_id, topology_from_admission};
+use super::{JOIN_PURPOSE, TicketKind, ticket_context, topology_from_admission};
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability};
-use crate::cluster::endorsement::Credential;
+use crate::cluster::control::Call;
+use crate::cluster::endorsement::{Credential, Party, shared_secret};
 use crate::cluster::error::Error;
 use crate::cluster::join_protocol::{
-    Admission, JoinRequest, JoinResponse, OTHER_VERSION, Occupant, decode, encode,
+    Admission, JoinRequest, JoinResponse, NOT_IN_TOPOLOGY_FILE, OTHER_VERSION, Occupant,
+    ResponseKey, consumer_id, decode, encode,
 };
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{
@@ -24,70 +26,171 @@ use crate::cluster::route::Route;
 use crate::cluster::topology::{Link, Member, Topology};
 use crate::compat::capabilities::Outdated;
 use crate::compat::join_requests::{UNSTATED_EXTENSION, WRONG_MEMBER};
-use crate::driver::DriverRequest;
+use crate::config::Config;
+use crate::driver::{DriverRequest, Service};
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::tickets::Ticket;
 use crate::handle::{Node, WeakNode};
 use crate::state::replica::ReplicaError;
 use crate::state::system::tickets::RejectReason;
-use holm_raft_core::{Index, NodeId};
-use holm_transport::NonMemberRequest;
+use holm_raft_core::{Incarnation, Index, MemberId, NodeId};
+use holm_transport::{KeyPair, NonMemberRequest, PublicKey};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
-use zeroize::Zeroizing;
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 /// The witness's response to a plaintext ticket. The witness knows the cluster's secret, so it
 /// could use the ticket itself.
 const JOIN_AT_WITNESS: &str = "the contacted member is the witness, which must not be sent tickets; \
                                join through a data member now, which uses up this ticket";
+/// How long the witness waits for the response to a forwarded request. The transport closes the
+/// non-member's connection after 16 s.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of forwarded requests that a data member handles concurrently.
+const FORWARDED_REQUESTS_MAX: usize = 64;
 
-/// Handles requests from non-members, each in its own task, until the member stops. A request asks
-/// to join, asks whether the sender was removed, or presents a proof of membership.
-pub(crate) async fn serve_non_members<S: StateMachine>(
-    mut requests: mpsc::Receiver<NonMemberRequest>,
-    node: WeakNode<S>,
-    links: Arc<[Link]>,
-) {
-    while let Some(peer) = requests.recv().await {
-        let Some(node) = node.upgrade() else { return };
-        let links = Arc::clone(&links);
-        // The transport limits the number and the duration of non-member connections.
+/// The settings with which a member responds to non-members.
+pub(crate) struct JoinServer {
+    links: Vec<Link>,
+    key_pair: Option<KeyPair>,
+}
+
+/// The sender of a request.
+struct Requester {
+    from: MemberId,
+    key: Option<PublicKey>,
+    /// If set, `from` and `key` are the witness's claims, which no handshake has proved.
+    is_forwarded: bool,
+}
+
+impl JoinServer {
+    pub(crate) fn new(config: &Config) -> Arc<Self> {
+        let key_pair = config.security.key_pair().cloned();
+        Arc::new(Self { links: config.topology.links.clone(), key_pair })
+    }
+
+    /// Handles direct and forwarded requests, each in its own task, until the member stops.
+    pub(crate) async fn spawn<S: StateMachine>(
+        self: Arc<Self>,
+        node: &Node<S>,
+        mut requests: mpsc::Receiver<NonMemberRequest>,
+    ) {
+        let (weak, server) = (WeakNode::downgrade(node), Arc::clone(&self));
         tokio::task::spawn(async move {
-            let response = match decode(&peer.question) {
-                Some(JoinRequest::Join { ticket, info }) => {
-                    admit(&node, &peer, &ticket, (&info, UNSTATED_EXTENSION, Some(0)), &links).await
-                }
-                Some(JoinRequest::JoinWithExtension { ticket, info, extension, version }) => {
-                    admit(&node, &peer, &ticket, (&info, extension, version), &links).await
-                }
-                Some(JoinRequest::JoinEncrypted { ticket, info, extension, version }) => {
-                    match decrypt_ticket(&node, &peer, &ticket).await {
-                        Ok(ticket) => {
-                            admit(&node, &peer, &ticket, (&info, extension, version), &links).await
-                        }
-                        Err(response) => response,
-                    }
-                }
-                // The peer asks which storage occupies its member id, to learn whether it was
-                // removed.
-                Some(JoinRequest::Occupant) => handle_removal_check(&node, &peer).await,
-                Some(JoinRequest::Credential(credential)) => {
-                    exchange_credentials(&node, &peer, credential).await
-                }
-                None => JoinResponse::Refused(OTHER_VERSION.into()),
-            };
-            // A peer that has stopped waiting will send its request again.
-            let _ = peer.reply.send(encode(&response).into());
+            while let Some(request) = requests.recv().await {
+                let (Some(node), server) = (weak.upgrade(), Arc::clone(&server)) else { return };
+                let peer = Requester { from: request.from, key: request.key, is_forwarded: false };
+                // The transport limits the number and the duration of non-member connections.
+                tokio::task::spawn(async move {
+                    let response = server.respond(&node, &peer, &request.question).await;
+                    // A peer that has stopped waiting will send its request again.
+                    let _ = request.reply.send(encode(&response).into());
+                });
+            }
+        });
+        let (weak, mut calls) = (WeakNode::downgrade(node), node.serve(Service::NonMembers).await);
+        let permits = Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX));
+        tokio::task::spawn(async move {
+            while let Some(call) = calls.recv().await {
+                let permit = Arc::clone(&permits).acquire_owned().await;
+                let (Some(node), server) = (weak.upgrade(), Arc::clone(&self)) else { return };
+                tokio::task::spawn(async move {
+                    let Some((sender, request)) = decode::<(Party, _)>(&call.request) else {
+                        return;
+                    };
+                    let from = MemberId::new(NodeId(sender.node), Incarnation(sender.incarnation));
+                    let peer =
+                        Requester { from, key: Some(PublicKey(sender.key)), is_forwarded: true };
+                    let response = server.respond(&node, &peer, request).await;
+                    node.respond_to_call(call.id, encode(&response).into()).await;
+                    drop(permit);
+                });
+            }
         });
     }
+
+    /// Responds to a request to join, a query whether the sender was removed, or a credential.
+    async fn respond<S: StateMachine>(
+        &self,
+        node: &Node<S>,
+        peer: &Requester,
+        request: &[u8],
+    ) -> JoinResponse {
+        let (links, consumer) = (&self.links, consumer_id(peer.from, peer.key));
+        let forwards = node.is_witness() && !peer.is_forwarded;
+        match decode(request) {
+            Some(JoinRequest::JoinEncrypted { .. }) if forwards => {
+                forward(node, peer, request, |id| id != peer.from.node.0).await
+            }
+            Some(JoinRequest::RelayedOccupant { responders, .. }) if forwards => {
+                forward(node, peer, request, |id| responders.contains(&id)).await
+            }
+            Some(JoinRequest::JoinEncrypted { ticket, info, extension, version }) => {
+                let fields = (&info[..], extension, version);
+                match decrypt_ticket(node, &ticket, &ticket_context(consumer, fields)).await {
+                    Ok(Some(ticket)) => ResponseKey::new(&ticket.name().0, consumer, request)
+                        .authenticate(&admit(node, peer, &ticket.reveal(), fields, links).await),
+                    // An empty ticket is treated like any unknown one, and changes nothing.
+                    Ok(None) => admit(node, peer, "", fields, links).await,
+                    Err(response) => response,
+                }
+            }
+            Some(JoinRequest::RelayedOccupant { .. }) => {
+                let keys = self.key_pair.as_ref().zip(peer.key);
+                match keys.and_then(|(pair, key)| shared_secret(pair, key.0)) {
+                    Some(secret) => ResponseKey::new(&secret, consumer, request)
+                        .authenticate(&handle_removal_check(node, peer).await),
+                    None => JoinResponse::Refused("the sender has no valid key".into()),
+                }
+            }
+            Some(_) if peer.is_forwarded => {
+                JoinResponse::Refused("this request needs a direct connection".into())
+            }
+            Some(JoinRequest::Join { ticket, info }) => {
+                admit(node, peer, &ticket, (&info, UNSTATED_EXTENSION, Some(0)), links).await
+            }
+            Some(JoinRequest::JoinWithExtension { ticket, info, extension, version }) => {
+                admit(node, peer, &ticket, (&info, extension, version), links).await
+            }
+            Some(JoinRequest::Occupant) => handle_removal_check(node, peer).await,
+            Some(JoinRequest::Credential(credential)) => {
+                exchange_credentials(node, peer, credential).await
+            }
+            None => JoinResponse::Refused(OTHER_VERSION.into()),
+        }
+    }
+}
+
+/// On the witness, forwards a request to an eligible, connected member: the leader if possible, or
+/// else a random one.
+async fn forward<S: StateMachine>(
+    node: &Node<S>,
+    peer: &Requester,
+    request: &[u8],
+    is_eligible: impl Fn(u64) -> bool,
+) -> JoinResponse {
+    let status = node.status_now();
+    let connected = status.members.iter().filter(|it| it.route().is_connected()).map(|it| it.node);
+    let target = connected
+        .filter(|id| *id != node.id() && is_eligible(*id))
+        .max_by_key(|id| (Some(*id) == status.leader, node.entropy.draw()));
+    let (Some(target), Some(key)) = (target, peer.key) else {
+        return JoinResponse::Later("the witness is not connected to a data member".into());
+    };
+    let call = Call::NonMember(encode(&(Party::new(peer.from, key), request)).into());
+    let response = node.send_call(call, target, FORWARD_TIMEOUT).await;
+    response.ok().and_then(|bytes| decode(&bytes)).unwrap_or_else(|| {
+        JoinResponse::Later(format!(
+            "the witness got no response from member {target}, which must run holm 0.1.3 or later"
+        ))
+    })
 }
 
 /// Passes a peer's credential (its proof of membership, for members whose log does not contain the
 /// peer yet) to the driver, and responds with this member's own credential.
 async fn exchange_credentials<S: StateMachine>(
     node: &Node<S>,
-    peer: &NonMemberRequest,
+    peer: &Requester,
     credential: Credential,
 ) -> JoinResponse {
     let (from, key, (reply, own_credential)) = (peer.from.node, peer.key, oneshot::channel());
@@ -98,28 +201,24 @@ async fn exchange_credentials<S: StateMachine>(
         credential: credential.into(),
         reply,
     });
-    let retry_later = || JoinResponse::Later("this member does not know the sender".into());
+    let is_formed = node.status().borrow().formed;
+    let why = if is_formed { "this member does not know the sender" } else { NOT_IN_TOPOLOGY_FILE };
+    let retry_later = || JoinResponse::Later(why.into());
     own_credential.await.ok().flatten().map_or_else(retry_later, JoinResponse::Credential)
 }
 
-/// Returns the text of the join ticket that `peer` has encrypted. The text is empty if no ticket
-/// matches, which [`admit`] treats like any unknown ticket.
+/// Returns the join ticket, if any, whose encryption for `context` is `bytes`.
 async fn decrypt_ticket<S: StateMachine>(
     node: &Node<S>,
-    peer: &NonMemberRequest,
     bytes: &[u8; 16],
-) -> Result<Zeroizing<String>, JoinResponse> {
-    if node.is_witness() {
-        return Err(JoinResponse::Refused(AT_WITNESS.into()));
-    }
+    context: &[u8],
+) -> Result<Option<Ticket>, JoinResponse> {
     joined_members(node).await?;
-    let consumer = consumer_id(peer.from, peer.key);
     let read = node.read_system(Consistency::Linearizable, |state, _| {
         let mut names = state.tickets.names(JOIN_PURPOSE.as_bytes());
-        names.find_map(|name| Ticket::decrypt(bytes, name, &consumer))
+        names.find_map(|name| Ticket::decrypt(bytes, name, context))
     });
-    let ticket = read.await.map_err(|error| JoinResponse::Later(error.to_string()))?.value;
-    Ok(ticket.map(|ticket| ticket.reveal()).unwrap_or_default())
+    Ok(read.await.map_err(|error| JoinResponse::Later(error.to_string()))?.value)
 }
 
 /// Returns the local list of members, or fails if this member belongs to no cluster yet.
@@ -140,7 +239,7 @@ async fn joined_members<S: StateMachine>(node: &Node<S>) -> Result<Members, Join
 /// that the peer can decode. `version` is the newest version of the state that the peer supports.
 async fn admit<S: StateMachine>(
     node: &Node<S>,
-    peer: &NonMemberRequest,
+    peer: &Requester,
     ticket: &str,
     (info, extension, version): (&[u8], u8, Option<u32>),
     links: &[Link],
@@ -180,6 +279,10 @@ async fn admit<S: StateMachine>(
         let hint = "request a new ticket";
         return JoinResponse::Refused(format!("{WRONG_MEMBER} {id}, and is now used up; {hint}"));
     };
+    // The node need not be at the site of the member that the witness has chosen.
+    if peer.is_forwarded && info.island.is_empty() && kind != TicketKind::Witness {
+        info.island = existing.map_or_else(|| format!("island-{id}"), |old| old.island.clone());
+    }
     let storage = info.storage;
     let entry = apply_ticket(kind, info.into_topology_member(id), &members);
     let new = match entry.and_then(|entry| check_relay_remains(entry, &members, links)) {
@@ -343,10 +446,7 @@ fn build_admission(members: &Members, links: &[Link]) -> Admission {
 ///
 /// A quorum must confirm the configuration first. Otherwise this member could wrongly report a
 /// removal while it is lagging, partitioned or itself removed.
-async fn handle_removal_check<S: StateMachine>(
-    node: &Node<S>,
-    peer: &NonMemberRequest,
-) -> JoinResponse {
+async fn handle_removal_check<S: StateMachine>(node: &Node<S>, peer: &Requester) -> JoinResponse {
     match find_occupant(node, peer.from.node).await {
         Ok(Some(occupant)) => JoinResponse::Occupant(occupant),
         Ok(None) => {

@@ -43,6 +43,8 @@ struct Record {
     /// The control message for each member that connects.
     greeting: Option<ControlMessage>,
     greeted: u32,
+    /// The response to the latest forwarded request.
+    response: Option<JoinResponse>,
 }
 
 struct Script {
@@ -75,6 +77,14 @@ impl Script {
         let _ = self.transport.send_control(to, message.encode());
     }
 
+    /// Forwards a non-member's request to member 1, and returns the response.
+    async fn forward(&self, request: Vec<u8>) -> JoinResponse {
+        let call = ControlMessage::Call(CallNumber::default(), Call::NonMember(request.into()));
+        self.send_control(NodeId(1), &call);
+        wait_until(async || self.record.lock().unwrap().response.is_some()).await;
+        self.record.lock().unwrap().response.take().unwrap()
+    }
+
     /// Acts as a follower that acknowledges everything.
     fn handle(&self, event: Inbound) {
         let record = &mut *self.record.lock().unwrap();
@@ -99,6 +109,11 @@ impl Script {
                         let response =
                             RpcResponse::Service(Ok(postcard::to_stdvec(&status).unwrap().into()));
                         self.send_control(from.node, &ControlMessage::Response(number, response));
+                    }
+                    ControlMessage::Response(number, RpcResponse::Service(Ok(bytes)))
+                        if number == CallNumber::default() =>
+                    {
+                        record.response = decode(&bytes)
                     }
                     other => record.notes.push(other),
                 }
@@ -194,6 +209,42 @@ async fn join_hides_ticket_from_witness() {
         revealed.push(find(&received, &ticket.reveal()["local/9/".len()..]).is_some());
     }
     assert_eq!(revealed, [false, false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn altered_join_fails() {
+    let mut sites = two_sites();
+    let (script, north, _south) = start(&mut sites).await;
+    let ticket = north.invite(Some(9), TIMEOUT).await.unwrap();
+    let mut requests = script.transport.accept_non_member_requests();
+    sites.add_machine(9, Medium::Simulated).address = None;
+    let (addresses, env) = ([sites.address(WITNESS)], sites.env(9));
+    for (altered, members) in [("key", 3), ("info", 3), ("admission", 4), ("mac", 4), ("", 4)] {
+        let forward = async {
+            let received = requests.recv().await.unwrap();
+            let key = key_pair(if altered == "key" { 8 } else { 9 }).public();
+            let mut request = decode(&received.question).unwrap();
+            if let ("info", JoinRequest::JoinEncrypted { info, .. }) = (altered, &mut request) {
+                *info = MemberInfo::from(&Member::new(9, "south", None)).encode().into();
+            }
+            let call = encode(&(Party::new(received.from, key), encode(&request)));
+            let response = match (altered, script.forward(call).await) {
+                ("admission", JoinResponse::Authenticated { response, .. }) => response,
+                ("mac", JoinResponse::Authenticated { response, .. }) => {
+                    encode(&JoinResponse::Authenticated { response, mac: [0; 32] })
+                }
+                (_, response) => encode(&response),
+            };
+            received.reply.send(response.into()).unwrap();
+        };
+        let mut config = sites.config(9);
+        let joined = join(&mut config, &env, &ticket, &addresses, Duration::ZERO);
+        let (result, ()) = tokio::join!(joined, forward);
+        assert_eq!(result.is_ok(), altered.is_empty(), "{altered}: {result:?}");
+        assert_eq!(sites[1].members().await.unwrap().members.len(), members, "{altered}");
+    }
+    let unauthenticated = (Party::new(ME, key_pair(9).public()), encode(&JoinRequest::Occupant));
+    assert!(matches!(script.forward(encode(&unauthenticated)).await, JoinResponse::Refused(_)));
 }
 
 #[tokio::test(start_paused = true)]
