@@ -140,10 +140,10 @@ impl Endorsements {
         if !is_new || !is_replication || cx.key_pair().is_none() || cx.is_witness {
             return false;
         }
-        // This member needs one chain per other member (`recipients`), except for the member that
-        // issues the chains, which already knows this member. The range starts at 1 because an
-        // empty `recipients` means that the configuration is not known yet.
-        let has_chains = (1..=self.record.chains.len() + 1).contains(&self.recipients.len());
+        // This member needs one chain per other member (`recipients`), except for the leader, which
+        // already knows this member. Without recipients, the configuration is not known yet.
+        let is_covered = |it: &Party| it.node == message.from.node.0 || self.chain(*it).is_some();
+        let has_chains = !self.recipients.is_empty() && self.recipients.iter().all(is_covered);
         let is_ready = has_chains && self.writer.is_idle();
         // The first dropped message starts the bounded wait.
         !is_ready
@@ -162,7 +162,7 @@ impl Endorsements {
         // `recipients` are the other members. Nothing is needed if all their logs contain this one.
         if self.recipients.iter().any(|recipient| !self.is_known_to(NodeId(recipient.node))) {
             self.drop_unneeded_chains(cx, confirmed, status);
-            self.request_chains(cx);
+            self.request_chains(cx, &confirmed.1);
         }
         self.save(cx)
     }
@@ -192,7 +192,7 @@ impl Endorsements {
     /// Requests the endorsement chains (proofs of this member's membership) that are missing, or
     /// that are not known to start at a member that their recipient knows (not *anchored*). Asks
     /// one connected member at a time, in round-robin order with exponential backoff.
-    fn request_chains(&mut self, cx: &Context) {
+    fn request_chains(&mut self, cx: &Context, confirmed: &Configuration) {
         if cx.ticks < self.request_at {
             return;
         }
@@ -207,7 +207,7 @@ impl Endorsements {
             cx.transport.peers().into_iter().filter(|peer| peer.reached != Reachability::Not);
         let mut peers: Vec<NodeId> = peers.map(|peer| peer.node).collect();
         peers.retain(|node| self.recipients.iter().any(|party| party.node == node.0));
-        peers.retain(|node| witness_node(cx.raft.configuration()) != Some(*node));
+        peers.retain(|node| witness_node(confirmed) != Some(*node));
         let next =
             peers.iter().find(|node| Some(**node) > self.last_requested_node).or(peers.first());
         let Some(&next) = next else { return };
