@@ -115,8 +115,9 @@ excuses! {
     UnknownAddresses: "docs/guide/members.md",
         "The returning member can't be dialled, and none of the addresses that it knows is \
          still in use";
-    WitnessIntroducesNobody: "docs/guide/sites.md",
-        "It can't introduce new members to a data member that was offline";
+    UnknownWitness: "docs/guide/members.md",
+        "The witness is new or has a new key, and the returning member reaches no data member \
+         without it";
     ChangePending: "node/runtime/src/cluster/members.rs", "Another change is in progress";
     NoPreVote: "raft-core/src/config.rs",
         "so that a member that rejoins after a partition does not disrupt the cluster";

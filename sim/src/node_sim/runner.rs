@@ -272,6 +272,7 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     if is_selected(if plan.witness().is_some() { 2 } else { 4 }, 1) {
         divergence::check(nemesis).await;
     } else {
+        nemesis.rebuild_through_witness().await;
         nemesis.run_sleeper_scenario().await;
     }
 }

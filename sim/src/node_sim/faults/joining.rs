@@ -103,7 +103,12 @@ impl Nemesis {
 
     /// Starts a machine with an empty disk and an invitation, sometimes cuts its power during the
     /// join, and waits for it to join. Then checks that the ticket cannot be reused.
-    pub(crate) async fn join_by_ticket(&self, member: &Member, invitation: Invitation) {
+    pub(crate) async fn join_by_ticket(&self, member: &Member, mut invitation: Invitation) {
+        // Half of the machines that could also dial a data member try the witness first.
+        let witness = member.addresses(is_witness);
+        if !witness.is_empty() && self.between(0, 1) == 0 {
+            invitation.addresses.sort_by_key(|address| !witness.contains(address));
+        }
         member.wipe();
         member.set_invitation(Some(invitation.clone()));
         member.host.restart();
@@ -120,6 +125,9 @@ impl Nemesis {
         wait_until(JOIN_TIMEOUT * factor, POLL_INTERVAL, || has_joined(member)).await;
         member.set_invitation(None);
         if has_joined(member) {
+            if invitation.addresses == witness {
+                count_event("joins through the witness");
+            }
             self.reuse_ticket(member, &invitation).await;
         }
     }

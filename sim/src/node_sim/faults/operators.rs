@@ -159,7 +159,7 @@ impl Nemesis {
     /// in the committed configuration, and the other members keep a healthy majority in every
     /// configuration that may be in force. Always false during an operator action, which might
     /// shrink that majority.
-    pub(super) fn has_quorum_without(&self, member: &Member) -> bool {
+    pub(crate) fn has_quorum_without(&self, member: &Member) -> bool {
         let configurations = configurations::in_force();
         let remains_healthy = |configured: &ConfiguredMember| {
             configured.node != member.node && self.is_healthy(configured)

@@ -4,10 +4,12 @@
 //! Invariant: no proposal is lost, so none ends with an unknown outcome.
 
 use crate::common::excuse::Excuse;
+use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::plan::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
+use holm_runtime::cluster::route::Route;
 use holm_runtime::members::NewMember;
 use holm_runtime::{Error, Node, members};
 use std::cell::Cell;
@@ -21,8 +23,8 @@ const CLIENT: u64 = 53;
 /// The time that the members get to apply a change, and to dial the new address.
 const SETTLING_TIME: Duration = Duration::from_millis(300);
 
-/// Moves a follower with a direct link to its leader. Gives no verdict if an election intervenes,
-/// which can lose a proposal too.
+/// Moves a follower that reaches its leader directly or through the witness. Gives no verdict if an
+/// election intervenes, which can lose a proposal too.
 pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     let mut followers = members.iter().filter_map(Member::running).filter(has_link_to_leader);
     let topology = plan.topology(|id| members.iter().find(|member| member.node == id)?.key());
@@ -62,7 +64,10 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
 fn has_link_to_leader(node: &Node<Register>) -> bool {
     let status = node.status_now();
     let leader = status.members.iter().find(|member| Some(member.node) == status.leader);
-    leader.is_some_and(|leader| leader.route().is_direct())
+    leader.is_some_and(|leader| match leader.route() {
+        Route::Via(relay) => is_witness(relay),
+        route => route.is_direct(),
+    })
 }
 
 /// Proposes commands in sequence, and returns the number of the first with an unknown outcome.

@@ -7,9 +7,10 @@ use crate::common::excuse::Excuse;
 
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::reachability::Reachability;
+use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations::Configuration;
 use crate::node_sim::context::findings::{count_event, has_violation, report, trace_note};
-use crate::node_sim::context::{configurations, wait_until};
+use crate::node_sim::context::{cluster, configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::member::Member;
 use holm_runtime::members::Change;
@@ -35,6 +36,11 @@ impl Sleeper {
             |members: &Configuration| members.member(node).map(|item| item.incarnation);
         incarnation(&self.last_configuration) == incarnation(&configurations::latest_committed())
     }
+
+    /// Returns whether the other member `node` can vouch to this voter for newer members.
+    fn trusts(&self, node: u64) -> bool {
+        node != self.node && !is_witness(node) && self.knows(node)
+    }
 }
 
 impl Nemesis {
@@ -47,7 +53,6 @@ impl Nemesis {
             || !(4..=8).contains(&settings.members)
             || has_violation()
             || Excuse::LogInMemory.applies_if(settings.in_memory > 0)
-            || Excuse::WitnessIntroducesNobody.applies_if(self.plan.witness().is_some())
         {
             return;
         }
@@ -70,6 +75,33 @@ impl Nemesis {
         if !added.is_empty() && is_stable() && !has_violation() {
             self.fail_all_but_a_majority(&sleepers, added.len()).await;
         }
+    }
+
+    /// Destroys a data voter, and replaces it by a machine with the same id and a new key, which
+    /// joins through the witness.
+    pub(crate) async fn rebuild_through_witness(&self) {
+        let voters = configurations::latest_committed().voters();
+        let addresses =
+            |node| self.machine(node).addresses(|it| is_witness(it) && voters.contains(&it));
+        let is_eligible = |node: &&u64| {
+            !addresses(**node).is_empty() && self.is_quorum(&without(&members(), **node), &voters)
+        };
+        let Some(&node) = self.pick(voters.iter().filter(is_eligible)) else { return };
+        let Some(invitation) = self.invite(node, addresses(node)).await else { return };
+        self.wait_for_redundancy().await;
+        let machine = self.machine(node);
+        if has_violation() || !is_stable() || !self.has_quorum_without(machine) {
+            return;
+        }
+        machine.power_cut();
+        machine.replace_key();
+        self.join_by_ticket(machine, invitation).await;
+        let is_rebuilt = || machine.is_formed() && is_stable() && self.is_membership_healthy();
+        if !wait_until(self.recovery_timeout(), POLL_INTERVAL, is_rebuilt).await {
+            report!("liveness", "member {node} can't be rebuilt through the witness");
+        }
+        count_event("members rebuilt through the witness");
+        self.wait_for_redundancy().await;
     }
 
     /// Switches off a random voter that the running members do not need for a quorum, and saves the
@@ -147,8 +179,9 @@ impl Nemesis {
     /// The sleepers get an updated topology file only if the majority could not connect otherwise,
     /// or if the endorsement files are deleted.
     async fn fail_all_but_a_majority(&self, sleepers: &[Sleeper], replaced: usize) {
-        let Some(survivors) = self.least_known_majority(&sleepers[0]) else { return };
+        let Some(survivors) = self.least_known_majority(sleepers) else { return };
         let Some(topology) = self.current_topology() else { return };
+        self.wait_for_candidate(&survivors).await;
         let voters = configurations::latest_committed().voters();
         // Without an updated topology file, a sleeper can dial only the addresses that it knows.
         let can_dial = |from: u64, to: u64| {
@@ -159,12 +192,23 @@ impl Nemesis {
         let open = self.cut_links(sleepers[0].node, &survivors);
         let links = open.iter().copied();
         let links = links.filter(|(one, other)| can_dial(*one, *other) || can_dial(*other, *one));
-        let reachability = Reachability::new(&topology, links, |node| survivors.contains(&node));
+        let is_new_witness = |node: u64, peer: u64| {
+            is_witness(node) && sleepers.iter().any(|it| it.node == peer && !it.knows(node))
+        };
+        let links: Vec<_> = links.collect();
+        let mut known_links = links.clone();
+        known_links
+            .retain(|&(one, other)| !is_new_witness(one, other) && !is_new_witness(other, one));
+        let is_split = |links: Vec<_>| {
+            let reachability =
+                Reachability::new(&topology, links.into_iter(), |node| survivors.contains(&node));
+            reachability.quorum(&voters).as_ref() != Some(&survivors)
+        };
         // Sometimes delete the endorsements, which not every cluster has.
         let loses_endorsements = self.between(0, 2) == 0;
         let updates_files = loses_endorsements
-            || Excuse::UnknownAddresses
-                .applies_if(reachability.quorum(&voters).as_ref() != Some(&survivors));
+            || Excuse::UnknownAddresses.applies_if(is_split(links))
+            || Excuse::UnknownWitness.applies_if(is_split(known_links));
         trace_note(|| {
             format!("only {survivors:?} are left; updated topology files: {updates_files}")
         });
@@ -189,19 +233,32 @@ impl Nemesis {
             }
         }
         self.check_reads(&survivors).await;
-        // Count coverage if the first sleeper knows no survivor but itself.
-        if survivors.iter().filter(|node| sleepers[0].knows(**node)).count() == 1 {
+        // Count coverage if the first sleeper knows no survivor that could vouch.
+        if survivors.iter().all(|node| !sleepers[0].trusts(*node)) {
             count_event("sleepers among new members");
             let relayed = |node: &u64| !open.contains(&ordered(sleepers[0].node, *node));
             let is_relayed = without(&survivors, sleepers[0].node).iter().any(relayed);
             for (event, occurred) in [
                 ("sleepers behind relays", is_relayed),
+                (
+                    "sleepers behind the witness",
+                    is_relayed && survivors.iter().any(|it| is_witness(*it)),
+                ),
                 ("sleepers through several replacements", replaced > 1),
                 ("sleepers with an updated topology file", updates_files),
             ] {
                 occurred.then(|| count_event(event));
             }
         }
+    }
+
+    /// Waits until the witness, if it survives, is not ahead of all surviving data voters.
+    async fn wait_for_candidate(&self, survivors: &Nodes) {
+        let mut voters = configurations::latest_committed().voters();
+        voters.retain(|node| survivors.contains(node));
+        let rank = |node: &&u64| (cluster::last_entry(**node), !is_witness(**node));
+        let has_candidate = || voters.iter().max_by_key(rank).is_some_and(|it| !is_witness(*it));
+        wait_until(self.recovery_timeout(), POLL_INTERVAL, has_candidate).await;
     }
 
     /// In half of the runs, cuts as many links of `sleeper` as possible without disconnecting the
@@ -225,9 +282,10 @@ impl Nemesis {
         open
     }
 
-    /// Returns a connected majority that includes `sleeper` and as few members of the sleeper's
-    /// outdated configuration as possible.
-    fn least_known_majority(&self, sleeper: &Sleeper) -> Option<Nodes> {
+    /// Returns a connected majority that includes the first sleeper and as few members that it
+    /// trusts as possible. The witness can't lead, so a data voter must have been awake.
+    fn least_known_majority(&self, sleepers: &[Sleeper]) -> Option<Nodes> {
+        let (sleeper, awake) = (&sleepers[0], awake(sleepers));
         let (members, voters) = (members(), configurations::latest_committed().voters());
         // Enumerate all subsets as bit masks, in which bit `n - 1` stands for member `n`.
         let subset = |bits: u64| -> Nodes {
@@ -236,7 +294,11 @@ impl Nemesis {
         let subsets = (0..1_u64 << self.members.len()).map(subset);
         let majorities =
             subsets.filter(|nodes| nodes.contains(&sleeper.node) && self.is_quorum(nodes, &voters));
-        let known_count = |nodes: &Nodes| nodes.iter().filter(|node| sleeper.knows(**node)).count();
+        let can_lead =
+            |node: &u64| awake.contains(node) && voters.contains(node) && !is_witness(*node);
+        let majorities = majorities.filter(|nodes| nodes.iter().any(can_lead));
+        let known_count =
+            |nodes: &Nodes| nodes.iter().filter(|node| sleeper.trusts(**node)).count();
         let majorities: Vec<Nodes> = majorities.collect();
         let fewest = majorities.iter().map(known_count).min()?;
         self.pick(majorities.into_iter().filter(|nodes| known_count(nodes) == fewest))

@@ -290,12 +290,10 @@ impl Member {
         *self.state.invitation.lock().expect("lock is not poisoned") = invitation;
     }
 
-    /// Returns the addresses of the members that match `filter`, that this member may dial, and
-    /// that serve join requests, as the witness does not.
+    /// Returns the addresses of the members that match `filter`, and that this member may dial.
     pub(crate) fn addresses(&self, filter: impl Fn(u64) -> bool) -> Vec<String> {
         let topology = &self.state.shared.topology;
-        let peers =
-            topology.members.iter().filter(|member| filter(member.id) && !member.is_witness());
+        let peers = topology.members.iter().filter(|member| filter(member.id));
         let peers = peers.filter(|member| topology.may_dial(self.node, member.id));
         peers.filter_map(|member| member.address.clone()).collect()
     }
