@@ -402,27 +402,14 @@ impl Raft {
         }
     }
 
-    /// Returns the best target for a leadership transfer: a recently active voter if there is one,
-    /// and among those the voter with the highest match index.
-    fn best_successor(&self) -> Option<NodeId> {
-        let Role::Leader(leader) = &self.role else { return None };
-        let voters: Vec<NodeId> = self.core.configuration().data_voters().collect();
-        // `max_by_key` returns the last maximum, so `rev` breaks ties in favour of the lowest id.
-        let others = leader.followers.iter().rev().filter(|(node, _)| voters.contains(node));
-        let best = others.max_by_key(|(_, progress)| (progress.active, progress.matched));
-        best.map(|(node, _)| *node)
-    }
-
     /// Steps down because this leader is no longer a voter. If a successor holds the whole log,
     /// sends `TimeoutNow` to the successor first.
     pub(crate) fn resign(&mut self) {
         let last = self.core.log.last().index;
-        if let Some(node) = self.best_successor()
-            && let Role::Leader(leader) = &self.role
-            && let Some(progress) = leader.followers.get(&node)
-            && progress.matched == last
+        if let Role::Leader(leader) = &self.role
+            && let Some(node) = self.best_successor(|node| leader.followers[&node].matched == last)
         {
-            self.core.send_now(progress.member, Body::TimeoutNow);
+            self.core.send_now(leader.followers[&node].member, Body::TimeoutNow);
         }
         self.become_follower(self.core.term, None);
     }
@@ -459,7 +446,7 @@ impl Raft {
         if stalled_overdue.is_none() && full_overdue.is_none() {
             return false;
         }
-        let successor = self.best_successor();
+        let successor = self.best_successor(|_| true);
         let has_transfer_failed =
             |overdue: Option<u64>| overdue.is_some_and(|ticks| ticks >= timeout_ticks);
         // With a full disk and no other voter, stepping down does not help.

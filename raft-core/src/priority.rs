@@ -14,6 +14,7 @@ use crate::progress::Progress;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
 use crate::types::NodeId;
+use core::cmp::Reverse;
 
 /// The bounds of the hold time. The hold time halves after each `HOLD_MILLIS_MAX` without a change.
 const HOLD_MILLIS_MIN: u64 = 10_000;
@@ -80,6 +81,42 @@ impl Raft {
     #[must_use]
     pub const fn priority_transfer(&self) -> Option<NodeId> {
         self.core.preference.attempted
+    }
+
+    /// On a leader, returns the best target for a leadership transfer among the other data voters
+    /// that satisfy `is_candidate`. The criteria, in order: the voter responds, is
+    /// [healthy](Self::is_healthy_follower), is up to date, has the highest priority, and has the
+    /// longest log.
+    #[must_use]
+    pub fn best_successor(&self, is_candidate: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let (Role::Leader(leader), core) = (&self.role, &self.core) else { return None };
+        let rank = |node| {
+            let progress = leader.followers.get(&node).filter(|_| is_candidate(node))?;
+            // Each quorum check resets `active`, which would favour the nearest voter.
+            let is_responsive = match core.peers.links.get(&node) {
+                Some(link) => core.config.ticks(link.silence_millis) < core.timeout_with(node),
+                None => core.peers.links.is_empty() && progress.active,
+            };
+            // A transfer has little time, and on a thin link even a few entries take long.
+            let is_up_to_date = if core.timeouts.is_adaptive() {
+                progress.pacing.keeps_up || progress.matched >= core.log.committed()
+            } else {
+                core.has_caught_up(progress)
+            };
+            let priority =
+                is_up_to_date.then(|| core.priority_of(node).unwrap_or(Self::DEFAULT_PRIORITY));
+            let is_healthy = self.is_healthy_follower(node);
+            Some((is_responsive, is_healthy, priority, progress.matched, Reverse(node)))
+        };
+        core.configuration().data_voters().filter_map(rank).max().map(|(.., node)| node.0)
+    }
+
+    /// Returns whether `node` needs no snapshot from this leader, and has not announced that it
+    /// can't lead. The oldest versions announce nothing.
+    #[must_use]
+    pub fn is_healthy_follower(&self, node: NodeId) -> bool {
+        self.announcement_of(node).is_none_or(|announcement| announcement.can_lead)
+            && !self.installing().any(|other| other == node)
     }
 
     /// Updates the hold time and the suspension. On a leader, also starts a transfer by priority if

@@ -58,3 +58,19 @@ async fn calls_overtake_large_value_on_thin_link() {
         () = calls => (),
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn stopping_leader_respects_priorities() {
+    for (preferred, other) in [(2, 3), (3, 2)] {
+        let cluster = Cluster::<Counter>::new(3)
+            .with_options(move |id, it| it.priority(if id == other { 0 } else { 90 }));
+        let cluster = cluster.started().await;
+        cluster[1].transfer(Some(1)).await.unwrap();
+        let announced = || cluster[1].timeouts().peers.iter().filter_map(|it| it.priority).count();
+        wait_until(async || announced() == 2).await;
+        wait_for_status(&cluster[1], |it| it.members.iter().all(|it| it.trails == Some(0))).await;
+        cluster[1].shutdown().await;
+        wait_for_status(&cluster[other], |it| it.leader.is_some_and(|id| id != 1)).await;
+        assert_eq!(cluster[other].status_now().leader, Some(preferred));
+    }
+}

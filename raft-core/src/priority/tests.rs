@@ -92,3 +92,28 @@ fn manual_transfer_suspends_priorities() {
     assert_eq!(seconds_until_leader(&mut cluster, 2), 0);
     assert!((600..=610).contains(&seconds_until_leader(&mut cluster, 1)));
 }
+
+#[test]
+fn successor_is_preferred_unless_unfit() {
+    let successor = |fault: fn(&mut Cluster)| {
+        let mut cluster = cluster([90, 0, 90, 100]);
+        cluster.run(1_000);
+        fault(&mut cluster);
+        cluster.raft(1).best_successor(|_| true).unwrap().0
+    };
+    let stop = |cluster: &mut Cluster| {
+        cluster.stopped.insert(3);
+        cluster.run(10);
+    };
+    let lag = |cluster: &mut Cluster| {
+        cluster.is_lost = |it| it.to == id(3) && matches!(it.body, Body::Append { .. });
+        cluster.propose(1);
+        cluster.run(1_000);
+    };
+    let fail = |cluster: &mut Cluster| {
+        let mut announcement = cluster.raft(3).announcement();
+        announcement.can_lead = false;
+        cluster.raft(1).set_announcement(NodeId(3), Some(announcement));
+    };
+    assert_eq!([successor(|_| ()), successor(stop), successor(lag), successor(fail)], [3, 2, 2, 2]);
+}

@@ -175,7 +175,7 @@ pub(super) struct ChangeArgs {
 
 #[derive(Args)]
 pub(super) struct TransferArgs {
-    /// Id of the new leader [default: the most up-to-date member]
+    /// Id of the new leader [default: an up-to-date voter, by priority]
     #[arg(long, value_name = "ID")]
     to: Option<u64>,
     /// Output format

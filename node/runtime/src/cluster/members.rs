@@ -463,7 +463,7 @@ pub(crate) enum LeaderRequest {
         allow: Vec<Risk>,
         attempt: Attempt,
     },
-    /// Transfers leadership to `to`, or to the most up-to-date voter if `to` is `None`.
+    /// Transfers leadership to `to`, or to the preferred up-to-date voter if `to` is `None`.
     Transfer { to: Option<u64> },
 }
 

@@ -222,18 +222,10 @@ impl Context {
         !self.raft.configuration().is_witness(member)
     }
 
-    /// Returns the best target for a leadership transfer: the connected voter with the highest
-    /// match index, excluding this member and the witness.
+    /// Returns the best target for a leadership transfer among the connected voters.
     pub(super) fn best_successor(&self) -> Option<NodeId> {
-        let raft_status = self.raft.status();
-        // The transport's peers do not include this member.
-        let peers = self.transport.peers();
-        let current = self.raft.configuration();
-        let is_reachable = |node: NodeId| {
-            peers.iter().any(|peer| peer.node == node && peer.reached != Reachability::Not)
-        };
-        let voters = current.data_voters().filter(|node| is_reachable(*node));
-        voters.max_by_key(|node| raft_status.followers.get(node).map(|progress| progress.matched))
+        let connected = self.connected_nodes();
+        self.raft.best_successor(|node| connected.contains(&node))
     }
 
     /// Passes the cluster's epoch, which identifies the cluster's history, to the shared system

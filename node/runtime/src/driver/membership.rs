@@ -233,7 +233,7 @@ pub(super) fn readmit_restarted_members(cx: &mut Context) {
     }
 }
 
-/// Starts a leadership transfer to the voter `to`, or to the most up-to-date connected voter if
+/// Starts a leadership transfer to the voter `to`, or to the preferred up-to-date voter if
 /// `to` is `None`.
 fn begin_transfer(cx: &mut Context, to: Option<u64>) -> Result<LeaderResponse, Refusal> {
     let from = cx.me.node.0;

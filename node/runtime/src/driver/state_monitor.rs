@@ -5,7 +5,7 @@ use super::applier::ApplierHandle;
 use super::context::Context;
 use crate::cluster::problem::StateProblem;
 use crate::config::time::millis;
-use holm_raft_core::{Event, NodeId, bug};
+use holm_raft_core::{Event, bug};
 use std::sync::atomic::Ordering;
 
 /// The time without progress after which the state machine is stalled, in milliseconds.
@@ -50,7 +50,8 @@ impl StateMonitor {
         if cx.problem.is_some()
             && cx.is_leader()
             && cx.ticks >= self.transfer_at
-            && let Some(to) = healthy_successor(cx)
+            && let Some(to) = cx.best_successor()
+            && cx.raft.is_healthy_follower(to)
         {
             tracing::info!(node, "transferring leadership to member {to}, which is healthy");
             self.transfer_at = cx.ticks + TRANSFER_PAUSE_TIMEOUTS * timeout;
@@ -82,16 +83,4 @@ impl StateMonitor {
             is_stalled.then_some(StateProblem::Stalled)
         }
     }
-}
-
-/// Returns the voter with the longest log among those that could lead. The oldest builds announce
-/// nothing, and count as healthy.
-fn healthy_successor(cx: &Context) -> Option<NodeId> {
-    let (followers, connected) = (cx.raft.status().followers, cx.connected_nodes());
-    let candidates = cx.raft.configuration().data_voters().filter(|node| {
-        connected.contains(node)
-            && cx.raft.announcement_of(*node).is_none_or(|it| it.can_lead)
-            && !cx.raft.installing().any(|other| other == *node)
-    });
-    candidates.max_by_key(|node| followers.get(node).map(|progress| progress.matched))
 }

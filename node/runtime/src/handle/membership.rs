@@ -171,7 +171,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Transfers leadership to the voter `to`, or to the voter with the longest log if `to` is
+    /// Transfers leadership to the voter `to`, or to the preferred up-to-date voter if `to` is
     /// `None`. Can be called on any member. Waits for the new leader and returns its id.
     ///
     /// Proposals wait during the transfer. If the transfer fails, the old leader accepts proposals
