@@ -18,14 +18,26 @@ use crate::network::{BoxFuture, Listener, Network, RelayedFrame, Stream};
 use exceptions::Exception;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 use std::{fmt, io};
+use tokio::time::Instant;
 use url::{Host, Target};
 use zeroize::Zeroizing;
+
+/// The bounds of the backoff after an authentication failure. Directory services lock an account
+/// after repeated failures.
+const LOGIN_BACKOFF_MIN: Duration = Duration::from_secs(10);
+const LOGIN_BACKOFF_MAX: Duration = Duration::from_mins(15);
+/// The time for which a retry excludes other dials. A retry to an unreachable member may hang.
+const LOGIN_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An HTTP CONNECT or SOCKS5 proxy through which a member dials the members on other islands.
 ///
 /// The proxy resolves host names. Encrypted links stay encrypted end to end, but the proxy's own
 /// credentials are sent in plain text. No error or log line contains the credentials.
+///
+/// After an authentication failure, all dials through the proxy fail at once for 10 s. That backoff
+/// doubles with each failed retry, up to 15 minutes.
 ///
 /// ```
 /// # use holm_transport::Proxy;
@@ -158,7 +170,12 @@ impl Proxy {
     /// listen.
     #[must_use]
     pub fn wrap(self, inner: Arc<dyn Network>) -> Arc<dyn Network> {
-        Arc::new(ProxiedNetwork { proxy: self, inner, island: Mutex::default() })
+        Arc::new(ProxiedNetwork {
+            proxy: self,
+            inner,
+            island: Mutex::default(),
+            backoff: Mutex::default(),
+        })
     }
 
     /// Asks the proxy at the other end of `stream` for a tunnel to `target`.
@@ -192,16 +209,57 @@ struct ProxiedNetwork {
     inner: Arc<dyn Network>,
     /// The addresses of the members on this member's island.
     island: Mutex<BTreeSet<String>>,
+    /// Shared by all dials, because all use the same account.
+    backoff: Mutex<Option<LoginBackoff>>,
+}
+
+/// The state after an authentication failure, until the proxy accepts the credentials.
+#[derive(Debug)]
+struct LoginBackoff {
+    error: String,
+    delay: Duration,
+    retry_at: Instant,
 }
 
 impl ProxiedNetwork {
     async fn dial_through_proxy(&self, target: &Target, failures: u64) -> io::Result<Stream> {
+        let delay = self.begin_login()?;
         let tunnel = async {
             let connection = self.inner.dial_again(&self.proxy.address.to_string(), failures);
             let mut stream = connection.await.map_err(TunnelError::Connect)?;
             self.proxy.open_tunnel(&mut stream, target).await.map(|()| stream)
         };
-        tunnel.await.map_err(|error| io::Error::other(format!("the proxy {} {error}", self.proxy)))
+        let result = tunnel.await;
+        let describe = |error: &TunnelError| format!("the proxy {} {error}", self.proxy);
+        let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+        match &result {
+            Err(
+                error @ (TunnelError::HttpStatus(401 | 407)
+                | TunnelError::SocksMethod
+                | TunnelError::SocksLogin(_)),
+            ) => {
+                let (error, retry_at) = (describe(error), Instant::now() + delay);
+                *backoff = Some(LoginBackoff { error, delay, retry_at });
+            }
+            // A proxy tries to reach the target only after the authentication.
+            Ok(_) | Err(TunnelError::HttpStatus(500..=599) | TunnelError::SocksReply(_)) => {
+                *backoff = None;
+            }
+            Err(_) => {}
+        }
+        result.map_err(|error| io::Error::other(describe(&error)))
+    }
+
+    /// Repeats the last authentication failure during its backoff. Otherwise returns the backoff
+    /// that applies if this attempt is rejected.
+    fn begin_login(&self) -> io::Result<Duration> {
+        let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(backoff) = backoff.as_mut() else { return Ok(LOGIN_BACKOFF_MIN) };
+        if Instant::now() < backoff.retry_at {
+            return Err(io::Error::other(backoff.error.clone()));
+        }
+        backoff.retry_at = Instant::now() + LOGIN_RETRY_TIMEOUT;
+        Ok((backoff.delay * 2).min(LOGIN_BACKOFF_MAX))
     }
 }
 

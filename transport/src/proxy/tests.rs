@@ -10,7 +10,7 @@ const SOCKS_OK: &[u8] = b"\x05\0\0\x01\0\0\0\0\0\0";
 /// A network whose connections deliver `response` in one segment.
 #[derive(Debug, Default)]
 struct Scripted {
-    response: Vec<u8>,
+    response: Mutex<Vec<u8>>,
     /// The address and the far end of the latest connection.
     dialled: Mutex<Option<(String, DuplexStream)>>,
 }
@@ -20,7 +20,9 @@ impl Network for Scripted {
         let address = address.to_owned();
         Box::pin(async move {
             let (near, mut far) = duplex(1 << 16);
-            far.write_all(&self.response).await?;
+            tokio::task::yield_now().await;
+            let response = self.response.lock().unwrap().clone();
+            far.write_all(&response).await?;
             far.shutdown().await?;
             *self.dialled.lock().unwrap() = Some((address, far));
             let (reader, writer) = split(near);
@@ -35,7 +37,7 @@ impl Network for Scripted {
 
 /// Dials `address` through the proxy at `url`. Returns the bytes that the proxy received.
 async fn request_for(url: &str, address: &str, response: &[u8]) -> Vec<u8> {
-    let response = [response, b"hello"].concat();
+    let response = [response, b"hello"].concat().into();
     let inner = Arc::new(Scripted { response, ..Scripted::default() });
     let mut stream = Proxy::new(url).unwrap().wrap(inner.clone()).dial(address).await.unwrap();
     let (mut tunnel, mut request) = (Vec::new(), Vec::new());
@@ -102,7 +104,8 @@ async fn refusal_names_code_but_no_password() {
         ("socks5", b"\x05\0\x05\x05", "SOCKS error 5 (connection refused)"),
         ("socks5", b"HTTP/1.1 400", "invalid response"),
     ] {
-        let inner = Arc::new(Scripted { response: response.to_vec(), ..Scripted::default() });
+        let inner =
+            Arc::new(Scripted { response: response.to_vec().into(), ..Scripted::default() });
         let proxy = Proxy::new(&format!("{scheme}://me:{PASSWORD}@p:1")).unwrap();
         assert!(format!("{proxy:?}").contains("Credentials { .. }"));
         let error = proxy.wrap(inner).dial("hub:7600").await.unwrap_err().to_string();
@@ -112,8 +115,33 @@ async fn refusal_names_code_but_no_password() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rejected_login_backs_off_until_accepted() {
+    let socks_ok = [b"\x05\x02\x01\0", SOCKS_OK].concat();
+    for (url, rejection, success) in [
+        ("http://u:p@p", &b"HTTP/1.1 407"[..], HTTP_OK),
+        ("http://u:p@p", b"HTTP/1.1 401", HTTP_OK),
+        ("socks5://u:p@p", b"\x05\x02\x01\x01", &socks_ok),
+        ("socks5://u:p@p", b"\x05\xff", &socks_ok),
+    ] {
+        let inner = Arc::new(Scripted { response: rejection.to_vec().into(), ..<_>::default() });
+        let (network, mut attempts) = (Proxy::new(url).unwrap().wrap(inner.clone()), Vec::new());
+        for second in 0..3_070 {
+            let error = network.dial(&format!("host{second}:1")).await.unwrap_err();
+            assert!(error.to_string().ends_with("check the credentials"), "{error}");
+            attempts.extend(inner.dialled.lock().unwrap().take().map(|_| second));
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(attempts, [0, 10, 30, 70, 150, 310, 630, 1_270, 2_170]);
+        *inner.response.lock().unwrap() = success.to_vec();
+        let (retry, concurrent) = tokio::join!(network.dial("a:1"), network.dial("b:1"));
+        assert!(retry.is_ok() && concurrent.is_err(), "one retry at a time");
+        network.dial("b:1").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn island_and_exceptions_bypass_proxy() {
-    let inner = Arc::new(Scripted { response: HTTP_OK.to_vec(), ..Scripted::default() });
+    let inner = Arc::new(Scripted { response: HTTP_OK.to_vec().into(), ..Scripted::default() });
     let network = Proxy::new("proxy:1").unwrap().no_proxy("near").unwrap().wrap(inner.clone());
     let dialled = async |address: &str| {
         network.dial(address).await.unwrap();
