@@ -74,6 +74,21 @@ fn witness_forwards_joins_and_needs_new_members_after_wipe() {
 }
 
 #[test]
+fn check_refuses_wrong_kind() {
+    let mut cluster = sites().bootstrap();
+    cluster.kill_all();
+    let check = |id| cluster.holm(id, &format!("serve --check --config node{id}/holm.toml"));
+    check(3).ok();
+    let topology = cluster.read("topology.toml").replace("witness = true", "");
+    let swapped = topology.replace("id = 2\n", "id = 2\nwitness = true\n");
+    std::fs::write(cluster.path("topology.toml"), swapped).unwrap();
+    check(2).fails(1, "is a data member of the cluster");
+    check(3).fails(1, "is the cluster's witness");
+    std::fs::write(cluster.data_of(1).join("witness"), "").unwrap();
+    check(1).fails(1, "belongs to a witness");
+}
+
+#[test]
 fn sites_failing_in_turn_need_recovery() {
     let mut cluster = sites().bootstrap();
     cluster.put(2, "early", "both-sites");

@@ -14,7 +14,7 @@ use super::requests::DriverRequest;
 use super::rollbacks::RollbackDetector;
 use super::snapshots::SnapshotManager;
 use super::status::StatusPublisher;
-use super::witness::{WitnessMonitor, check_kind};
+use super::witness::WitnessMonitor;
 use crate::cluster::fault_tolerance::Situation;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
@@ -45,7 +45,7 @@ use crate::storage::open::{
 };
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
-use crate::storage::witness::check_marker;
+use crate::storage::witness::{check_kind, check_marker};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{Boot, Configuration, EntryId, Index, MemberId, Raft};
 use holm_transport::{NonMemberRequest, Transport};

@@ -11,10 +11,10 @@ use super::context::Context;
 use super::status::StatusPublisher;
 use crate::cluster::fault_tolerance::Situation;
 use crate::cluster::witness::{WitnessState, WitnessStatus};
-use crate::config::Config;
 use crate::config::stop::Stop;
 use crate::state::witness::SNAPSHOT_DATA;
-use holm_raft_core::{Body, Configuration, EntryKind, MemberId};
+use crate::storage::witness::{check_kind, kind_mismatch};
+use holm_raft_core::{Body, EntryKind, MemberId};
 use tokio::sync::watch;
 
 /// The number of ticks without redundancy after which the leader warns. A new leader needs a moment
@@ -123,30 +123,4 @@ pub(super) fn check_for_data(cx: &Context, body: &Body) -> Result<(), Stop> {
         _ => false,
     };
     if has_data { Err(Stop::Refused(kind_mismatch(&cx.config))) } else { Ok(()) }
-}
-
-/// Fails if the member's settings and the replicated configuration disagree about whether the
-/// member is the witness.
-pub(super) fn check_kind(
-    config: &Config,
-    me: MemberId,
-    configuration: &Configuration,
-) -> Result<(), String> {
-    let differs = configuration.contains(me) && configuration.is_witness(me) != config.is_witness();
-    if differs { Err(kind_mismatch(config)) } else { Ok(()) }
-}
-
-fn kind_mismatch(config: &Config) -> String {
-    let node = config.node;
-    if config.is_witness() {
-        format!(
-            "member {node} is configured as a witness, but is a data member of the cluster; remove \
-             the member, and add it again as a witness with empty storage"
-        )
-    } else {
-        format!(
-            "member {node} is the cluster's witness, and has no data; set `witness = true` in its \
-             own entry of the topology"
-        )
-    }
 }

@@ -17,6 +17,7 @@ use crate::state::replica::{Replica, ReplicaError};
 use crate::state::system;
 use crate::storage::FIRST_SEGMENT_BYTES;
 use crate::storage::links::configured_peers;
+use crate::storage::witness::{check_kind, check_marker};
 use corruption::{Diagnosis, describe_loss, is_corruption};
 use holm_raft_core as raft;
 use holm_raft_core::{
@@ -355,6 +356,11 @@ pub fn check_storage<S: StateMachine>(
     // This Raft core never runs, so its boot id and seed are arbitrary.
     let raft = create_raft(config, me, Boot(1), 1, &storage)?;
     let configuration = raft.configuration();
+    check_kind(config, me, configuration).map_err(OpenError::Config)?;
+    // For a witness, the call would only write the marker.
+    if !config.is_witness() {
+        check_marker(config, &*env.disk)?;
+    }
     let system = initial_system_state(config, env, configuration);
     let home = storage.home(&config.cluster, &env.disk);
     let recorded = super::identity::load(&*env.disk, me).map(|it| it.map(|it| it.machine));

@@ -1,4 +1,4 @@
-//! The marker file of a witness's storage.
+//! Checks that a member's kind matches its storage, and keeps the marker file of a witness.
 //!
 //! A witness's log has the ids of the real entries, but no commands. As a data member's log, it
 //! would pass all of Raft's checks and yield a wrong state. The configurations in the log don't
@@ -6,6 +6,7 @@
 
 use crate::config::Config;
 use crate::storage::open::OpenError;
+use holm_raft_core::{Configuration, MemberId};
 use holm_wal::Disk;
 
 const MARKER: &str = "witness";
@@ -28,4 +29,30 @@ pub(crate) fn check_marker(config: &Config, disk: &dyn Disk) -> Result<(), OpenE
         (true, true) => {}
     }
     disk.sync_directory().map_err(failure)
+}
+
+/// Fails if the member's settings and the replicated configuration disagree about whether the
+/// member is the witness.
+pub(crate) fn check_kind(
+    config: &Config,
+    me: MemberId,
+    configuration: &Configuration,
+) -> Result<(), String> {
+    let differs = configuration.contains(me) && configuration.is_witness(me) != config.is_witness();
+    if differs { Err(kind_mismatch(config)) } else { Ok(()) }
+}
+
+pub(crate) fn kind_mismatch(config: &Config) -> String {
+    let node = config.node;
+    if config.is_witness() {
+        format!(
+            "member {node} is configured as a witness, but is a data member of the cluster; remove \
+             the member, and add it again as a witness with empty storage"
+        )
+    } else {
+        format!(
+            "member {node} is the cluster's witness, and has no data; set `witness = true` in its \
+             own entry of the topology"
+        )
+    }
 }
