@@ -105,7 +105,7 @@ pub struct Config {
     /// twice this value. Members may use different values, and
     /// [lengthen](crate::NodeBuilder::adaptive_timeouts) the timeout on long links. Default: 15.
     pub election_ticks: u32,
-    /// The heartbeat interval, in ticks. Default: 3.
+    /// The heartbeat interval, in ticks. Above 100 ms, it also makes pings rarer. Default: 3.
     pub heartbeat_ticks: u32,
     /// The timeout of proposals and reads that do not specify their own. Default: 5 s, which
     /// [grows](crate::NodeBuilder::adaptive_timeouts) to twelve round trips on long links, and

@@ -124,7 +124,7 @@ impl ServeConfig {
             topology,
             security,
             secrets: settings.secrets.clone(),
-            election_timeout: settings.election_timeout_ms.map(Duration::from_millis),
+            election_timeout: settings.choose_election_timeout_ms().map(Duration::from_millis),
             heartbeat: settings.heartbeat_ms.map(Duration::from_millis),
             request_timeout: settings.request_timeout_ms.map(Duration::from_millis),
             idempotency_retention: settings.idempotency_retention_s.map(Duration::from_secs),

@@ -24,6 +24,8 @@ pub(super) struct OverviewSchedule {
     /// The slot in which the overview last changed.
     changed_at: u64,
     recipients: BTreeMap<NodeId, Recipient>,
+    /// The doublings beyond `DOUBLINGS_MAX` that a long heartbeat interval allows.
+    extra_doublings: u32,
 }
 
 #[derive(Default)]
@@ -37,6 +39,11 @@ struct Recipient {
 }
 
 impl OverviewSchedule {
+    /// Scales the longest pause with a heartbeat interval that is longer than a slot.
+    pub(super) fn set_heartbeat_ticks(&mut self, ticks: u32) {
+        self.extra_doublings = (u64::from(ticks) / SLOT_TICKS).max(1).ilog2();
+    }
+
     /// Records the overview of this slot, and forgets the members that it no longer lists.
     pub(super) fn update(&mut self, overview: &Overview, slot: u64) {
         if self.latest != *overview {
@@ -58,7 +65,8 @@ impl OverviewSchedule {
         // The header has two 64-bit numbers, and so has each member.
         let bytes = 16 * (1 + self.latest.matched.len() as u64);
         let has_changed = recipient.sent_at.is_none_or(|sent_at| sent_at < self.changed_at);
-        let doublings = if has_changed { 0 } else { (recipient.doublings + 1).min(DOUBLINGS_MAX) };
+        let doublings_max = DOUBLINGS_MAX + self.extra_doublings;
+        let doublings = if has_changed { 0 } else { (recipient.doublings + 1).min(doublings_max) };
         let pause = bytes.div_ceil(budget) << doublings;
         let is_due = slot < recipient.burst_until
             || recipient.sent_at.is_none_or(|sent_at| slot >= sent_at + pause);

@@ -362,6 +362,7 @@ impl StatusPublisher {
         }
         let overview = leader_overview(cx, &cx.raft.status());
         let (schedule, slot) = (&mut self.overview_schedule, cx.ticks / SLOT_TICKS);
+        schedule.set_heartbeat_ticks(cx.config.heartbeat_ticks);
         schedule.update(&overview, slot);
         for (member, role) in cx.raft.configuration().members() {
             let node = member.id.node;

@@ -61,11 +61,27 @@ pub(crate) async fn transport_config(
             write_batch_bytes: limit::value("write_batch_bytes_max", limits.write_batch_bytes),
             ..limits
         },
-        timing: transport::Timing::default(),
+        timing: transport_timing(config),
         relaying,
         seed,
         security: transport_security(config),
     })
+}
+
+/// The interval between pings, in heartbeats, if that is longer than the transport's default.
+const HEARTBEATS_PER_PING: u32 = 5;
+/// The longest such interval, which keeps a connection alive in NAT gateways.
+const PING_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+/// Returns the transport's timing, with fewer pings if the heartbeat interval is long.
+fn transport_timing(config: &Config) -> transport::Timing {
+    let mut timing = transport::Timing::default();
+    let ticks = config.heartbeat_ticks.saturating_mul(HEARTBEATS_PER_PING);
+    let interval = config.tick.saturating_mul(ticks).min(PING_INTERVAL_MAX);
+    let extension = interval.saturating_sub(timing.keepalive_interval);
+    timing.keepalive_interval += extension;
+    timing.keepalive_timeout += extension;
+    timing
 }
 
 /// Converts the node's security settings into the transport's.

@@ -110,3 +110,16 @@ fn library_reads_each_setting_as_the_server_does() {
     let server = ServeConfig::load(&path, &Overrides::default()).unwrap().into_config(Start::Join);
     assert_eq!(format!("{:?}", Config::from_dir(&directory).unwrap()), format!("{server:?}"));
 }
+
+#[test]
+fn long_heartbeat_sets_default_election_timeout() {
+    for (settings, ticks) in [
+        ("heartbeat_ms = 75", 15),
+        ("heartbeat_ms = 1000", 300),
+        ("heartbeat_ms = 300000", 60_000),
+        ("heartbeat_ms = 1000\nelection_timeout_ms = 2000", 200),
+    ] {
+        let config = effective_config(settings);
+        assert!(config.contains(&format!("election_ticks: {ticks},")), "{config}");
+    }
+}

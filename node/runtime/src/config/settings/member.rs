@@ -1,6 +1,6 @@
 //! Converts the settings into a member's [`Config`].
 
-use super::{Memory, Settings, env_var_name};
+use super::{ELECTION_TIMEOUT_MS, Memory, Settings, env_var_name};
 use crate::cluster::topology::{FileError, MEMBER_PORT, Topology, with_port};
 use crate::config::secrets::load_security;
 use crate::config::security::Security;
@@ -10,6 +10,11 @@ use crate::config::{Config, Listen, Storage};
 use holm_raft_core::Raft;
 use std::path::Path;
 use std::time::Duration;
+
+/// The longest heartbeat interval that is a tick shorter than the default election timeout.
+const SHORT_HEARTBEAT_MS_MAX: u64 = 140;
+/// The default election timeout for any longer interval, in heartbeats.
+const HEARTBEATS_PER_TIMEOUT: u64 = 3;
 
 impl Config {
     /// Reads a member directory that [`init`](Self::init), `holm init` or `holm join` has written,
@@ -80,7 +85,7 @@ impl Settings {
             storage: self.choose_storage()?,
             listen: listen.map(Listen::Address),
             allow_memory_majority: self.allow_memory_majority,
-            election_ticks: self.election_timeout_ms.map_or(base.election_ticks, ticks),
+            election_ticks: self.choose_election_timeout_ms().map_or(base.election_ticks, ticks),
             heartbeat_ticks: self.heartbeat_ms.map_or(base.heartbeat_ticks, ticks),
             request_timeout: self.request_timeout_ms.map_or(base.request_timeout, ms),
             idempotency_retention: retention.map_or(base.idempotency_retention, seconds),
@@ -94,6 +99,14 @@ impl Settings {
             verify_log: self.verify_log.unwrap_or_default(),
             ..base
         })
+    }
+
+    /// Returns `election_timeout_ms`, or else the timeout that a long `heartbeat_ms` implies.
+    #[must_use]
+    pub fn choose_election_timeout_ms(&self) -> Option<u64> {
+        let heartbeat = self.heartbeat_ms.filter(|ms| *ms > SHORT_HEARTBEAT_MS_MAX);
+        let derived = heartbeat.map(|ms| ms.saturating_mul(HEARTBEATS_PER_TIMEOUT));
+        self.election_timeout_ms.or(derived.map(|ms| ms.min(*ELECTION_TIMEOUT_MS.end())))
     }
 
     /// Selects disk or in-memory storage from the `data_dir` and `storage` settings.
