@@ -195,6 +195,12 @@ impl<'a> Cluster<'a> {
                  one, see `holm members add --help`",
             ));
         }
+        if self.latest.members.is_empty() {
+            return Some(Severity::Persistent.problem(
+                "no member that responded has opened its log, so the other members are unknown",
+                "ask another member with --endpoint",
+            ));
+        }
         // A member that has lost its disk responds, but has no vote.
         let is_empty = |id| self.statuses.get(&id).is_some_and(|it| it.role() == Role::Waiting);
         if let Err((up, voters)) = self.check_quorum(|id| self.is_up(id) && !is_empty(id)) {
@@ -231,10 +237,10 @@ impl<'a> Cluster<'a> {
         let others = self.statuses.values().filter(|status| status.node != witness.node);
         (others.map(|status| status.last).max()? < witness.last).then(|| {
             Severity::Transient.problem(
-                "the running members lack writes that the witness has acknowledged, so none of \
-                 them can lead",
-                "start the site that failed last; if it is permanently lost, see \
-                 `holm recover --help`, which discards those writes",
+                "the running members lack log entries that the witness has acknowledged, so none \
+                 of them can lead",
+                "start the site that failed last; if it is permanently lost, keep the witness \
+                 running and see `holm recover --help`, which discards any writes in those entries",
             )
         })
     }
@@ -265,9 +271,14 @@ impl<'a> Cluster<'a> {
         // Unlike other errors, a rollback is reported only while it lasts.
         let mut errors = self.statuses.values().filter_map(|status| last_error(status, id));
         if errors.any(|error| error.contains("has lost data that it acknowledged")) {
+            let hint = if self.witness().is_some_and(|witness| witness.node == id) {
+                "never restore a witness from a copy;"
+            } else {
+                "start it on the newest copy of its storage, or"
+            };
             return Some(Severity::Persistent.problem(
                 format!("member {id} has lost data that it acknowledged, and is ignored"),
-                format!("start it on the newest copy of its storage, or {}", replace_hint(id)),
+                format!("{hint} {}", replace_hint(id)),
             ));
         }
         let error = member.last_error.as_ref();
@@ -353,7 +364,7 @@ impl<'a> Cluster<'a> {
         Some(severity.problem(format!("member {id} {state}"), hint))
     }
 
-    /// Reports a member that is far behind the leader, or that is behind and makes no progress.
+    /// Reports a member that is far behind the leader, or that is behind and applies nothing.
     fn find_lag(&self, status: &Status) -> Option<Problem> {
         self.latest.leader?;
         let (id, lag) = (status.node, self.latest.commit.saturating_sub(status.applied));
@@ -362,12 +373,14 @@ impl<'a> Cluster<'a> {
         let is_stuck = baseline(id).zip(baseline(self.latest.node)).is_some_and(|(own, leader)| {
             own.applied < leader.commit && own.applied == status.applied
         });
-        let progress = if is_stuck { ", and makes no progress" } else { "" };
+        // The survey is too short to tell a stalled member from one that receives a large entry.
+        let progress = if is_stuck { ", and applied none during this check" } else { "" };
         let noun = if lag == 1 { "entry" } else { "entries" };
         (is_stuck || lag > LAG_ENTRIES_MAX).then(|| {
             Severity::Transient.problem(
                 format!("member {id} is {lag} {noun} behind{progress}"),
-                "wait if it is catching up; otherwise check its log output, its disk and its link",
+                "a large entry or a snapshot takes time on a slow link; if APPLIED stays the same, \
+                 check its log output, its disk and its link",
             )
         })
     }

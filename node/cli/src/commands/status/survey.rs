@@ -219,7 +219,15 @@ impl Survey {
 
 /// Orders statuses by how well they describe the cluster. The newest leader's status is the best.
 pub(super) fn authority(status: &Status) -> impl Ord + use<> {
-    (status.formed, status.leader.is_some(), status.term, status.role() == Role::Leader)
+    // A member that repairs its log at startup lists no members.
+    let has_members = !status.members.is_empty();
+    (
+        status.formed,
+        has_members,
+        status.leader.is_some(),
+        status.term,
+        status.role() == Role::Leader,
+    )
 }
 
 /// Requests a JSON document from `source`, or else from the first endpoint that responds.

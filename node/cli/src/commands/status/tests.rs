@@ -231,6 +231,16 @@ fn faulty_member_degrades_the_cluster() {
 }
 
 #[test]
+fn repair_at_startup_counts_no_voters() {
+    let one = Status { role: "repairing".into(), leader: None, term: 9, ..status(1, 0) };
+    let mut survey = Survey { endpoints: vec![(endpoint("a"), Ok(one))], ..Survey::default() };
+    survey.assert("unavailable", &["no member that responded has opened", "member 1 has lost"]);
+    assert!(!survey.summary().contains("0 of 0"));
+    survey.endpoints.push((endpoint("b"), Ok(Status { leader: None, ..status(3, 3) })));
+    assert!(survey.summary().contains("2 of 3 members up"), "{}", survey.summary());
+}
+
+#[test]
 fn first_epoch_of_old_member_is_healthy() {
     let survey = Survey::healthy().with(3, |old| old.epoch = Some("00003fa2c1d05b7e".into()));
     survey.assert("healthy", &[]);
@@ -242,7 +252,7 @@ fn lag_counts_if_large_or_stuck() {
     survey.baseline.get_mut(&3).expect("listed").applied = 20;
     survey.assert("healthy", &[]);
     survey.baseline.get_mut(&3).expect("listed").applied = 30;
-    survey.assert("degraded", &["member 3 is 10 entries behind, and makes no progress"]);
+    survey.assert("degraded", &["member 3 is 10 entries behind, and applied none during"]);
     let survey = Survey::healthy().with(1, |one| one.applied = 20_000);
     let survey = survey.with(2, |two| (two.commit, two.applied) = (20_040, 20_040));
     survey.assert("degraded", &["member 3 is 20000 entries behind"]);
@@ -429,12 +439,20 @@ fn emptied_member_is_no_part_of_quorum() {
 }
 
 #[test]
+fn reverted_witness_is_not_restored() {
+    let error = Some("has lost data that it acknowledged".into());
+    let survey = Survey::healthy().with(1, |one| one.members[2].last_error = error);
+    assert!(survey.summary().contains("hint: start it on the newest copy"));
+    assert!(survey.witness("unknown", None).summary().contains("hint: never restore a witness"));
+}
+
+#[test]
 fn witness_ahead_explains_missing_leader() {
     let survey = |last| {
         let survey = Survey::healthy().witness("unknown", None).killed(2).with(1, lose_leader);
         survey.with(3, |witness| (witness.leader, witness.last) = (None, last))
     };
-    survey(9).assert("unavailable", &["the running members lack writes", "member 2 is unreach"]);
+    survey(9).assert("unavailable", &["the running members lack log", "member 2 is unreach"]);
     survey(0).assert("unavailable", &["a quorum of the voters is", "member 2 is unreachable"]);
 }
 

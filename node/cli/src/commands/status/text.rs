@@ -77,7 +77,8 @@ fn format_verdict(cluster: &Cluster<'_>, verdict: Verdict) -> String {
     };
     let up = latest.members.iter().filter(|member| cluster.is_up(member.node)).count();
     let total = latest.members.len();
-    format!("cluster {} is {state}: {leader}, {up} of {total} members up", latest.cluster)
+    let count = if total == 0 { String::new() } else { format!(", {up} of {total} members up") };
+    format!("cluster {} is {state}: {leader}{count}", latest.cluster)
 }
 
 /// Names the witness and its state.
