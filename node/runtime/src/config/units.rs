@@ -110,14 +110,26 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     let text = trim(text).to_ascii_lowercase();
     let (number, unit, rest) = split_quantity(&text);
     let prefix = unit.strip_suffix('b').unwrap_or(unit);
-    let factor = |prefixes: &str, base: u128| {
+    let factor = |prefixes: &str, base: u64| {
         (0..).zip(prefixes.split(',')).find(|it| it.1 == prefix).map(|(power, _)| base.pow(power))
     };
     let factor = factor(",k,m,g,t,p,e", 1_000).or(factor(",ki,mi,gi,ti,pi,ei", 1_024));
     let is_complete = rest.is_empty() && !(unit.is_empty() && number.contains('.'));
-    let bytes = factor.filter(|_| is_complete).and_then(|factor| multiply(number, factor));
-    let bytes = bytes.ok_or("expected a size, such as 5000000, 20MB or 4MiB")?;
-    Ok(bytes.try_into().unwrap_or(u64::MAX))
+    let bytes = factor.filter(|_| is_complete).and_then(|factor| scale_size(number, factor));
+    bytes.ok_or_else(|| "expected a size, such as 5000000, 20MB or 4MiB".to_owned())
+}
+
+/// Multiplies a decimal number by `factor`, and saturates. Fractions use floating point as in
+/// version 0.1.2, because all members must compute the same `frame_bytes_max`.
+#[allow(
+    clippy::cast_possible_truncation,
+    clippy::cast_precision_loss,
+    clippy::cast_sign_loss,
+    reason = "the rounding is part of the format"
+)]
+fn scale_size(number: &str, factor: u64) -> Option<u64> {
+    let whole = number.parse().ok().map(|whole| factor.saturating_mul(whole));
+    whole.or_else(|| Some((number.parse::<f64>().ok()? * factor as f64) as u64))
 }
 
 /// Like [`parse_size`], for a size in memory.
@@ -126,8 +138,7 @@ pub(crate) fn parse_buffer_size(text: &str) -> Result<usize, String> {
 }
 
 fn trim(text: &str) -> &str {
-    let text = text.trim();
-    text.strip_prefix('+').unwrap_or(text)
+    text.trim().trim_start_matches('+').trim_start()
 }
 
 /// Defines a function for `#[serde(deserialize_with)]` for each parser. In a configuration file,
@@ -199,6 +210,12 @@ mod tests {
         assert_eq!(parse_s("1500ms"), Err("expected a whole number of seconds".to_owned()));
         let error = parse_duration("2y", SECOND..=TTL_MAX);
         assert_eq!(error, Err("expected a duration from 1s to 400d".to_owned()));
+    }
+
+    #[test]
+    fn unusual_values_keep_released_meaning() {
+        let sizes = ["2.01k", "++1", "0.393482251574682376164307359723195M"].map(parse_size);
+        assert_eq!((sizes, parse_s("+ 5s")), ([Ok(2_009), Ok(1), Ok(393_482)], Ok(5)));
     }
 
     #[test]
