@@ -32,6 +32,7 @@ mod released;
 mod resources;
 mod secrets;
 mod security;
+mod sites;
 mod status;
 mod support;
 mod watching;

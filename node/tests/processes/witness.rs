@@ -1,27 +1,21 @@
 //! Two sites that only dial out and a witness, as real processes: setup, status, the witness's API,
-//! membership changes, and recovery after both sites have failed in turn.
+//! and refusals. The manual's procedures are in `sites`.
 
 use crate::browser::Browser;
-use crate::members::has_new_incarnation;
-use crate::support::{Run, TestCluster, assert_contains, free_address, holm, poll, request, route};
-use holm::members::{Member, MemberRole};
+use crate::support::{Run, TestCluster, assert_contains, free_address, holm, poll, request};
 use holm::topology::Topology;
 use serde_json::{Value, json};
 
 /// Returns the stopped data members 1 and 2, which can't dial each other, and the witness 3.
-fn sites() -> TestCluster {
+pub(crate) fn sites() -> TestCluster {
     let sites = Topology::from_sites(&[("north", &[&free_address()]), ("south", &[])]);
     TestCluster::with_topology(sites.with_witness(&free_address()), "")
 }
 
 /// Waits until member 1 reports this state. Writes are redundant only on standby.
-fn wait_for_witness(cluster: &TestCluster, state: &str) {
+pub(crate) fn wait_for_witness(cluster: &TestCluster, state: &str) {
     let expected = json!({ "node": 3, "state": state, "redundant": state == "standby" });
     poll(|| cluster.json(1, &request("GET /v1/status")), |status| status["witness"] == expected);
-}
-
-fn is_voting_witness(member: &Member) -> bool {
-    member.is_witness() && member.standing == MemberRole::Voter
 }
 
 #[test]
@@ -86,85 +80,6 @@ fn check_refuses_wrong_kind() {
     check(3).fails(1, "is the cluster's witness");
     std::fs::write(cluster.data_of(1).join("witness"), "").unwrap();
     check(1).fails(1, "belongs to a witness");
-}
-
-#[test]
-fn sites_failing_in_turn_need_recovery() {
-    let mut cluster = sites().bootstrap();
-    cluster.put(2, "early", "both-sites");
-    assert_eq!(cluster.get(1, "early").body, "both-sites");
-    wait_for_witness(&cluster, "standby");
-    cluster.kill(2);
-    cluster.put(1, "late", "one-site");
-    wait_for_witness(&cluster, "active");
-    let warning = "warning: recent writes exist at one site only";
-    poll(|| cluster.holm(1, "status").ok(), |text| text.contains(warning));
-
-    cluster.kill(1);
-    cluster.holm(2, "recover --config node2/holm.toml --members 1,2,3 --wait 300ms --yes").ok();
-    cluster.kill(3);
-    cluster.restart(2);
-    for id in [3, 1] {
-        cluster.wipe(id);
-        cluster.restart(id);
-        cluster.wait_for_member(2, id, has_new_incarnation);
-    }
-    for id in [1, 3] {
-        cluster.holm(2, &format!("members replace {id}")).ok();
-        cluster.wait_for_member(2, id, |member| member.trails == Some(0));
-        cluster.holm(2, &format!("members promote {id}")).ok();
-    }
-    cluster.wait_for_member(2, 3, is_voting_witness);
-    wait_for_witness(&cluster, "standby");
-    assert_eq!(cluster.get(1, "early").body, "both-sites");
-}
-
-#[test]
-fn ticket_admits_witness_until_removal() {
-    let mut cluster = TestCluster::new(2, "").bootstrap_with_stable_leader();
-    let (flags, sponsor, address) = (cluster.register(3), cluster.peer_address(1), free_address());
-    let flags = format!("{flags} --member {sponsor} --address {address}");
-    let join = |invite| {
-        cluster.holm(3, &format!("join --ticket {} {flags}", cluster.holm(1, invite).ok()))
-    };
-    let refusal = "the ticket is for a member that holds data";
-    join("members invite --id 3").arg("--witness").fails(1, refusal);
-    assert_contains(&join("members invite --witness --id 3").ok(), "as the witness");
-    cluster.restart(3);
-    cluster.wait_for_member(1, 3, is_voting_witness);
-    cluster.holm(1, "members remove 3").ok();
-    assert_eq!(cluster.wait_for_exit(3), Some(4));
-}
-
-#[test]
-fn witness_replaces_cloud_data_member() {
-    let mut topology =
-        Topology::from_sites(&[("north", &[]), ("south", &[]), ("cloud", &[&free_address()])]);
-    topology.links.retain(|link| link.to != "cloud");
-    let mut cluster = TestCluster::with_topology(topology, "").bootstrap_with_stable_leader();
-    cluster.register(4);
-    std::fs::create_dir(cluster.path("node4")).unwrap();
-    let (key, address) = (cluster.holm(4, "keygen --out node4/member.key").ok(), free_address());
-    let entry = format!("id = 4\nisland = 'cloud'\naddress = '{address}'\nkey = '{key}'");
-    let (topology, http) = (cluster.read("topology.toml"), cluster.endpoint(4));
-    let config = format!(
-        "cluster = 'local'\nnode = 4\nsecrets = '../node3/secrets'\nkey = 'member.key'\n\
-         data_dir = 'data'\nlisten = '{address}'\nhttp = '{http}'\n\
-         {topology}\n[[members]]\n{entry}\nwitness = true\n"
-    );
-    cluster.configure(4, &config);
-    cluster.restart(4);
-
-    let add = format!("members add 4 --witness --island cloud --address {address} --key {key}");
-    cluster.holm(1, &add).ok();
-    cluster.wait_for_member(1, 4, is_voting_witness);
-    cluster.holm(1, "members remove 3").ok();
-    for (id, peer) in [(1, 2), (2, 1)] {
-        cluster.wait_for_status(id, |status| route(status, peer) == "via 4");
-    }
-    poll(|| cluster.members(2).members, |members| members.len() == 3);
-    cluster.put(2, "key", "value");
-    assert_eq!(cluster.get(1, "key").body, "value");
 }
 
 #[test]
