@@ -89,7 +89,7 @@ export function invite() {
 /** @param {{ ticket: string, node: Id }} invitation */
 function showTicket({ ticket, node }) {
   const members = collectMembers(state.memberId, state.views, null).filter((one) => !one.isDown);
-  // The witness must not learn the ticket.
+  // An older `holm join` would reveal the ticket to the witness.
   const peer = members.find((one) => one.address && one.node !== state.witness?.node);
   const insecure = members[0]?.status?.secrets.length === 0;
   const join = localCommand("join", [], {
