@@ -21,6 +21,7 @@ use crate::cluster::join_protocol::{
 };
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::topology::Member;
+use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::driver::formation::Formation;
 use crate::driver::removal_check::non_member_identity;
@@ -34,9 +35,8 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
-/// The number of ticks without a leader after which a member searches for members that it does not
-/// know.
-const ISOLATED_TICKS: u64 = 200;
+/// The time without a leader after which a member searches for members that it does not know.
+const ISOLATED_MS: u64 = 2_000;
 /// The pause between two rounds of introduction requests, in ticks.
 const PAUSE_TICKS: u64 = 100;
 /// The number of ticks for which an admitted member may connect without appearing in a
@@ -100,7 +100,7 @@ impl PeerAccess {
 
     /// Whether this member has had no leader for so long that it searches for unknown members.
     fn is_isolated(&self, cx: &Context) -> bool {
-        cx.ticks >= self.introductions.leader_seen_at + ISOLATED_TICKS
+        (cx.ticks - self.introductions.leader_seen_at) * millis(cx.config.tick) >= ISOLATED_MS
     }
 
     /// Whether the log of the disconnected peer `node` may lack this member.
