@@ -158,19 +158,20 @@ impl PendingChanges {
         }
     }
 
-    /// Responds to the callers whose membership change is committed. If the term has changed since
-    /// the append, responds that the outcome is unknown.
+    /// Responds to the callers whose membership change is committed, including the end of its joint
+    /// configuration. If the term has changed since the append, responds that the outcome is unknown.
     pub(super) fn resolve_changes(&mut self, cx: &Context) {
         if self.appended.is_empty() {
             return;
         }
         let summary = cx.raft.status_summary();
         let appended = std::mem::take(&mut self.appended);
+        let (index, committed) = cx.raft.configuration_at(summary.committed);
         for (id, requester) in appended {
             if summary.term != id.term {
                 respond_to_requester(cx, requester, LeaderResponse::OutcomeUnknown);
-            } else if summary.committed >= id.index {
-                respond_to_requester(cx, requester, LeaderResponse::Changed { index: id.index.0 });
+            } else if index >= id.index && !committed.is_joint() {
+                respond_to_requester(cx, requester, LeaderResponse::Changed { index: index.0 });
             } else {
                 self.appended.push((id, requester));
             }
@@ -280,9 +281,9 @@ fn plan_change(
     let is_committed = config_index <= cx.raft.status_summary().committed;
     if attempt == Attempt::Retry
         && config_index != expected_index
-        && is_already_applied(cx, change, current)
+        && (current.is_joint() || is_already_applied(cx, change, current))
     {
-        return Ok(if is_committed {
+        return Ok(if is_committed && !current.is_joint() {
             ChangePlan::Done(config_index)
         } else {
             ChangePlan::InProgress
