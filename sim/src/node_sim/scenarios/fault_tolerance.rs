@@ -72,7 +72,8 @@ impl Nemesis {
         };
         let mut losses = None;
         let is_settled = || settled_losses().map(|it| losses = Some(it)).is_some();
-        if !wait_until(self.recovery_timeout(), POLL_INTERVAL, is_settled).await {
+        wait_until(self.recovery_timeout(), POLL_INTERVAL, is_settled).await;
+        if losses.is_none() {
             report!(NAME, "no member reports all tolerated losses, with {} down", down.len());
         }
         let is_new = |loss: &Loss| loss.members.iter().any(|node| !down.contains(node));

@@ -3,6 +3,7 @@
 //! other member.
 
 use crate::checkers::describe;
+use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::reachability::{Reachability, Route};
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{has_violation, now, report, trace_note};
@@ -34,7 +35,10 @@ impl Nemesis {
         self.wait_for_redundancy().await;
         let cut_links = self.cut_remaining_links();
         if !cut_links.is_empty() {
-            self.check_liveness().await;
+            if !Excuse::NoRecentDatabase.applies_if(self.survey() == Err(Excuse::NoRecentDatabase))
+            {
+                self.check_liveness().await;
+            }
             self.check_routes().await;
             for (one, other) in cut_links {
                 self.net.heal_link(one, other);

@@ -103,6 +103,8 @@ impl MemberState {
         }
         if !random.one_in(4) {
             if uses_databases()
+                // Each refusal costs a restart, and the recovery after the faults has a deadline.
+                && event_count("databases refused") < if self.plan().is_wide_area() { 1 } else { 2 }
                 && self.database.contents().1.is_empty()
                 && !database::has_file(&self.host.disk(), "database-loading")
             {
