@@ -22,6 +22,10 @@ pub(super) struct SituationMonitor {
 impl SituationMonitor {
     pub(super) fn on_new_configuration(&mut self, cx: &Context) {
         self.layout = Arc::new(Layout::new(&cx.config.topology, cx.raft.configuration()));
+        // A new member replays configurations that predate it.
+        if !cx.raft.configuration().contains(cx.me) {
+            return;
+        }
         let warnings = Layout::clone(&self.layout).settled().planned().warnings();
         for warning in warnings.iter().filter(|it| !self.logged.contains(it)) {
             tracing::warn!(node = cx.config.node, "{warning}");
