@@ -169,7 +169,7 @@ impl Core {
         if is_measured { configured.max(WINDOW_BYTES_MAX) } else { configured }
     }
 
-    /// Returns for how many ticks the unacknowledged data may be in transit to a follower. That data
+    /// Returns for how many ticks unacknowledged data may be in transit to a follower. That data
     /// may get only half of the link's rate.
     pub(crate) fn transmission_ticks(&self, progress: &Progress) -> u32 {
         let bytes = match progress.snapshot_sender() {

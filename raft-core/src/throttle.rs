@@ -1,6 +1,6 @@
 //! Paces the commits beside an active witness, so that a lagging data voter catches up under load.
 //!
-//! The witness stores no commands, so it would let the clients write faster than the missing voter's
+//! The witness stores no commands, so it would let clients write faster than the missing voter's
 //! link or disk allows, and the lag would grow without end. The leader therefore delays the
 //! witness's entries, which is always safe:
 //!
@@ -58,7 +58,7 @@ struct CatchUp {
 }
 
 impl Raft {
-    /// Measures the commits since the last tick, and grants new credit. Without measurements of the
+    /// Counts the commits since the last tick, and grants new credit. Without measurements of the
     /// links, commits are not paced.
     pub(crate) fn tick_throttle(&mut self) {
         let core = &mut self.core;
@@ -121,7 +121,7 @@ impl Throttle {
         self.committed == Index(0)
     }
 
-    /// Returns the commit rate that the fastest lagging voter allows, since one more voter completes
+    /// Returns the commit rate that the fastest lagging voter allows. One more voter completes
     /// the quorum. A member that replaces a voter counts too.
     fn measure(&mut self, core: &Core, leader: &Leader) -> Option<u64> {
         let (configuration, quorum_index) = (core.configuration(), core.data_quorum_index(leader));

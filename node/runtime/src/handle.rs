@@ -339,7 +339,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Returns which losses of a member or a site the cluster would survive now, or `None` while
-    /// this member has no leader. A follower knows the progress from the leader's latest report, and
+    /// this member has no leader. A follower knows the progress from the leader's reports, and
     /// a silent failure shows only once the link has timed out.
     #[must_use]
     pub fn fault_tolerance(&self) -> Option<FaultTolerance> {

@@ -51,7 +51,7 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
         _ => {
             files.remove(&name)?;
             let truncated = files.create(&name, offset as u64)?;
-            // A planned sync failure would leave the retained bytes in the page cache only, which is
+            // A planned sync failure would leave these bytes in the page cache only, which is
             // a second corruption that shows at some later power cut.
             let copy = || truncated.write(0, &[&bytes[..offset]]).and_then(|()| truncated.sync());
             copy().or_else(|_| copy())?;

@@ -1,7 +1,7 @@
 //! Answers which losses a cluster survives.
 //!
 //! A `Layout` holds what the configuration and the topology say about the members. A `Situation`
-//! adds their links and progress, either as observed or as planned, and `Situation::after` evaluates
+//! adds their links and progress, as observed or as planned, and `Situation::after` evaluates
 //! one loss. The status, the metrics and all checks of a membership use this module.
 
 #[cfg(test)]
@@ -304,11 +304,11 @@ impl Situation {
         let is_too_large = !layout.is_quorum(|member| !lost.contains(&member));
         let hint = match layout.witness {
             _ if plan.check_quorum(lost).is_ok() => {
-                "start the voters that are down, check their links, and wait until they have caught up"
+                "start the voters that are down, check their links, and let them catch up"
             }
             _ if !is_too_large => "let the other sites dial each other, or give them another relay",
             Some(witness) if !layout.is_voter(witness) => {
-                "the witness does not vote: promote it once two sites have data voters, or remove it"
+                "the witness does not vote: promote it once two sites have voters, or remove it"
             }
             Some(_) => "give two sites the same number of voters",
             None => "balance the voters over three sites, or over two sites and a witness",
@@ -316,8 +316,8 @@ impl Situation {
         let count = layout.voters().filter(|member| lost.contains(member)).count();
         match site.filter(|_| is_too_large) {
             Some(name) => format!(
-                "`{name}` has {count} of the {} voters, so the cluster does not survive the loss of \
-                 that site; {hint}",
+                "`{name}` has {count} of the {} voters, so the cluster does not survive the loss \
+                 of that site; {hint}",
                 layout.voters().count()
             ),
             None => format!("the loss of {loss} would leave no quorum; {hint}"),

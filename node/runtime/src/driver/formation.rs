@@ -103,8 +103,8 @@ impl Formation {
             let (diskless, voters) = layout.diskless_voters();
             let witness = cx.config.topology.witness().map_or("", |_| " (counting the witness)");
             return Err(Stop::Refused(format!(
-                "{diskless} of {voters} voters keep nothing over a restart{witness}, so all data is \
-                 lost if a majority restarts; give one of them a data directory, or set \
+                "{diskless} of {voters} voters keep nothing over a restart{witness}, so all data \
+                 is lost if a majority restarts; give one of them a data directory, or set \
                  allow_memory_majority"
             )));
         }

@@ -31,7 +31,7 @@ pub(crate) enum UnknownDatabase {
     Replace,
 }
 
-/// Determines whether another program may take over the storage of a member that is not established.
+/// Decides whether another program may take over the storage of an unestablished member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum History {
     Empty,

@@ -159,7 +159,7 @@ impl PendingChanges {
     }
 
     /// Responds to the callers whose membership change is committed, including the end of its joint
-    /// configuration. If the term has changed since the append, responds that the outcome is unknown.
+    /// configuration. If the term has changed since the append, the outcome is unknown.
     pub(super) fn resolve_changes(&mut self, cx: &Context) {
         if self.appended.is_empty() {
             return;

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - After a loss that is reported to keep the quorum, writes continue, and none is lost.
 //! - Once a cluster has settled, every loss that leaves a connected quorum is reported as such.
-//! - At any time, if a loss is reported to keep the writes, they have reached another member's disk.
+//! - Whenever a loss is reported to keep the writes, they have reached another member's disk.
 
 use crate::checkers::describe;
 use crate::node_sim::context::conditions::is_witness;

@@ -1,4 +1,4 @@
-//! The scenario that ends a wide-area run with a witness: one site has a thin link, which stalls once
+//! The scenario that ends a wide-area run with a witness: one site's thin link stalls once
 //! under full load.
 //!
 //! Invariants:
