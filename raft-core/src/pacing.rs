@@ -172,10 +172,14 @@ impl Core {
     /// Returns for how many ticks unacknowledged data may be in transit to a follower. That data
     /// may get only half of the link's rate.
     pub(crate) fn transmission_ticks(&self, progress: &Progress) -> u32 {
+        let entry_bytes = self.weights.between(progress.matched, progress.next.prev());
         let bytes = match progress.snapshot_sender() {
-            Some(_) => self.config.snapshot_chunk_bytes,
+            // The first chunk may wait behind a window of entries that were compacted since.
+            Some(_) => entry_bytes
+                .min(self.inflight_limits(progress.member.node).bytes_max)
+                .saturating_add(self.config.snapshot_chunk_bytes),
             None if progress.pipelined_appends().is_none() => 0,
-            None => self.weights.between(progress.matched, progress.next.prev()),
+            None => entry_bytes,
         };
         let rate = self.peers.links.get(&progress.member.node).and_then(|it| it.bytes_per_second);
         self.config.ticks(

@@ -75,7 +75,8 @@ impl Nemesis {
             ensure(is_written || leader != self.leader().map(|it| it.node), NAME, || {
                 "a write times out while a site catches up".to_owned()
             });
-            sleep(POLL_INTERVAL).await;
+            // Without pacing, the clients still write five times what the link carries.
+            sleep(4 * POLL_INTERVAL).await;
         }
     }
 
