@@ -279,6 +279,7 @@ fn plan_change(
     // `u64::MAX` selects the newest configuration, committed or not.
     let (config_index, current) = cx.raft.configuration_at(Index(u64::MAX));
     let is_committed = config_index <= cx.raft.status_summary().committed;
+    let change = &resolve_incarnation(cx, change.clone(), current);
     if attempt == Attempt::Retry
         && config_index != expected_index
         && (current.is_joint() || is_already_applied(cx, change, current))
@@ -319,6 +320,19 @@ fn plan_change(
         check_memory_majority(cx, current, &next)?;
     }
     Ok(plan)
+}
+
+/// Resolves the unknown incarnation 0 in a replacement of the witness that has taken effect.
+/// A repetition would otherwise remove the running witness, which may be the sites' only relay.
+fn resolve_incarnation(cx: &Context, mut change: Change, current: &Configuration) -> Change {
+    if let Change::Replace { new } = &mut change
+        && new.incarnation.0 == 0
+        && let Some(member) = current.member(new.id().node).filter(|it| current.is_witness(it.id))
+        && member.info == new.to_raft_member(epoch_of(current)).info
+    {
+        new.incarnation.0 = connected_replacement(cx, member.id).unwrap_or(member.id).incarnation.0;
+    }
+    change
 }
 
 /// Translates a membership change into the steps that the Raft core applies to the

@@ -226,9 +226,14 @@ async fn cloud_member_is_replaced_by_witness() {
     sites = sites.with_witness(4);
     let witness = sites.open(4).await;
     let add = Change::Add { new: new(&member), votes: Promotion::OnceCaughtUp };
-    north.change_members(add, None).await.unwrap();
+    let added = north.change_members(add, None).await.unwrap();
     let is_voting = |it: &ListedMember| it.is_witness() && it.standing == MemberRole::Voter;
     wait_until(async || north.members().await.unwrap().members.iter().any(is_voting)).await;
+    // Neither a retry nor a repetition replaces the incarnation that the leader has adopted.
+    let replace = || Change::Replace { new: new(&member) };
+    north.retry_change_members(replace(), <_>::default(), added).await.unwrap();
+    let repeated = refusal(north.change_members(replace(), None).await);
+    assert_eq!(repeated, Refusal::Nothing { node: 4, standing: MemberRole::Voter });
     let conversion = Change::Replace { new: new(&Member { weight: 1, ..member }) };
     assert_eq!(
         refusal(north.change_members(conversion, None).await),
