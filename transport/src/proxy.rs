@@ -129,6 +129,10 @@ impl Proxy {
 
     fn login(self, credentials: Option<Credentials>) -> Result<Self, ProxyError> {
         let Some(Credentials { user, password }) = &credentials else { return Ok(self) };
+        if password.is_empty() && matches!(self.protocol, Protocol::Socks5) {
+            // Some proxies accept it, so it is no error.
+            tracing::warn!("the SOCKS5 password is empty, which RFC 1929 forbids; set a password");
+        }
         let longest = user.len().max(password.len());
         let problem = match self.protocol {
             _ if user.is_empty() => "the user name is empty",
