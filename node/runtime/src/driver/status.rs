@@ -61,7 +61,9 @@ impl PeerView {
         let overview = self.overview.as_ref();
         let progress =
             overview.and_then(|overview| Some((overview.last, *overview.matched.get(&node)?)));
-        progress.map(|(last, matched)| (matched, last.saturating_sub(matched))).unzip()
+        let Some((last, matched)) = progress else { return (None, None) };
+        // A new leader starts with the match index 0, until the member responds.
+        (Some(matched), (matched > 0).then(|| last.saturating_sub(matched)))
     }
 }
 
