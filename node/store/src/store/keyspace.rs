@@ -427,10 +427,12 @@ impl Keyspace {
     /// Rebuilds a keyspace from the parts of a snapshot. Builds the journal, and writes each key's
     /// journal slot and expiry time into the `Stamp` that prefixes its value.
     pub(crate) fn from_snapshot(revision: u64, Values(rows): Values, lifetimes: Lifetimes) -> Self {
-        let Lifetimes { forgotten, removed, due: ExpiryTimes(times) } = lifetimes;
+        let Lifetimes { forgotten, removed, due } = lifetimes;
+        // Frees one copy of the names before the journal needs two more.
+        let times = due.into_positions(&rows);
         let (journal, slots_and_keys) = build_journal(&rows);
-        let (mut offset, mut times, mut expiring) = (0, times.iter().peekable(), 0);
-        let mut bytes = 0;
+        let (expiring, mut times) = (times.len(), times.into_iter().peekable());
+        let (mut offset, mut position, mut bytes) = (0, 0, 0);
         let rows = rows.rewrite_prefixes(Stamp::expiry_of, |(key, row), buffer| {
             let (mut stamp, value) = Stamp::split(row);
             bytes += key_bytes(key.len(), value.len());
@@ -438,17 +440,8 @@ impl Keyspace {
             // position as a `u64`.
             stamp.slot.nth = read_u64(&slots_and_keys[offset..]);
             offset += NUMBER_BYTES + key.len();
-            // `times` and `rows` are both in key order, so advance `times` up to this key, and take
-            // the key's expiry time if it has one.
-            while let Some((expiring_key, time)) =
-                times.next_if(|(expiring_key, _)| *expiring_key <= key)
-            {
-                if expiring_key == key {
-                    stamp.expiry_ms = time.try_into().ok().map(u64::from_le_bytes);
-                    expiring += 1;
-                    break;
-                }
-            }
+            stamp.expiry_ms = times.next_if(|(at, _)| *at == position).map(|(_, time)| time);
+            position += 1;
             // Emit the new stamp without a value, and return the length of the old stamp that it
             // replaces.
             stamp.write(&[], buffer);
@@ -468,6 +461,18 @@ impl Keyspace {
     }
 }
 
+impl ExpiryTimes {
+    /// Replaces each key with its position in `rows`. Both maps are in key order.
+    fn into_positions(self, rows: &PackedMap) -> Vec<(usize, u64)> {
+        let mut keys = rows.iter().map(|(key, _)| key).enumerate().peekable();
+        let locate = |(key, time): (&[u8], &[u8])| {
+            while keys.next_if(|(_, other)| *other < key).is_some() {}
+            Some((keys.next_if(|(_, other)| *other == key)?.0, read_u64(time)))
+        };
+        self.0.iter().filter_map(locate).collect()
+    }
+}
+
 /// Builds the journal, which lists the keys of `rows` in revision order. Also returns a buffer with
 /// all keys in key order, each preceded by a `u64`: the position (`nth`) of its journal slot.
 ///
@@ -475,7 +480,8 @@ impl Keyspace {
 /// first limits the cost to one cache miss per key.
 fn build_journal(rows: &PackedMap) -> (Journal, Vec<u8>) {
     // `order` holds each key's revision and its offset in the buffer `names`.
-    let (mut order, mut names) = (Vec::with_capacity(rows.len()), Vec::new());
+    let mut order = Vec::with_capacity(rows.len());
+    let mut names = Vec::with_capacity(rows.iter().map(|(key, _)| NUMBER_BYTES + key.len()).sum());
     for (key, row) in rows.iter() {
         order.push((Stamp::split(row).0.slot.revision, names.len()));
         // Store the key's length for now. The loop below replaces the length with the slot's `nth`.
