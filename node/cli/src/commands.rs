@@ -205,7 +205,7 @@ enum Command {
     /// Measure write throughput and latency of a local three-member cluster
     #[command(after_help = bench::EXAMPLES)]
     Bench(bench::BenchArgs),
-    /// Increment, read and list counters
+    /// Increment, read, list and delete counters
     #[command(after_help = client::COUNTER_EXAMPLES)]
     Counter {
         #[command(subcommand)]
@@ -338,6 +338,20 @@ enum CounterAction {
         /// Read consistency; local reads the contacted member's state, which may be stale
         #[arg(long, value_enum, default_value = "linearizable")]
         consistency: Consistency,
+    },
+    /// Delete counters, and print their number
+    #[command(group = clap::ArgGroup::new("counters").required(true))]
+    Delete {
+        /// Counter name
+        #[arg(group = "counters")]
+        name: Option<String>,
+        /// Delete all counters whose names start with this prefix
+        #[arg(long, group = "counters")]
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        prefix: Option<String>,
+        /// Delete all counters
+        #[arg(long, group = "counters")]
+        all: bool,
     },
     /// List counters with their values
     List {

@@ -55,7 +55,7 @@ pub struct Store {
     /// Whether a [`Change`] has been applied, which implies that every member supports that
     /// command.
     has_changes: bool,
-    /// The extension that the latest upgrade command enabled.
+    /// The extension that an upgrade command or a deletion of counters has enabled.
     upgraded_to: Extension,
     couriers: Couriers<Versioned, remote::Request, remote::RemoteReply>,
     /// The share of `couriers` in [`Store::bytes`].
@@ -305,7 +305,7 @@ impl StateMachine for Store {
         growth: |store, commands| store.growth(commands),
         clear: |store| *store = Self::default(),
         prefetch_encoded: |store, commands| store.prefetch_encoded(commands),
-        is_slow: edit::is_transaction,
+        is_slow: edit::is_slow,
         is_extension: Self::is_extension,
         apply_extension: Self::apply_extension,
         required_extension: |store| store.extension() as u8,

@@ -46,6 +46,17 @@ pub(super) async fn counter(
             percent_encode(name),
             consistency_query(*consistency)
         )),
+        CounterAction::Delete { name, prefix, all } => {
+            let prefix = percent_encode(prefix.as_deref().unwrap_or_default());
+            let path = match name {
+                Some(name) => format!("/v1/counters/{}", percent_encode(name)),
+                None => format!("/v1/counters?prefix={prefix}&all={all}"),
+            };
+            let request = ClientRequest { path, ..ClientRequest::delete("", Some(random_key())) };
+            let response: serde_json::Value = fetch_json(client_args, &request).await?;
+            let deleted = response["deleted"].as_u64().ok_or(NOT_HOLM_ERROR)?;
+            return print(format!("{deleted}\n").as_bytes());
+        }
         CounterAction::List { prefix, output } => return list(client_args, prefix, *output).await,
     };
     let value = send_request(client_args, &request).await?.counter().ok_or(NOT_HOLM_ERROR)?;

@@ -8,7 +8,7 @@
 //! 0.1.0    0         0          status
 //! 0.1.1    0         2          status │ extension u8 │ URL of the page
 //! 0.1.2    1         3          255 │ version │ upgrades automatically
-//! 0.1.3    2         3          the same │ protocol u8 │ extension u8 │ confirmations
+//! 0.1.3    2         4          the same │ protocol u8 │ extension u8 │ confirmations
 //!                               │ optional identity │ ignored
 //! ```
 

@@ -81,14 +81,14 @@ impl<S: StateMachine> Node<S> {
     /// uses no extension is left readable by every build.
     async fn upgrade_state(&self) -> Result<(), Error> {
         let (version, extension) = (self.system.version(), self.system.extension());
-        let is_extension_due = (1..Extension::NEWEST as u8).contains(&extension);
+        let is_extension_due = (1..Extension::AUTOMATIC as u8).contains(&extension);
         if !is_extension_due && version >= self.settings.automatic_version {
             return Ok(());
         }
         // A new leader may not have applied an earlier upgrade, but a repetition has no effect.
         let supported = self.survey().await?.unanimous();
         self.propose_version(supported.automatic_version).await?;
-        if is_extension_due && supported.includes(Capability::Extension(Extension::NEWEST)) {
+        if is_extension_due && supported.includes(Capability::Extension(Extension::AUTOMATIC)) {
             let body = Body::Command((S::HOLM_HOOKS.upgrade_command)().into());
             let deadline = Deadline::new(self.default_timeout());
             self.propose_with_retries(body, Dedup::Idempotent, &deadline).await?;

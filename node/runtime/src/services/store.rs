@@ -106,7 +106,7 @@ impl Node<Store> {
             _ => Extension::Couriers,
         };
         let mut supported = self.require(Capability::Extension(needed), &deadline).await?;
-        if !supported.includes(Capability::Extension(Extension::NEWEST)) {
+        if !supported.includes(Capability::Extension(Extension::AUTOMATIC)) {
             // A restarted member may not have applied the upgrade again, and the last member may
             // have been upgraded since the leader's latest check.
             self.read_local(|_| ()).await?;
@@ -173,7 +173,7 @@ impl Node<Store> {
     }
 
     /// Proposes an encoded extension command, and decodes the reply. If `supported` includes the
-    /// newest extension, the same log entry upgrades the store to it, if that is still to be done.
+    /// automatic extension, the same log entry upgrades the store to it, if necessary.
     async fn propose_extension<R: DeserializeOwned>(
         &self,
         supported: Capabilities,
@@ -182,8 +182,8 @@ impl Node<Store> {
         deadline: &Deadline,
     ) -> Result<Applied<R>, Error> {
         check_size("a change", command.len(), self.settings.command_bytes_max)?;
-        let newest = Extension::NEWEST as u8;
-        if supported.extension >= newest && self.system.extension() < newest {
+        let automatic = Extension::AUTOMATIC as u8;
+        if supported.extension >= automatic && self.system.extension() < automatic {
             command = upgrade::encode(&command);
         }
         let body = match fence {

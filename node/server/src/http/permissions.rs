@@ -36,11 +36,12 @@ enum Rule {
 fn prefix_rule(method: &str, route: &str) -> Rule {
     match (method, route) {
         ("GET" | "PUT" | "PATCH" | "DELETE", "/v1/kv/{key}")
-        | ("GET" | "POST", "/v1/counters/{name}")
+        | ("GET" | "POST" | "DELETE", "/v1/counters/{name}")
         | ("GET" | "PUT" | "DELETE", "/v1/claims/{key}")
         | ("GET", "/v1/rendezvous/{key}") => Rule::NameInPath,
         ("GET" | "POST" | "DELETE", "/v1/kv")
-        | ("GET", "/v1/counters" | "/v1/couriers/{name}/requests/{number}") => Rule::Handler,
+        | ("GET" | "DELETE", "/v1/counters")
+        | ("GET", "/v1/couriers/{name}/requests/{number}") => Rule::Handler,
         ("GET", "/v1/status" | "/v1/cluster" | "/v1/history" | "/v1/members")
         | ("GET", "/health/ready" | "/openapi.json") => Rule::Allowed,
         _ => Rule::Denied,

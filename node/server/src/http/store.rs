@@ -19,8 +19,8 @@ use holm_runtime::{Node, ReadOptions};
 
 pub(super) fn routes() -> Vec<(&'static str, MethodRouter<App>)> {
     vec![
-        ("/v1/counters", get(counters::list)),
-        ("/v1/counters/{name}", get(counters::read).post(counters::add)),
+        ("/v1/counters", get(counters::list).delete(counters::delete_prefix)),
+        ("/v1/counters/{name}", get(counters::read).post(counters::add).delete(counters::delete)),
         ("/v1/kv", get(changes::changes).post(transactions::apply).delete(transactions::delete)),
         ("/v1/kv/{key}", get(keys::read).put(keys::put).patch(keys::renew).delete(keys::delete)),
         ("/v1/couriers", get(couriers::list)),

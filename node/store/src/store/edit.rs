@@ -8,9 +8,11 @@
 use super::{Change, Changed, Store, upgrade};
 use holm_raft_core::bug;
 use holm_state::codec::{decode, encode};
+use holm_state::extension::Extension;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::ops::Bound::Included;
 use std::time::Duration;
 
 /// The first byte of an encoded [`Edit`].
@@ -90,6 +92,10 @@ pub enum RenewalReply {
 pub enum Edit<'a> {
     Transaction(Cow<'a, Transaction>),
     Renewal(Cow<'a, Renewal>),
+    /// The reply is whether the counter existed.
+    DeleteCounter(Cow<'a, str>),
+    /// Deletes the counters with a prefix. The reply is their number, a `u64`.
+    DeleteCounters(Cow<'a, str>),
 }
 
 impl Transaction {
@@ -121,14 +127,22 @@ impl Renewal {
 }
 
 impl Edit<'_> {
+    /// Returns the extension that every member needs for this command.
+    pub const fn extension(&self) -> Extension {
+        match self {
+            Self::Transaction(_) | Self::Renewal(_) => Extension::Checkpoints,
+            Self::DeleteCounter(_) | Self::DeleteCounters(_) => Extension::CounterDeletion,
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         encode(self, vec![TAG]).expect("strings and integers are serializable")
     }
 }
 
-/// Returns whether an encoded command is a transaction, which may delete any number of keys.
-pub(super) const fn is_transaction(command: &[u8]) -> bool {
-    matches!(command, [TAG, 0, ..] | [upgrade::TAG, _, TAG, 0, ..])
+/// Returns whether an encoded command may delete any number of keys or counters.
+pub(super) const fn is_slow(command: &[u8]) -> bool {
+    matches!(command, [TAG, 0 | 3, ..] | [upgrade::TAG, _, TAG, 0 | 3, ..])
 }
 
 impl Store {
@@ -146,6 +160,25 @@ impl Store {
                 encode(&self.transact(transaction.into_owned()), Vec::new())
             }
             Edit::Renewal(renewal) => encode(&self.renew(&renewal), Vec::new()),
+            Edit::DeleteCounter(name) => {
+                encode(&(self.delete_counters(&name, |it| it == name) > 0), Vec::new())
+            }
+            Edit::DeleteCounters(prefix) => {
+                encode(&self.delete_counters(&prefix, |it| it.starts_with(&*prefix)), Vec::new())
+            }
+        }
+    }
+
+    /// Deletes counters in name order from `first` on while they match, and returns their number.
+    fn delete_counters(&mut self, first: &str, matches: impl Fn(&str) -> bool) -> u64 {
+        self.upgraded_to = self.upgraded_to.max(Extension::CounterDeletion);
+        let mut deleted = 0;
+        loop {
+            let next = self.counters.range::<str>(Included(first)).next();
+            let Some((name, _)) = next.filter(|(name, _)| matches(name)) else { return deleted };
+            self.counter_bytes -= super::size::counter_bytes(name);
+            self.counters.remove(&name.clone());
+            deleted += 1;
         }
     }
 
@@ -294,6 +327,6 @@ mod tests {
         assert_eq!(transaction, b"\x06\x00\x00\x00\x00\x01\x01p\x01\x01k");
         assert_eq!(renewal, b"\x06\x01\x01k\x05\x00");
         let commands = [upgrade::encode(&transaction), transaction, renewal];
-        assert_eq!(commands.map(|command| is_transaction(&command)), [true, true, false]);
+        assert_eq!(commands.map(|command| is_slow(&command)), [true, true, false]);
     }
 }

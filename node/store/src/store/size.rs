@@ -47,8 +47,8 @@ impl Store {
             [] => 0,
             // A transaction begins with its change.
             [CHANGE_TAG, change @ ..] | [edit::TAG, 0, change @ ..] => change_growth_max(change),
-            // A renewal only replaces an expiry time.
-            [edit::TAG, 1, ..] => 0,
+            // A renewal only replaces an expiry time, and the other edits delete counters.
+            [edit::TAG, 1..=3, ..] => 0,
             [remote::TAG, step @ ..] => step.len() as u64 * STEP_GROWTH_FACTOR,
             _ => match postcard::from_bytes(command) {
                 Ok(CommandRef::Put { key, value, .. }) => key_bytes(key.len(), value.len()),
@@ -116,6 +116,7 @@ mod tests {
         match kind {
             0 => command(Command::Put { key, value, expect: None }),
             1 => command(Command::Delete { key, expect: None }),
+            2 if ttl_ms == Some(1) => edit::Edit::DeleteCounters(key.into()).encode(),
             2 => command(Command::Add { name: key, by: 1 }),
             3 => {
                 let put = [(key, Put { value, ttl_ms })].into();

@@ -14,10 +14,10 @@ use holm_state::extension::Extension;
 #[doc(hidden)]
 pub const TAG: u8 = 5;
 
-/// Encodes an upgrade to the newest extension, followed by `command`, which may be empty.
+/// Encodes an upgrade to [`Extension::AUTOMATIC`], followed by `command`, which may be empty.
 #[doc(hidden)]
 pub fn encode(command: &[u8]) -> Vec<u8> {
-    [&[TAG, Extension::NEWEST as u8], command].concat()
+    [&[TAG, Extension::AUTOMATIC as u8], command].concat()
 }
 
 /// Decodes the number of the extension (the level of store features) that an upgrade or a snapshot
@@ -50,6 +50,6 @@ mod tests {
         let (command, mut store) = (encode(&[]).repeat(100_000), Store::default());
         assert_eq!(Store::growth_max(&command), 0);
         assert_eq!(store.apply_extension(&command, Index(1)), Ok(Vec::new()));
-        assert_eq!(store.extension(), Extension::NEWEST);
+        assert_eq!(store.extension(), Extension::AUTOMATIC);
     }
 }

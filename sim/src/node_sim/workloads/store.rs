@@ -166,6 +166,9 @@ async fn propose(
     fn convert(Applied { reply, index }: Applied<impl Into<Response>>) -> Applied<Response> {
         Applied { reply: reply.into(), index }
     }
+    fn count(Applied { reply, index }: Applied<impl Into<u64>>) -> Applied<Response> {
+        Applied { reply: Response::CountersDeleted(reply.into()), index }
+    }
     let Method { options, fence, is_alternative } = method;
     match write {
         Write::Command(command) if is_alternative && options.key.is_none() => {
@@ -185,6 +188,8 @@ async fn propose(
             node.transact(transaction, fence, options).await.map(convert)
         }
         Write::Renewal(renewal) => node.renew_key(renewal, fence, options).await.map(convert),
+        Write::DeleteCounter(name) => node.delete_counter(name, options).await.map(count),
+        Write::DeleteCounters(prefix) => node.delete_counters(prefix, options).await.map(count),
     }
 }
 
@@ -273,8 +278,13 @@ impl NodeClient {
         match *error {
             Error::StoreFull { bytes, growth, limit, node, .. } => {
                 count_event("store writes over the limit");
-                let cannot_grow =
-                    matches!(write, Write::Command(Command::Delete { .. }) | Write::Renewal(_));
+                let cannot_grow = matches!(
+                    write,
+                    Write::Command(Command::Delete { .. })
+                        | Write::Renewal(_)
+                        | Write::DeleteCounter(_)
+                        | Write::DeleteCounters(_)
+                );
                 let is_limit = store_bytes_max(self.plan().settings.seed, node) == Some(limit);
                 ensure(is_limit && bytes + growth > limit && !cannot_grow, SIZE_LIMIT, || {
                     format!("member {member} wrongly rejected {write} with \"{error}\"")

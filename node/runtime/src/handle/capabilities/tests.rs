@@ -128,7 +128,7 @@ async fn automatic_upgrade_waits_for_all_members() {
     settle().await;
     assert_eq!(cluster[1].system.extension(), Extension::Changes as u8);
     cluster.open(2).await;
-    wait_until(async || cluster[1].system.extension() == Extension::NEWEST as u8).await;
+    wait_until(async || cluster[1].system.extension() == Extension::AUTOMATIC as u8).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,4 @@
-//! Prefix deletion and TTLs in the built-in [`Store`]: `Node::transact`, `Node::renew_key` and
-//! `Node::time_until`.
+//! Prefix deletion, TTLs and the deletion of counters in the built-in [`Store`].
 
 use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
@@ -7,7 +6,6 @@ use crate::handle::deadline::Deadline;
 use crate::handle::{Node, ProposeOptions};
 use crate::state::reply::Applied;
 use crate::state::system::claims::{Fence, is_valid_key};
-use holm_state::extension::Extension;
 use holm_store::store::edit::Edit;
 use holm_store::store::{Renewal, RenewalReply, Store, Transaction, TransactionReply};
 use serde::de::DeserializeOwned;
@@ -51,6 +49,31 @@ impl Node<Store> {
         self.propose_edit(Edit::Renewal(Cow::Borrowed(renewal)), fence, options).await
     }
 
+    /// Deletes a counter, and returns whether it existed. The members must have confirmed their
+    /// support, and from the first such deletion on, versions before 0.1.3 can't read the store.
+    ///
+    /// # Errors
+    /// [`Error::OldMember`], or as for [`propose`](Self::propose).
+    pub async fn delete_counter(
+        &self,
+        name: &str,
+        options: ProposeOptions,
+    ) -> Result<Applied<bool>, Error> {
+        self.propose_edit(Edit::DeleteCounter(name.into()), None, options).await
+    }
+
+    /// Deletes all counters whose names start with `prefix`, and returns their number.
+    ///
+    /// # Errors
+    /// As for [`delete_counter`](Self::delete_counter).
+    pub async fn delete_counters(
+        &self,
+        prefix: &str,
+        options: ProposeOptions,
+    ) -> Result<Applied<u64>, Error> {
+        self.propose_edit(Edit::DeleteCounters(prefix.into()), None, options).await
+    }
+
     /// Estimates the time until `expiry`, a log time from [`Store::expires_at`]. The estimate also
     /// counts down between log entries. It is at least 1 ms, because a key exists until the log
     /// entry that expires the key is applied.
@@ -70,8 +93,7 @@ impl Node<Store> {
             return Err(Error::ClaimOver);
         }
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
-        let supported =
-            self.require(Capability::Extension(Extension::Checkpoints), &deadline).await?;
+        let supported = self.require(Capability::Extension(edit.extension()), &deadline).await?;
         let command = edit.encode();
         let dedup = self.dedup_for_key(options.key, &command)?;
         self.propose_extension(supported, command, (fence, dedup), &deadline).await

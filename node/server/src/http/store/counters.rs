@@ -11,6 +11,7 @@ use axum::response::Response;
 use holm_runtime::handle::ProposeOptions;
 use holm_runtime::store::page::PAGE_KEYS_MAX;
 use holm_runtime::store::{Command, Reply, Store};
+use holm_runtime::{Applied, Error};
 use serde::Serialize;
 use serde_json::json;
 
@@ -33,13 +34,8 @@ pub(crate) async fn add(
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["add", "timeout_ms"])?;
     let by = query.add()?;
-    let timeout = query.timeout()?;
-    let key = IdempotencyKey::from_headers(&headers)?;
-    conditions::reject_conditional_headers(&headers)?;
-    input::require_empty_body(body)?;
-    let key = resolve_key(&app.node_with_timeout(timeout), key.as_ref()).await?;
-    let command = Command::Add { name, by };
-    let applied = app.node.propose_with(command, ProposeOptions { key, timeout }).await;
+    let options = write_options(&app, &query, &headers, body).await?;
+    let applied = app.node.propose_with(Command::Add { name, by }, options).await;
     let applied = applied.map_err(|error| Problem::from_write_error(&error))?;
     match applied.reply {
         Reply::Added { value } => {
@@ -57,6 +53,58 @@ pub(crate) async fn add(
         .with_field("value", value)),
         reply => Err(unexpected_reply(&reply)),
     }
+}
+
+/// Handles `DELETE /v1/counters/{name}`. A counter that does not exist is no error, as for a read.
+pub(crate) async fn delete(
+    State(app): State<App>,
+    path: PathInput,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let name = input::path_name(path, NAME_BYTES_MAX)?;
+    let query = Query::parse(query.as_deref(), &["timeout_ms"])?;
+    let options = write_options(&app, &query, &headers, body).await?;
+    deletion_response(app.node.delete_counter(&name, options).await)
+}
+
+/// Handles `DELETE /v1/counters`: atomically deletes all counters that start with `prefix`.
+pub(crate) async fn delete_prefix(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
+    headers: HeaderMap,
+    body: BodyInput,
+) -> Result<Response, Problem> {
+    let query = Query::parse(query.as_deref(), &["prefix", "all", "timeout_ms"])?;
+    let prefix = query.prefix()?;
+    if prefix.is_empty() && !query.flag("all")? {
+        let hint = "specify a prefix, or add all=true to delete all counters";
+        return Err(Problem::bad_request("the prefix to delete is empty", hint));
+    }
+    grant.check_name(prefix)?;
+    let options = write_options(&app, &query, &headers, body).await?;
+    deletion_response(app.node.delete_counters(prefix, options).await)
+}
+
+/// Returns the options of a write, which may have neither a body nor conditional headers.
+async fn write_options(
+    app: &App,
+    query: &Query,
+    headers: &HeaderMap,
+    body: BodyInput,
+) -> Result<ProposeOptions, Problem> {
+    let (timeout, key) = (query.timeout()?, IdempotencyKey::from_headers(headers)?);
+    conditions::reject_conditional_headers(headers)?;
+    input::require_empty_body(body)?;
+    let key = resolve_key(&app.node_with_timeout(timeout), key.as_ref()).await?;
+    Ok(ProposeOptions { key, timeout })
+}
+
+fn deletion_response(result: Result<Applied<impl Into<u64>>, Error>) -> Result<Response, Problem> {
+    let Applied { reply, index } = result.map_err(|error| Problem::from_write_error(&error))?;
+    Ok(json_response(StatusCode::OK, &json!({ "deleted": reply.into(), "index": index.0 })))
 }
 
 /// Handles `GET /v1/counters`: returns one page of counters, ordered by name.

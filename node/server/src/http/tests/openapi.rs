@@ -237,6 +237,7 @@ async fn stateful_statuses(nodes: &Nodes, path: &str, method: &str) -> BTreeSet<
     statuses.extend(couriers::special_statuses(&nodes.stopped, path, method).await);
     if let Some(uri) = match (method, path) {
         ("DELETE", "/v1/kv") => Some("/v1/kv?prefix=unused/"),
+        ("DELETE", "/v1/counters") => Some("/v1/counters?prefix=unused/"),
         ("PATCH", "/v1/kv/{key}") => Some("/v1/kv/expiring?ttl_ms=60000"),
         _ => None,
     } {

@@ -91,6 +91,10 @@ pub(super) fn write(call: Call, model: &Model, random: &mut Random) -> Write {
             let expect = condition(&own_key, random);
             return Write::Command(Command::Delete { key: own_key, expect });
         }
+        CallKind::StoreAdd if random.one_in(8) => return Write::DeleteCounter(own_key),
+        CallKind::StoreAdd if random.one_in(8) => {
+            return Write::DeleteCounters(own_key.chars().take(1).collect());
+        }
         CallKind::StoreAdd => {
             let by = random.pick(&[1, 7, -3, 0, i64::MAX, i64::MIN]);
             return Write::Command(Command::Add { name: own_key, by });

@@ -16,8 +16,8 @@ pub(super) struct Model {
     pub(super) entries: BTreeMap<u64, Entry>,
     /// The versions of each key, oldest first.
     keys: BTreeMap<String, Vec<Version>>,
-    /// The values of each counter with their log indexes, oldest first.
-    counters: BTreeMap<String, Vec<(u64, i64)>>,
+    /// The values of each counter with their log indexes, oldest first. `None` is a deletion.
+    counters: BTreeMap<String, Vec<(u64, Option<i64>)>>,
     /// The log index and the revision at which a restored cluster began, or 0.
     pub(super) epoch_start: u64,
     revision: u64,
@@ -76,7 +76,7 @@ impl Model {
     /// Iterates in name order over the counters at a log index.
     pub(super) fn counters_at(&self, index: u64) -> impl Iterator<Item = (&str, i64)> {
         self.counters.iter().filter_map(move |(name, values)| {
-            Some((name.as_str(), values.iter().rfind(|(at, _)| *at <= index)?.1))
+            Some((name.as_str(), values.iter().rfind(|(at, _)| *at <= index)?.1?))
         })
     }
 
@@ -120,10 +120,20 @@ impl Model {
                 Write::Command(command) => self.execute(command),
                 Write::Transaction(transaction) => self.transact(transaction),
                 Write::Renewal(renewal) => self.renew(renewal),
+                Write::DeleteCounter(name) => self.delete_counters(|it| it == name),
+                Write::DeleteCounters(prefix) => self.delete_counters(|it| it.starts_with(prefix)),
             };
             (write, response)
         });
         self.entries.insert(index, Entry { time_ms, write, revision: self.revision });
+    }
+
+    fn delete_counters(&mut self, matches: impl Fn(&str) -> bool) -> Response {
+        let count = self.counters_at(self.index).filter(|(name, _)| matches(name)).count();
+        for (_, values) in self.counters.iter_mut().filter(|(name, _)| matches(name)) {
+            values.push((self.index, None));
+        }
+        Response::CountersDeleted(count as u64)
     }
 
     fn live(&self, key: &str) -> Option<&Version> {
@@ -148,9 +158,9 @@ impl Model {
         match command {
             Command::Add { name, by } => {
                 let values = self.counters.entry(name.clone()).or_default();
-                let value = values.last().map_or(0, |(_, value)| *value);
+                let value = values.last().and_then(|(_, value)| *value).unwrap_or(0);
                 let Some(sum) = value.checked_add(*by) else { return Response::Overflow(value) };
-                values.push((self.index, sum));
+                values.push((self.index, Some(sum)));
                 Response::Sum(sum)
             }
             Command::Put { key, expect, .. } | Command::Delete { key, expect }

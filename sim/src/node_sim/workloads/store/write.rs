@@ -13,6 +13,8 @@ pub(super) enum Write {
     Command(Command),
     Transaction(Transaction),
     Renewal(Renewal),
+    DeleteCounter(String),
+    DeleteCounters(String),
 }
 
 /// The reply to a [`Write`].
@@ -23,6 +25,7 @@ pub(super) enum Response {
     Written(u64),
     Deleted(u64),
     Renewed(u64),
+    CountersDeleted(u64),
     Applied {
         revision: u64,
         deleted: u64,
@@ -46,6 +49,8 @@ impl Write {
             [3, change @ ..] => Self::Transaction(from_bytes::<Change>(change)?.into()),
             [6, 0, transaction @ ..] => Self::Transaction(from_bytes(transaction)?),
             [6, 1, renewal @ ..] => Self::Renewal(from_bytes(renewal)?),
+            [6, 2, name @ ..] => Self::DeleteCounter(from_bytes(name)?),
+            [6, 3, prefix @ ..] => Self::DeleteCounters(from_bytes(prefix)?),
             command => Self::Command(from_bytes(command)?),
         }))
     }
@@ -121,6 +126,8 @@ impl fmt::Display for Write {
             Self::Renewal(Renewal { key, ttl_ms, expect, .. }) => {
                 (format!("renew {} for {ttl_ms} ms", Quoted(key)), *expect)
             }
+            Self::DeleteCounter(name) => (format!("delete counter {}", Quoted(name)), None),
+            Self::DeleteCounters(prefix) => (format!("delete counters {}…", Quoted(prefix)), None),
             Self::Transaction(transaction) => (describe_transaction(transaction), None),
         };
         write!(f, "\"{action}")?;
@@ -160,6 +167,7 @@ impl fmt::Display for Response {
                 write!(f, "conflict")?;
                 revisions.iter().try_for_each(|(key, at)| write!(f, ", {} is at {at}", Quoted(key)))
             }
+            Self::CountersDeleted(count) => write!(f, "{count} counters deleted"),
             Self::Missing => write!(f, "the key is missing"),
             Self::Permanent => write!(f, "the key has no TTL"),
         }
