@@ -19,6 +19,7 @@ pub mod routing;
 pub mod serve;
 pub mod setup;
 pub mod signals;
+mod store_limit;
 pub mod terminal;
 pub mod tls;
 pub mod web;

@@ -1,10 +1,10 @@
 //! The limits that follow from the memory that the process may use: the default of
-//! `store_bytes_max`, and the budget for request bodies. docs/guide/memory.md has the measurements
+//! `store_bytes_max`, and the budget for HTTP bodies. docs/guide/memory.md has the measurements
 //! behind the constants.
 
 mod pressure;
 
-pub(crate) use pressure::limit_growth;
+pub(crate) use pressure::MemoryPressure;
 
 use crate::limits::BODIES_BYTES_MAX;
 use bytesize::ByteSize;
@@ -21,11 +21,14 @@ const STACK_BYTES: u64 = 2 << 20;
 const PROGRAM_BYTES: u64 = 64 << 20;
 /// The default limit is at least the memory divided by this number.
 const MEMORY_DIVISOR_MAX: u64 = 32;
-/// Request bodies may use the memory divided by this number. A write in flight is copied several
+/// HTTP bodies may use the memory divided by this number. A write in flight is copied several
 /// times on its way into the log and to the other members.
 const BODIES_DIVISOR: u64 = 32;
-/// The smallest budget for request bodies, which holds one bundle chunk and a value.
+/// The smallest budget for HTTP bodies, which holds one bundle chunk and a value.
 const BODIES_BYTES_MIN: usize = 4 << 20;
+/// In the format of `/proc/self/mountinfo`.
+const USUAL_CGROUP_MOUNTS: &str = "0 0 0 / /sys/fs/cgroup - cgroup2\n\
+                                   0 0 0 / /sys/fs/cgroup/memory - cgroup cgroup memory";
 
 /// A bound on the memory of the process, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +58,10 @@ pub(crate) fn store_limit(configured: Option<u64>, config: &Config) -> u64 {
     let limit = |bound: MemoryBound| (bound.store_bytes_max(config, cores()), bound);
     let default = memory_bounds().into_iter().map(limit).min_by_key(|(limit, _)| *limit);
     let Some((default, MemoryBound { kind, bytes })) = default else {
-        return configured.unwrap_or(u64::MAX);
+        return configured.unwrap_or_else(|| {
+            tracing::warn!("the available memory is unknown; set store_bytes_max");
+            u64::MAX
+        });
     };
     let (safe, memory) = (ByteSize(default), format!("{} of {}", ByteSize(bytes), kind.name()));
     match configured.map(ByteSize) {
@@ -69,7 +75,7 @@ pub(crate) fn store_limit(configured: Option<u64>, config: &Config) -> u64 {
     configured.unwrap_or(default)
 }
 
-/// Returns the memory budget for the bodies of all in-flight requests.
+/// Returns the memory budget for the bodies of all requests and responses in flight.
 pub(crate) fn bodies_bytes_max() -> usize {
     let memory = memory_bounds().iter().map(|bound| bound.bytes).min().unwrap_or(u64::MAX);
     let budget = usize::try_from(memory / BODIES_DIVISOR).unwrap_or(usize::MAX);
@@ -132,12 +138,21 @@ impl MemoryBound {
 fn memory_bounds() -> Vec<MemoryBound> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let cgroup = cgroup_bytes(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
+    // Without `/proc`, a container still has its own group at the usual mount point.
+    let cgroup = cgroup.or_else(|| cgroup_bytes("0::/\n1:memory:/", USUAL_CGROUP_MOUNTS));
+    // In an LXC container, this file has the container's memory, and `sysinfo` the host's.
     let physical = field(&read("/proc/meminfo"), "MemTotal:").map(|kibibytes| kibibytes << 10);
-    let bounds = [(Kind::Physical, physical), (Kind::Cgroup, cgroup)].into_iter();
+    let address_space = (usize::BITS == 32).then_some(2 << 30);
+    let bounds =
+        [(Kind::Physical, physical), (Kind::Cgroup, cgroup), (Kind::AddressSpace, address_space)]
+            .into_iter();
     #[cfg(target_os = "linux")]
     let bounds = {
         use rustix::process::{Resource, getrlimit};
         let limits = [(Kind::Data, Resource::Data), (Kind::AddressSpace, Resource::As)];
+        let system = rustix::system::sysinfo();
+        let physical = u128::from(system.totalram) * u128::from(system.mem_unit);
+        let bounds = bounds.chain([(Kind::Physical, physical.try_into().ok())]);
         bounds.chain(limits.map(|(kind, resource)| (kind, getrlimit(resource).current)))
     };
     bounds.filter_map(|(kind, bytes)| Some(MemoryBound { kind, bytes: bytes? })).collect()

@@ -13,8 +13,8 @@ use crate::connections::{HttpServer, Routes};
 use crate::file::{HttpOptions, ServeConfig, Storage};
 use crate::http::{Dispatcher, RepairRoutes};
 use crate::member_thread::{MemberThread, ThreadLayout};
-use crate::memory;
 use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
+use crate::store_limit::StoreLimit;
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::config;
@@ -86,14 +86,12 @@ async fn run_member(
     let thread = MemberThread::start();
     let thread = thread
         .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
-    let config = config.into_config(start);
+    let mut config = config.into_config(start);
     // Reserve two election timeouts of the shutdown for the leadership transfer.
     let drain_timeout = drain_timeout(config.tick * config.election_ticks.saturating_mul(2));
-    let store_limit = memory::store_limit(http_options.store_bytes_max, &config);
-    let is_default = http_options.store_bytes_max.is_none() && !config.is_witness();
-    let default_limit = is_default.then_some(store_limit);
+    let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config);
     let (layout, storage) = (http_options.thread_layout, config.storage.clone());
-    let builder = http_options.node_builder(config).store_bytes_max(store_limit);
+    let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);
     let node_or_stopped = open(&thread, builder, &storage, (&http, admin), stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     log_addresses(&node, peer_address.as_deref());
@@ -114,7 +112,7 @@ async fn run_member(
             Ok(())
         }
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
-        never = memory::limit_growth(&node, default_limit) => match never {},
+        never = store_limit.enforce(&node) => match never {},
         never = reload_on_signal((admin, &node), load_config, &reload_signal) => match never {},
     };
     node.shutdown().await;

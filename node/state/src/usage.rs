@@ -14,6 +14,45 @@ pub struct StoreUsage {
     pub limit_bytes: Option<u64>,
     /// The id of the member that has that limit.
     pub limit_node: Option<u64>,
+    /// The reason for that limit.
+    #[serde(default)]
+    pub limit_cause: LimitCause,
+}
+
+/// The reason for a member's limit on the size of the store.
+// Members exchange this type, so the variants must keep their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LimitCause {
+    /// The member's disk must keep space for deletions and compaction.
+    DiskSpace,
+    /// The member's process is short of memory, regardless of the store's size.
+    MemoryPressure,
+    /// The setting `store_bytes_max`, or its default.
+    #[default]
+    #[serde(other)]
+    StoreBytesMax,
+}
+
+impl LimitCause {
+    /// Returns what an operator can do about the member that has the limit.
+    #[must_use]
+    pub const fn hint(self) -> &'static str {
+        match self {
+            Self::DiskSpace => {
+                "that member is short of disk space: enlarge or free its disk, or delete keys or \
+                 counters"
+            }
+            Self::MemoryPressure => {
+                "that member is short of memory: restart it to compact its heap, or add memory"
+            }
+            Self::StoreBytesMax => {
+                "delete keys or counters, or give that member more memory or a higher \
+                 store_bytes_max"
+            }
+        }
+    }
 }
 
 impl StoreUsage {

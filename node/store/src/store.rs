@@ -13,7 +13,7 @@ mod stored;
 pub mod upgrade;
 
 pub use edit::{Renewal, RenewalReply, Transaction, TransactionReply};
-pub use holm_state::usage::StoreUsage;
+pub use holm_state::usage::{LimitCause, StoreUsage};
 
 use crate::couriers::Couriers;
 use crate::couriers::error::CourierError;

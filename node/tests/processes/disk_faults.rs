@@ -110,6 +110,22 @@ fn fill_and_recover(mut cluster: TestCluster, mount_point: &Path) {
     }
 }
 
+#[test]
+#[ignore = "needs user namespaces; run `cargo xtask ignored`"]
+fn store_that_fills_its_disk_can_be_emptied() {
+    let mount = r#"mount -t tmpfs -o size=64m holm "$0""#;
+    on_file_system("--user --map-root-user --mount", mount, |cluster, _| {
+        let mut writes = (0..2_000).map(|number| attempt(&cluster, &put(number)).unwrap());
+        let refused = writes.find(|it| it.status != 200).expect("a limit");
+        assert_eq!(refused.status, 507);
+        assert_contains(&String::from_utf8_lossy(&refused.body), "short of disk space");
+        for line in ["snapshot", "kv delete --all", "snapshot"] {
+            cluster.holm(1, line).ok();
+        }
+        cluster.json(1, &put(2_000));
+    });
+}
+
 /// A frozen file system. Writes hang until this guard is dropped.
 struct Frozen<'a>(&'a Path);
 

@@ -119,6 +119,8 @@ pub enum Error {
         limit: u64,
         /// The id of the member that has that limit.
         node: u64,
+        /// The reason for that limit.
+        cause: holm_state::usage::LimitCause,
     },
     /// The node's links are insecure, so it has no secrets to use or replace. The request had no
     /// effect.
@@ -213,9 +215,9 @@ impl Error {
                 "this member's disk is full",
                 "free some space, or use another member",
             ),
-            Self::StoreFull { bytes, growth, limit, node } => ErrorMessage::new(
+            Self::StoreFull { bytes, growth, limit, node, cause } => ErrorMessage::new(
                 store_full_detail(Size(*bytes), *growth, Size(*limit), *node),
-                "delete keys, or add memory and raise store_bytes_max",
+                cause.hint(),
             ),
             Self::Insecure => ErrorMessage::new(
                 "links between members are insecure and use no secrets",

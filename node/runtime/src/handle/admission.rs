@@ -16,6 +16,7 @@ use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
 use crate::state::capacity::{Capacity, Charge};
 use crate::state::envelope::{Body, Dedup};
 use holm_raft_core::bug;
+use holm_state::usage::LimitCause;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -66,7 +67,8 @@ impl<S: StateMachine> Node<S> {
             };
             log_usage(capacity, self.id());
             if bytes + growth > limit {
-                let error = Error::StoreFull { bytes, growth, limit, node };
+                let error =
+                    Error::StoreFull { bytes, growth, limit, node, cause: usage.limit_cause };
                 if !capacity.has_rejected.swap(true, Relaxed) {
                     tracing::warn!(node = self.id(), "rejecting writes: {error}");
                 }
@@ -115,7 +117,7 @@ fn log_usage(capacity: &Capacity, node: u64) {
         format!("{percent}% full ({bytes} of {limit}, the limit of member {limit_node})")
     };
     if usage.is_nearly_full() && !capacity.has_warned.swap(true, Relaxed) {
-        let hint = "delete keys, or add memory and raise store_bytes_max";
+        let hint = usage.limit_cause.hint();
         tracing::warn!(node, "the store is {}; {hint}", describe());
     } else if percent < ALL_CLEAR_PERCENT && capacity.has_warned.swap(false, Relaxed) {
         capacity.has_rejected.store(false, Relaxed);
@@ -126,7 +128,7 @@ fn log_usage(capacity: &Capacity, node: u64) {
 /// Sets this member's limit, and spawns the task that exchanges limits with other members and logs
 /// when the store is nearly full.
 pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
-    node.set_store_bytes_max(limit);
+    node.set_store_bytes_max(limit, LimitCause::StoreBytesMax);
     let weak = WeakNode::downgrade(node);
     tokio::task::spawn(async move {
         let mut announcer = Announcer::default();

@@ -23,6 +23,7 @@ use crate::state::system::{Command, SharedState};
 use bytes::Bytes;
 use holm_raft_core::Index;
 use holm_state::digest;
+use holm_state::usage::LimitCause;
 use holm_transport::Secret;
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use std::time::Duration;
@@ -43,7 +44,7 @@ pub trait NodeInternals<S: StateMachine> {
     fn catch_up(&self) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Changes the limit of a member that was opened with a limit on the size of the store.
-    fn set_store_bytes_max(&self, limit: u64);
+    fn set_store_bytes_max(&self, limit: u64, cause: LimitCause);
 
     /// Returns how long the cluster remembers idempotency keys, in milliseconds of log time.
     fn retention_ms(&self) -> u64;
@@ -130,8 +131,8 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         self.read_system(Consistency::Linearizable, |_, _| ()).await.map(|_| ())
     }
 
-    fn set_store_bytes_max(&self, limit: u64) {
-        self.system.capacity.learn_limits([(self.id(), Some(limit))].into(), [].into());
+    fn set_store_bytes_max(&self, limit: u64, cause: LimitCause) {
+        self.system.capacity.learn_limits([(self.id(), Some((limit, cause)))].into(), [].into());
     }
 
     fn retention_ms(&self) -> u64 {

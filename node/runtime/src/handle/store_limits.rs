@@ -5,12 +5,14 @@
 //! limits of all members.
 
 use crate::StateMachine;
+use crate::cluster::error::Size;
 use crate::cluster::members::{Member, MemberRole};
 use crate::config::time::millis;
 use crate::handle::Node;
 use crate::handle::maintenance::{Request, join_all};
 use crate::state::capacity::Limits;
-use serde::{Deserialize, Serialize};
+use holm_state::usage::LimitCause;
+use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -18,14 +20,39 @@ use tokio::time::Instant;
 /// The timeout of an announcement. A disconnection ends the call earlier.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The limits that replace those that the recipient knows.
+/// [`Limits`] in a request or a response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Announcement(Limits);
+pub(super) struct Announcement {
+    bytes: BTreeMap<u64, Option<u64>>,
+    /// Version 0.1.2 ignores this field, and does not send it.
+    #[serde(deserialize_with = "or_empty")]
+    causes: BTreeMap<u64, LimitCause>,
+}
+
+fn or_empty<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<u64, LimitCause>, D::Error> {
+    BTreeMap::deserialize(input).or_else(|_| Ok(BTreeMap::new()))
+}
+
+impl Announcement {
+    fn new(limits: &Limits) -> Self {
+        let bytes = limits.iter().map(|(node, limit)| (*node, limit.map(|(bytes, _)| bytes)));
+        let causes = limits.iter().filter_map(|(node, limit)| Some((*node, (*limit)?.1)));
+        Self { bytes: bytes.collect(), causes: causes.collect() }
+    }
+
+    fn into_limits(self) -> Limits {
+        let cause = |node| self.causes.get(node).copied().unwrap_or_default();
+        self.bytes.iter().map(|(node, bytes)| (*node, bytes.map(|it| (it, cause(node))))).collect()
+    }
+}
 
 /// The limits that each peer has acknowledged, with the time at which they were sent.
 #[derive(Default)]
 pub(super) struct Announcer {
     acknowledged: BTreeMap<u64, (Limits, Instant)>,
+    leader: Option<u64>,
+    /// The learner about whose limit this member has last warned.
+    limiting_learner: Option<u64>,
 }
 
 impl Announcer {
@@ -35,13 +62,38 @@ impl Announcer {
         let Ok(members) = node.members_local().await else { return };
         let members = members.without_witness();
         let (me, capacity) = (node.id(), &node.system.capacity);
-        capacity.set_members(members.members.iter().map(|it| it.node).chain([me]).collect());
+        // The last leader may have announced this member as offline, and so without a limit.
+        if std::mem::replace(&mut self.leader, members.leader) != members.leader {
+            self.acknowledged.retain(|id, _| Some(*id) != members.leader);
+        }
+        let is_leader = members.leader == Some(me);
+        let peers = members.members.iter().filter(|it| it.node != me);
+        let offline = peers.clone().filter(|it| is_leader && !it.route().is_connected());
+        let offline = offline.map(|it| (it.node, it.standing)).collect();
+        capacity.set_members(peers.map(|it| it.node).chain([me]).collect(), offline);
         let mut limits = capacity.known_limits();
-        limits.retain(|id, _| *id == me || members.leader == Some(me));
+        self.warn_about_learner(&members.members, &limits);
+        limits.retain(|id, _| *id == me || is_leader);
         let recipients = self.recipients(me, &members.members, &limits, now);
         let calls: Vec<_> = recipients.iter().map(|to| announce(node, *to, &limits)).collect();
         for to in join_all(calls).await.into_iter().flatten() {
             self.acknowledged.insert(to, (limits.clone(), now));
+        }
+    }
+
+    /// Warns once if a learner's limit is less than half of every voter's.
+    fn warn_about_learner(&mut self, members: &[Member], limits: &Limits) {
+        let [of_learners, of_voters] = [true, false].map(|is_learner| {
+            let group =
+                members.iter().filter(|it| (it.standing == MemberRole::Learner) == is_learner);
+            group.filter_map(|it| Some(((*limits.get(&it.node)?)?.0, it.node))).min()
+        });
+        if let (Some((bytes, learner)), Some((voter_bytes, _))) = (of_learners, of_voters)
+            && bytes < voter_bytes / 2
+            && self.limiting_learner.replace(learner) != Some(learner)
+        {
+            let (limit, hint) = (Size(bytes), "raise its limit, or remove it");
+            tracing::warn!("learner {learner} limits the cluster's store to {limit}; {hint}");
         }
     }
 
@@ -68,10 +120,10 @@ impl Announcer {
 
 /// Sends `limits` to the member `to`, and returns that member's id if it has responded.
 async fn announce<S: StateMachine>(node: &Node<S>, to: u64, limits: &Limits) -> Option<u64> {
-    let request = Request::StoreLimits(Announcement(limits.clone()));
-    let response = node.call_member::<Limits>(to, request, CALL_TIMEOUT).await.ok()?;
+    let request = Request::StoreLimits(Announcement::new(limits));
+    let response = node.call_member(to, request, CALL_TIMEOUT).await.ok()?;
     // A member without a limit never announces that.
-    let known = response.unwrap_or_default();
+    let known = response.map(Announcement::into_limits).unwrap_or_default();
     let current = if known.contains_key(&to) { Limits::new() } else { [(to, None)].into() };
     // The response may be stale, because a later announcement may be handled before it.
     node.system.capacity.learn_limits(current, known);
@@ -81,13 +133,13 @@ async fn announce<S: StateMachine>(node: &Node<S>, to: u64, limits: &Limits) -> 
 impl<S: StateMachine> Node<S> {
     /// Records the announced limits, and returns all known limits. A member without a limit of its
     /// own enforces none.
-    pub(super) fn on_announcement(&self, Announcement(mut limits): Announcement) -> Limits {
-        let capacity = &self.system.capacity;
+    pub(super) fn on_announcement(&self, announcement: Announcement) -> Announcement {
+        let (capacity, mut limits) = (&self.system.capacity, announcement.into_limits());
         if capacity.has_limit() {
             limits.remove(&self.id());
             capacity.learn_limits(limits, Limits::new());
         }
-        capacity.known_limits()
+        Announcement::new(&capacity.known_limits())
     }
 }
 
@@ -117,9 +169,19 @@ mod tests {
     }
 
     #[test]
+    fn causes_are_optional_in_both_directions() {
+        let limits = |cause| Limits::from([(1, Some((9, cause)))]);
+        let released = [1, 1, 1, 9];
+        let decoded: Announcement = postcard::from_bytes(&released).unwrap();
+        assert_eq!(decoded.into_limits(), limits(LimitCause::StoreBytesMax));
+        let encoded = postcard::to_stdvec(&Announcement::new(&limits(LimitCause::DiskSpace)));
+        assert_eq!(encoded.unwrap(), [&released[..], &[1, 1, 0]].concat());
+    }
+
+    #[test]
     fn only_changes_are_announced() {
         let (mut members, limits, start) =
-            (members(), Limits::from([(1, Some(9))]), Instant::now());
+            (members(), Limits::from([(1, Some((9, LimitCause::DiskSpace)))]), Instant::now());
         let mut announcer = Announcer::default();
         assert_eq!(announcer.recipients(3, &members, &limits, start), [1, 2], "from a learner");
         assert_eq!(announcer.recipients(1, &members, &limits, start), [2, 3, 4]);
@@ -129,6 +191,6 @@ mod tests {
         members[2].reached_for_ms = 100;
         assert_eq!(announcer.recipients(1, &members, &limits, later), [3], "it has reconnected");
         members[3].reached = "not connected".into();
-        assert_eq!(announcer.recipients(1, &members, &[(1, Some(8))].into(), later), [2, 3]);
+        assert_eq!(announcer.recipients(1, &members, &[(1, None)].into(), later), [2, 3]);
     }
 }

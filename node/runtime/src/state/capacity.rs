@@ -1,15 +1,17 @@
 //! [`Capacity`]: the size of the built-in store on this member, the members' limits on that size,
 //! and the growth that this member's writes in flight will add. None of this state is replicated.
 
-use holm_state::usage::StoreUsage;
+use crate::cluster::members::MemberRole;
+use holm_state::usage::{LimitCause, StoreUsage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The size limit of each member in bytes, by member id. `None` stands for a member without a
-/// limit.
-pub(crate) type Limits = BTreeMap<u64, Option<u64>>;
+/// A size limit in bytes, and its cause.
+type Limit = (u64, LimitCause);
+/// The limit of each member, by member id. `None` stands for a member without a limit.
+pub(crate) type Limits = BTreeMap<u64, Option<Limit>>;
 
 /// The limits that this member has heard of, and the members among them.
 #[derive(Default)]
@@ -19,18 +21,28 @@ struct LimitTable {
     reported: Limits,
     /// `None` until the members are known.
     members: Option<BTreeSet<u64>>,
+    /// On the leader, the members that are offline, with their roles.
+    offline: BTreeMap<u64, MemberRole>,
 }
 
 impl LimitTable {
-    fn of_members(&self) -> impl Iterator<Item = (u64, Option<u64>)> {
+    /// Returns the limits that count. An offline voter must be able to return, so its setting still
+    /// counts. Neither its last shortage nor an offline learner may stop the cluster's growth.
+    fn of_members(&self) -> impl Iterator<Item = (u64, Option<Limit>)> {
         let is_member = |node: &u64| self.members.as_ref().is_none_or(|ids| ids.contains(node));
-        let limits = self.reported.iter().map(|(node, limit)| (*node, *limit));
+        let limits = self.reported.iter().map(|(node, limit)| match self.offline.get(node) {
+            None => (*node, *limit),
+            Some(MemberRole::Learner) => (*node, None),
+            Some(_) => (*node, limit.filter(|(_, cause)| *cause == LimitCause::StoreBytesMax)),
+        });
         limits.filter(move |(node, _)| is_member(node))
     }
 
     /// Returns the lowest limit, and the id of the member that has it.
-    fn lowest(&self) -> Option<(u64, u64)> {
-        self.of_members().filter_map(|(node, limit)| Some((limit?, node))).min()
+    fn lowest(&self) -> Option<(Limit, u64)> {
+        self.of_members()
+            .filter_map(|(node, limit)| Some((limit?, node)))
+            .min_by_key(|((bytes, _), _)| *bytes)
     }
 }
 
@@ -77,11 +89,13 @@ impl Capacity {
     }
 
     pub(crate) fn usage(&self) -> StoreUsage {
-        let (limit_bytes, limit_node) = self.limits().lowest().unzip();
+        let (limit, limit_node) = self.limits().lowest().unzip();
+        let (limit_bytes, cause) = limit.unzip();
         let (keys, bytes) = (self.keys.load(Relaxed), self.bytes.load(Relaxed));
         let mut usage = StoreUsage::default();
         (usage.keys, usage.bytes) = (keys, bytes);
         (usage.limit_bytes, usage.limit_node) = (limit_bytes, limit_node);
+        usage.limit_cause = cause.unwrap_or_default();
         usage
     }
 
@@ -101,15 +115,15 @@ impl Capacity {
     }
 
     /// Ignores the limits of all nodes other than `members`, which must include this member.
-    pub(crate) fn set_members(&self, members: BTreeSet<u64>) {
+    pub(crate) fn set_members(&self, members: BTreeSet<u64>, offline: BTreeMap<u64, MemberRole>) {
         let mut limits = self.limits();
         self.member_count.store(members.len() as u64, Relaxed);
-        limits.members = Some(members);
+        (limits.members, limits.offline) = (Some(members), offline);
         self.publish_limit(&limits);
     }
 
     fn publish_limit(&self, limits: &LimitTable) {
-        self.limit.store(limits.lowest().map_or(0, |(limit, _)| limit.max(1)), Relaxed);
+        self.limit.store(limits.lowest().map_or(0, |((limit, _), _)| limit.max(1)), Relaxed);
     }
 
     fn limits(&self) -> MutexGuard<'_, LimitTable> {
@@ -169,10 +183,14 @@ impl Drop for Charge<'_> {
 mod tests {
     use super::*;
 
+    fn of(node: u64, bytes: u64) -> (u64, Option<Limit>) {
+        (node, Some((bytes, LimitCause::StoreBytesMax)))
+    }
+
     fn capacity(limit: u64, members: &[u64]) -> Capacity {
         let capacity = Capacity::default();
-        capacity.learn_limits([(1, Some(limit))].into(), Limits::new());
-        capacity.set_members(members.iter().copied().collect());
+        capacity.learn_limits([of(1, limit)].into(), Limits::new());
+        capacity.set_members(members.iter().copied().collect(), [].into());
         capacity
     }
 
@@ -201,14 +219,18 @@ mod tests {
     fn lowest_limit_of_members_applies() {
         let capacity = capacity(100, &[1, 2, 3]);
         let limit = || capacity.usage().limit_node.zip(capacity.usage().limit_bytes);
-        capacity.learn_limits([(2, Some(90))].into(), [(1, Some(1)), (3, Some(50))].into());
+        capacity.learn_limits([of(2, 90)].into(), [of(1, 1), of(3, 50)].into());
         assert_eq!(limit(), Some((3, 50)), "member 3 is down, and member 2 knows its limit");
-        capacity.learn_limits([(3, Some(200)), (4, Some(7))].into(), Limits::new());
-        capacity.learn_limits([(2, Some(90))].into(), [(3, Some(50))].into());
+        capacity.learn_limits([of(3, 200), of(4, 7)].into(), Limits::new());
+        capacity.learn_limits([of(2, 90)].into(), [of(3, 50)].into());
         assert_eq!(limit(), Some((2, 90)), "member 3 has restarted with a higher limit");
-        capacity.set_members([1, 3].into());
+        capacity.set_members([1, 3].into(), [].into());
         assert_eq!(limit(), Some((1, 100)), "member 2 was removed");
-        capacity.set_members([1, 3, 4].into());
+        capacity.set_members([1, 3, 4].into(), [].into());
         assert_eq!(limit(), Some((4, 7)), "the limit arrived before the membership change");
+        capacity.set_members([1, 4].into(), [(4, MemberRole::Voter)].into());
+        assert_eq!(limit(), Some((4, 7)), "the setting of an offline voter");
+        capacity.learn_limits([(4, Some((7, LimitCause::DiskSpace)))].into(), Limits::new());
+        assert_eq!(limit(), Some((1, 100)), "the shortage of an offline voter");
     }
 }

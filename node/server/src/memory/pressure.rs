@@ -3,43 +3,49 @@
 
 use super::{MEMORY_DIVISOR_MAX, field, memory_bounds};
 use bytesize::ByteSize;
-use holm_runtime::handle::{Node, NodeInternals};
-use holm_runtime::store::Store;
-use std::convert::Infallible;
-use std::time::Duration;
 
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The percentage of the usable memory above which the store stops growing.
 const STOP_PERCENT: u64 = 70;
 /// The percentage below which the store may grow again.
 const RESUME_PERCENT: u64 = 60;
 
-/// Lowers this member's limit to the store's size while memory is short, and restores `limit`
-/// afterwards. Does nothing if `limit` is `None`, because the operator has chosen the limit.
-pub(crate) async fn limit_growth(node: &Node<Store>, limit: Option<u64>) -> Infallible {
-    let usable = memory_bounds().into_iter().map(|bound| bound.usable_bytes()).min();
-    let (Some(limit), Some(usable)) = (limit, usable) else { return std::future::pending().await };
-    let mut lowered = None;
-    loop {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let resident = field(&status, "RssAnon:").unwrap_or(0) << 10;
-        let next = lowered_limit(lowered, resident * 100 / usable.max(1), node.store_usage().bytes);
-        match (lowered, next) {
-            (None, None) => continue,
+/// Watches the memory of the process.
+pub(crate) struct MemoryPressure {
+    usable_bytes: u64,
+    limit: Option<u64>,
+}
+
+impl MemoryPressure {
+    /// Returns `None` if the available memory is unknown.
+    pub(crate) fn new() -> Option<Self> {
+        let usable_bytes = memory_bounds().into_iter().map(|bound| bound.usable_bytes()).min()?;
+        Some(Self { usable_bytes: usable_bytes.max(1), limit: None })
+    }
+
+    /// Measures the memory in use, and returns a limit for the store while memory is short.
+    pub(crate) fn sample(&mut self, store_bytes: u64) -> Option<u64> {
+        let measure = || {
+            let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+            let resident = field(&status, "RssAnon:").unwrap_or(0) << 10;
+            lowered_limit(self.limit, resident * 100 / self.usable_bytes, store_bytes)
+        };
+        // Freed memory stays resident until the allocator purges it.
+        let next = measure().and_then(|_| {
+            #[cfg(feature = "mimalloc")]
+            mimalloc::collect(true);
+            measure()
+        });
+        match (std::mem::replace(&mut self.limit, next), next) {
             (None, Some(_)) => tracing::warn!(
-                "the store stops growing, because this member uses {} of {} of memory; if that \
-                 lasts, restart the member to compact its heap, or add memory",
-                ByteSize(resident),
-                ByteSize(usable)
+                "the store stops growing, because this member uses over {STOP_PERCENT}% of {} of \
+                 memory; if that lasts, restart the member to compact its heap, or add memory",
+                ByteSize(self.usable_bytes)
             ),
             (Some(_), None) => tracing::info!("memory is free again, so the store may grow"),
-            (Some(_), Some(_)) => {}
+            _ => {}
         }
         // A store this small is not the cause of the shortage.
-        let limit_min = usable / MEMORY_DIVISOR_MAX;
-        node.set_store_bytes_max(next.map_or(limit, |next| next.max(limit_min).min(limit)));
-        lowered = next;
+        next.map(|limit| limit.max(self.usable_bytes / MEMORY_DIVISOR_MAX))
     }
 }
 

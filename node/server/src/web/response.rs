@@ -269,13 +269,13 @@ impl Problem {
                 detail,
                 "free up space on its disk, or use another member; nothing was changed",
             ),
-            Error::StoreFull { .. } => Self::new(
+            Error::StoreFull { cause, .. } => Self::new(
                 StatusCode::INSUFFICIENT_STORAGE,
                 "store full",
                 detail,
-                "delete keys, or give that member more memory or a higher store_bytes_max; reads \
-                 and deletes still work",
+                format!("{}; reads and deletes still work", cause.hint()),
             )
+            .with_field("cause", json!(cause))
             .with_limit("store_bytes_max"),
             Error::Stopped { .. } => Self::unavailable(detail, "use another member"),
             Error::StateUnavailable { problem, .. } => Self::from_state_problem(problem),

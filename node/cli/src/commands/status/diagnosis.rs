@@ -490,7 +490,7 @@ fn find_full_store(store: &StoreUsage) -> Option<Problem> {
     let free_bytes = store.limit_bytes?.saturating_sub(store.bytes);
     let is_full = free_bytes < VALUE_BYTES_MAX as u64;
     let severity = if is_full { Severity::Persistent } else { Severity::Warning };
-    let hint = "delete keys, or raise store_bytes_max; writes beyond the limit are rejected";
+    let hint = format!("{}; writes beyond the limit are rejected", store.limit_cause.hint());
     store.is_nearly_full().then(|| severity.problem(describe_store(store), hint))
 }
 

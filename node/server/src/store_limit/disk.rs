@@ -1,0 +1,84 @@
+//! [`DiskSpace`] derives the largest store that a member's disk can still compact. The basis is the
+//! *available space*: the file system's free space plus the member's own files.
+
+use bytesize::ByteSize;
+use holm_runtime::config::settings::SEGMENT_BYTES;
+use holm_runtime::config::{Config, Storage};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The disk holds two snapshots while a third is written, and as much log between each two.
+const STORE_COPIES: u64 = 5;
+/// A segment, and the log that triggers a snapshot, each take at most this part of the space.
+const LOG_DIVISOR: u64 = 16;
+/// The limit ignores changes below this part of it, because each is announced to all members.
+const TOLERANCE_DIVISOR: u64 = 16;
+
+pub(super) struct DiskSpace {
+    directory: PathBuf,
+    /// The space that the log needs beside an empty store.
+    log_bytes: u64,
+    /// `None` if not even that log fits. A limit can't help such a member, and must not stop the
+    /// others.
+    pub(super) limit: Option<u64>,
+    sampled_at: Instant,
+}
+
+impl DiskSpace {
+    /// Fits the log of `config` into the available space, and logs a limit below `bytes_max`.
+    pub(super) fn new(config: &mut Config, bytes_max: u64) -> Option<Self> {
+        let Storage::Disk(directory) = &config.storage else { return None };
+        let directory = std::path::absolute(directory).ok()?;
+        let space = available_bytes(&directory)?;
+        let share = ((space / LOG_DIVISOR) >> 20).max(1) << 20;
+        config.segment_bytes = config.segment_bytes.min(share.max(*SEGMENT_BYTES.start()));
+        config.snapshot_log_bytes = config.snapshot_log_bytes.min(share);
+        // The first and the last segment are partly used, and one is spare.
+        let log_bytes = 3 * config.segment_bytes + 2 * config.snapshot_log_bytes;
+        let mut disk = Self { directory, log_bytes, limit: None, sampled_at: Instant::now() };
+        disk.update(space);
+        let [space, log_bytes] = [space, log_bytes].map(ByteSize);
+        match disk.limit.map(ByteSize) {
+            None => tracing::warn!("data_dir has {space} of space, and needs over {log_bytes}"),
+            Some(limit) if limit.0 < bytes_max && !config.is_witness() => {
+                tracing::info!("{space} of disk space limits the store to {limit}");
+            }
+            Some(_) => {}
+        }
+        Some(disk)
+    }
+
+    /// Updates the limit, unless the last sample is recent.
+    pub(super) async fn sample(&mut self) {
+        if self.sampled_at.elapsed() >= SAMPLE_INTERVAL {
+            let directory = self.directory.clone();
+            let space = tokio::task::spawn_blocking(move || available_bytes(&directory)).await;
+            space.into_iter().flatten().for_each(|space| self.update(space));
+            self.sampled_at = Instant::now();
+        }
+    }
+
+    fn update(&mut self, space: u64) {
+        let limit = space.checked_sub(self.log_bytes).map(|rest| rest / STORE_COPIES);
+        let is_close = |(old, new): (u64, u64)| old.abs_diff(new) < old / TOLERANCE_DIVISOR;
+        if !self.limit.zip(limit).is_some_and(is_close) {
+            self.limit = limit;
+        }
+    }
+}
+
+/// Returns `None` if the file system reports no size, or if the member's files changed meanwhile.
+fn available_bytes(directory: &Path) -> Option<u64> {
+    let own_bytes = || -> u64 {
+        let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        files.filter_map(|file| file.metadata().ok()).map(|file| file.blocks() * 512).sum()
+    };
+    let before = own_bytes();
+    // A new member's directory does not exist yet.
+    let volume = directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+    let space = volume.f_bavail.saturating_mul(volume.f_frsize).saturating_add(before);
+    (volume.f_blocks > 0 && own_bytes() == before).then_some(space)
+}
