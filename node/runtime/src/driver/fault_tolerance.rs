@@ -78,5 +78,9 @@ fn acknowledged_index(cx: &Context, overview: &Overview) -> u64 {
     let (index, own) = (quorum::committed(configuration, matched), cx.raft.status_summary());
     let entry = View(&cx.raft).entry(index.max(own.committed).min(own.last.index));
     let is_exact = index >= since && entry.is_some_and(|entry| entry.term.0 == overview.term);
+    // A member that repairs its log lowers its match index below the commit index. A follower's
+    // commit index is newer than the overview, so it counts only without redundancy.
+    let uses_commit = cx.is_leader() || overview.witness.is_some_and(|flags| !flags.is_redundant);
+    let index = if uses_commit { index.max(own.committed) } else { index };
     if is_exact { index.0 } else { overview.last }
 }
