@@ -167,7 +167,11 @@ impl Shared {
         });
         match reply {
             Ok(Reply::Nothing) => (),
-            Ok(Reply::Handshake(body)) => self.send_relay_handshake(&link.queue, peer.node, body),
+            Ok(Reply::Handshake(body)) => {
+                self.send_relay_handshake(&link.queue, peer.node, body);
+                // A retransmission may now be due earlier.
+                self.routes_changed.notify_one();
+            }
             Ok(Reply::Welcome) => {
                 // The welcome frame confirms the session; its body, 0, is unused. If the frame is
                 // dropped, the peer retransmits its third handshake message, which triggers another

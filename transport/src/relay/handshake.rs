@@ -168,6 +168,16 @@ impl RelayHandshakes {
         self.retry_at = self.retry_at.max(now + self.response_timeout());
     }
 
+    /// Gives the third message a backoff of its own. A peer that has refused this member's key
+    /// ignores the retransmissions, so they must not delay the next handshake.
+    fn schedule_retransmission(&mut self, now: Duration) {
+        let sent = self.unconfirmed.as_ref().map(|unconfirmed| unconfirmed.send_count);
+        if let Some(sent) = sent.filter(|sent| *sent < THIRD_MESSAGE_ATTEMPTS_MAX) {
+            let delay = exponential_delay(RETRY_DELAY_MIN, sent - 1).max(self.response_timeout());
+            self.retry_at = self.retry_at.min(now + delay);
+        }
+    }
+
     /// Returns the time at which the next attempt is due.
     pub(crate) fn due_at(&self) -> Duration {
         self.retry_at
@@ -192,7 +202,9 @@ impl RelayHandshakes {
             .filter(|pending| pending.send_count < THIRD_MESSAGE_ATTEMPTS_MAX)
         {
             unconfirmed.send_count += 1;
-            return Some(encode_body(unconfirmed.session.exchange, 3, &unconfirmed.third));
+            let body = encode_body(unconfirmed.session.exchange, 3, &unconfirmed.third);
+            self.schedule_retransmission(local.now);
+            return Some(body);
         }
         self.unconfirmed = None;
         let mut exchange = [0; 8];
@@ -264,6 +276,7 @@ impl PeerSessions {
                 let session = Session::new(exchange, verify(&established)?, established);
                 let reply = Reply::Handshake(encode_body(exchange, 3, &third));
                 handshakes.unconfirmed = Some(UnconfirmedSession { session, third, send_count: 1 });
+                handshakes.schedule_retransmission(local.now);
                 Ok(reply)
             }
             // A retransmitted third message: repeat the confirmation of the session.
@@ -814,5 +827,22 @@ pub(crate) mod tests {
         assert_eq!(result, Err(refused));
         assert_eq!(responder.encrypt(&initiator, b"nothing").map(drop), Err(DropReason::NoLink));
         assert_eq!(initiator.encrypt(&responder, b"nothing").map(drop), Err(DropReason::NoLink));
+    }
+
+    #[test]
+    fn ignored_third_messages_hardly_delay_next_handshake() {
+        let ([mut one, mut three], mut started) = (endpoints(), START);
+        for _ in 0..20 {
+            let now = one.channel.with_sessions(|sessions| sessions.handshakes.due_at());
+            let body = one.attempt(&three, now).expect("it is due");
+            if body[HEADER_BYTES - 1] == 1 {
+                let Ok(Reply::Handshake(second)) = three.receive(&one, &body, now) else {
+                    panic!("no second message")
+                };
+                one.receive(&three, &second, now).expect("it is valid");
+                started = now;
+            }
+            assert!(now < started + Duration::from_secs(1), "{now:?}");
+        }
     }
 }
