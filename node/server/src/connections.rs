@@ -61,6 +61,9 @@ const DRAIN_BYTES_MAX: u64 = 64 * 1024;
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of queued connections that are still accepted when shutdown begins.
 const BACKLOG_MAX: usize = 1024;
+/// The part of a response that TLS and the kernel each buffer outside the memory budget. A cgroup
+/// counts the kernel's buffers too.
+const UNSENT_BYTES_MAX: u16 = 32 * 1024;
 
 /// The state shared by all HTTP connections of a member.
 #[derive(Clone)]
@@ -102,6 +105,9 @@ impl HttpServer {
     pub(crate) async fn serve(self, listener: TcpListener) {
         let thread = std::thread::current();
         tracing::debug!("accepting HTTP on thread {}", thread.name().unwrap_or_default());
+        // Connections inherit the option. Without it, they only use more memory.
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX.into());
         let (open_guard, mut all_closed) = mpsc::channel(1);
         let (mut stop, mut failures, mut has_warned) = (self.stop.clone(), 0_u64, false);
         let mut acceptor = Acceptor {
@@ -164,7 +170,10 @@ impl HttpServer {
             _ = self.stop.wait_for(|stop| *stop) => return,
         };
         match accepted {
-            Ok(Ok(stream)) => self.serve_connection(stream, caller, slot).await,
+            Ok(Ok(mut stream)) => {
+                stream.get_mut().1.set_buffer_limit(Some(UNSENT_BYTES_MAX.into()));
+                self.serve_connection(stream, caller, slot).await;
+            }
             Ok(Err(error)) => {
                 tracing::debug!(from = %caller.address, "http: TLS handshake failed: {error}")
             }
@@ -179,8 +188,12 @@ impl Acceptor {
         // Disable Nagle's algorithm, which could delay a small response until an ACK arrives.
         // The call fails only on a broken connection, where the first read fails as well.
         let _ = stream.set_nodelay(true);
+        let descriptor = limits::classify_descriptor(&stream, &mut self.lowest_descriptor);
+        if descriptor != Descriptor::Plentiful {
+            self.slots.evict(None);
+        }
         // The error is the limit's name and the 503 response.
-        let slot = match limits::classify_descriptor(&stream, &mut self.lowest_descriptor) {
+        let slot = match descriptor {
             Descriptor::Reserved => Err(("http_connections_max", descriptors_exhausted())),
             descriptor => (self.slots.acquire(accounting_address(address), descriptor))
                 .map_err(|limit| (limit, limit_reached(limit))),
@@ -192,10 +205,12 @@ impl Acceptor {
                 // The id is randomized so that it does not collide with those of other members or
                 // earlier processes.
                 let connection = self.id_hasher.hash_one(self.count);
-                tokio::task::spawn(async move {
-                    server.handshake(stream, ClientInfo { address, connection }, slot).await;
+                let own_slot = Arc::clone(&slot);
+                let task = tokio::task::spawn(async move {
+                    server.handshake(stream, ClientInfo { address, connection }, own_slot).await;
                     drop(open_guard);
                 });
+                slot.task.get_or_init(|| task.abort_handle());
             }
             Err((limit, problem)) => {
                 self.server.gate.count_rejection(limit);
@@ -275,7 +290,7 @@ impl HttpServer {
         let mut error = None;
         // The fast path serves simple reads and writes. At the first other request, it returns the
         // bytes that it has not processed, and hyper takes over.
-        if let Some(unread) = self.serve_fast_path(&mut stream, caller).await {
+        if let Some(unread) = self.serve_fast_path(&mut stream, caller, &slot).await {
             stream.unread = unread.into();
             (stream, error) = Box::pin(self.serve_with_hyper(stream, caller, &slot)).await;
         }
@@ -506,6 +521,10 @@ mod tests {
     const LIVE: &str = "GET /health/live HTTP/1.1\r\nhost: h\r\n\r\n";
     const LAST: &str = "GET /health/live HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n";
 
+    fn slot() -> Arc<Slot> {
+        Slots::new(&Limits::default()).acquire(CALLER.address, Descriptor::Plentiful).expect("free")
+    }
+
     struct Member {
         server: HttpServer,
         node: Node<Store>,
@@ -543,9 +562,7 @@ mod tests {
         async fn send(&self, bytes: &[u8]) -> DuplexStream {
             let (mut client, io) = duplex(1 << 20);
             client.write_all(bytes).await.expect("there is space");
-            let slot =
-                Slots::new(&Limits::default()).acquire(CALLER.address, Descriptor::Plentiful);
-            tokio::spawn(self.server.clone().serve_connection(io, CALLER, slot.expect("free")));
+            tokio::spawn(self.server.clone().serve_connection(io, CALLER, slot()));
             client
         }
 
@@ -650,7 +667,7 @@ mod tests {
             let timeouts = Timeouts { head: long, idle: long, write: long };
             let mut stream = TimedStream::new(io, Arc::default(), timeouts);
             assert_eq!(
-                member.server.serve_fast_path(&mut stream, CALLER).await,
+                member.server.serve_fast_path(&mut stream, CALLER, &slot()).await,
                 Some(other.into())
             );
             drop(stream);

@@ -2,6 +2,7 @@
 //! and limits. Any data member can serve any request. docs/reference/http.md documents the API.
 
 mod body;
+mod budget;
 mod cluster;
 mod conditions;
 mod dispatch;

@@ -34,7 +34,7 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// `http_head_bytes_max`: the maximum combined size of the request line and headers, in bytes.
 #[doc(hidden)]
 pub const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// `http_bodies_bytes_max`: the memory budget for the bodies of all in-flight requests, in bytes.
+/// `http_bodies_bytes_max`: the memory budget for all requests and responses in flight, in bytes.
 /// A member with little memory uses less.
 #[doc(hidden)]
 pub const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -9,6 +9,7 @@ use super::abort::{Abort, mark_last};
 use super::stream::TimedStream;
 use super::{HttpServer, Routes};
 use crate::http::ClientInfo;
+use crate::limits::Slot;
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING, UPGRADE};
@@ -17,6 +18,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use http_body_util::BodyExt;
 use std::mem::MaybeUninit;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -38,6 +40,7 @@ impl HttpServer {
         &self,
         stream: &mut TimedStream<I>,
         caller: ClientInfo,
+        slot: &Arc<Slot>,
     ) -> Option<Vec<u8>> {
         // Only the store's routes have a fast path. Without them, hyper takes over at once.
         let Routes::Member(http) = &self.http else { return Some(Vec::new()) };
@@ -73,8 +76,11 @@ impl HttpServer {
                 let Some(handler) = handler.as_pin_mut() else { return Some(input) };
                 input.drain(..end);
                 stream.state.start_request();
-                let abort =
-                    Abort::wait(&mut stopped, self.drain_timeout, input_closed(stream, &mut input));
+                let input_closed = async {
+                    input_closed(stream, &mut input).await;
+                    slot.close_input();
+                };
+                let abort = Abort::wait(&mut stopped, self.drain_timeout, input_closed);
                 tokio::select! {
                     biased;
                     response = handler => (response, false),

@@ -5,14 +5,14 @@
 
 use super::quotas::check_key_quota;
 use super::store::{counters, keys};
-use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, input, page};
+use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, body, build_router, page};
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
 use crate::web::access::{ForwardedClient, Role};
 use crate::web::response::Problem;
 use axum::Router;
 use axum::body::{Bytes, HttpBody};
-use axum::extract::{DefaultBodyLimit, FromRequest, Path, RawQuery, Request, State};
+use axum::extract::{Path, RawQuery, Request, State};
 use axum::http::Method;
 use axum::http::header::AUTHORIZATION;
 use axum::middleware::{self, Next};
@@ -182,6 +182,7 @@ impl Dispatcher {
         forwarder: Points<Store>,
         mut request: Request,
     ) -> Result<Response, Problem> {
+        let (recheck, is_read) = (self.app.gate.recheck(&request), request.method().is_safe());
         let grant = self.app.gate.admit(&mut request, None)?;
         // A forwarded long poll also occupies a connection of this member.
         let _permit = super::store::long_polls::acquire_permit(request.extensions().get())?;
@@ -192,16 +193,10 @@ impl Dispatcher {
         if let Some(rejection) = check_key_quota(&self.app, &request).await {
             return Ok(rejection);
         }
-        // The body counts against the shared memory budget until the response is ready.
-        let (request, _reservation) = self.app.gate.limit_body(request);
-        // Read the body as the target's router would, so that the limits give the same errors.
-        let (parts, body) = request.into_parts();
-        let mut body = Request::new(body);
-        DefaultBodyLimit::max(super::body::bytes_max(parts.uri.path())).apply(&mut body);
-        let body = input::read_body(Bytes::from_request(body, &()).await)?;
-        let request = Request::from_parts(parts, body.into());
-        let Ok(response) = self.run_slow(forwarder.oneshot(request)).await;
-        Ok(response)
+        let (body, _permit) = body::receive(&self.app.gate, &mut request).await?;
+        let Ok(response) = self.run_slow(forwarder.oneshot(request.map(|_| body.into()))).await;
+        recheck()?;
+        if is_read { self.app.gate.budget.admit(response) } else { Ok(response) }
     }
 
     /// Serves a request on this member, directly if the request type allows it and through the
@@ -259,14 +254,12 @@ async fn handle_fast_route(
         let (state, path) = (State(Arc::clone(app)), Ok(Path(name)));
         let query = RawQuery(request.uri().query().map(str::to_owned));
         let headers = std::mem::take(request.headers_mut());
-        // The body counts against the shared memory budget until the response is ready.
-        let (body, _reservation) = match buffered_body {
-            // Only a write has a body to read. A safe method such as GET gets an empty body.
-            None if !method.is_safe() => {
-                let (request, reservation) = app.gate.limit_body(std::mem::take(request));
-                (Bytes::from_request(request, &()).await, reservation)
-            }
-            buffered_body => (Ok(buffered_body.unwrap_or_default()), None),
+        let (body, _permit) = match buffered_body {
+            Some(body) => (Ok(body), None),
+            None => match Box::pin(body::receive(&app.gate, request)).await {
+                Ok((body, permit)) => (Ok(body), permit),
+                Err(problem) => break 'answer problem.into_response(),
+            },
         };
         match fast_route {
             FastRoute::ReadKey => keys::read(state, path, query, Method::GET, headers).await,

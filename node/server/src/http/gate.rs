@@ -2,7 +2,8 @@
 //! request rate, the `Host` and `Origin` headers, and the token's permissions. The gate also limits
 //! the time and memory that request bodies may use.
 
-use super::body::{BodyBudget, BodyReservation, check_announced_body};
+use super::body::{self, check_announced_body};
+use super::budget::Budget;
 use super::idempotency::IdempotencyKey;
 use super::openapi::document;
 use super::origin::{KnownHosts, check_host_header};
@@ -19,7 +20,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use holm_runtime::StateMachine;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -42,7 +43,7 @@ pub struct Gate {
     rate_limiter: RateLimiter,
     /// A separate allowance, so that busy watchers can't use up that of writes and health checks.
     long_poll_rate_limiter: RateLimiter,
-    body_budget: Arc<BodyBudget>,
+    pub(super) budget: Arc<Budget>,
     rejections: Mutex<BTreeMap<&'static str, u64>>,
 }
 
@@ -98,9 +99,9 @@ impl Gate {
         !self.tokens.read().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Replaces the memory budget for request bodies.
+    /// Replaces the memory budget for requests and responses.
     pub(crate) fn with_bodies_bytes_max(self, bytes_max: usize) -> Self {
-        Self { body_budget: Arc::new(BodyBudget::new(bytes_max)), ..self }
+        Self { budget: Arc::new(Budget::new(bytes_max)), ..self }
     }
 
     /// Replaces the accepted tokens. The change applies to all later requests, including those on
@@ -214,10 +215,22 @@ impl Gate {
         Ok(grant)
     }
 
-    /// Applies the timeout and memory budget to the request's body. The caller must keep the
-    /// returned reservation until the response is ready.
-    pub(super) fn limit_body(&self, request: Request) -> (Request, Option<Arc<BodyReservation>>) {
-        self.body_budget.limit_body(request, self.limits.body_timeout)
+    /// Returns a check for the end of a long poll: that the token is still valid, and unchanged.
+    pub(super) fn recheck<'a>(
+        &'a self,
+        request: &Request,
+    ) -> impl FnOnce() -> Result<(), Problem> + use<'a> {
+        let token = may_long_poll(request).then(|| request.headers().get(AUTHORIZATION).cloned());
+        let grant = move || {
+            let token = token.as_ref()?.as_ref().map(|value| value.as_bytes());
+            Some(self.tokens.read().unwrap_or_else(PoisonError::into_inner).grant(token))
+        };
+        let before = grant().and_then(Result::ok);
+        move || {
+            let is_unchanged = grant().transpose().map_err(Problem::unauthorized)? == before;
+            let changed = || Problem::unavailable("the token's permissions changed", "try again");
+            is_unchanged.then_some(()).ok_or_else(changed)
+        }
     }
 }
 
@@ -244,19 +257,18 @@ pub(super) async fn gate_middleware<S: StateMachine>(
     State(app): State<App<S>>,
     mut request: Request,
     next: Next,
-) -> Response {
+) -> Result<Response, Problem> {
     let matched = request.extensions().get::<MatchedPath>().cloned();
-    match app.admit(&mut request, matched.as_ref().map(super::route_label)) {
-        Ok(grant) => drop(request.extensions_mut().insert(grant)),
-        Err(problem) => return problem.into_response(),
-    }
+    let recheck = app.gate.recheck(&request);
+    let grant = app.admit(&mut request, matched.as_ref().map(super::route_label))?;
+    request.extensions_mut().insert(grant);
     // Reject a write if the cluster's idempotency table has no space for this client's key.
     if let Some(rejection) = check_key_quota(&app, &request).await {
-        return rejection;
+        return Ok(rejection);
     }
-    // The body counts against the shared memory budget until the response is ready.
-    let (request, _reservation) = app.gate.limit_body(request);
-    next.run(request).await
+    let (body, _permit) = body::receive(&app.gate, &mut request).await?;
+    let response = next.run(request.map(|_| body.into())).await;
+    recheck().map(|()| response)
 }
 
 impl Problem {

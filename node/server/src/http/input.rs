@@ -1,13 +1,11 @@
 //! Validation of a request's path, query parameters and body, before the request reaches the node.
 
-use super::body::{BodyError, too_large_error};
 use super::store::changes::SinceCursor;
 use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX};
 use crate::web::response::Problem;
 use axum::body::Bytes;
 use axum::extract::Path;
 use axum::extract::rejection::{BytesRejection, PathRejection};
-use axum::http::StatusCode;
 use holm_raft_core::Index;
 use holm_runtime::cluster::members::Risk;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
@@ -321,19 +319,7 @@ pub(super) fn path_name(path: PathInput, bytes_max: usize) -> Result<String, Pro
 
 /// Returns the request body, or converts a failure to read it into a 400, 408, 413 or 503 response.
 pub(super) fn read_body(body: BodyInput) -> Result<Bytes, Problem> {
-    body.map_err(|rejection| match (BodyError::find_in(&rejection), rejection.status()) {
-        (Some(error @ BodyError::TimedOut), _) => {
-            let hint = "send the body without delay, or raise http_body_timeout_ms";
-            Problem::new(StatusCode::REQUEST_TIMEOUT, "too slow", error.to_string(), hint)
-                .with_limit("http_body_timeout_ms")
-        }
-        (Some(error @ BodyError::BudgetExhausted(_)), _) => {
-            let hint = "try again later; nothing was changed";
-            Problem::unavailable(error.to_string(), hint).with_limit("http_bodies_bytes_max")
-        }
-        (None, StatusCode::PAYLOAD_TOO_LARGE) => too_large_error(),
-        (None, _) => Problem::bad_request(rejection.body_text(), "send the whole body"),
-    })
+    body.map_err(|rejection| Problem::bad_request(rejection.body_text(), "send the whole body"))
 }
 
 /// Rejects a non-empty body on a route that takes none. Otherwise a counter amount sent in the body

@@ -5,6 +5,7 @@ pub(super) mod counters;
 pub mod couriers;
 pub(super) mod keys;
 pub(super) mod long_polls;
+mod page_body;
 pub(super) mod selection;
 pub(super) mod transactions;
 

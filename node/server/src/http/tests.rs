@@ -1,6 +1,7 @@
 //! Tests of the HTTP API against members in virtual time, mostly single-member clusters, including
 //! invalid input, timeouts, and the responses to errors that a healthy member never returns.
 
+mod budget;
 mod claims;
 mod conditions;
 mod couriers;
@@ -128,6 +129,21 @@ async fn counter_add_and_read() {
         );
         assert_eq!(response.header(INDEX_HEADER), Some(second.to_string().as_str()));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn counters_are_deleted_by_name_and_prefix() {
+    let router = leader_api().await;
+    for name in ["a", "a/1", "a/2", "b"] {
+        send(&router, "POST", &format!("/v1/counters/{name}"), "").await;
+    }
+    assert_eq!(send(&router, "DELETE", "/v1/counters?prefix=", "").await.status, 400);
+    for (target, deleted) in [("/a", 1), ("/a", 0), ("?prefix=a", 2), ("?all=true", 1)] {
+        let response = send(&router, "DELETE", &format!("/v1/counters{target}"), "").await;
+        assert_eq!(response.json()["deleted"], deleted, "{target}");
+    }
+    let store = router.app().node.read(|store| (store.bytes(), store.extension() as u8)).await;
+    assert_eq!(store, Ok((0, 4)));
 }
 
 #[tokio::test(start_paused = true)]

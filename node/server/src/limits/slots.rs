@@ -2,18 +2,23 @@
 //!
 //! A long poll occupies its connection almost permanently. Long polls may therefore use only three
 //! quarters of each connection limit, so that writes and health checks can still connect.
+//! A connection whose client has closed its side gives way to a new one when a limit is reached.
 
 use super::{Descriptor, Limits};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use tokio::sync::Notify;
+use tokio::task::AbortHandle;
 
 /// The open connections and the long polls of a member.
 #[derive(Debug)]
 pub(crate) struct Slots {
     connections: Mutex<Counts>,
     long_polls: Mutex<Counts>,
+    /// The connections whose clients have probably departed, oldest first.
+    half_closed: Mutex<VecDeque<Weak<Slot>>>,
 }
 
 #[derive(Debug)]
@@ -32,6 +37,9 @@ pub(crate) struct Slot {
     descriptor: Descriptor,
     /// Notified when the client has closed its side of the connection.
     input_closed: Notify,
+    /// The task that serves the connection.
+    pub(crate) task: OnceLock<AbortHandle>,
+    is_released: AtomicBool,
 }
 
 /// A permit for one long poll on a connection. Dropping the permit releases it.
@@ -52,6 +60,7 @@ impl Slots {
         Arc::new(Self {
             connections: counts(total, per_address),
             long_polls: counts(long_poll_share(total), long_poll_share(per_address)),
+            half_closed: Mutex::default(),
         })
     }
 
@@ -62,9 +71,25 @@ impl Slots {
         address: IpAddr,
         descriptor: Descriptor,
     ) -> Result<Arc<Slot>, &'static str> {
-        lock(&self.connections).acquire(address)?;
-        let (slots, input_closed) = (Arc::clone(self), Notify::new());
-        Ok(Arc::new(Slot { slots, address, descriptor, input_closed }))
+        let acquire = || lock(&self.connections).acquire(address);
+        while let Err(limit) = acquire() {
+            self.evict((limit != "http_connections_max").then_some(address)).ok_or(limit)?;
+        }
+        let (slots, (input_closed, task, is_released)) = (Arc::clone(self), Default::default());
+        Ok(Arc::new(Slot { slots, address, descriptor, input_closed, task, is_released }))
+    }
+
+    /// Closes the oldest half-closed connection, from `address` if that is given.
+    pub(crate) fn evict(&self, address: Option<IpAddr>) -> Option<()> {
+        let mut half_closed = lock(&self.half_closed);
+        let mut open =
+            half_closed.iter().enumerate().filter_map(|(at, it)| Some((at, it.upgrade()?)));
+        let (position, slot) =
+            open.find(|(_, slot)| address.is_none_or(|it| it == slot.address))?;
+        half_closed.remove(position);
+        slot.task.get().inspect(|task| task.abort());
+        slot.release();
+        Some(())
     }
 }
 
@@ -103,9 +128,18 @@ impl Slot {
         Ok(LongPollPermit(Arc::clone(self)))
     }
 
-    /// Ends the connection's long poll, because the client has closed its side of the connection.
-    pub(crate) fn close_input(&self) {
+    /// Records that the client has closed its side of the connection, which ends a long poll.
+    pub(crate) fn close_input(self: &Arc<Self>) {
         self.input_closed.notify_one();
+        let mut half_closed = lock(&self.slots.half_closed);
+        half_closed.retain(|slot| slot.strong_count() > 0);
+        half_closed.push_back(Arc::downgrade(self));
+    }
+
+    fn release(&self) {
+        if !self.is_released.swap(true, Relaxed) {
+            lock(&self.slots.connections).release(self.address);
+        }
     }
 }
 
@@ -118,7 +152,7 @@ impl LongPollPermit {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        lock(&self.slots.connections).release(self.address);
+        self.release();
     }
 }
 
@@ -128,8 +162,8 @@ impl Drop for LongPollPermit {
     }
 }
 
-fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
-    counts.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -155,6 +189,21 @@ mod tests {
         drop((second, third, fourth));
         assert_eq!(lock(&slots.connections).by_address.len(), 0);
         acquire(one).expect("below the limit");
+    }
+
+    #[tokio::test]
+    async fn half_closed_connection_gives_way() {
+        let slots = slots(3, 1);
+        let acquire = |host: u8| slots.acquire([10, 0, 0, host].into(), Descriptor::Plentiful);
+        let [first, _second] = [1, 2].map(|host| acquire(host).unwrap());
+        let task = tokio::spawn(async {});
+        first.task.set(task.abort_handle()).unwrap();
+        first.close_input();
+        assert_eq!(acquire(2).unwrap_err(), "http_connections_per_address_max");
+        let _others = [3, 4].map(|host| acquire(host).unwrap());
+        assert!(task.await.unwrap_err().is_cancelled());
+        drop(first);
+        assert_eq!(acquire(5).unwrap_err(), "http_connections_max");
     }
 
     #[test]

@@ -98,11 +98,13 @@ pub(crate) async fn backup<S: StateMachine>(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
+    let reservation = app.gate.budget.reserve_download().await?;
     let stream = app.node.stream_backup(options).await;
     let stream =
         stream.map_err(|error| Problem::from_read_error_at(&error, options.consistency))?;
     let content_type = (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    Ok(([content_type, index_header(stream.index)], Body::new(BackupBody(stream))).into_response())
+    let headers = [content_type, index_header(stream.index)];
+    Ok(reservation.attach((headers, Body::new(BackupBody(stream))).into_response()))
 }
 
 /// The body of a backup. The stream's `length` counts the bytes that are still to come.

@@ -2,24 +2,26 @@
 //! there are no changes, the request long-polls until a key changes or the timeout approaches.
 
 use super::long_polls::LongPoll;
+use super::page_body::PageBody;
 use super::selection::Selection;
 use crate::http::App;
+use crate::http::budget::{Allocation, Demand};
 use crate::http::cluster::monitoring::diverged_error;
 use crate::http::input::Query;
 use crate::limits::Slot;
 use crate::web::access::Grant;
-use crate::web::response::{Problem, index_header, json_response};
+use crate::web::response::{Problem, index_header};
+use axum::body::{Body, Bytes};
 use axum::extract::{Extension, RawQuery, State};
-use axum::http::StatusCode;
-use axum::response::Response;
-use base64ct::{Base64, Base64UrlUnpadded, Encoding};
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use base64ct::{Base64UrlUnpadded, Encoding};
 use holm_runtime::cluster::status::Role;
 use holm_runtime::courier::CourierError;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::read::{Consistency, ReadOptions, ReadResult};
 use holm_runtime::store::Store;
-use holm_runtime::store::page::{Cursor, Page, PageEntry};
-use serde::Serialize;
+use holm_runtime::store::page::{Cursor, Page};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -32,33 +34,10 @@ use tokio::time::Instant;
 /// link.
 const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The JSON response. The fields are serialized in this order.
-#[derive(Serialize)]
-struct ChangesJson {
-    revision: u64,
-    since: String,
-    reset: bool,
-    more: bool,
-    keys: Vec<KeyJson>,
-}
-
-/// A key in the response. A deleted key has no value.
-#[derive(Serialize)]
-struct KeyJson {
-    key: String,
-    revision: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
-    /// The remaining TTL, unless the key is permanent.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ttl_ms: Option<u64>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    removed: bool,
-}
-
 /// The parameters of one attempt to serve a request.
 struct ChangesQuery {
     selection: Selection,
+    has_values: bool,
     consistency: Consistency,
     deadline: Instant,
     /// The time at which to stop long-polling and perform the final confirming read.
@@ -93,7 +72,7 @@ impl From<Problem> for AttemptError {
 
 /// A page of keys and the log index at which it was read. The page is `None` if this member is
 /// behind the client's cursor.
-type PageRead = ReadResult<Option<(Page, Expiries)>>;
+type PageRead = ReadResult<Option<(Page, Expiries, Allocation)>>;
 
 /// The expiry times of the keys on a page that have a TTL, in log time.
 type Expiries = BTreeMap<String, Duration>;
@@ -110,9 +89,11 @@ pub(crate) async fn changes(
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
-    let allowed_params = ["prefix", "key", "since", "of", "consistency", "at_least", "timeout_ms"];
+    let allowed_params =
+        ["prefix", "key", "since", "of", "values", "consistency", "at_least", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     let selection = Selection::new(&grant, query.key_filter()?)?;
+    let has_values = query.get("values").is_none() || query.flag("values")?;
     let since = query.since()?.and_then(|since| selection.import_cursor(since));
     let ReadOptions { consistency, timeout } = query.read_options()?;
     // Changes after a cursor are read from local state without ReadIndex. A member whose log has
@@ -141,6 +122,7 @@ pub(crate) async fn changes(
         let (selection, courier) = (selection.clone(), courier.clone());
         let mut attempt_query = ChangesQuery {
             selection,
+            has_values,
             consistency,
             deadline,
             final_read_at,
@@ -268,7 +250,7 @@ impl ChangesQuery {
         loop {
             watcher.iter().for_each(LongPoll::clear_changed);
             let read_result = self.read_page(app, consistency, Some(cursor.clone())).await?;
-            match read_result.value.as_ref().map(|(page, _)| page) {
+            match read_result.value.as_ref().map(|(page, ..)| page) {
                 // `page.reset` means that the listing must restart.
                 Some(page) if page.reset => return Ok(None),
                 Some(page) if !page.keys.is_empty() => return Ok(Some(read_result)),
@@ -326,7 +308,7 @@ impl ChangesQuery {
         consistency: Consistency,
         mut cursor: Option<Cursor>,
     ) -> Result<PageRead, AttemptError> {
-        let mut reset = false;
+        let (mut reset, has_values) = (false, self.has_values);
         loop {
             let (filters, start) = (self.selection.filters.clone(), cursor.take());
             let (courier, generation) = (self.courier.clone(), self.generation);
@@ -335,15 +317,24 @@ impl ChangesQuery {
             let min_revision = if reset { 0 } else { self.min_revision };
             // The read returns `None` if the imported keys were removed or replaced, and
             // `Some(None)` if this member is behind the cursor.
-            let read = move |store: &Store| {
+            let read = move |store: &Store, demand: &mut Demand| {
                 let keys = store.keys_of(courier.as_deref()).ok()?;
                 let is_same_generation =
                     courier_generation(store, courier.as_deref()) == Ok(generation);
-                let page = is_same_generation
+                let mut page = is_same_generation
                     .then(|| keys.page_from(&filters, start.as_ref(), min_revision))?;
+                for entry in page.iter_mut().flat_map(|page| &mut page.keys) {
+                    demand.add_name(&entry.key);
+                    match &mut entry.value {
+                        Some(value) if has_values => demand.add_value(value),
+                        Some(value) => *value = Bytes::new(),
+                        None => {}
+                    }
+                }
                 Some(page.map(|page| with_expiries(store, courier.as_deref(), page)))
             };
-            let ReadResult { value, index } = app.read(self.options(consistency), read).await?;
+            let (ReadResult { value, index }, allocation) =
+                app.read_within_budget(self.options(consistency), read).await?;
             // `history()` returns the cluster's current epoch.
             let is_same_epoch = app.node.system().history() == self.epoch;
             let mut value = value.filter(|_| is_same_epoch).ok_or(AttemptError::HistoryChanged)?;
@@ -355,27 +346,24 @@ impl ChangesQuery {
                     continue;
                 }
             }
+            let value = value.map(|(page, expiries)| (page, expiries, allocation));
             return Ok(ReadResult { value, index });
         }
     }
 
     /// Builds the JSON response for a page, including the cursor for the client's next request.
     fn page_response(&self, app: &App, ReadResult { value, index }: PageRead) -> Response {
-        let (Page { reset, keys, more, next, revision }, expiries) = value.expect("a page");
+        let (page, expiries, Allocation { reservation, values }) = value.expect("a page");
         // Epoch 0 stands for a member that belongs to no cluster yet.
         let (epoch, generation) = (self.epoch.unwrap_or(0), self.generation);
-        let since = SinceCursor { epoch, generation, position: next, min_revision: revision };
-        let since = self.selection.export_cursor(since, &keys).to_string();
-        let to_json = |PageEntry { key, revision, value }| {
-            let value = value.map(|value| Base64::encode_string(&value));
-            let ttl_ms = expiries.get(&key).map(|expiry| app.ttl_ms(*expiry));
-            KeyJson { key, revision, removed: value.is_none(), value, ttl_ms }
-        };
-        let keys = keys.into_iter().map(to_json).collect();
-        let body = ChangesJson { revision, since, reset, more, keys };
-        let mut response = json_response(StatusCode::OK, &body);
-        response.headers_mut().extend([index_header(index)]);
-        response
+        let (position, min_revision) = (page.next.clone(), page.revision);
+        let since = SinceCursor { epoch, generation, position, min_revision };
+        let since = self.selection.export_cursor(since, &page.keys).to_string();
+        let ttl_ms = |key: &str| expiries.get(key).map(|expiry| app.ttl_ms(*expiry));
+        let body =
+            Body::new(PageBody::new(&page, &since, self.has_values.then_some(values), ttl_ms));
+        let content_type = [(CONTENT_TYPE, "application/json")];
+        reservation.attach((content_type, [index_header(index)], body).into_response())
     }
 }
 

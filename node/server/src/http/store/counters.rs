@@ -117,15 +117,19 @@ pub(crate) async fn list(
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     let (prefixes, after) = (grant.narrow(query.prefix()?)?, query.after().map(String::from));
     let options = query.read_options()?;
-    let read_result =
-        app.read(options, move |store| page(store, &prefixes, after.as_deref())).await?;
+    let read = app.read_within_budget(options, move |store, demand| {
+        let page = page(store, &prefixes, after.as_deref());
+        page.0.iter().for_each(|(name, _)| demand.add_name(name));
+        page
+    });
+    let (read_result, allocation) = read.await?;
     let (counters, more) = read_result.value;
     let counter = |(name, value): (String, i64)| json!({ "name": name, "value": value });
     let counters: Vec<_> = counters.into_iter().map(counter).collect();
     let mut response =
         json_response(StatusCode::OK, &json!({ "counters": counters, "more": more }));
     response.headers_mut().extend([index_header(read_result.index)]);
-    Ok(response)
+    Ok(allocation.reservation.attach(response))
 }
 
 /// Returns the page of counters after `after` under the sorted, disjoint `prefixes`, and whether

@@ -3,6 +3,7 @@
 use super::counters::unexpected_reply;
 use super::couriers;
 use super::couriers::details::missing_key;
+use crate::http::budget::SharedValue;
 use crate::http::conditions::Conditions;
 use crate::http::idempotency::{IdempotencyKey, resolve_key};
 use crate::http::input::{BodyInput, PathInput, Query};
@@ -39,15 +40,15 @@ pub(crate) async fn read(
     let query = Query::parse(query.as_deref(), &["consistency", "at_least", "of", "timeout_ms"])?;
     let (options, courier) = (query.read_options()?, query.courier());
     let conditions = Conditions::from_headers(&headers)?;
-    let read_result = app.read(options, move |store| {
+    let read_result = app.read_within_budget(options, move |store, demand| {
         // Couriers carry only permanent keys.
         let expiry = courier.is_none().then(|| store.expires_at(&key)).flatten();
         // With `of=NAME`, read the keys imported from the air-gapped remote cluster `NAME`.
         let entry = store.keys_of(courier.as_deref())?.value(&key).map(Cow::into_owned);
         let entry = entry.ok_or_else(|| missing_key(store, courier.as_deref(), &key));
-        entry.map(|entry| (entry, expiry))
+        entry.inspect(|entry| demand.add_value(&entry.value)).map(|entry| (entry, expiry))
     });
-    let read_result = read_result.await?;
+    let (read_result, mut allocation) = read_result.await?;
     let (entry, expiry) = read_result.value?;
     let revision = entry.revision;
     if !conditions.if_match(revision) {
@@ -55,7 +56,8 @@ pub(crate) async fn read(
     }
     let mut response = if conditions.if_none_match(revision) {
         let content_type = [(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"))];
-        (content_type, entry.value).into_response()
+        (content_type, allocation.values.pop().map_or(entry.value, SharedValue::raw))
+            .into_response()
     } else if method == Method::HEAD {
         // The router would add the length of the empty body, but only the value's length is allowed
         // (RFC 9110, section 8.6).

@@ -20,7 +20,7 @@ const WAITING_REQUESTS_MAX: usize = 512;
 
 /// Returns whether a request may become a long poll, which requires a cursor.
 pub(crate) fn may_long_poll(request: &Request) -> bool {
-    let is_cursor = |pair: &str| pair.starts_with("since=");
+    let is_cursor = |pair: &str| percent_encoding::percent_decode_str(pair).take(6).eq(*b"since=");
     request.uri().path() == "/v1/kv"
         && matches!(*request.method(), Method::GET | Method::HEAD)
         && request.uri().query().is_some_and(|query| query.split('&').any(is_cursor))

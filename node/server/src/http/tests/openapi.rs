@@ -174,7 +174,7 @@ fn cases(nodes: &Nodes, needs: RequiredAccess) -> Vec<Case> {
     let short = nodes.with_gate(Gate::new(Tokens::default(), Guarded::No, short));
     cases.push(Case { body: Body::new(PendingBody), ..case(short) });
     let full = nodes.with_gate(Gate::default().with_bodies_bytes_max(0));
-    cases.push(Case { body: "x".into(), ..case(full) });
+    cases.push(Case { body: vec![0; 10_000].into(), ..case(full) });
     let slow = Limits { requests_per_second: Some(1), ..Limits::default() };
     let slow = nodes.with_gate(Gate::new(Tokens::default(), Guarded::No, slow));
     let caller = Some(ClientInfo { address: [127, 0, 0, 1].into(), connection: 1 });

@@ -441,3 +441,20 @@ async fn forwarded_response_matches_direct() {
     let forwarded = client.send("PUT", "/v1/kv/a", large).await;
     assert_eq!((forwarded.status, forwarded.json()), (413, direct.json()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn long_poll_reveals_nothing_after_its_token_changes() {
+    let node = open().await;
+    let writer = Client::writer(&node, &[]);
+    for status in [401, 503] {
+        let watcher = Client::writer(&node, &[]);
+        let since = watcher.page("prefix=a", &Value::Null).await["since"].clone();
+        let uri = format!("/v1/kv?prefix=a&since={}", since.as_str().unwrap());
+        let rotate = async {
+            let remaining = if status == 401 { &writer } else { &watcher };
+            remaining.reload(&watcher.api, grant(TokenRole::Read, &["b"]));
+            writer.status("PUT", "/v1/kv/a").await
+        };
+        assert_eq!(tokio::join!(biased; watcher.status("GET", &uri), rotate), (status, 200));
+    }
+}

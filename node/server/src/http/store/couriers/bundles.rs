@@ -61,6 +61,7 @@ pub(in crate::http) async fn export(
     let from = query.get("from").map(str::parse).transpose().map_err(|_| {
         Problem::bad_request("from is not a public key", "use the output of `holm courier key`")
     })?;
+    let reservation = app.gate.budget.reserve_download().await?;
     let contents = contents_with_checkpoint(&node, &name, from).await?;
     let contents = if whole { contents.full() } else { contents };
     let (sender, mut rest) = mpsc::channel(1);
@@ -75,7 +76,7 @@ pub(in crate::http) async fn export(
     // Wait for the first chunk, so that a refusal can still become an HTTP error status.
     let first = rest.recv().await.transpose()?;
     let content_type = [(CONTENT_TYPE, "application/octet-stream")];
-    Ok((content_type, Body::new(BundleBody { first, rest })).into_response())
+    Ok(reservation.attach((content_type, Body::new(BundleBody { first, rest })).into_response()))
 }
 
 /// Returns the data for the next export (bundle) to the air-gapped remote cluster `name`, after

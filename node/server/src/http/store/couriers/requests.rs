@@ -124,5 +124,6 @@ pub(in crate::http) async fn list(
         weight += entry.weight();
         requests.push(entry);
     }
-    Ok(json_response(StatusCode::OK, &RequestPage { requests, more: !numbers.is_empty() }))
+    let page = RequestPage { requests, more: !numbers.is_empty() };
+    app.gate.budget.admit(json_response(StatusCode::OK, &page))
 }

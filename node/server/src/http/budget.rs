@@ -1,0 +1,277 @@
+//! [`Budget`]: the memory for the bodies of all requests and responses in flight.
+//!
+//! A body reserves all of its bytes at once, so admitted work always finishes, and new work waits
+//! in order of arrival. Small bodies are exempt, because the connection limit bounds their sum.
+
+use super::Context;
+use crate::limits::BODIES_BYTES_MAX;
+use crate::web::response::Problem;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::response::Response;
+use base64ct::{Base64, Encoding};
+use holm_runtime::StateMachine;
+use holm_runtime::handle::read::{ReadOptions, ReadResult};
+use hyper::body::{Frame, SizeHint};
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::task::{self, Poll};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+
+/// The size up to which a body is exempt, and a value is not shared.
+pub(super) const SMALL_BYTES_MAX: usize = 8 << 10;
+/// The time for which an upload or a download waits for memory.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The reservation of a download that is produced as the client reads it.
+const DOWNLOAD_BYTES: usize = 2 << 20;
+
+#[derive(Debug)]
+pub(super) struct Budget {
+    bytes_max: usize,
+    /// One permit for each free byte.
+    total: Arc<Semaphore>,
+    /// The part that responses may use, so that slow readers can't block writes.
+    responses: Arc<Semaphore>,
+    /// The large values in flight, by address and length. All reads of one revision of a key
+    /// return the store's own buffer.
+    values: Mutex<BTreeMap<(usize, usize), Weak<SharedValue>>>,
+}
+
+/// Equally many permits of `responses` and `total`.
+type Credit = [OwnedSemaphorePermit; 2];
+
+/// The memory that one response occupies. The default reserves nothing.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reservation(Option<Arc<Credit>>);
+
+/// A large value, which is counted and encoded once for all responses that contain it.
+#[derive(Debug)]
+pub(super) struct SharedValue {
+    raw: Bytes,
+    base64: OnceLock<Bytes>,
+    _reservation: Reservation,
+}
+
+/// The contents of a response that a read has copied from the state.
+#[derive(Default)]
+pub(super) struct Demand {
+    pub(super) bytes: usize,
+    values: Vec<Bytes>,
+}
+
+/// A granted [`Demand`].
+#[derive(Default)]
+pub(super) struct Allocation {
+    pub(super) reservation: Reservation,
+    /// The large values, in the order in which they were added.
+    pub(super) values: Vec<Arc<SharedValue>>,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new(BODIES_BYTES_MAX)
+    }
+}
+
+impl Budget {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        let [total, responses] = [bytes_max, response_share(bytes_max)].map(Semaphore::new);
+        Self { bytes_max, total: total.into(), responses: responses.into(), values: <_>::default() }
+    }
+
+    /// Returns true if nothing is free, which is always the case while a body waits.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.total.available_permits() == 0
+    }
+
+    pub(super) async fn reserve_upload(
+        &self,
+        bytes: usize,
+    ) -> Result<OwnedSemaphorePermit, Problem> {
+        let permit = Arc::clone(&self.total).acquire_many_owned(permits(bytes));
+        timeout(WAIT_MAX, permit).await.ok().and_then(Result::ok).ok_or_else(|| self.refusal())
+    }
+
+    pub(super) async fn reserve_download(&self) -> Result<Reservation, Problem> {
+        let permits = self.wait(DOWNLOAD_BYTES, WAIT_MAX).await?;
+        Ok(Reservation(Some(permits.into())))
+    }
+
+    /// Counts the finished response to a read, or refuses it, because it would wait in memory.
+    pub(super) fn admit(&self, response: Response) -> Result<Response, Problem> {
+        let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
+        Ok(self.try_reserve(bytes, None).ok_or_else(|| self.refusal())?.attach(response))
+    }
+
+    /// A response that exceeds the whole share is sent alone.
+    fn response_permits(&self, bytes: usize) -> u32 {
+        permits(bytes.min(response_share(self.bytes_max)))
+    }
+
+    async fn wait(&self, bytes: usize, limit: Duration) -> Result<Credit, Problem> {
+        let acquire = |from: &Arc<Semaphore>| {
+            Arc::clone(from).acquire_many_owned(self.response_permits(bytes))
+        };
+        let both = async {
+            Some([acquire(&self.responses).await.ok()?, acquire(&self.total).await.ok()?])
+        };
+        timeout(limit, both).await.ok().flatten().ok_or_else(|| self.refusal())
+    }
+
+    /// Takes `bytes` from `credit`, or else from the free memory. Releases the rest of the credit.
+    fn try_reserve(&self, bytes: usize, credit: Option<Credit>) -> Option<Reservation> {
+        if bytes <= SMALL_BYTES_MAX {
+            return Some(Reservation::default());
+        }
+        let count = self.response_permits(bytes);
+        let split = |[mut share, mut total]: Credit| {
+            Some([share.split(count as usize)?, total.split(count as usize)?])
+        };
+        let acquire = |from: &Arc<Semaphore>| Arc::clone(from).try_acquire_many_owned(count).ok();
+        let from_free = || Some([acquire(&self.responses)?, acquire(&self.total)?]);
+        Some(Reservation(Some(credit.and_then(split).or_else(from_free)?.into())))
+    }
+
+    /// Grants a demand, or returns the bytes to wait for.
+    fn allocate(&self, demand: Demand, credit: Option<Credit>) -> Result<Allocation, usize> {
+        if demand.values.is_empty() && demand.bytes <= SMALL_BYTES_MAX {
+            return Ok(Allocation::default());
+        }
+        let mut in_flight = self.values.lock().unwrap_or_else(PoisonError::into_inner);
+        if in_flight.len() > 2 * self.bytes_max / SMALL_BYTES_MAX {
+            in_flight.retain(|_, value| value.strong_count() > 0);
+        }
+        let identity = |raw: &Bytes| (raw.as_ptr().addr(), raw.len());
+        let find = |raw| in_flight.get(&identity(&raw)).and_then(Weak::upgrade).ok_or(raw);
+        let found: Vec<_> = demand.values.into_iter().map(find).collect();
+        let new = found.iter().filter_map(|it| it.as_ref().err());
+        let bytes = demand.bytes + new.map(Bytes::len).sum::<usize>();
+        let reservation = self.try_reserve(bytes, credit).ok_or(bytes)?;
+        let mut share = |raw| {
+            let base64 = OnceLock::new();
+            let value = Arc::new(SharedValue { raw, base64, _reservation: reservation.clone() });
+            in_flight.insert(identity(&value.raw), Arc::downgrade(&value));
+            value
+        };
+        let values = found.into_iter().map(|it| it.unwrap_or_else(&mut share)).collect();
+        Ok(Allocation { reservation, values })
+    }
+
+    fn refusal(&self) -> Problem {
+        let detail = format!(
+            "the requests and responses in flight exceed http_bodies_bytes_max = {} bytes",
+            self.bytes_max
+        );
+        Problem::unavailable(detail, "try again later; nothing was changed")
+            .with_limit("http_bodies_bytes_max")
+    }
+}
+
+const fn response_share(bytes_max: usize) -> usize {
+    bytes_max / 4 * 3
+}
+
+fn permits(bytes: usize) -> u32 {
+    u32::try_from(bytes).unwrap_or(u32::MAX)
+}
+
+impl<S: StateMachine> Context<S> {
+    /// Reads data for a response. The applier runs many reads in a row, so a result that exceeds
+    /// the budget is dropped right there. The read is repeated once memory is reserved for it.
+    pub(super) async fn read_within_budget<R: Send + 'static>(
+        &self,
+        mut options: ReadOptions,
+        mut read: impl Fn(&S, &mut Demand) -> R + Send + 'static,
+    ) -> Result<(ReadResult<R>, Allocation), Problem> {
+        let mut credit = None;
+        loop {
+            let (budget, started) = (Arc::clone(&self.gate.budget), Instant::now());
+            let attempt = move |state: &S| {
+                let mut demand = Demand::default();
+                let value = read(state, &mut demand);
+                budget.allocate(demand, credit).map(|it| (value, it)).map_err(|bytes| (bytes, read))
+            };
+            let ReadResult { value, index } = self.read(options, attempt).await?;
+            let bytes;
+            (bytes, read) = match value {
+                Ok((value, allocation)) => return Ok((ReadResult { value, index }, allocation)),
+                Err(shortfall) => shortfall,
+            };
+            let limit = options.timeout.unwrap_or_else(|| self.node.request_timeout());
+            let remaining = || limit.saturating_sub(started.elapsed());
+            // The rest of the time is for the read, whose result may have grown by then.
+            let wait = self.gate.budget.wait(bytes + bytes / 4, remaining() / 4 * 3);
+            credit = Some(Box::pin(wait).await?);
+            options.timeout = Some(remaining());
+        }
+    }
+}
+
+impl Demand {
+    pub(super) fn add_value(&mut self, value: &Bytes) {
+        if value.len() > SMALL_BYTES_MAX {
+            self.values.push(value.clone());
+        } else {
+            self.bytes += value.len();
+        }
+    }
+
+    /// Adds the name of a listed item, with its share of the JSON around it.
+    pub(super) const fn add_name(&mut self, name: &str) {
+        self.bytes += name.len() + 64;
+    }
+}
+
+impl Reservation {
+    /// Keeps the reservation until the last byte of the response is sent.
+    pub(super) fn attach(self, response: Response) -> Response {
+        if self.0.is_none() {
+            return response;
+        }
+        response.map(|body| Body::new(ReservedBody(body, self)))
+    }
+}
+
+struct ReservedBody(Body, Reservation);
+
+impl HttpBody for ReservedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut task::Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = Pin::new(&mut self.0).poll_frame(cx);
+        // The connection drops the body before it has sent the last frame.
+        frame.map_ok(|frame| frame.map_data(|bytes| with_guard(bytes, self.1.clone())))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
+    }
+}
+
+impl SharedValue {
+    pub(super) fn raw(self: Arc<Self>) -> Bytes {
+        with_guard(self.raw.clone(), self)
+    }
+
+    pub(super) fn base64(self: Arc<Self>) -> Bytes {
+        let encoded = self.base64.get_or_init(|| Base64::encode_string(&self.raw).into());
+        with_guard(encoded.clone(), self)
+    }
+}
+
+/// Returns the same bytes, which now keep `guard` alive.
+fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<G>(Bytes, G);
+    impl<G> AsRef<[u8]> for Guarded<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    Bytes::from_owner(Guarded(bytes, guard))
+}

@@ -1,0 +1,76 @@
+//! [`PageBody`]: the JSON of a page of keys, which is streamed in parts so that it can refer to
+//! large values instead of copying them.
+
+use crate::http::budget::{SMALL_BYTES_MAX, SharedValue};
+use axum::body::{Bytes, HttpBody};
+use base64ct::{Base64, Encoding};
+use holm_runtime::store::page::{Page, PageEntry};
+use hyper::body::{Frame, SizeHint};
+use serde::Serialize;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+pub(super) struct PageBody(VecDeque<Bytes>);
+
+impl PageBody {
+    /// Encodes a page with its cursor `since`. `shared` has the page's large values in order, or is
+    /// `None` to omit all values.
+    pub(super) fn new(
+        page: &Page,
+        since: &str,
+        shared: Option<Vec<Arc<SharedValue>>>,
+        ttl_ms: impl Fn(&str) -> Option<u64>,
+    ) -> Self {
+        let (mut parts, mut json) = (VecDeque::new(), Vec::new());
+        let mut shared = shared.map(Vec::into_iter);
+        append(&mut json, r#"{"revision":"#, page.revision);
+        append(&mut json, r#","since":"#, since);
+        append(&mut json, r#","reset":"#, page.reset);
+        append(&mut json, r#","more":"#, page.more);
+        json.extend(br#","keys":["#);
+        for (position, PageEntry { key, revision, value }) in page.keys.iter().enumerate() {
+            json.extend((position > 0).then_some(b','));
+            append(&mut json, r#"{"key":"#, key);
+            append(&mut json, r#","revision":"#, revision);
+            match (value, &mut shared) {
+                (None, _) => append(&mut json, r#","removed":"#, true),
+                (Some(_), None) => {}
+                (Some(value), Some(shared)) if value.len() > SMALL_BYTES_MAX => {
+                    json.extend(br#","value":""#);
+                    parts.push_back(std::mem::replace(&mut json, vec![b'"']).into());
+                    parts.push_back(shared.next().expect("one for each large value").base64());
+                }
+                (Some(value), _) => append(&mut json, r#","value":"#, Base64::encode_string(value)),
+            }
+            ttl_ms(key).into_iter().for_each(|ttl_ms| append(&mut json, r#","ttl_ms":"#, ttl_ms));
+            json.push(b'}');
+        }
+        json.extend(b"]}\n");
+        parts.push_back(json.into());
+        Self(parts)
+    }
+}
+
+fn append(json: &mut Vec<u8>, prefix: &str, value: impl Serialize) {
+    json.extend(prefix.as_bytes());
+    serde_json::to_writer(json, &value).expect("strings and numbers are serializable");
+}
+
+impl HttpBody for PageBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Ready(self.0.pop_front().map(|part| Ok(Frame::data(part))))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.iter().map(|part| part.len() as u64).sum())
+    }
+}
