@@ -107,12 +107,15 @@ impl Core {
     }
 
     /// Whether a lagging voter that has installed a snapshot still needs the entries up to `index`,
-    /// and they are smaller than another snapshot.
+    /// and they are smaller than another snapshot. A small snapshot yields no sample of the voter's
+    /// rate, so the entries may always be as large as the initial rate permits.
     pub(crate) fn catches_up_from_log(&self, progress: &Progress, index: Index) -> bool {
         let lagging = self.throttle.credit.and(self.throttle.lagging.get(&progress.member.node));
-        (self.log.start().index..index).contains(&progress.matched)
-            && lagging
-                .is_some_and(|it| self.weights.between(progress.matched, index) < it.snapshot_bytes)
+        let snapshot_bytes = lagging.map_or(0, |it| it.snapshot_bytes);
+        let bytes_max = snapshot_bytes.max(INITIAL_BYTES_PER_SECOND_MIN * GRACE_MILLIS / 1_000);
+        snapshot_bytes > 0
+            && (self.log.start().index..index).contains(&progress.matched)
+            && self.weights.between(progress.matched, index) < bytes_max
     }
 }
 
