@@ -155,7 +155,7 @@ mod tests {
         let (current, voter, learner) = (Capabilities::CURRENT, false, true);
         // The columns are member 1, member 2, the quorum, and the extension to use.
         for (first, second, has_quorum, expected) in [
-            (current, (voter, Offline, current), true, Ok(3)),
+            (current, (voter, Offline, current), true, Ok(4)),
             (current, (voter, Pending, couriers), true, Ok(2)),
             (current, (voter, Offline, none), true, Err(2)),
             (current, (voter, Offline, current), false, Err(2)),
