@@ -59,8 +59,8 @@ const DRAIN_BYTES_MAX: u64 = 64 * 1024;
 /// The time for which the rest of a rejected request body is drained. Many clients send the whole
 /// body before they read the response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of queued connections that are still accepted when shutdown begins.
-const BACKLOG_MAX: usize = 1024;
+/// The maximum number of connections that wait to be accepted. A further client loses a second.
+const BACKLOG_MAX: u16 = 1024;
 /// The part of a response that TLS and the kernel each buffer outside the memory budget. A cgroup
 /// counts the kernel's buffers too.
 const UNSENT_BYTES_MAX: u16 = 32 * 1024;
@@ -105,7 +105,8 @@ impl HttpServer {
     pub(crate) async fn serve(self, listener: TcpListener) {
         let thread = std::thread::current();
         tracing::debug!("accepting HTTP on thread {}", thread.name().unwrap_or_default());
-        // Connections inherit the option. Without it, they only use more memory.
+        // Both settings are optional. Connections inherit the second.
+        let _ = socket2::SockRef::from(&listener).listen(BACKLOG_MAX.into());
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(&listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX.into());
         let (open_guard, mut all_closed) = mpsc::channel(1);
@@ -149,7 +150,7 @@ impl HttpServer {
         // Closing the listener would reset the queued connections, whose requests are already sent.
         if let Ok(listener) = listener.into_std() {
             let queued = std::iter::from_fn(|| listener.accept().ok());
-            for (stream, peer) in queued.take(BACKLOG_MAX) {
+            for (stream, peer) in queued.take(BACKLOG_MAX.into()) {
                 let stream =
                     stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream));
                 stream.into_iter().for_each(|stream| acceptor.admit(stream, peer.ip()));
