@@ -137,7 +137,7 @@ fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy, member: &Me
     cluster["members"].as_array_mut().unwrap().push(other);
     proxy.respond("/v1/cluster", &cluster);
     browser.wait_for_text("#troubles", "Member 1 is diverged");
-    browser.wait_for_text("#troubles", "The store is 80 % full (8.0 MB of 10 MB");
+    browser.wait_for_text("#troubles", "The store is 80 % full (7.6 MiB of 9.5 MiB");
     assert_eq!(browser.text("#role"), "Role: write, limited to app/\\u{202e}");
     browser.wait_for_text("#timeouts", "Its adaptive election timeout is");
 }

@@ -35,11 +35,13 @@ export function formatDuration(ms) {
   return ms < 1000 ? `${Math.round(ms)} ms` : `${Math.round(ms / 1000)} s`;
 }
 
-/** @param {number} bytes */
+/**
+ * Formats a size as `holm status` does: in the largest binary unit that fits.
+ * @param {number} bytes
+ */
 export function formatBytes(bytes) {
-  if (bytes < 1e6) return `${Math.ceil(bytes / 1000)} kB`;
-  const [amount, unit] = bytes < 1e9 ? [bytes / 1e6, "MB"] : [bytes / 1e9, "GB"];
-  return `${amount.toFixed(amount < 10 ? 1 : 0)} ${unit}`;
+  const power = [3, 2, 1].find((exponent) => bytes >= 1024 ** exponent);
+  return power ? `${(bytes / 1024 ** power).toFixed(1)} ${"KMG"[power - 1]}iB` : `${bytes} B`;
 }
 
 /** @param {number} us */
