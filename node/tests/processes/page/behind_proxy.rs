@@ -130,6 +130,7 @@ fn large_revision_is_exact(browser: &mut Browser, proxy: &Proxy) {
 fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy, member: &Member) {
     let mut cluster = member.json(1, &request("GET /v1/cluster"));
     cluster["members"][0]["status"]["role"] = "diverged".into();
+    cluster["members"][0]["status"]["members"][0]["trails"] = json!(null);
     cluster["store"] = json!({ "keys": 3, "bytes": 8e6, "limit_bytes": 1e7, "limit_node": 1 });
     (cluster["role"], cluster["prefixes"]) = ("write".into(), json!(["app/\u{202e}"]));
     // A member to which the page could fail over.
@@ -137,6 +138,7 @@ fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy, member: &Me
     cluster["members"].as_array_mut().unwrap().push(other);
     proxy.respond("/v1/cluster", &cluster);
     browser.wait_for_text("#troubles", "Member 1 is diverged");
+    assert_eq!(browser.text("#members td:nth-child(4)"), "?", "the lag is unknown");
     browser.wait_for_text("#troubles", "The store is 80 % full (7.6 MiB of 9.5 MiB");
     assert_eq!(browser.text("#role"), "Role: write, limited to app/\\u{202e}");
     browser.wait_for_text("#timeouts", "Its adaptive election timeout is");

@@ -11,7 +11,7 @@ import { drawIslands } from "./picture.js";
  * @property {Id} node
  * @property {string} island
  * @property {string | null} address
- * @property {Integer | null} trails The lag in entries.
+ * @property {Integer | null} trails The lag in entries, or null if it is unknown.
  * @property {string} reached The route.
  * @property {number | null} round_trip_us
  * @property {string | null} last_error In a member's own row, the problem of its state machine.

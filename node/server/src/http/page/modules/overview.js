@@ -241,7 +241,7 @@ function memberRow({
     cell(node),
     cell(escape(island)),
     cell(role + learner, isDown && !isUnknown ? "bad" : ""),
-    cell(lag ?? "", Number(lag) > 1000 ? "warn" : ""),
+    cell(lag ?? "?", Number(lag) > 1000 ? "warn" : ""),
     cell(disk, disk === "ok" || isDown ? "" : "bad"),
     cell(status ? formatBytes(status.log_bytes) : ""),
     cell(node === state.memberId ? "(this member)" : roundTrip),
