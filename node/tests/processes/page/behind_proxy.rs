@@ -35,6 +35,7 @@ fn page_behind_proxy_stays_truthful() {
     login_page_is_no_success(&mut browser, &proxy);
     invitation_is_quoted(&mut browser, &proxy);
     large_revision_is_exact(&mut browser, &proxy);
+    charts_have_a_scale(&mut browser, &proxy);
     reported_problems_are_shown(&mut browser, &proxy, &member);
     outage_is_shown_everywhere(&mut browser, &proxy);
     assert_eq!(browser.evaluate("location.pathname"), "/holm/", "it does not bypass the proxy");
@@ -125,6 +126,19 @@ fn large_revision_is_exact(browser: &mut Browser, proxy: &Proxy) {
     browser.click("Remove the key");
     browser.wait_until("!document.getElementById('dialog').open");
     assert!(proxy.requests.lock().unwrap().contains(&format!("/v1/kv/big?expect={LARGE}")));
+}
+
+fn charts_have_a_scale(browser: &mut Browser, proxy: &Proxy) {
+    let samples = [0, 1].map(|second| {
+        json!({ "at_ms": second * 1000, "term": 1, "commit": second * 300,
+            "log_bytes": 9 << 20, "p50_us": 900, "p99_us": 70_000 })
+    });
+    proxy.respond("/v1/history", &json!({ "samples": samples }));
+    browser.wait_for_text("#curves", "9.0 MiB");
+    let ticks = "[...document.querySelectorAll('.y-axis span')].map((it) => it.innerText).join()";
+    assert_eq!(browser.evaluate(ticks), "400,200,0,80 ms,40 ms,0,2,1,0,16 MiB,8 MiB,0");
+    let percent_from_top = browser.evaluate("document.querySelector('path.first').getBBox().y");
+    assert_eq!(percent_from_top, 25);
 }
 
 fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy, member: &Member) {
