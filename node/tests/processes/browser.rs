@@ -73,6 +73,13 @@ impl Browser {
         assert_eq!(self.call("Page.navigate", &json!({ "url": url }))["errorText"], Value::Null);
     }
 
+    /// Sets the width of the viewport in pixels.
+    pub(crate) fn resize(&mut self, width: u32) {
+        let size = json!({ "width": width, "height": 0, "deviceScaleFactor": 1, "mobile": false });
+        self.call("Emulation.setDeviceMetricsOverride", &size);
+        self.wait_until(&format!("innerWidth === {width}"));
+    }
+
     fn call(&mut self, method: &str, params: &Value) -> Value {
         self.last_id += 1;
         let mut message = json!({ "id": self.last_id, "method": method, "params": params });

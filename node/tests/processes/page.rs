@@ -62,6 +62,7 @@ fn page_escapes_markup_and_edits_keys() {
     browser.fill("key", evil);
     browser.fill("value", evil);
     browser.click("Save");
+    browser.click(&format!("Show the value of {evil}"));
     let rows = "[...document.querySelectorAll('#data tbody tr')]";
     browser
         .wait_until(&format!("{rows}.some((row) => row.innerText.split('onerror').length === 3)"));

@@ -30,6 +30,7 @@ fn page_behind_proxy_stays_truthful() {
     // The URL lacks its trailing slash.
     let mut browser = Browser::open(&format!("{url}?from=wiki"));
     browser.wait_until(IS_HEALTHY);
+    values_load_only_on_request(&mut browser, &proxy, &member);
     browser.click("Back up");
     assert_eq!(browser.text("#command pre"), format!("holm backup holm.backup --endpoint {url}"));
     login_page_is_no_success(&mut browser, &proxy);
@@ -94,6 +95,25 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
     (status, headers, response.bytes().await.unwrap_or_default()).into_response()
 }
 
+fn values_load_only_on_request(browser: &mut Browser, proxy: &Proxy, member: &Member) {
+    member.put(1, "password", "first secret");
+    browser.wait_for_text("#data", "password");
+    let has_values = |path: &&String| path.starts_with("/v1/kv") && !path.contains("values=false");
+    assert_eq!(proxy.requests.lock().unwrap().iter().find(has_values), None);
+    browser.click("Show the value of password");
+    browser.wait_for_text("#data", "first secret");
+    member.put(1, "password", "second secret");
+    browser.wait_for_text("#data", "second secret");
+    browser.click("Hide the value of password");
+    assert!(!browser.text("#data").contains("secret"));
+    // A failed download must not look like an empty value, which the user could save.
+    proxy.respond("/v1/kv?key=", LOGIN_PAGE);
+    browser.click("password");
+    browser.wait_for_text("#dialog", "not from the member");
+    assert_eq!(browser.text("#dialog-buttons"), "Close");
+    browser.click("Close");
+}
+
 fn login_page_is_no_success(browser: &mut Browser, proxy: &Proxy) {
     proxy.respond("/v1/backup", LOGIN_PAGE);
     browser.click("Save the file");
@@ -119,6 +139,7 @@ fn invitation_is_quoted(browser: &mut Browser, proxy: &Proxy) {
 fn large_revision_is_exact(browser: &mut Browser, proxy: &Proxy) {
     let key = json!({ "key": "big", "revision": LARGE, "value": "" });
     proxy.respond("/v1/kv?prefix=b&", &json!({ "since": "1", "more": false, "keys": [key] }));
+    proxy.respond("/v1/kv?key=big", &json!({ "keys": [key] }));
     proxy.replace("/v1/kv?prefix=b&since", Replacement::Hang);
     proxy.respond("/v1/kv/", &json!({ "revision": 1 }));
     browser.fill("prefix", "b");

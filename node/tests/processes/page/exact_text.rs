@@ -39,6 +39,7 @@ fn page_keeps_data_and_commands_exact() {
     unusual_names_stay_distinct(&mut page);
     saving_keeps_expiry(&mut page);
     commands_run_in_all_shells(&mut page);
+    keys_take_one_line(&mut page);
     counters_keep_all_digits(&mut page);
     diagram_labels_do_not_overlap(&mut page.browser);
     assert!(page.browser.errors().is_empty(), "{:?}", page.browser.errors());
@@ -94,21 +95,27 @@ impl Page {
         self.holm(&["kv", "list", "-o", "json"]).lines().map(parse).collect()
     }
 
+    /// Opens the dialog of `key`, and waits for the value.
+    fn open(&mut self, key: &str) {
+        self.browser.click(key);
+        self.browser.wait_until("document.getElementById('value')");
+    }
+
     /// Opens the dialog of `key`, appends to the value, and presses `button`.
     fn edit(&mut self, key: &str, appended: &str, button: &str) {
-        self.browser.click(key);
+        self.open(key);
         self.browser
             .evaluate(&format!("document.getElementById('value').value += {}", json!(appended)));
         self.browser.click(button);
         self.browser.wait_until("!document.getElementById('dialog').open");
     }
 
-    /// Returns the command that the dialog of each key or counter offers, or an empty string.
+    /// Returns the command that the dialog of each key offers, or an empty string.
     fn offered_commands(&mut self, names: &[&str]) -> Vec<String> {
         let commands = self.browser.evaluate(&format!(
-            "{}.map((name) => {{
+            "Array.fromAsync({}, async (name) => {{
                 const buttons = [...document.querySelectorAll('#data button')];
-                buttons.find((one) => one.textContent === name).click();
+                await buttons.find((one) => one.textContent === name).onclick();
                 const command = document.getElementById('command');
                 return command.hidden ? '' : command.querySelector('pre').textContent;
             }})",
@@ -140,7 +147,7 @@ fn edits_keep_line_endings(page: &mut Page) {
     let before = page.stored();
     page.edit("mixed", "", "Save");
     for key in ["binary", "ambiguous"] {
-        page.browser.click(key);
+        page.open(key);
         assert_eq!(page.browser.text("#dialog-buttons"), "Remove the keyClose");
         // Enter in the name field presses the first `submit` button.
         assert_eq!(
@@ -189,10 +196,13 @@ fn saving_keeps_expiry(page: &mut Page) {
         assert!(page.browser.text("#command pre").contains(" --keep-ttl "));
         page.browser.click("Close");
         page.edit(key, "2", "Save");
+        assert_eq!(page.stored()[key].1, b"v2");
     }
+    // Once the page lists a later write, the rows are up to date.
+    page.put([("later", &b""[..])]);
     page.browser.wait_until(
         "[...document.querySelectorAll('#data tr')]\
-         .filter((row) => /^lock.?expires in 9 min\\d+v2$/.test(row.textContent)).length === 2",
+         .filter((row) => /^lock.?\\d+9 minShow$/.test(row.textContent)).length === 2",
     );
 }
 
@@ -229,6 +239,20 @@ fn commands_run_in_all_shells(page: &mut Page) {
         }
     }
     assert!(!page.member.path("ran").exists());
+}
+
+fn keys_take_one_line(page: &mut Page) {
+    let key = "a long name/".repeat(40);
+    page.put([(&key, "a line\n".repeat(50).as_bytes())]);
+    page.browser.click(&format!("Show the value of {key}"));
+    page.browser.wait_for_text("#data", "a line");
+    for width in [390, 1200] {
+        page.browser.resize(width);
+        page.browser.wait_until(
+            "[...document.querySelectorAll('#data tr')]\
+             .every((row) => row.offsetHeight < 45 && row.offsetWidth < innerWidth)",
+        );
+    }
 }
 
 fn counters_keep_all_digits(page: &mut Page) {

@@ -1,8 +1,9 @@
-// The live table of keys or counters.
+// The live table of keys or counters. Values may be secret or large, so the value of a key is
+// downloaded only on request.
 
 import { ApiError, request } from "./api.js";
 import { byId, element, find, revealed, sleep, updateChildren } from "./dom.js";
-import { editCounter, editKey } from "./editor.js";
+import { editCounter, editKey, openKey } from "./editor.js";
 import { count, escape, formatDuration } from "./format.js";
 import { readKey } from "./keys.js";
 import { POLL_INTERVAL_MS, state } from "./state.js";
@@ -12,13 +13,14 @@ import { fromBase64, preview } from "./values.js";
 /** @import { Key } from "./keys.js" */
 /**
  * A listed key. `expiresAt` is on the scale of `performance.now`.
- * @typedef {{ key: Key, expiresAt: number, row?: HTMLElement, isNew: boolean }} Entry
+ * @typedef {{ key: Key, expiresAt: number, row?: HTMLElement, value?: ValueCell,
+ *   isNew: boolean }} Entry
  */
 
 /** The maximum number of keys that are listed and watched. */
 const ROWS_MAX = 500;
-/** The characters that need no escape in a value: white space, and the parts of emoji. */
-const ORDINARY_IN_VALUES = ["\n", "\t", " ", "\u200d", "\ufe0f"];
+/** The characters that need no escape in a value: spaces, and the parts of emoji. */
+const ORDINARY_IN_VALUES = [" ", "\u200d", "\ufe0f"];
 
 const body = find("#data tbody", HTMLElement);
 const kind = find("#kind", HTMLSelectElement);
@@ -35,7 +37,7 @@ export function restartWatch() {
   watchController = new AbortController();
   body.replaceChildren();
   showListStatus({ text: "", hasFailed: false });
-  find("#data .revision", HTMLElement).textContent = kind.value === "keys" ? "Revision" : "";
+  byId("data").dataset.kind = kind.value;
   const prefix = find("#prefix", HTMLInputElement).value.toWellFormed();
   const query = `prefix=${encodeURIComponent(prefix)}`;
   if (!state.store) return;
@@ -75,7 +77,8 @@ async function watchKeys(query, signal) {
   while (!signal.aborted) {
     try {
       // After a failure, don't wait for a change before the list is shown as live again.
-      const path = `v1/kv?${query}${since}&timeout_ms=${status.hasFailed ? 3000 : 25000}`;
+      const timeoutMs = status.hasFailed ? 3000 : 25000;
+      const path = `v1/kv?${query}${since}&values=false&timeout_ms=${timeoutMs}`;
       /** @type {{ keys: Key[], since: string, reset: boolean, more: boolean }} */
       const page = await request("GET", path, "since", { signal, timeoutMs: 35000 });
       if (signal.aborted) return;
@@ -84,8 +87,9 @@ async function watchKeys(query, signal) {
         isComplete = false;
       }
       for (const key of page.keys) {
+        const entry = mirror.get(key.key);
         if (key.removed) mirror.delete(key.key);
-        else mirror.set(key.key, { key, expiresAt: expiryOf(key), isNew: isComplete });
+        else mirror.set(key.key, { ...entry, key, expiresAt: expiryOf(key), isNew: isComplete });
       }
       since = `&since=${encodeURIComponent(page.since)}`;
       isComplete ||= !page.more;
@@ -109,8 +113,8 @@ function showKeys(mirror) {
       : `the first ${ROWS_MAX} keys; enter a longer prefix to watch them`;
   showListStatus({ text, hasFailed: false });
   const entries = [...mirror.values()].sort((a, b) => (a.key.key < b.key.key ? -1 : 1));
-  const rows = entries.slice(0, ROWS_MAX).map((entry) => (entry.row ??= keyRow(entry)));
-  // Unchanged rows stay in place, and so keep the focus and the selection.
+  const rows = entries.slice(0, ROWS_MAX).map(keyRow);
+  // Existing rows stay in place, and so keep the focus and the selection.
   const kept = new Set(/** @type {Element[]} */ (rows));
   Array.from(body.children)
     .filter((row) => !kept.has(row))
@@ -120,35 +124,88 @@ function showKeys(mirror) {
   });
 }
 
-/** @param {Entry} entry */
-function keyRow({ key, expiresAt, isNew }) {
-  const value = revealed(preview(fromBase64(key.value)), ORDINARY_IN_VALUES);
-  const row = createRow(key.key, () => editKey(key), key.revision, value);
+/**
+ * Creates or updates the row of a key.
+ * @param {Entry} entry
+ */
+function keyRow(entry) {
+  const { key, expiresAt, isNew } = entry;
+  const value = (entry.value ??= new ValueCell(key.key));
+  const row = (entry.row ??= createRow(key.key, openKey, [
+    element("td", { className: "revision" }),
+    element("td", { className: "ttl" }),
+    value.cell,
+  ]));
+  const [, revision, ttl] = row.children;
+  if (revision.textContent === String(key.revision)) return row;
+  revision.textContent = String(key.revision);
+  ttl.textContent = key.ttl_ms === undefined ? "" : formatTtl(expiresAt);
+  value.refresh();
   row.classList.toggle("new", isNew);
-  if (key.ttl_ms !== undefined)
-    row.cells[0].append(element("small", {}, describeExpiry(expiresAt)));
+  row.onanimationend = () => row.classList.remove("new");
   return row;
+}
+
+/** A table cell with a button that shows or hides the value of a key. */
+class ValueCell {
+  button = element("button", { type: "button", className: "link", onclick: () => this.toggle() });
+  output = element("code");
+  cell = element("td", { className: "value" }, this.button, this.output);
+  isShown = false;
+  isLoading = false;
+  isOutdated = false;
+
+  /** @param {string} name */
+  constructor(name) {
+    this.name = name;
+    this.setLabel("Show");
+  }
+
+  /** @param {string} verb */
+  setLabel(verb) {
+    this.button.textContent = verb;
+    this.button.ariaLabel = `${verb} the value of ${escape(this.name)}`;
+  }
+
+  toggle() {
+    this.isShown = !this.isShown;
+    this.cell.classList.toggle("shown", this.isShown);
+    this.setLabel(this.isShown ? "Hide" : "Show");
+    this.output.replaceChildren(this.isShown ? element("i", {}, "Loading…") : "");
+    this.refresh();
+  }
+
+  /** Downloads the value if it is shown. At most one request is in flight. */
+  async refresh() {
+    this.isOutdated = true;
+    while (this.isShown && this.isOutdated && !this.isLoading) {
+      [this.isLoading, this.isOutdated] = [true, false];
+      const content = await readKey(this.name).then(
+        (key) => revealed(preview(fromBase64(key?.value ?? "")), ORDINARY_IN_VALUES),
+        ({ message }) => [element("i", { title: escape(message) }, `Failed: ${escape(message)}`)],
+      );
+      this.isLoading = false;
+      if (this.isShown) this.output.replaceChildren(...content);
+    }
+  }
 }
 
 /**
  * @param {string} name
- * @param {() => void} open
- * @param {Integer} revision
- * @param {(Node | string)[]} value
+ * @param {(name: string) => void} open
+ * @param {HTMLElement[]} cells The cells after the name.
  */
-function createRow(name, open, revision, value) {
+function createRow(name, open, cells) {
   const button = element(
     "button",
-    { type: "button", className: "link", onclick: open },
+    { type: "button", className: "link", title: escape(name), onclick: () => open(name) },
     ...revealed(name),
   );
-  const cells = [[button], [String(revision)], value];
-  return element("tr", {}, ...cells.map((content) => element("td", {}, ...content)));
+  return element("tr", {}, element("td", { className: "name" }, button), ...cells);
 }
 
 /** @param {number} expiresAt */
-const describeExpiry = (expiresAt) =>
-  `expires in ${formatDuration(Math.max(1000, expiresAt - performance.now()))}`;
+const formatTtl = (expiresAt) => formatDuration(Math.max(1000, expiresAt - performance.now()));
 
 /**
  * Updates the remaining TTLs each second. A renewal does not notify watchers, so a key that
@@ -169,13 +226,14 @@ async function countDown(mirror, signal) {
     );
     await Promise.allSettled(
       overdue.slice(0, READS_MAX).map(async (entry) => {
-        entry.expiresAt = expiryOf(await readKey(entry.key.key));
+        entry.expiresAt = expiryOf(await readKey(entry.key.key, { values: false }));
       }),
     );
-    for (const { row, expiresAt } of entries) {
+    // A key may have changed during the reads.
+    for (const { row, expiresAt } of entries.filter((it) => mirror.get(it.key.key) === it)) {
       row
-        ?.querySelector("small")
-        ?.replaceChildren(expiresAt < Infinity ? describeExpiry(expiresAt) : "expired");
+        ?.querySelector(".ttl")
+        ?.replaceChildren(expiresAt < Infinity ? formatTtl(expiresAt) : "expired");
     }
   }
 }
@@ -202,7 +260,7 @@ async function pollCounters(query, signal) {
       updateChildren(
         body,
         shown.map(({ name, value }) =>
-          createRow(name, () => editCounter(name), "", [String(value)]),
+          createRow(name, editCounter, [element("td", {}, element("code", {}, String(value)))]),
         ),
       );
       await sleep(POLL_INTERVAL_MS);

@@ -34,7 +34,25 @@ function nameField(existing) {
 }
 
 /**
- * Opens the dialog for an existing key, or for a new one.
+ * Downloads the current value of a key, and opens its dialog.
+ * @param {string} name
+ */
+export async function openKey(name) {
+  const status = element("p", { role: "status" }, "Loading…");
+  dialog({ title: "Key", fields: [nameField(name).label, status], buttons: [] });
+  try {
+    const key = await readKey(name);
+    // The dialog may have been closed or replaced in the meantime.
+    if (!status.closest("dialog")?.open) return;
+    if (key) editKey(key);
+    else status.textContent = "The key no longer exists.";
+  } catch (error) {
+    status.textContent = escape(/** @type {Error} */ (error).message);
+  }
+}
+
+/**
+ * Opens the dialog for a key that has just been read, or for a new one.
  * @param {Key} [key]
  */
 export function editKey(key) {
@@ -74,7 +92,7 @@ export function editKey(key) {
       ? [`Revision ${revision}. Saving fails if the key has changed since this revision.`, ...notes]
       : [],
     fields: [
-      ...(key && hasTtl ? [expiryNote(key)] : []),
+      ...(key?.ttl_ms === undefined ? [] : [expiryNote(key.ttl_ms)]),
       label,
       element("label", {}, "Value ", value),
     ],
@@ -83,21 +101,11 @@ export function editKey(key) {
   });
 }
 
-/** @param {Key} key */
-function expiryNote(key) {
-  const note = element("p", {}, "The key expires. Saving keeps its expiry time.");
-  // The listed TTL may be outdated, because a renewal does not notify watchers.
-  readKey(key.key).then(
-    (current) => {
-      if (current?.ttl_ms === undefined) return;
-      const time = new Date(Date.now() + current.ttl_ms).toLocaleString();
-      note.textContent =
-        `The key expires in ${formatDuration(current.ttl_ms)} (${time}). ` +
-        "Saving keeps this time.";
-    },
-    () => {},
-  );
-  return note;
+/** @param {number} ttlMs */
+function expiryNote(ttlMs) {
+  const time = new Date(Date.now() + ttlMs).toLocaleString();
+  const text = `The key expires in ${formatDuration(ttlMs)} (${time}). Saving keeps this time.`;
+  return element("p", {}, text);
 }
 
 /**

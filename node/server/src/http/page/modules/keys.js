@@ -4,8 +4,9 @@ import { isSafeInPath, request } from "./api.js";
 
 /** @import { Integer } from "./api.js" */
 /**
- * An element of `keys` in the response of `/v1/kv`.
- * @typedef {{ key: string, revision: Integer, value: string, ttl_ms?: number, removed?: true }} Key
+ * An element of `keys` in the response of `/v1/kv`. With `values=false`, it has no value.
+ * @typedef {{ key: string, revision: Integer, value?: string, ttl_ms?: number,
+ *   removed?: true }} Key
  */
 /** @typedef {{ name: string, revision: Integer, hasTtl: boolean }} Target A key at one revision. */
 
@@ -14,8 +15,9 @@ import { isSafeInPath, request } from "./api.js";
  * @param {string} name
  * @returns {Promise<Key | undefined>}
  */
-export async function readKey(name) {
-  return (await request("GET", `v1/kv?key=${encodeURIComponent(name)}`, "keys")).keys[0];
+export async function readKey(name, { values = true } = {}) {
+  const path = `v1/kv?key=${encodeURIComponent(name)}${values ? "" : "&values=false"}`;
+  return (await request("GET", path, "keys")).keys[0];
 }
 
 /**
