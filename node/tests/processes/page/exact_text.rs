@@ -190,7 +190,16 @@ fn unusual_names_stay_distinct(page: &mut Page) {
 fn saving_keeps_expiry(page: &mut Page) {
     // The page writes the second name with a transaction.
     for key in ["lock", "lock/"] {
-        page.holm(&["kv", "put", key, "v", "--ttl", "10m"]);
+        page.browser.click("New");
+        for (field, text) in [("key", key), ("value", "v"), ("ttl", "soon")] {
+            page.browser.fill(field, text);
+        }
+        page.browser.click("Save");
+        page.browser.wait_for_text("#dialog-problem", "Enter the TTL");
+        page.browser.fill("ttl", "599s");
+        assert!(page.browser.text("#command pre").contains(" --ttl 599s "));
+        page.browser.click("Save");
+        page.browser.wait_until("!document.getElementById('dialog').open");
         page.browser.click(key);
         page.browser.wait_for_text("#dialog", "expires in 9 min");
         assert!(page.browser.text("#command pre").contains(" --keep-ttl "));

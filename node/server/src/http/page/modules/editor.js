@@ -13,6 +13,10 @@ import { fromBase64, toEditable } from "./values.js";
 /** @import { Button } from "./dialog.js" */
 /** @import { Key } from "./keys.js" */
 
+/** @type {Record<string, number>} */
+const UNIT_MS = { ms: 1, s: 1e3, m: 60e3, min: 60e3, h: 3600e3, d: 86400e3 };
+const TTL_DAYS_MAX = 400;
+
 /**
  * Creates the field for a name, which is editable only if there is no `existing` name.
  * @param {string | undefined} existing
@@ -30,6 +34,26 @@ function nameField(existing) {
     },
     /** Returns whether the name reaches the member unchanged in the URL that `holm` sends. */
     suitsCommand: () => name() !== "" && (isSafeInPath(name()) || !IS_UNDER_SUB_PATH),
+  };
+}
+
+/** Creates the field for the TTL of a new key. As in `--ttl`, a bare number means seconds. */
+function ttlField() {
+  const input = element("input", { id: "ttl", placeholder: "never expires", autocomplete: "off" });
+  const text = () => input.value.trim() || undefined;
+  const ms = () => {
+    const [, amount, unit = "s"] = text()?.match(/^(\d+) ?([a-z]+)?$/) ?? [];
+    return Number(amount) * UNIT_MS[unit];
+  };
+  const isValid = () => !text() || (ms() > 0 && ms() <= TTL_DAYS_MAX * UNIT_MS.d);
+  return {
+    label: element("label", {}, "TTL, such as 30s, 5m, 2h or 7d ", input),
+    text,
+    isValid,
+    requireMs() {
+      if (isValid()) return text() ? ms() : undefined;
+      throw new Error(`Enter the TTL as a whole number and a unit, from 1ms to ${TTL_DAYS_MAX}d.`);
+    },
   };
 }
 
@@ -65,6 +89,7 @@ export function editKey(key) {
     readOnly: !restore,
     spellcheck: false,
   });
+  const ttl = ttlField();
   const [revision, hasTtl] = [key?.revision ?? 0, key?.ttl_ms !== undefined];
   const target = () => ({ name: requireName(), revision, hasTtl });
   /** @type {Button[]} */
@@ -73,7 +98,8 @@ export function editKey(key) {
     buttons.push({
       name: "Save",
       run: async () => {
-        if (!key || value.value !== text) await writeKey(target(), restore(value.value));
+        if (!key || value.value !== text)
+          await writeKey(target(), restore(value.value), ttl.requireMs());
         close();
       },
     });
@@ -85,7 +111,7 @@ export function editKey(key) {
       run: () => deleteKey(target()).then(close),
     });
   const currentBytes = () => (restore ? new TextEncoder().encode(restore(value.value)) : bytes);
-  const flags = { expect: revision, "keep-ttl": hasTtl };
+  const flags = () => ({ expect: revision, ttl: ttl.text(), "keep-ttl": hasTtl });
   dialog({
     title: key ? "Key" : "New key",
     text: key
@@ -95,8 +121,10 @@ export function editKey(key) {
       ...(key?.ttl_ms === undefined ? [] : [expiryNote(key.ttl_ms)]),
       label,
       element("label", {}, "Value ", value),
+      ...(key ? [] : [ttl.label]),
     ],
-    line: () => (suitsCommand() ? putCommand(name(), currentBytes(), flags) : null),
+    line: () =>
+      suitsCommand() && ttl.isValid() ? putCommand(name(), currentBytes(), flags()) : null,
     buttons: hasRole("write") ? buttons : [],
   });
 }

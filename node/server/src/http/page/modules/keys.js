@@ -21,16 +21,18 @@ export async function readKey(name, { values = true } = {}) {
 }
 
 /**
- * Writes a key if it still has the expected revision. The key keeps its expiry time.
+ * Writes a key if it still has the expected revision.
  * @param {Target} target
  * @param {string} text
+ * @param {number} [ttlMs] The TTL of a new key. An existing key keeps its expiry time.
  */
-export function writeKey(target, text) {
+export function writeKey(target, text, ttlMs) {
   if (isSafeInPath(target.name)) {
-    const path = pathOf(target) + (target.hasTtl ? "&keep_ttl=true" : "");
+    const ttl = ttlMs ? `&ttl_ms=${ttlMs}` : "";
+    const path = pathOf(target) + (target.hasTtl ? "&keep_ttl=true" : ttl);
     return request("PUT", path, "revision", { body: new TextEncoder().encode(text) });
   }
-  const put = JSON.stringify({ text, keep_ttl: target.hasTtl || undefined });
+  const put = JSON.stringify({ text, ttl_ms: ttlMs, keep_ttl: target.hasTtl || undefined });
   return transact(target, `"put":{${JSON.stringify(target.name)}:${put}}`);
 }
 
