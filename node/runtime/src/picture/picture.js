@@ -1,4 +1,4 @@
-// Renders a cluster as an SVG diagram of islands, members and links, and metrics as line charts.
+// Renders a cluster as an SVG diagram of islands, members and links.
 // User-defined names are always inserted as text, never as markup.
 //
 // The members lie on one ring, on which each island is an arc. A link joins the inner sides of two
@@ -21,7 +21,6 @@
  * @property {string} title A tooltip.
  */
 /** @typedef {{ text: SVGGraphicsElement, angle: number }} Label A text outside the ring. */
-/** @typedef {[time: number, value: number | null][]} Curve */
 
 // The SVG namespace, taken from the `svg` element that every page contains.
 const SVG = document.querySelector("svg")?.namespaceURI ?? null;
@@ -331,54 +330,4 @@ export function drawIslands(svg, members, links) {
       return drawn;
     }),
   );
-}
-
-/**
- * Replaces the content of `figure` with a line chart of one or two `curves`, from the time `begins`
- * to the time `ends`. A point is `[time, value]`, and a `null` value leaves a gap. `now` is the
- * current value for the caption, and the y-axis reaches at least `most`.
- * @param {Element} figure
- * @param {{ name: string, now: string, curves: Curve[], most: number,
- *   begins: number, ends: number }} chart
- */
-export function drawCurve(figure, { name, now, curves, most, begins, ends }) {
-  const [width, height] = [300, 70];
-  const top = Math.max(most, ...curves.flat().map(([, value]) => value ?? 0)) || 1;
-  /** @param {Curve} points */
-  const path = (points) => {
-    let pen = "M";
-    return points
-      .map(([time, value]) => {
-        if (value === null) {
-          pen = "M";
-          return "";
-        }
-        const x = (width * (time - begins)) / Math.max(1, ends - begins);
-        const y = height - 2 - ((height - 6) * value) / top;
-        const step = `${pen}${x.toFixed(1)} ${y.toFixed(1)}`;
-        pen = "L";
-        return step;
-      })
-      .join("");
-  };
-  const svg = document.createElementNS(SVG, "svg");
-  svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
-  svg.setAttribute("preserveAspectRatio", "none");
-  svg.setAttribute("role", "img");
-  svg.setAttribute("aria-label", `${name}: ${now}`);
-  put(svg, "line", { class: "base", x1: 0, y1: height - 1, x2: width, y2: height - 1 });
-  curves.forEach((points, index) => {
-    put(svg, "path", { class: index ? "second" : "first", d: path(points) });
-  });
-  const caption = document.createElement("figcaption");
-  const value = document.createElement("b");
-  value.textContent = now;
-  caption.append(name, value);
-  const times = document.createElement("small");
-  /** @param {number} time */
-  const clock = (time) => new Date(time).toLocaleTimeString();
-  const [from, to] = [document.createElement("span"), document.createElement("span")];
-  [from.textContent, to.textContent] = [clock(begins), clock(ends)];
-  times.append(from, to);
-  figure.replaceChildren(caption, svg, times);
 }
