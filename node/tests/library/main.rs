@@ -6,6 +6,7 @@ mod addresses;
 mod applying;
 mod bank;
 mod batches;
+mod bootstrap;
 mod calls;
 mod catch_up;
 mod claims;

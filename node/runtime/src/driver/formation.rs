@@ -6,12 +6,15 @@
 //! different ones. The other members repeat their announcement until they receive the configuration
 //! in response. A node that is not part of the configuration is refused. A witness never writes
 //! the configuration, because it could make itself a data member.
+//!
+//! A member that has a configuration never announces itself. One survivor in the topology therefore
+//! keeps wiped members from forming a second cluster, whether it is reachable or not.
 
 use super::context::Context;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::{MemberInfo, first_epoch, mark_witness};
-use crate::cluster::members::StorageKind;
+use crate::cluster::members::{IncarnationNumber, StorageKind};
 use crate::config::Start;
 use crate::config::stop::Stop;
 use crate::storage::open::JOIN_HINT;
@@ -20,6 +23,17 @@ use std::collections::BTreeMap;
 
 /// The number of ticks between two `ControlMessage::Ready` announcements.
 const READY_TICKS: u64 = 5;
+/// The number of ticks for which an announcement counts. A member that no longer repeats its
+/// announcement may belong to a cluster by now.
+const READY_VALID_TICKS: u64 = 20 * READY_TICKS;
+
+#[derive(Debug)]
+pub(super) struct Announcement {
+    member: MemberId,
+    storage: StorageKind,
+    /// The tick at which the announcement last arrived.
+    received_at: u64,
+}
 
 /// The progress of a member towards its first configuration.
 #[derive(Debug)]
@@ -30,7 +44,12 @@ pub(super) enum Formation {
     Waiting,
     /// The member is bootstrapping a cluster. `ready` holds the members that have announced
     /// themselves, and `all_ready_since` is the tick at which the last announcement arrived.
-    Forming { ready: BTreeMap<NodeId, (MemberId, StorageKind)>, all_ready_since: Option<u64> },
+    Forming {
+        ready: BTreeMap<NodeId, Announcement>,
+        all_ready_since: Option<u64>,
+        /// Whether the member waits to be added, instead of stopping, if the cluster exists.
+        may_join: bool,
+    },
 }
 
 impl Formation {
@@ -39,7 +58,16 @@ impl Formation {
         match start {
             _ if !configuration.is_empty() => Self::Done,
             Start::Join => Self::Waiting,
-            Start::Bootstrap => Self::Forming { ready: BTreeMap::new(), all_ready_since: None },
+            Start::Bootstrap => {
+                Self::Forming { ready: BTreeMap::new(), all_ready_since: None, may_join: false }
+            }
+        }
+    }
+
+    /// Makes a bootstrapping member wait to be added if the cluster turns out to exist.
+    pub(super) const fn allow_joining(&mut self) {
+        if let Self::Forming { may_join, .. } = self {
+            *may_join = true;
         }
     }
 
@@ -56,9 +84,9 @@ impl Formation {
         matches!(self, Self::Forming { .. })
     }
 
-    /// Whether the member started with empty storage in order to join an existing cluster.
-    pub(super) const fn is_waiting(&self) -> bool {
-        matches!(self, Self::Waiting)
+    /// Whether the member started with empty storage, and may join an existing cluster.
+    pub(super) const fn may_join(&self) -> bool {
+        matches!(self, Self::Waiting | Self::Forming { may_join: true, .. })
     }
 
     /// Advances the bootstrap of a new cluster. Called on each tick.
@@ -67,7 +95,7 @@ impl Formation {
     /// with the lowest id writes the first configuration. Fails if a majority of the voters store
     /// their log only in memory, unless `allow_memory_majority` is set.
     pub(super) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
-        let Self::Forming { ready, all_ready_since } = &*self else { return Ok(()) };
+        let Self::Forming { ready, all_ready_since, .. } = &*self else { return Ok(()) };
         if !cx.raft.configuration().is_empty() {
             *self = Self::Done;
             return Ok(());
@@ -81,14 +109,16 @@ impl Formation {
                 cx.send_control(other, &ControlMessage::Ready(cx.storage_kind()));
             }
         }
-        if !other_nodes().all(|other| ready.contains_key(&other)) {
+        let is_valid = |it: &Announcement| cx.ticks <= it.received_at + READY_VALID_TICKS;
+        if !other_nodes().all(|other| ready.get(&other).is_some_and(is_valid)) {
             return Ok(());
         }
         let ready_since = all_ready_since.unwrap_or(cx.ticks);
         let own_announcement = (cx.me, cx.storage_kind());
         // An announcement is a member's id and storage kind. Only this member is missing from
         // `ready`.
-        let announcement = |node| ready.get(&node).copied().unwrap_or(own_announcement);
+        let announcement =
+            |node| ready.get(&node).map_or(own_announcement, |it| (it.member, it.storage));
         let layout = Layout::of_topology(&cx.config.topology, |id| announcement(NodeId(id)).1);
         if layout.has_diskless_quorum() && !cx.config.allow_memory_majority {
             if cx.ticks < ready_since + 2 * READY_TICKS {
@@ -136,7 +166,7 @@ impl Formation {
     /// configuration (log index 1) if that is still the newest one.
     pub(super) fn on_member_ready(&mut self, cx: &Context, from: MemberId, storage: StorageKind) {
         if let Self::Forming { ready, .. } = self {
-            ready.insert(from.node, (from, storage));
+            ready.insert(from.node, Announcement { member: from, storage, received_at: cx.ticks });
             return;
         }
         // The configuration must be durable on this member before other members rely on it.
@@ -161,10 +191,20 @@ impl Formation {
         }
     }
 
-    /// Handles the report that the cluster was formed without this member. Stops the member if it
-    /// is still bootstrapping.
-    pub(super) fn on_formed_without_us(&self, cx: &Context, from: MemberId) -> Result<(), Stop> {
+    /// Handles the report that the cluster was formed without this member. A member that is still
+    /// bootstrapping stops, unless it may join.
+    pub(super) fn on_formed_without_us(
+        &mut self,
+        cx: &Context,
+        from: MemberId,
+    ) -> Result<(), Stop> {
         if !self.is_forming() {
+            return Ok(());
+        }
+        if self.may_join() {
+            let (node, incarnation) = (cx.config.node, IncarnationNumber(cx.me.incarnation.0));
+            tracing::info!(node, %incarnation, "the cluster exists; waiting to be added to it");
+            *self = Self::Waiting;
             return Ok(());
         }
         Err(Stop::Refused(format!(

@@ -31,6 +31,7 @@ pub(crate) struct LinkOptions {
     pub(crate) priority: u8,
     pub(crate) capabilities: Capabilities,
     pub(crate) unknown_database: UnknownDatabase,
+    pub(crate) join_if_formed: bool,
 }
 
 impl LinkOptions {
@@ -48,6 +49,7 @@ impl Default for LinkOptions {
             priority: Raft::DEFAULT_PRIORITY,
             capabilities: Capabilities::CURRENT,
             unknown_database: UnknownDatabase::Refuse,
+            join_if_formed: false,
         }
     }
 }

@@ -98,8 +98,12 @@ pub(crate) fn start(
         let disk = Arc::new(TrackedDisk::new(env.disk));
         let (stop_sender, stopped) = watch::channel(None);
         let env = Environment { disk: disk.clone(), ..env };
+        let join_if_formed = startup.2.join_if_formed;
         match open(config, env, startup, make_replica, stopped).await {
-            Ok((driver, handle)) => {
+            Ok((mut driver, handle)) => {
+                if join_if_formed {
+                    driver.formation.allow_joining();
+                }
                 spawn(driver, disk, stop_sender);
                 Ok(handle)
             }

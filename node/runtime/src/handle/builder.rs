@@ -105,9 +105,18 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// If the member's disk was lost, the other members refuse to form the cluster again, and the
     /// member stops with [`Stop::Refused`](crate::Stop::Refused). Open such a member with
     /// [`Start::Join`](crate::Start::Join) and [readmit it](crate::members::Change::Readmit).
-    /// If the disks of all members are lost, the members form a new, empty cluster.
+    /// If all members of the topology lose their disks, they form a new, empty cluster.
     pub fn form_if_new(self, form_if_new: bool) -> Self {
         Self { form_if_new, ..self }
+    }
+
+    /// If `true`, a member that tries to form a cluster that exists already does not stop, but
+    /// waits to be added or [readmitted](crate::members::Change::Readmit). With
+    /// [`form_if_new`](Self::form_if_new), the same code then also starts a member that has lost
+    /// its disk. Default: `false`.
+    pub fn join_if_formed(mut self, join_if_formed: bool) -> Self {
+        self.link_options.join_if_formed = join_if_formed;
+        self
     }
 
     /// If `true`, the cluster's [version](Node::version) rises as soon as all members support a

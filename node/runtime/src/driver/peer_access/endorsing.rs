@@ -135,7 +135,7 @@ impl Endorsements {
         formation: &Formation,
         message: &Message,
     ) -> bool {
-        let is_new = formation.is_waiting() && cx.raft.configuration().is_empty();
+        let is_new = formation.may_join() && cx.raft.configuration().is_empty();
         let is_replication = matches!(message.body, Body::Append { .. } | Body::Snapshot { .. });
         if !is_new || !is_replication || cx.key_pair().is_none() || cx.is_witness {
             return false;
