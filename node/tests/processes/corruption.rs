@@ -98,6 +98,10 @@ fn repairing_member_serves_health() {
         let (status, problem) = cluster.send_once(1, &request(line));
         assert!(status == 503 && problem.contains("is repairing"), "{problem}");
     }
+    for line in ["GET /health/probe", "OPTIONS /"] {
+        let (status, problem) = cluster.send_once(1, &request(line));
+        assert!(status == 503 && !problem.contains("repair"), "{problem}");
+    }
     // Member 1 has to vote before a leader can send it the snapshot.
     cluster.restart(2);
     assert_has(&cluster, 0..70);

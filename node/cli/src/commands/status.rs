@@ -9,7 +9,10 @@ mod survey;
 mod tests;
 mod text;
 
+use super::client::check_status;
 use super::{ClientArgs, Failure, Output};
+use crate::client::ClientRequest;
+use axum::http::Method;
 use clap::Args;
 pub(super) use diagnosis::loss_warnings;
 use serde_json::{Value, json};
@@ -25,13 +28,16 @@ Examples:
   holm status -o json --cluster --endpoint https://north --ca ca.pem --token-file reader.token
 
 The verdict is healthy, degraded (writes work, but there are problems) or unavailable. The exit code
-is 0 if any member responds, whatever the verdict.";
+is 0 if any member responds, whatever the verdict. For a health check, use --ready.";
 
 #[derive(Args)]
 pub(super) struct StatusArgs {
     /// Use only the first endpoint that responds, and list all members in JSON output
     #[arg(long)]
     cluster: bool,
+    /// Print nothing, and fail unless every endpoint is ready to serve; needs no token
+    #[arg(long, conflicts_with_all = ["cluster", "verbose", "output"])]
+    ready: bool,
     /// Also show the links, their history, timeouts, secret ids and key shares
     #[arg(short, long)]
     verbose: bool,
@@ -42,6 +48,9 @@ pub(super) struct StatusArgs {
 
 /// Runs `holm status`. Fails if no member responds.
 pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(), Failure> {
+    if args.ready {
+        return check_ready(client_args).await;
+    }
     let mut survey = if args.cluster {
         Survey::of_cluster(client_args).await?
     } else {
@@ -57,6 +66,18 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
         return Ok(());
     }
     Err("no member responded; specify other members with --endpoint".into())
+}
+
+/// Probes each endpoint once. Unlike `/health/probe`, `OPTIONS /` also exists in version 0.1.2.
+async fn check_ready(client_args: &ClientArgs) -> Result<(), Failure> {
+    let client = client_args.client()?;
+    let request = ClientRequest { method: Method::OPTIONS, ..ClientRequest::get("/") };
+    for endpoint in client_args.endpoints() {
+        let response = client.send(endpoint, &request, client_args.timeout).await;
+        let response = response.map_err(|error| format!("{endpoint}: {}", error.problem))?;
+        check_status(response).map_err(|error| format!("{endpoint}: {error}"))?;
+    }
+    Ok(())
 }
 
 /// Converts the status reports into a JSON array, with a `status` or an `error` for each source.

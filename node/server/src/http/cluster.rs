@@ -46,6 +46,7 @@ pub(super) fn routes<S: StateMachine>() -> Vec<(&'static str, MethodRouter<App<S
         ("/v1/history", get(page::history::<S>)),
         ("/health/live", get(monitoring::live)),
         ("/health/ready", get(monitoring::ready::<S>)),
+        ("/health/probe", get(monitoring::probe::<S>)),
         ("/metrics", get(monitoring::metrics::<S>)),
         ("/openapi.json", get(monitoring::openapi::<S>)),
         ("/", get(page::index::<S>).options(monitoring::ready_without_details::<S>)),

@@ -277,6 +277,34 @@ async fn readiness_requires_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn readiness_during_snapshot_transfer_fails() {
+    let mut cluster = Cluster::<Store>::start_with(3, |config| {
+        config.snapshot_bytes_per_second = Some(64 << 10);
+    })
+    .await;
+    let [leader, _, behind] = cluster.leader_and_followers().await;
+    cluster.stop([behind]).await;
+    let router = Dispatcher::new(Arc::default(), cluster[leader].clone());
+    let entropy = cluster.env(leader).entropy;
+    let value: Vec<_> = (0..100_000).flat_map(|_| entropy.draw().to_le_bytes()).collect();
+    assert_eq!(send(&router, "PUT", "/v1/kv/large", value).await.status, 200);
+    assert_eq!(send(&router, "POST", "/v1/snapshot", "").await.status, 200);
+
+    let router = Dispatcher::new(Arc::default(), cluster.open(behind).await);
+    wait_for_status(&cluster[behind], |status| status.leader.is_some()).await;
+    assert_eq!(send(&router, "GET", "/health/ready", "").await.status, 503);
+    let probe = async |router| {
+        let response = send(router, "GET", "/health/probe", "").await;
+        (response.status, response.headers, response.body)
+    };
+    let leaderless = leaderless_api().await;
+    assert_eq!(probe(&router).await, probe(&leaderless).await, "the cause is not revealed");
+    wait_for_status(&cluster[behind], |status| status.snapshot > 0).await;
+    let (status, _, body) = probe(&router).await;
+    assert_eq!((status, body), (200, Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn status_matches_node_status() {
     let node = open().await;
     let router = Dispatcher::new(Arc::default(), node.clone());

@@ -36,6 +36,9 @@ const PARAMS: &[&str] = &["timeout_ms"];
 /// farthest one if they take longer.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
 const CLUSTER_ROUND_TRIPS: u64 = 3;
+/// The same for the read of a readiness check, which takes two round trips on a follower.
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
+const READY_ROUND_TRIPS: u64 = 6;
 /// The maximum time that `/metrics` waits to read the state machine.
 const STATE_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -93,8 +96,7 @@ pub(crate) async fn cluster<S: StateMachine>(
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     let timeouts = app.node.timeouts();
-    let farthest_ms = timeouts.peers.iter().map(|peer| peer.round_trip_ms).max().unwrap_or(0);
-    let wait = CLUSTER_TIMEOUT.max(Duration::from_millis(farthest_ms * CLUSTER_ROUND_TRIPS));
+    let wait = CLUSTER_TIMEOUT.max(round_trips(&timeouts, CLUSTER_ROUND_TRIPS));
     // Wait for at most half of the client's timeout, so that the response arrives in time even if a
     // member is down.
     let wait = timeout.map_or(wait, |timeout| (timeout / 2).min(wait));
@@ -113,6 +115,12 @@ pub(crate) async fn cluster<S: StateMachine>(
     body["timeouts"] = json!(timeouts);
     body["fault_tolerance"] = json!(app.node.fault_tolerance());
     Ok(json_response(StatusCode::OK, &body))
+}
+
+/// Returns the duration of `count` round trips to the farthest peer.
+fn round_trips(timeouts: &Timeouts, count: u64) -> Duration {
+    let farthest_ms = timeouts.peers.iter().map(|peer| peer.round_trip_ms).max().unwrap_or(0);
+    Duration::from_millis(farthest_ms * count)
 }
 
 /// Builds the body of `GET /v1/cluster`, as served by the member `own_id`.
@@ -182,13 +190,13 @@ pub(crate) async fn openapi<S: StateMachine>(
     Ok(([(CONTENT_TYPE, "application/json")], document().text()).into_response())
 }
 
-/// Handles `GET /health/ready`: returns 200 if the member knows a leader, is neither repairing
-/// nor diverged, and has a state machine that serves requests. Returns 503 otherwise.
+/// Handles `GET /health/ready`: returns 200 if the member can serve a linearizable read, or is a
+/// witness that knows a leader. Returns 503 otherwise.
 pub(crate) async fn ready<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     let status = app.node.status().borrow().clone();
     if let Some(problem) = app.node.state_problem().filter(StateProblem::blocks_requests) {
         return Err(Problem::from_state_problem(&problem));
@@ -197,6 +205,9 @@ pub(crate) async fn ready<S: StateMachine>(
         _ if status.role() == status::Role::Repairing => Err(repairing_error(status.node)),
         _ if status.role() == status::Role::Diverged => Err(diverged_error(status.node)),
         Some(leader) => {
+            if !app.node.is_witness() {
+                check_read(&app.node, timeout).await?;
+            }
             let body = json!({ "health": "ready", "node": status.node, "role": status.role,
                 "leader": leader });
             Ok(json_response(StatusCode::OK, &body))
@@ -217,17 +228,43 @@ pub(crate) async fn ready<S: StateMachine>(
     }
 }
 
-/// Handles `OPTIONS /`, which is HAProxy's default health check. The status is that of [`ready`].
-/// The request needs no token, so the response has no details.
+/// Performs a linearizable read, because a follower's own indexes don't show how far it is behind.
+/// `timeout` can only shorten the wait, since the client may have no token.
+async fn check_read<S: StateMachine>(
+    node: &Node<S>,
+    timeout: Option<Duration>,
+) -> Result<(), Problem> {
+    let wait = READY_TIMEOUT.max(round_trips(&node.timeouts(), READY_ROUND_TRIPS));
+    node.read_within(wait.min(timeout.unwrap_or(wait)), |_| ()).await.map_err(|_| {
+        let causes = "it is catching up or overloaded, or its leader has no quorum";
+        let detail = format!("member {} can't serve a read: {causes}", node.id());
+        Problem::unavailable(detail, "try another member; `holm status` shows each member's lag")
+    })
+}
+
+/// Handles `GET /health/probe`, which has the status of [`ready`]. The request needs no token, so
+/// the response has no details.
+pub(crate) async fn probe<S: StateMachine>(
+    app: State<App<S>>,
+    query: RawQuery,
+) -> Result<(), Problem> {
+    match ready(app, query).await {
+        Ok(_) => Ok(()),
+        Err(problem) if problem.status() == StatusCode::BAD_REQUEST => Err(problem),
+        Err(_) => Err(not_ready_error()),
+    }
+}
+
+fn not_ready_error() -> Problem {
+    Problem::unavailable("the member is not ready", "see GET /health/ready")
+}
+
+/// Handles `OPTIONS /`, which is HAProxy's default health check, like [`probe`].
 pub(crate) async fn ready_without_details<S: StateMachine>(
     app: State<App<S>>,
     query: RawQuery,
 ) -> Result<Response, Problem> {
-    match ready(app, query).await {
-        Ok(_) => Ok([("allow", "GET, HEAD, OPTIONS")].into_response()),
-        Err(problem) if problem.status() == StatusCode::BAD_REQUEST => Err(problem),
-        Err(_) => Err(Problem::unavailable("the member is not ready", "see GET /health/ready")),
-    }
+    probe(app, query).await.map(|()| [("allow", "GET, HEAD, OPTIONS")].into_response())
 }
 
 /// Handles `GET /metrics`: renders all metrics in the Prometheus text format.
@@ -278,9 +315,10 @@ impl RepairRoutes {
     /// request.
     pub(crate) fn respond(&self, request: &Request) -> Response {
         let path = request.uri().path();
-        let route = ["/health/live", "/health/ready", "/v1/status", "/v1/cluster"];
+        let route = ["/health/live", "/health/ready", "/health/probe", "/v1/status", "/v1/cluster"];
         let is_get = matches!(*request.method(), Method::GET | Method::HEAD);
         let route = route.into_iter().find(|route| is_get && *route == path);
+        let route = route.or((request.method() == Method::OPTIONS && path == "/").then_some("/"));
         let grant = match self.gate.check(request, route) {
             Ok(grant) => grant,
             Err(problem) => return problem.into_response(),
@@ -288,6 +326,7 @@ impl RepairRoutes {
         let status = self.status.borrow();
         match route {
             Some("/health/live") => live_response(),
+            Some("/health/probe" | "/") => not_ready_error().into_response(),
             Some("/v1/status") => json_response(StatusCode::OK, &*status),
             Some("/v1/cluster") => {
                 let members = [json!({ "node": status.node, "status": *status, "page": null })];
