@@ -2,7 +2,7 @@
 //! release once while another member still runs it.
 
 use super::{RELEASES, Release, extended, used};
-use crate::support::{Clients, PROGRAM, TestCluster, poll};
+use crate::support::{Clients, PROGRAM, Run, TestCluster, poll};
 use std::path::Path;
 
 #[test]
@@ -37,6 +37,11 @@ fn upgrade(old: &Path, release: &Release) {
         if step == 2 {
             // With one new and two old members, all must apply commands in the same way.
             used::fill(&cluster);
+            // The status lists the builds although an old member leads.
+            cluster.transfer_to(2);
+            let status =
+                format!("status -v --endpoint {},{}", cluster.endpoint(1), cluster.endpoint(2));
+            poll(|| cluster.holm(1, &status).ok(), |text| text.contains("the state has version"));
         } else if step == 3 && release.is_extended() {
             // Member 3 still runs the release, and member 2 is downgraded next.
             cluster.program = old.into();

@@ -144,6 +144,13 @@ impl Survey {
         {
             self.set_members(cluster);
         }
+        // The leader is upgraded last, so it may be too old to report the members' builds.
+        if self.versions.is_none()
+            && let Some(endpoint) = self.endpoint_with_versions()
+        {
+            let cluster = get::<ClusterStatus>(client_args, endpoint, CLUSTER_PATH).await;
+            self.versions = cluster.ok().and_then(|cluster| cluster.versions);
+        }
         let statuses = self.statuses();
         let Some(collector) = self.collector.and_then(|id| statuses.get(&id)) else { return };
         // A member that repairs its log at startup serves nothing but its status.
@@ -169,7 +176,8 @@ impl Survey {
         };
         self.members = cluster.members.into_iter().map(view).collect();
         (self.collector, self.store) = (Some(cluster.asked), cluster.store);
-        (self.timeouts, self.versions) = (cluster.timeouts, cluster.versions);
+        (self.timeouts, self.versions) =
+            (cluster.timeouts, cluster.versions.or(self.versions.take()));
         self.fault_tolerance = cluster.fault_tolerance;
         self.witness_reports.extend(cluster.witness.map(|witness| (cluster.asked, witness)));
     }
@@ -205,6 +213,16 @@ impl Survey {
     fn is_same_cluster(&self, status: &Status) -> bool {
         let first = self.views().find_map(|(_, status)| status.as_ref().ok());
         first.is_some_and(|first| first.cluster == status.cluster)
+    }
+
+    fn endpoint_with_versions(&self) -> Option<&Endpoint> {
+        self.endpoints.iter().find_map(|view| {
+            let (Reporter::Endpoint(endpoint), Ok(status)) = view else { return None };
+            let is_witness =
+                self.witness_seen_by(status.node).is_some_and(|it| it.node == status.node);
+            self.other_fields.get(&status.node)?.get("build")?;
+            (self.is_same_cluster(status) && !is_witness).then_some(endpoint)
+        })
     }
 
     fn best_endpoint(&self) -> Option<(&Endpoint, &Status)> {

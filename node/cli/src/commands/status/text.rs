@@ -118,7 +118,6 @@ fn row(cluster: &Cluster<'_>, id: u64) -> Vec<String> {
     ]
 }
 
-/// Appends the version of the state, and one line for each build that members run.
 fn append_losses(text: &mut String, losses: &[Loss]) {
     let cell = |is_kept| if is_kept { "kept" } else { "lost" }.to_owned();
     let row = |it: &Loss| vec![it.to_string(), cell(it.keeps_quorum), cell(it.keeps_writes)];
@@ -127,6 +126,7 @@ fn append_losses(text: &mut String, losses: &[Loss]) {
     append_table(text, &rows);
 }
 
+/// Appends the version of the state, and one line for each build that members run.
 fn append_versions(text: &mut String, versions: &Versions) {
     append_line(text, &format!("\nthe state has version {}", versions.state_version));
     let mut builds = BTreeMap::<_, Vec<u64>>::new();
