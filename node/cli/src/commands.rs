@@ -17,6 +17,7 @@ mod output;
 mod recover;
 mod rendezvous;
 mod serve;
+mod settings;
 mod snapshot;
 mod status;
 mod token;

@@ -1,6 +1,7 @@
 //! `holm backup`, `holm restore` and `holm inspect backup`.
 
 use super::client::consistency_query;
+use super::settings::{MemberOverrides, describe_data_dir};
 use super::{ClientArgs, Consistency, Failure, print};
 use crate::client::ClientRequest;
 use crate::progress::Spinner;
@@ -8,13 +9,12 @@ use clap::Args;
 use holm_raft_core::Index;
 use holm_runtime::cluster::fault_tolerance::topology_warnings;
 use holm_runtime::config::environment::Environment;
-use holm_runtime::config::{Start, Storage};
+use holm_runtime::config::{Config, Start, Storage};
 use holm_runtime::storage::backup::{BackupFile, BackupHeader, BackupVerifier};
 use holm_runtime::storage::index_jump::clock_warning;
 use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::NodeIds;
 use holm_runtime::storage::restore;
-use holm_server::file::{Overrides, ServeConfig};
 use holm_server::setup::{parent_directory, persist};
 use holm_server::terminal::format_warnings;
 use std::ffi::OsString;
@@ -53,8 +53,11 @@ pub(super) struct RestoreArgs {
     /// Backup file
     file: PathBuf,
     /// Configuration file of a member of the new cluster; repeat for each member
-    #[arg(long, value_name = "FILE", required = true)]
+    #[arg(long, env = "HOLM_CONFIG", value_name = "FILE", required = true)]
     config: Vec<PathBuf>,
+    /// Directory to fill instead of the file's data_dir; repeat for each --config, in order
+    #[arg(long, env = "HOLM_DATA_DIR", value_name = "DIR")]
+    data_dir: Vec<PathBuf>,
     /// Name of the cluster that was backed up [default: the new cluster's name]
     #[arg(long, value_name = "NAME")]
     of: Option<String>,
@@ -169,16 +172,25 @@ pub(super) fn warn_if_clock_unreliable(last_index: Index, env: &Environment) {
     }
 }
 
+/// Loads the configuration of each member to restore, as `holm serve` would.
+fn load_members(args: &RestoreArgs) -> Result<Vec<Config>, Failure> {
+    if ![0, args.config.len()].contains(&args.data_dir.len()) {
+        return Err(Failure::usage(
+            "each member needs its own data directory; pass one --data-dir for each --config, or \
+             use neither --data-dir nor HOLM_DATA_DIR",
+        ));
+    }
+    let load = |(position, path): (usize, &PathBuf)| {
+        let data_dir = args.data_dir.get(position).map(PathBuf::as_path);
+        Ok(MemberOverrides::from_env(data_dir)?.load(path)?.0.into_config(Start::Join))
+    };
+    args.config.iter().enumerate().map(load).collect()
+}
+
 /// Runs `holm restore`: creates the storage of each member of a new cluster from a backup. All
 /// inputs are validated before anything is written.
 pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
-    let mut members = Vec::new();
-    for path in &args.config {
-        let config = ServeConfig::load(path, &Overrides::default()).map_err(Failure::usage)?;
-        // `Start::Join` is the start mode that does not bootstrap a cluster. No member is started
-        // here.
-        members.push(config.into_config(Start::Join));
-    }
+    let members = load_members(args)?;
     let file = open_backup(&args.file)?;
     let backup = file.header();
     if let Some(config) = members.iter().find(|config| config.storage == Storage::Memory) {
@@ -204,6 +216,7 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         restored.cluster,
         NodeIds(restored.members)
     );
+    text.extend(members.iter().map(|(config, _)| describe_data_dir(config)));
     // `left_out` lists the ids that the restore did not include in the new membership.
     if !restored.left_out.is_empty() {
         let excluded = NodeIds(restored.left_out);

@@ -2,6 +2,7 @@
 //! an interrupted attempt, running the command again reuses the existing files.
 
 use super::init::serve_command;
+use super::settings::{MemberOverrides, describe_data_dir};
 use super::{Failure, parse_member_address, print};
 use clap::Args;
 use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
@@ -10,6 +11,7 @@ use holm_runtime::config::security::Security;
 use holm_runtime::config::setup::HTTP_PORT;
 use holm_runtime::config::{Config, Storage};
 use holm_runtime::handle::join::{JoinTicket, join};
+use holm_runtime::storage::open::system_environment;
 use holm_server::file::{ProxyOverrides, secrets};
 use holm_server::setup::{
     ENCRYPTED_LINKS_TOML, ListenAddresses, WITNESS_NOTICE, config_text, create_private_directory,
@@ -48,6 +50,9 @@ pub(super) struct JoinArgs {
     /// Directory for the configuration, key and data; created if needed
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
+    /// Directory for the log and snapshots [default: data, in --dir]
+    #[arg(long, env = "HOLM_DATA_DIR", value_name = "DIR")]
+    data_dir: Option<PathBuf>,
     /// Address to advertise to other members; without it, this member only dials [default port:
     /// 7600]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_member_address)]
@@ -101,6 +106,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         return Err(message.into());
     }
     let (proxy, proxy_login) = args.outbound.load().map_err(Failure::usage)?.unzip();
+    let (storage, storage_line) = choose_storage(args)?;
     let security = prepare_credentials(args)?;
     let island = choose_island(args, proxy.as_ref());
     let mut member = Member::new(args.ticket.node, &island, args.address.clone());
@@ -117,19 +123,14 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let topology = Topology { islands, members: vec![member], links: Vec::new() };
     let (cluster, node) = (args.ticket.cluster.clone(), args.ticket.node);
     let mut config = Config::new(cluster, node, topology, security);
-    let env = if args.memory {
-        Environment::in_memory()
-    } else {
-        let data = args.dir.join("data");
-        config.storage = Storage::Disk(data.clone());
-        Environment::in_directory(&data)?
-    };
+    config.storage = storage;
+    let env = system_environment(&config.storage)?;
     let env = proxy.into_iter().fold(env, Environment::with_proxy);
     // On success, `join` replaces `config.topology` with the topology of the whole cluster.
     join(&mut config, &env, &args.ticket, &args.member, args.timeout).await?;
     let is_witness = config.is_witness();
     let (notice, kind) = if is_witness { (WITNESS_NOTICE, " as the witness") } else { ("", "") };
-    let mut text = format!("{notice}{}", render_config(args));
+    let mut text = format!("{notice}{}", render_config(args, &storage_line));
     if let Some(credentials) = proxy_login {
         text += &save_proxy(args, credentials.as_ref().map(|text| text.as_str()))?;
     }
@@ -141,7 +142,18 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         .map_err(|error| write_error(&args.dir, &error))?;
     let cluster = &args.ticket.cluster;
     let message = format!("member {node} was admitted to cluster {cluster}{kind}; {start_hint}\n");
-    print(message.as_bytes())
+    print((message + &describe_data_dir(&config)).as_bytes())
+}
+
+/// Returns the storage that `holm serve` will use in this environment, and its line of `holm.toml`.
+fn choose_storage(args: &JoinArgs) -> Result<(Storage, String), Failure> {
+    let overrides = MemberOverrides::from_env(args.data_dir.as_deref())?.member;
+    if args.memory || overrides.storage.is_some() {
+        return Ok((Storage::Memory, "storage = \"memory\"".into()));
+    }
+    let path = overrides.data_dir.map_or_else(|| Ok("data".into()), std::path::absolute)?;
+    let text = path.to_str().ok_or("--data-dir is not UTF-8; choose another directory")?;
+    Ok((Storage::Disk(args.dir.join(&path)), format!("data_dir = {}", toml_string(text))))
 }
 
 /// Returns the new member's island, where an empty name selects that of the contacted member. That
@@ -198,9 +210,8 @@ fn write_error(path: &Path, error: &std::io::Error) -> String {
 }
 
 /// Returns the contents of the new member's `holm.toml`.
-fn render_config(args: &JoinArgs) -> String {
+fn render_config(args: &JoinArgs, storage: &str) -> String {
     let links = if args.insecure { "insecure = true" } else { ENCRYPTED_LINKS_TOML };
-    let storage = if args.memory { "storage = \"memory\"" } else { "data_dir = \"data\"" };
     let files = format!("topology = \"topology.toml\"\n{links}\n{storage}");
     let listen = args.listen.clone().or_else(|| args.address.clone());
     let addresses = ListenAddresses { listen, http: args.http.clone() };

@@ -1,14 +1,14 @@
 //! `holm recover`: rebuilds a cluster from one surviving member after a permanent loss of quorum.
 
 use super::backup::warn_if_clock_unreliable;
+use super::settings::{MemberOverrides, describe_data_dir};
 use super::{Failure, print};
 use clap::Args;
 use holm_runtime::config::Start;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::Recovery;
-use holm_server::file;
-use holm_server::file::{HttpOverrides, Overrides, ProxyOverrides};
+use holm_server::file::ProxyOverrides;
 use holm_server::units::parse_timeout;
 use std::io::{BufRead, IsTerminal, Write};
 use std::path::PathBuf;
@@ -24,6 +24,9 @@ pub(super) struct RecoverArgs {
     /// Configuration file of the surviving member, which must be stopped
     #[arg(long, env = "HOLM_CONFIG", value_name = "FILE")]
     config: PathBuf,
+    /// Directory to recover instead of the file's data_dir
+    #[arg(long, env = "HOLM_DATA_DIR", value_name = "DIR")]
+    data_dir: Option<PathBuf>,
     /// Members to keep: this one as the only voter, and others that will rejoin with an empty
     /// data_dir
     #[arg(long, value_name = "ID,ID", value_delimiter = ',', required = true)]
@@ -42,11 +45,12 @@ pub(super) struct RecoverArgs {
 /// of quorum. Prints the recovery plan, asks for confirmation unless `--yes` is set, and executes
 /// the plan.
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
-    let flags = HttpOverrides { outbound: args.outbound.clone(), ..HttpOverrides::default() };
-    let loaded = file::load(&args.config, &Overrides::default(), &flags);
-    let (config, options) = loaded.map_err(Failure::usage)?;
+    let mut overrides = MemberOverrides::from_env(args.data_dir.as_deref())?;
+    overrides.http.outbound = args.outbound.clone();
+    let (config, options) = overrides.load(&args.config)?;
     // `Start::Join` is the start mode that does not bootstrap a cluster.
     let config = config.into_config(Start::Join);
+    print(describe_data_dir(&config).as_bytes())?;
     let env = system_environment(&config.storage)?;
     let env = options.proxy.into_iter().fold(env, Environment::with_proxy);
     // Planning spends up to `--wait` checking that no quorum is reachable.
