@@ -149,6 +149,7 @@ colours off.
 
 Examples:
   holm demo
+  holm serve --dev
   holm init --members 3 --dir harbour
   holm serve --bootstrap --config harbour/node1/holm.toml
   holm status --endpoint 127.0.0.1:7681,127.0.0.1:7682,127.0.0.1:7683";
@@ -198,7 +199,7 @@ enum Command {
     #[command(after_help = keygen::EXAMPLES)]
     Keygen(keygen::KeygenArgs),
     /// Run a cluster member
-    #[command(after_help = serve::EXAMPLES)]
+    #[command(override_usage = serve::USAGE, after_help = serve::EXAMPLES)]
     Serve(Box<serve::ServeArgs>),
     /// Show a three-member cluster surviving a leader crash (under 20 seconds)
     #[command(override_usage = DEMO_USAGE, after_help = DEMO_EXAMPLES)]

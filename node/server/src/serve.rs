@@ -16,7 +16,7 @@ use crate::member_thread::{MemberThread, ThreadLayout};
 use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
 use crate::store_limit::StoreLimit;
 use holm_runtime::cluster::status::Status;
-use holm_runtime::cluster::topology::FileError;
+use holm_runtime::cluster::topology::{FileError, Topology};
 use holm_runtime::config;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::stop::Stop;
@@ -56,6 +56,23 @@ pub enum ServeError {
     },
 }
 
+/// The condition under which a member forms a new cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// A member with empty storage waits to be added.
+    Never,
+    /// `--bootstrap`: the member fails if the cluster exists.
+    Always,
+    /// `--bootstrap-if-empty`: if the cluster exists, the member resumes or waits to be added.
+    IfEmpty,
+}
+
+impl Bootstrap {
+    const fn start(self) -> Start {
+        if matches!(self, Self::Always) { Start::Bootstrap } else { Start::Join }
+    }
+}
+
 /// Opens the node and serves HTTP until shutdown is requested or the node stops. On each reload
 /// signal, calls `load_config` and applies the settings that can change at run time.
 // Neither generic nor `async`, so that it is compiled with this crate's optimization level.
@@ -64,18 +81,18 @@ pub fn serve(
     runtime: &tokio::runtime::Runtime,
     config: (ServeConfig, HttpOptions),
     load_config: &dyn Fn() -> Result<ServeConfig, FileError>,
-    start: Start,
+    bootstrap: Bootstrap,
     control: Control,
 ) -> Result<(), ServeError> {
     let member: std::pin::Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(run_member(config, load_config, start, control));
+        Box::pin(run_member(config, load_config, bootstrap, control));
     runtime.block_on(member)
 }
 
 async fn run_member(
     (config, http_options): (ServeConfig, HttpOptions),
     load_config: impl Fn() -> Result<ServeConfig, FileError>,
-    start: Start,
+    bootstrap: Bootstrap,
     Control { stop, reload: reload_signal }: Control,
 ) -> Result<(), ServeError> {
     let member_id = config.node;
@@ -86,12 +103,14 @@ async fn run_member(
     let thread = MemberThread::start();
     let thread = thread
         .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
-    let mut config = config.into_config(start);
+    let mut config = config.into_config(bootstrap.start());
+    let (if_empty, topology) = (bootstrap == Bootstrap::IfEmpty, config.topology.clone());
     // Reserve two election timeouts of the shutdown for the leadership transfer.
     let drain_timeout = drain_timeout(config.tick * config.election_ticks.saturating_mul(2));
     let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config);
     let (layout, storage) = (http_options.thread_layout, config.storage.clone());
     let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);
+    let builder = builder.form_if_new(if_empty).join_if_formed(if_empty);
     let node_or_stopped = open(&thread, builder, &storage, (&http, admin), stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     log_addresses(&node, peer_address.as_deref());
@@ -104,7 +123,7 @@ async fn run_member(
     };
     let server = admin.server(Routes::Member(http_routes.clone()), stop.clone(), drain_timeout);
     // Run until all connections have closed after a shutdown request, the time for draining them
-    // expires, or the node stops. The last two branches never complete.
+    // expires, or the node stops. The other branches never complete.
     let result = tokio::select! {
         served = serve_http(server, http, &thread, layout) => served,
         () = drain_requests(stop, &http_routes, drain_timeout) => {
@@ -114,12 +133,30 @@ async fn run_member(
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
         never = store_limit.enforce(&node) => match never {},
         never = reload_on_signal((admin, &node), load_config, &reload_signal) => match never {},
+        never = warn_of_unlisted_member(&node, &topology), if if_empty => match never {},
     };
     node.shutdown().await;
     if result.is_ok() {
         tracing::info!("member {member_id} has stopped");
     }
     result
+}
+
+/// Warns once the cluster has a member that `topology` lacks. A bootstrap waits only for the listed
+/// members, so such a member could not prevent a second cluster.
+async fn warn_of_unlisted_member(node: &Node<Store>, topology: &Topology) -> Infallible {
+    let (status, is_unlisted) = (node.status(), |id: &u64| topology.member(*id).is_none());
+    let id = loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if let Some(id) = status.borrow().members.iter().map(|it| it.node).find(is_unlisted) {
+            break id;
+        }
+    };
+    tracing::warn!(
+        "the topology file lacks member {id}, so the listed members would form a second cluster if \
+         all of them lost their data; add member {id} to the file, or remove --bootstrap-if-empty"
+    );
+    std::future::pending().await
 }
 
 fn log_addresses(node: &Node<Store>, peer_address: Option<&str>) {
@@ -311,11 +348,11 @@ const ATTEMPTS: usize = 3;
 
 /// Checks that a member with this configuration can start, and returns a one-line summary of its
 /// data directory.
-pub fn check(config: ServeConfig, start: Start) -> Result<String, ServeError> {
+pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeError> {
     let (node, cluster) = (config.node, config.cluster.clone());
     // Always verify the whole log. A real start may verify only the tail, but the member would then
     // stop later, when it reads the corrupt part.
-    let config = Config { verify_log: VerifyLog::All, ..config.into_config(start) };
+    let config = Config { verify_log: VerifyLog::All, ..config.into_config(bootstrap.start()) };
     // Start from an empty in-memory disk, which stands in for a data directory that does not exist.
     let mut env = Environment::in_memory();
     let log_summary = match &config.storage {
@@ -355,10 +392,10 @@ pub fn check(config: ServeConfig, start: Start) -> Result<String, ServeError> {
         }
     };
     // `report.last` is the index of the last log entry, or `None` if there is no log.
-    let log_summary = match report.last {
-        Some(last) => format!("{log_summary}, up to entry {last}"),
-        None if config.storage == config::Storage::Memory => log_summary,
-        None => "it has no log yet".to_owned(),
+    let log_summary = match (report.last, &config.storage) {
+        (Some(last), _) => format!("{log_summary}, up to entry {last}"),
+        (None, config::Storage::Memory) => log_summary,
+        (None, config::Storage::Disk(path)) => format!("it has no log yet in {}", path.display()),
     };
     let file_summary = match report.corrupt_snapshots.join(", ") {
         none if none.is_empty() => "its files are intact".to_owned(),

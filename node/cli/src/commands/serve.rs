@@ -2,16 +2,18 @@
 
 use super::{Failure, build_runtime, print};
 use clap::Args;
-use holm_runtime::config::Start;
+use holm_runtime::cluster::topology::{Topology, with_port};
+use holm_runtime::config::setup::{HTTP_PORT, Setup, create_private_directory, is_loopback};
 use holm_runtime::config::stop::Stop;
-use holm_server::file::{HttpOptions, HttpOverrides, Overrides, ServeConfig};
+use holm_server::file::{HttpOverrides, Overrides};
 use holm_server::log::Log;
-use holm_server::serve::{ServeError, check, serve};
+use holm_server::serve::{Bootstrap, ServeError, check, serve};
 use holm_server::signals::Control;
 use holm_server::{file, limits, log};
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -22,10 +24,14 @@ const EXIT_DISK_FAILED: u8 = 3;
 /// The exit code of a member that stopped because it was removed from the cluster.
 const EXIT_REMOVED: u8 = 4;
 
+pub(super) const USAGE: &str = "\
+holm serve [OPTIONS] --config <FILE>
+       holm serve [OPTIONS] --dev";
+
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  holm serve --config harbour/node1/holm.toml --bootstrap    (once, to form the cluster)
-  holm serve --config harbour/node1/holm.toml
+  holm serve --dev
+  holm serve --config harbour/node1/holm.toml --bootstrap-if-empty
   holm serve --config harbour/node1/holm.toml --check        (before a restart)
   HOLM_LOG=debug holm serve --config harbour/node1/holm.toml --http 127.0.0.1:8080
 
@@ -35,8 +41,15 @@ reloads the secrets, tokens and certificates.";
 #[derive(Args)]
 pub(super) struct ServeArgs {
     /// Configuration file (TOML; see docs/reference/configuration.md)
-    #[arg(long, env = "HOLM_CONFIG", value_name = "FILE")]
-    config: PathBuf,
+    #[arg(long, env = "HOLM_CONFIG", value_name = "FILE", required_unless_present = "dev")]
+    config: Option<PathBuf>,
+    /// Run a single member on 127.0.0.1:7680, for development; its data is deleted when it stops,
+    /// unless --data-dir is given
+    #[arg(long, conflicts_with_all = ["config", "bootstrap", "check", "storage", "topology"])]
+    dev: bool,
+    /// Form a new cluster if all members of the topology have empty storage; use for every start
+    #[arg(long, conflicts_with = "bootstrap")]
+    bootstrap_if_empty: bool,
     /// Form a new cluster; use only for the first start of the initial members
     #[arg(long)]
     bootstrap: bool,
@@ -55,8 +68,10 @@ pub(super) struct ServeArgs {
 /// Runs `holm serve`: sets up logging, runs the member, and flushes the log before returning the
 /// exit code.
 pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
-    if args.check {
-        let (config, _) = load_config(args)?;
+    if args.check
+        && let Some(path) = &args.config
+    {
+        let (config, _) = file::load(path, &args.overrides, &args.http).map_err(Failure::usage)?;
         print(check(config, start_mode(args)).map_err(to_failure)?.as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -91,8 +106,14 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     // with SIGBUS and no message.
     holm_wal::exit_on_unreadable_page(EXIT_DISK_FAILED.into())
         .map_err(|error| format!("can't install a signal handler: {error}"))?;
-    let config = load_config(args)?;
-    let reload = || ServeConfig::load(&args.config, &args.overrides);
+    let mut overrides = args.overrides.clone();
+    let (path, _temporary) = match &args.config {
+        Some(path) => (path.clone(), None),
+        None => prepare_dev_cluster(&mut overrides, log)?,
+    };
+    let load = || file::load(&path, &overrides, &args.http);
+    let config = load().map_err(Failure::usage)?;
+    let reload = || load().map(|(config, _)| config);
     // With `--stop-with-stdin`, the end of standard input stops the member like a signal.
     let stdin_eof = args.stop_with_stdin.then(watch_stdin_eof);
     let stop_trigger = async move {
@@ -110,12 +131,46 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     serve(&runtime, config, &reload, start_mode(args), control).map_err(to_failure)
 }
 
-fn load_config(args: &ServeArgs) -> Result<(ServeConfig, HttpOptions), Failure> {
-    file::load(&args.config, &args.overrides, &args.http).map_err(Failure::usage)
+/// Generates the files of `--dev` unless they exist. Returns the configuration file, and any
+/// directory that is deleted on drop. The files go into a subdirectory of `data_dir`, so that a
+/// forgotten `HOLM_DATA_DIR` can't turn a real member's storage into a development cluster.
+fn prepare_dev_cluster(
+    overrides: &mut Overrides,
+    log: &Log,
+) -> Result<(PathBuf, Option<TempDir>), Failure> {
+    let http = overrides.http.as_deref().and_then(|http| with_port(http, HTTP_PORT).ok());
+    if http.is_some_and(|http| !is_loopback(&http)) {
+        let problem = "--dev has no authentication, so --http must be a loopback address";
+        return Err(Failure::usage(format!("{problem}; for other machines, see `holm init`")));
+    }
+    let failure = |error| format!("can't create the files of --dev: {error}; choose a --data-dir");
+    let (parent, temporary) = if let Some(path) = overrides.data_dir.take() {
+        (path, None)
+    } else {
+        let temporary = TempDir::with_prefix("holm-").map_err(failure)?;
+        (temporary.path().to_owned(), Some(temporary))
+    };
+    let directory = parent.join("dev");
+    let config = Setup::config_path(&directory, 1);
+    if !config.exists() {
+        let setup = Setup::generate("dev", Topology::from_sites(&[("here", &[])]));
+        create_private_directory(&parent)
+            .and_then(|()| setup.create(&directory))
+            .map_err(failure)?;
+    }
+    let lifetime = if temporary.is_some() { "deleted" } else { "kept" };
+    log.add_text(&format!("holm: the data in {directory:?} is {lifetime} on exit"));
+    Ok((config, temporary))
 }
 
-const fn start_mode(args: &ServeArgs) -> Start {
-    if args.bootstrap { Start::Bootstrap } else { Start::Join }
+const fn start_mode(args: &ServeArgs) -> Bootstrap {
+    if args.dev || args.bootstrap_if_empty {
+        Bootstrap::IfEmpty
+    } else if args.bootstrap {
+        Bootstrap::Always
+    } else {
+        Bootstrap::Never
+    }
 }
 
 /// Maps a serve error to a failure with the matching exit code.
