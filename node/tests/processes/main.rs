@@ -25,6 +25,7 @@ mod keys;
 mod members;
 mod memory;
 mod outbound_proxies;
+mod packaging;
 mod page;
 mod proxies;
 mod recovery;

@@ -1,0 +1,214 @@
+//! Runs the commands, variables and probes of the files in `packaging/` as local processes. Paths
+//! move into a temporary directory, and ports to free ones on loopback.
+
+use crate::security::{entry, new_token};
+use crate::support::{
+    PROGRAM, Process, RUNTIME, Run, TestCluster, WAIT_TIMEOUT, assert_contains, command, poll,
+    request, write_file,
+};
+use holm::server::client::{Access, Client, Endpoint};
+use holm_server::tls::{FileLabels, client_config};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+
+const UNIT: &str = include_str!("../../packaging/holm@.service");
+const IMAGE: &str = include_str!("../../packaging/Containerfile");
+const COMPOSE: &str = include_str!("../../packaging/compose.yaml");
+const STATEFUL_SET: &str = include_str!("../../packaging/statefulset.yaml");
+
+/// Returns the rest of each line that starts with `key`.
+fn values<'a>(file: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
+    file.lines().filter_map(move |line| line.trim().strip_prefix(key))
+}
+
+/// Joins the words of a list such as `["serve", "--check"]`.
+fn words(file: &str, key: &str) -> String {
+    serde_json::from_str::<Vec<String>>(values(file, key).next().unwrap()).unwrap().join(" ")
+}
+
+struct Deployment {
+    cluster: TestCluster,
+    /// The assignments `NAME=VALUE`, separated by spaces.
+    variables: String,
+    serve: String,
+}
+
+impl Deployment {
+    fn unit() -> Self {
+        let variables = Vec::from_iter(values(UNIT, "Environment=")).join(" ");
+        let serve = values(UNIT, "ExecStart=/usr/local/bin/holm ").collect();
+        Self { cluster: TestCluster::new(1, ""), variables, serve }
+    }
+
+    /// Prepares three members with TLS and a token.
+    fn containers(variables: impl Iterator<Item = String>, serve: String) -> Self {
+        let (token, tls) = (new_token(), "tls_cert = '../tls.pem'\ntls_key = '../tls.key'");
+        let cluster = TestCluster::new(3, &format!("{tls}{}", entry("admin", "admin", &token)));
+        write_file(&cluster.path("token"), token.reveal().as_bytes(), 0o600);
+        let write = |name, text| write_file(&cluster.path(name), text, 0o600);
+        write("ca.pem", include_str!("../certificates/authority.pem"));
+        write("tls.pem", include_str!("../certificates/member.pem"));
+        write("tls.key", include_str!("../certificates/member.key"));
+        let variables = Vec::from_iter(values(IMAGE, "ENV ").map(String::from).chain(variables));
+        Self { cluster, variables: variables.join(" "), serve }
+    }
+
+    fn localize(&self, id: u64, text: &str) -> String {
+        let (http, files) = (self.cluster.endpoint(id).to_string(), format!("node{id}"));
+        let replacements = [
+            ("%i", &*files),
+            ("%S", "/var/lib"),
+            ("$(POD)", &files),
+            ("/etc/holm/node/", &format!("{files}/")),
+            ("/etc/holm/topology/", ""),
+            ("/etc/holm/", ""),
+            ("/var/lib", &format!("volume{id}")),
+            ("127.0.0.1:7680", &http),
+            ("0.0.0.0:7680", &http),
+            ("0.0.0.0:7600", &self.cluster.peer_address(id)),
+        ];
+        replacements.iter().fold(text.into(), |text, (from, to)| text.replace(from, to))
+    }
+
+    /// Builds a `holm` command in the environment of member `id`.
+    fn holm(&self, id: u64, line: &str) -> Command {
+        let mut holm = command("env", &self.localize(id, &self.variables));
+        holm.arg(PROGRAM).args(self.localize(id, line).split(' '));
+        holm.current_dir(self.cluster.directory());
+        holm
+    }
+
+    fn start(&self, id: u64) -> Process {
+        let log = File::create(self.cluster.log_of(id)).unwrap();
+        self.holm(id, &self.serve).stderr(log).background()
+    }
+
+    /// Forms the cluster, restarts each member in turn, and then one without its volume.
+    fn roll(&self, is_ready: impl Fn(u64) -> bool) {
+        let client = |id, line| {
+            self.cluster.holm(id, &format!("{line} --ca ca.pem --token-file token")).ok()
+        };
+        let mut members = [1, 2, 3].map(|id| self.start(id));
+        poll(|| (1..=3).all(&is_ready), |ready| *ready);
+        for (id, member) in [3, 2, 1].into_iter().zip(members.iter_mut().rev()) {
+            terminate(member);
+            let count = client(id % 3 + 1, "counter add restarts");
+            *member = self.start(id);
+            poll(|| is_ready(id), |ready| *ready);
+            assert_eq!(client(id, "counter get restarts --consistency local"), count);
+        }
+        terminate(&mut members[0]);
+        fs::remove_dir_all(self.cluster.path("volume1")).unwrap();
+        members[0] = self.start(1);
+        self.cluster.wait_for_log(1, "the cluster exists");
+        assert!(!is_ready(1));
+    }
+}
+
+fn terminate(member: &mut Process) {
+    kill_process(Pid::from_child(&member.0), Signal::TERM).unwrap();
+    assert_eq!(member.wait_for_exit(), Some(0));
+}
+
+#[test]
+fn compose_file_survives_rolling_restart() {
+    let variables = values(COMPOSE, "- HOLM_").map(|rest| format!("HOLM_{rest}"));
+    let compose = Deployment::containers(variables, words(COMPOSE, "command:"));
+    let check = words(COMPOSE, "test:").replace("CMD holm ", "");
+    compose.roll(|id| compose.holm(id, &check).run().code == 0);
+}
+
+#[test]
+fn stateful_set_survives_rolling_restart() {
+    let variables = values(STATEFUL_SET, "- { name: HOLM_")
+        .map(|rest| format!("HOLM_{}", rest.replace(", value: \"", "=").replace("\" }", "")));
+    let pods = Deployment::containers(variables, words(STATEFUL_SET, "args:"));
+    let labels = FileLabels { cert: "cert", key: "key", ca: "ca" };
+    let tls = client_config(&labels, &pods.cluster.path("ca.pem"), None).unwrap();
+    let client = Client::with(Access { token: None, tls: Some(tls) });
+    let succeeds = |id, probe: Value| {
+        let url = format!("{}://127.0.0.1:{}", probe["scheme"].as_str().unwrap(), probe["port"]);
+        let endpoint = Endpoint::parse(&pods.localize(id, &url.to_lowercase())).unwrap();
+        let get = request(&format!("GET {}", probe["path"].as_str().unwrap()));
+        let response = RUNTIME.block_on(client.send(&endpoint, &get, WAIT_TIMEOUT));
+        response.is_ok_and(|response| response.status == 200)
+    };
+    pods.roll(|id| values(STATEFUL_SET, "httpGet:").all(|it| succeeds(id, it.parse().unwrap())));
+}
+
+#[test]
+fn commands_in_unit_environment_share_data_dir() {
+    let mut unit = Deployment::unit();
+    let mut member = unit.start(1);
+    unit.cluster.add(1, 5);
+    unit.cluster.holm(1, "backup saved").ok();
+    terminate(&mut member);
+    fs::remove_dir_all(unit.cluster.path("volume1")).unwrap();
+    // Any other setting may come from a variable too.
+    fs::rename(unit.cluster.path("node1/member.key"), unit.cluster.path("moved.key")).unwrap();
+    let shipped = unit.variables.clone();
+    unit.variables += " HOLM_KEY=moved.key HOLM_CONFIG=node1/holm.toml";
+    unit.holm(1, "restore saved --config a --config b").fails(2, "HOLM_DATA_DIR");
+    for line in ["serve --check", "restore saved", "serve --check --bootstrap-if-empty"] {
+        assert_contains(&unit.holm(1, line).ok(), "volume1/holm/node1");
+    }
+    let plan = unit.holm(1, "recover --members 1 --wait 10ms").run().stdout;
+    assert_contains(&plan, "volume1/holm/node1");
+    let _first = unit.start(1);
+    assert_eq!(unit.cluster.hits(1), 5);
+
+    let ticket = unit.cluster.holm(1, "members invite --learner").ok();
+    let (flags, sponsor) = (unit.cluster.register(2), unit.cluster.peer_address(1));
+    unit.variables = shipped.replace("%i", "node2");
+    unit.holm(1, &format!("join --ticket {ticket} --member {sponsor} {flags}")).ok();
+    let _second =
+        unit.holm(1, &unit.serve.replace("%i", "node2")).stderr(Stdio::null()).background();
+    assert_eq!(unit.cluster.hits(2), 5);
+    unit.cluster.wait_for_log(1, "the topology file lacks member 2");
+}
+
+#[test]
+#[ignore = "needs user namespaces; run `cargo xtask ignored`"]
+fn member_under_unit_mounts_has_store_limit() {
+    let unit = Deployment::unit();
+    let setting = |key| values(UNIT, key).next().unwrap();
+    assert_eq!(setting("ProtectSystem="), "strict");
+    let state = unit.localize(1, &format!("%S/{}", setting("StateDirectory=")));
+    let proc = format!("subset={},hidepid={}", setting("ProcSubset="), setting("ProtectProc="));
+    let script = format!(
+        r#"mkdir -p {state}; mount --bind {state} {state}; mount --rbind . "$PWD"; cd "$PWD"
+        mount -o remount,bind,ro "$PWD"; mount -o remount,bind,ro /
+        mount -t proc -o {proc} proc /proc; exec env "$@""#
+    );
+    let unshare = || {
+        let mut unshare = command("unshare", "--map-root-user --mount --pid --kill-child sh -ec");
+        unshare.args([&script, "sh"]).current_dir(unit.cluster.directory());
+        unshare
+    };
+    let probe = unshare().arg("true").output();
+    assert!(probe.as_ref().is_ok_and(|it| it.status.success()), "NOT RUN: no mounts: {probe:?}");
+    let _member = unshare().args(unit.holm(1, &unit.serve).get_args()).background();
+    unit.cluster.add(1, 1);
+    let limit = || unit.cluster.json(1, &request("GET /v1/status"))["store"]["limit_bytes"].take();
+    let limit = poll(limit, Value::is_u64);
+    assert!(limit.as_u64() < Some(1 << 50), "the limit is {limit} bytes");
+}
+
+#[test]
+fn dev_member_keeps_data_only_in_data_dir() {
+    // The cluster supplies only a directory and a port.
+    let cluster = TestCluster::new(1, "");
+    fs::create_dir(cluster.path("tmp")).unwrap();
+    for (flags, count) in [("", 1), ("--data-dir kept", 1), ("--data-dir kept", 2)] {
+        let mut dev =
+            cluster.holm(1, &format!("serve --dev --http {} {flags}", cluster.endpoint(1)));
+        let mut member = dev.env("TMPDIR", cluster.path("tmp")).stderr(Stdio::null()).background();
+        assert_eq!(cluster.add(1, 1), count);
+        cluster.holm(1, "keys rotate").ok();
+        terminate(&mut member);
+        assert_eq!(fs::read_dir(cluster.path("tmp")).unwrap().count(), 0);
+    }
+    cluster.holm(1, "serve --dev --http 0.0.0.0").fails(2, "must be a loopback address");
+}
