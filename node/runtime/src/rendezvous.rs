@@ -6,5 +6,7 @@ mod error;
 
 pub use crate::cluster::placement::{Affinity, Owners, Placement, WeightedMember};
 pub use crate::state::system::claims::Fence;
-pub use claim::{CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, Holder, claim_with_holder_id};
+pub use claim::{
+    CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, Holder, claim_with_holder_id, renew_with_token,
+};
 pub use error::ClaimError;

@@ -268,11 +268,9 @@ impl<S: StateMachine> Claim<S> {
         let reply = node.propose_claim(command).await?;
         match reply {
             Reply::Granted { token } => {
-                // The lease starts expired, and `extend` sets its real expiry.
-                let (clock, expires_at) = (Arc::clone(&node.clock), AtomicU64::new(0));
-                let lease = Arc::new(Lease { clock, expires_at, ended: Notify::new() });
-                lease.extend(requested_at, duration_ms);
-                Ok(Self { node: node.clone(), fence: Fence { key, token }, duration_ms, lease })
+                let claim = Self::expired(node, Fence { key, token }, duration_ms);
+                claim.lease.extend(requested_at, duration_ms);
+                Ok(claim)
             }
             Reply::HeldByOther { member, token, remaining_ms: duration_ms } => {
                 node.metrics.record_refusal(CredentialKind::Claim);
@@ -282,6 +280,13 @@ impl<S: StateMachine> Claim<S> {
             // A new claim is never `NotHeld`, and the arguments were validated.
             Reply::NotHeld | Reply::Malformed => unreachable!("checked above: {reply:?}"),
         }
+    }
+
+    /// Creates a claim that is not held until its lease is extended.
+    fn expired(node: &Node<S>, fence: Fence, duration_ms: u64) -> Self {
+        let (clock, expires_at) = (Arc::clone(&node.clock), AtomicU64::new(0));
+        let lease = Arc::new(Lease { clock, expires_at, ended: Notify::new() });
+        Self { node: node.clone(), fence, duration_ms, lease }
     }
 
     /// Returns the same claim, with the request timeout of the handle `node`.
@@ -447,6 +452,20 @@ pub async fn claim_with_holder_id<S: StateMachine>(
     holder_id: u64,
 ) -> Result<Claim<S>, ClaimError> {
     Claim::acquire(node, key, duration, holder_id).await
+}
+
+/// Renews a claim that was acquired through any member. Internal to Holm's HTTP interface.
+///
+/// # Errors
+/// As for [`Claim::renew_for`].
+pub async fn renew_with_token<S: StateMachine>(
+    node: &Node<S>,
+    fence: Fence,
+    duration: Duration,
+) -> Result<Claim<S>, ClaimError> {
+    check_key(&fence.key)?;
+    let claim = Claim::expired(node, fence, validate_duration(duration)?);
+    claim.renew().await.map(|()| claim)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use holm_runtime::StateMachine;
 use holm_runtime::handle::{Node, NodeInternals};
-use holm_runtime::rendezvous::{Claim, ClaimError};
+use holm_runtime::rendezvous::{Claim, ClaimError, Fence, renew_with_token};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -72,8 +72,8 @@ impl<S: StateMachine> Default for ClaimCache<S> {
 
 impl<S: StateMachine> ClaimCache<S> {
     /// Acquires a claim (an exclusive lease) on a key for a client, or renews the client's existing
-    /// claim. If the fencing token `token` is set, only the claim with that token is renewed, and
-    /// no new claim is made.
+    /// claim. If the fencing token `token` is set, only the claim with that token is renewed,
+    /// whichever member acquired it, and no new claim is made.
     pub(crate) async fn claim(
         &self,
         node: &Node<S>,
@@ -92,12 +92,12 @@ impl<S: StateMachine> ClaimCache<S> {
             // Try to renew even if the claim has expired on this member's clock, because the
             // cluster expires the claim later.
             match claim.with_node(node).renew_for(duration).await {
-                Err(ClaimError::Lost) => {}
+                Err(ClaimError::Lost) if token.is_none() => {}
                 renewed => return renewed.map(|()| claim.clone()),
             }
         }
-        if token.is_some() {
-            return Err(ClaimError::Lost);
+        if let Some(token) = token {
+            return renew_with_token(node, Fence { key, token }, duration).await;
         }
         let claim = client.claim(node, (&key, duration)).await?;
         // `last_used_ms` is 0 because the client renews this claim itself: no idle timeout applies.

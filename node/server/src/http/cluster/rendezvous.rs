@@ -1,6 +1,6 @@
 //! The rendezvous routes. Rendezvous hashing assigns each key to an owner member, and a claim is
 //! one member's exclusive lease on a key. `/v1/rendezvous/{key}` returns a key's owner and claim
-//! holder. `/v1/claims/{key}` acquires, shows and releases this member's claim on a key.
+//! holder. `/v1/claims/{key}` acquires, renews, shows and releases a claim on a key.
 
 use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
 use crate::http::input::{BodyInput, PathInput, Query};
@@ -12,8 +12,10 @@ use axum::extract::{FromRequestParts, RawQuery, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use holm_runtime::StateMachine;
-use holm_runtime::rendezvous::{Affinity, Claim, ClaimError, Placement};
+use holm_runtime::rendezvous::{
+    Affinity, CLAIM_TIME_MIN, Claim, ClaimError, Fence, Placement, renew_with_token,
+};
+use holm_runtime::{Node, StateMachine};
 use serde::Serialize;
 use serde_json::json;
 use std::convert::Infallible;
@@ -32,10 +34,11 @@ struct ClaimView {
 }
 
 impl ClaimView {
-    fn from_claim<S: StateMachine>(claim: &Claim<S>) -> Self {
+    fn from_claim<S: StateMachine>(node: &Node<S>, claim: &Claim<S>) -> Self {
+        let holder = node.holder(claim.key()).filter(|holder| holder.token == claim.token());
         Self {
             key: String::from_utf8_lossy(claim.key()).into_owned(),
-            member: claim.member(),
+            member: holder.map_or(claim.member(), |holder| holder.member),
             token: claim.token(),
             left_ms: u64::try_from(claim.remaining().as_millis()).unwrap_or(u64::MAX),
         }
@@ -102,7 +105,7 @@ pub(crate) async fn claim<S: StateMachine>(
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
     let client = Claimant { id, connection };
-    claim_response(app.claims.claim(&node, (key.into(), duration), (client, token)).await)
+    claim_response(&node, app.claims.claim(&node, (key.into(), duration), (client, token)).await)
 }
 
 /// Handles `GET /v1/claims/{key}`: returns this member's claim on the key, or 412 if there is none.
@@ -113,10 +116,13 @@ pub(crate) async fn get_claim<S: StateMachine>(
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
     Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
-    claim_response(app.claims.get(key.as_bytes()).ok_or(ClaimError::Lost))
+    // The claim may have been released through another member.
+    let token = app.node.holder(key.as_bytes()).map(|holder| holder.token);
+    let claim = app.claims.get(key.as_bytes()).filter(|claim| Some(claim.token()) == token);
+    claim_response(&app.node, claim.ok_or(ClaimError::Lost))
 }
 
-/// Handles `DELETE /v1/claims/{key}`: releases this member's claim (exclusive lease) on the key. A
+/// Handles `DELETE /v1/claims/{key}`: releases the claim with `token`, or else this member's. A
 /// retry with the same idempotency key releases only the claim that the first attempt saw,
 /// identified by its fencing token, and succeeds if that claim has already ended.
 pub(crate) async fn release<S: StateMachine>(
@@ -137,34 +143,56 @@ pub(crate) async fn release<S: StateMachine>(
     let fingerprint = query.fingerprint();
     let request = [&b"release"[..], key.as_bytes(), fingerprint.as_bytes()];
     // Token 0 stands for no claim, here and in `original_token` below.
-    let current_token =
-        async { Ok(app.claims.get(key.as_bytes()).map_or(0, |claim| claim.token())) };
+    let current_token = match token {
+        Some(token) => node.holder(key.as_bytes()).map(|it| it.token).filter(|it| *it == token),
+        None => app.claims.get(key.as_bytes()).map(|claim| claim.token()),
+    };
+    let current_token = async { Ok(current_token.unwrap_or(0)) };
     let operation =
         IdempotentOperation::begin(&node, idempotency_key, &request, current_token).await?;
     // A retry must use the original token, because another client may have claimed the key since
     // the first attempt released it.
     let (token, original_token) = match operation.attempt {
         Attempt::Completed(ref response) => return Ok(json_response(StatusCode::OK, response)),
-        Attempt::Retry { baseline: original_token } => (Some(original_token), original_token),
+        Attempt::Retry { baseline: original_token } => {
+            (token.or(Some(original_token)), original_token)
+        }
         Attempt::First => (token, 0),
     };
-    let released = match app.claims.release(&node, key.as_bytes(), token).await {
+    let released = match (app.claims.release(&node, key.as_bytes(), token).await, token) {
+        // In an embedding program, the holder may be a `Claim` that relies on its full duration.
+        (Err(ClaimError::Lost), Some(token)) if app.store.is_some() => {
+            release_with_token(&node, Fence { key: key.clone().into(), token }).await
+        }
+        (released, _) => released.map(|claim| ClaimView::from_claim(&node, &claim)),
+    };
+    let released = match released {
         // This is a retry, and the claim has already ended, so report success.
         Err(ClaimError::Lost) if original_token > 0 => {
             ClaimView { key, member: node.id(), token: original_token, left_ms: 0 }
         }
-        released => {
-            ClaimView::from_claim(&released.map_err(|error| Problem::from_claim_error(&error))?)
-        }
+        released => released.map_err(|error| Problem::from_claim_error(&error))?,
     };
     Ok(operation.complete(&json!(released)).await)
 }
 
+/// Releases a claim that was acquired through another member, or before a restart.
+async fn release_with_token<S: StateMachine>(
+    node: &Node<S>,
+    fence: Fence,
+) -> Result<ClaimView, ClaimError> {
+    // Unlike the reply to a release, the reply to a renewal tells whether the token is valid.
+    let claim = renew_with_token(node, fence, CLAIM_TIME_MIN).await?;
+    let view = ClaimView { left_ms: 0, ..ClaimView::from_claim(node, &claim) };
+    claim.release().await.map(|()| view)
+}
+
 fn claim_response<S: StateMachine>(
+    node: &Node<S>,
     claim: Result<Claim<S>, ClaimError>,
 ) -> Result<Response, Problem> {
     match claim {
-        Ok(claim) => Ok(json_response(StatusCode::OK, &ClaimView::from_claim(&claim))),
+        Ok(claim) => Ok(json_response(StatusCode::OK, &ClaimView::from_claim(node, &claim))),
         Err(error) => Err(Problem::from_claim_error(&error)),
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of claims made by several clients through one member.
+//! Tests of claims made by several clients.
 
 use super::*;
 
@@ -126,4 +126,29 @@ async fn rendezvous_returns_owner_and_holder() {
     let expected =
         json!({ "key": "k", "owner": 1, "order": [1], "configuration": 1, "holder": holder });
     assert_eq!((found.status, found.json()), (200, expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_renews_and_releases_through_any_member() {
+    let mut cluster = Cluster::<Store>::start(3).await;
+    let [a, b, c] = [1, 2, 3].map(|id| Dispatcher::new(Arc::default(), cluster.take(id)));
+    let token = claim(&a, 1, "", &[]).await.json()["token"].clone();
+    let renewed = claim(&b, 1, &format!("&token={token}"), &[]).await.json();
+    assert_eq!((&renewed["member"], &renewed["token"]), (&json!(1), &token));
+    assert_eq!(claim(&b, 1, "&token=1", &[]).await.status, 412);
+    // A stale token releases nothing, even if the request is retried.
+    for router in [&a, &a, &b] {
+        let request = Request::delete("/v1/claims/k?token=1").header("host", "localhost");
+        let request = request.header(IDEMPOTENCY_HEADER, "r").body(Body::empty()).expect("valid");
+        assert_eq!(send_request(router, request).await.status, 412);
+    }
+    for status in [200, 412] {
+        assert_eq!(
+            send(&c, "DELETE", &format!("/v1/claims/k?token={token}"), "").await.status,
+            status
+        );
+    }
+    // The linearizable read makes member 1 apply the release.
+    send(&a, "GET", "/v1/kv/k", "").await;
+    assert_eq!(send(&a, "GET", "/v1/claims/k", "").await.status, 412);
 }
