@@ -1,8 +1,9 @@
 //! Backup and restore with real processes: a cluster restored from a backup taken under load has
 //! the same data, and corrupt or mismatched backups are rejected.
 
-use crate::support::{Clients, Run, TestCluster, assert_contains};
+use crate::support::{Clients, Run, TestCluster, assert_contains, poll};
 use holm::config::Start;
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -130,4 +131,19 @@ fn failed_backup_download_leaves_no_file() {
     download(vec![(good[..good.len() - 7].into(), 7), (good, 0)]).ok();
     assert_eq!(file_count(), 1);
     cluster.holm(1, "inspect backup out/file").ok();
+}
+
+#[test]
+fn backup_streamed_or_interrupted_leaves_no_file() {
+    let cluster = TestCluster::start(1, "");
+    let piped = fs::File::create(cluster.path("piped")).unwrap();
+    let count_files = || fs::read_dir(cluster.directory()).unwrap().count();
+    let before = count_files();
+    cluster.holm(1, "backup -").stdout(piped).ok_without_warning();
+    cluster.holm(1, "inspect backup piped").ok();
+    cluster.pause(1).unwrap();
+    let mut backup = cluster.holm(1, "backup file").background();
+    poll(count_files, |count| *count > before);
+    kill_process(Pid::from_child(&backup.0), Signal::TERM).unwrap();
+    assert_eq!((backup.wait_for_exit(), count_files()), (Some(1), before));
 }

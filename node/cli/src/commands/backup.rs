@@ -16,15 +16,17 @@ use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::NodeIds;
 use holm_runtime::storage::restore;
 use holm_server::setup::{parent_directory, persist};
+use holm_server::signals::{Signal, Signals};
 use holm_server::terminal::format_warnings;
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 pub(super) const BACKUP_EXAMPLES: &str = "\
 Examples:
   holm backup harbour.backup --endpoint 10.0.0.1
+  holm backup - | gzip > harbour.backup.gz
   holm backup last.backup --consistency local --endpoint 10.0.0.3    # after a loss of quorum";
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
@@ -38,7 +40,7 @@ Examples:
 
 #[derive(Args)]
 pub(super) struct BackupArgs {
-    /// Backup file to create; must not exist
+    /// Backup file to create, which must not exist, or - for standard output
     file: PathBuf,
     /// Read consistency; local saves the contacted member's state, which may be stale, and needs no
     /// quorum
@@ -71,16 +73,54 @@ pub(super) struct InspectArgs {
 
 /// Runs `holm backup`: downloads a backup, and starts again if the download is interrupted.
 pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
+    let request = ClientRequest::get(format!("/v1/backup{}", consistency_query(args.consistency)));
+    let mut attempts = super::client::Download::new(&args.client_args, &request)?;
+    if args.file.as_os_str() == "-" {
+        return stream_to_stdout(attempts).await;
+    }
     if args.file.exists() {
         let message = format!("{} already exists; choose another path", args.file.display());
         return Err(message.into());
     }
-    let request = ClientRequest::get(format!("/v1/backup{}", consistency_query(args.consistency)));
-    let mut attempts = super::client::Download::new(&args.client_args, &request)?;
+    let mut signals = Signals::listen()?;
     loop {
         let mut download = Download::create(&args.file)?;
-        if attempts.attempt(|chunk| Ok(download.write_chunk(chunk)?)).await? {
+        let is_complete = tokio::select! {
+            result = attempts.attempt(|chunk| Ok(download.write_chunk(chunk)?)) => result?,
+            // Under `nohup`, SIGHUP is not a stop signal.
+            () = async { while signals.next().await != Signal::Stop {} } => {
+                return Err("interrupted; no backup was saved".into());
+            }
+        };
+        if is_complete {
             return download.finish(&args.file);
+        }
+    }
+}
+
+/// Verifies a backup while writing it to standard output. A closed pipe is an error.
+async fn stream_to_stdout(mut attempts: super::client::Download<'_>) -> Result<(), Failure> {
+    let (mut stdout, mut check, mut has_output) = (io::stdout(), BackupVerifier::new(), false);
+    if stdout.is_terminal() {
+        return Err(Failure::usage("a backup is binary; redirect standard output, or name a file"));
+    }
+    let incomplete = |cause: &dyn std::fmt::Display| {
+        Failure::from(format!("the backup is incomplete: {cause}; discard it and try again"))
+    };
+    loop {
+        let attempt = attempts.attempt(|chunk| {
+            has_output = true;
+            check.update(chunk).map_err(|error| incomplete(&error))?;
+            stdout
+                .write_all(chunk)
+                .and_then(|()| stdout.flush())
+                .map_err(|error| incomplete(&error))
+        });
+        if attempt.await? {
+            return check.finish().map(drop).map_err(|error| incomplete(&error));
+        }
+        if has_output {
+            return Err(incomplete(&"the download was interrupted"));
         }
     }
 }
