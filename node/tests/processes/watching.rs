@@ -35,6 +35,7 @@ fn cli_applies_lists_and_expires_keys() {
     assert_eq!(cluster.holm(1, "kv apply changes.json").run().code, 1);
     assert_eq!(run("kv put lock holder --ttl 10ms"), "2\n");
     assert_eq!(run("kv list a/"), "a/1  1  one\na/2  1  (2 bytes)\n");
+    assert_eq!(run("kv list a/ --keys-only"), "a/1\na/2\n");
     poll(|| run("kv list lock"), String::is_empty);
     run("counter add visits 5");
     assert_eq!(run("counter list"), "visits  5\n");

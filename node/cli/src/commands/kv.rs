@@ -4,6 +4,7 @@ mod export;
 pub(super) mod export_file;
 mod import;
 mod listing;
+mod scan;
 mod watch;
 
 use super::client::{NOT_HOLM_ERROR, consistency_query, send_request};
@@ -16,7 +17,7 @@ use clap::Subcommand;
 use holm_server::encoding::to_utf8;
 use holm_server::http::VALUE_BYTES_MAX;
 use holm_server::units::{TTL_MAX, parse_duration};
-use listing::{list, print_ttl};
+use listing::{Fields, list, print_ttl};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -107,6 +108,9 @@ pub(super) enum KvAction {
         /// List only keys that start with this prefix
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
+        /// Print only the names; json omits the values
+        #[arg(long)]
+        keys_only: bool,
         /// Output format; json prints one object per key, with the value in base64
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
@@ -200,8 +204,9 @@ pub(super) async fn run(
             let response = send(ClientRequest::get(path)).await?;
             if *revision { print_revision(&response) } else { print_raw(&response.body) }
         }
-        KvAction::List { prefix, output, consistency } => {
-            list(client_args, courier, prefix, *output, *consistency).await
+        KvAction::List { prefix, keys_only, output, consistency } => {
+            let fields = if *keys_only { Fields::Keys } else { Fields::All };
+            list(client_args, courier, prefix, (*output, fields), *consistency).await
         }
         KvAction::Watch { prefix, output } => watch(client_args, courier, prefix, *output).await,
         KvAction::Export { prefix, consistency } => {

@@ -1,9 +1,14 @@
-//! `holm kv export`: streams keys to standard output, holding one page in memory at a time.
+//! `holm kv export`: streams keys to standard output in constant memory.
 
 use super::export_file::{header_line, to_line, trailer_line};
 use super::listing::fetch_page;
+use super::scan::{Rounds, Spool};
 use crate::commands::output::print_error;
 use crate::commands::{ClientArgs, Consistency, Failure, StdoutWriter, print};
+
+/// The number of rounds that are printed at once. Later rounds are spooled, so that a slow consumer
+/// does not keep the export from catching up with the writers.
+const STREAMED_ROUNDS_MAX: u32 = 2;
 
 /// Prints the keys that start with `prefix`, followed by the changes that were made meanwhile.
 /// Applied in order, the records yield the keys at the revision in the trailer.
@@ -14,6 +19,7 @@ pub(super) async fn export(
     consistency: Consistency,
 ) -> Result<(), Failure> {
     let (mut since, mut records) = (None, 0);
+    let (mut rounds, mut spool) = (Rounds::default(), Spool::default());
     while StdoutWriter::has_reader() {
         let page =
             fetch_page(client_args, courier, (prefix, since.as_deref()), consistency).await?;
@@ -24,9 +30,16 @@ pub(super) async fn export(
                         keys were deleted meanwhile; run it again"
                 .into());
         }
-        print(page.keys.iter().map(to_line).collect::<String>().as_bytes())?;
+        rounds.record(&page)?;
+        let lines: String = page.keys.iter().map(to_line).collect();
+        if rounds.count <= STREAMED_ROUNDS_MAX {
+            print(lines.as_bytes())?;
+        } else {
+            spool.write(&lines)?;
+        }
         records += page.keys.len();
         if !page.more {
+            spool.into_lines()?.try_for_each(|line| print((line? + "\n").as_bytes()))?;
             if records == 0 && !prefix.is_empty() {
                 print_error(&format!("no key starts with `{prefix}`"));
             }

@@ -1,37 +1,108 @@
-//! `holm kv list`, and the key mirror and output formats that it shares with `holm kv watch`.
+//! `holm kv list`, the key mirror of `holm kv watch`, and their output formats.
 
+use super::scan::{Rounds, Spool};
 use super::with_courier;
 use crate::client::{ClientRequest, percent_encode};
 use crate::commands::client::{consistency_query, fetch_json};
 use crate::commands::courier::explain_empty_listing;
 use crate::commands::{ClientArgs, Consistency, Failure, Output, print, table_cell};
 use base64ct::{Base64, Encoding};
-use holm_server::terminal::align_columns;
+use holm_server::terminal::{align_columns, escape};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Fetches all pages of the keys that start with `prefix` into a local mirror, then prints the
-/// keys.
+/// The amount of JSON whose rows are aligned and printed together.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The fields that `holm kv list` prints.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fields {
+    All,
+    Keys,
+}
+
+/// Prints the keys that start with `prefix`, sorted and as of one revision.
 pub(super) async fn list(
     client_args: &ClientArgs,
     courier: Option<&str>,
     prefix: &str,
-    output: Output,
+    (output, fields): (Output, Fields),
     consistency: Consistency,
 ) -> Result<(), Failure> {
-    let mut mirror = KeyMirror::default();
+    let (mut listing, mut rounds, mut since) = (Listing::default(), Rounds::default(), None);
     loop {
-        let position = (prefix, mirror.since.as_deref());
-        let page = fetch_page(client_args, courier, position, consistency).await?;
-        let more = page.more;
-        // Applying a page also advances the cursor.
-        mirror.apply(page);
-        if !more {
-            if let Some(name) = courier.filter(|_| mirror.keys().next().is_none()) {
-                explain_empty_listing(client_args, name, prefix).await;
-            }
-            return print(format_changes(mirror.keys(), output)?.as_bytes());
+        let mut page =
+            fetch_page(client_args, courier, (prefix, since.as_deref()), consistency).await?;
+        rounds.record(&page)?;
+        if fields == Fields::Keys {
+            page.keys.iter_mut().for_each(|change| change.value = None);
         }
+        since = page.more.then(|| page.since.clone());
+        listing.apply(page)?;
+        if since.is_none() {
+            break;
+        }
+    }
+    if let Some(name) = courier.filter(|_| listing.last_key.is_none()) {
+        explain_empty_listing(client_args, name, prefix).await;
+    }
+    listing.for_each_batch(|keys| {
+        let text = if (output, fields) == (Output::Table, Fields::Keys) {
+            keys.iter().map(|change| escape(&change.key) + "\n").collect()
+        } else {
+            format_changes(keys.iter(), output)?
+        };
+        print(text.as_bytes())
+    })
+}
+
+/// The keys received so far. Only those that changed during the listing are held in memory.
+#[derive(Default)]
+struct Listing {
+    /// The keys that arrived in ascending order, up to `last_key`, as JSON Lines.
+    sorted: Spool,
+    last_key: Option<String>,
+    /// The later changes of keys up to `last_key`.
+    changes: BTreeMap<String, Change>,
+}
+
+impl Listing {
+    fn apply(&mut self, page: Changes) -> Result<(), Failure> {
+        if page.reset {
+            *self = Self::default();
+        }
+        for change in page.keys {
+            if Some(&change.key) <= self.last_key.as_ref() {
+                self.changes.insert(change.key.clone(), change);
+            } else if !change.removed {
+                self.sorted.write(&(serde_json::to_string(&change)? + "\n"))?;
+                self.last_key = Some(change.key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Merges the changes into the sorted keys, and passes the result to `visit`.
+    fn for_each_batch(
+        self,
+        mut visit: impl FnMut(Vec<Change>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut changes = self.changes.into_values().peekable();
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for line in self.sorted.into_lines()? {
+            let line = line?;
+            let listed: Change = serde_json::from_str(&line)?;
+            let earlier = std::iter::from_fn(|| changes.next_if(|change| change.key < listed.key));
+            batch.extend(earlier.filter(|change| !change.removed));
+            let latest = changes.next_if(|change| change.key == listed.key).or(Some(listed));
+            batch.extend(latest.filter(|change| !change.removed));
+            bytes += line.len();
+            if bytes >= BATCH_BYTES_MAX {
+                visit(std::mem::take(&mut batch))?;
+                bytes = 0;
+            }
+        }
+        visit(batch)
     }
 }
 
@@ -90,7 +161,7 @@ pub(super) struct Changes {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Change {
     key: String,
-    revision: u64,
+    pub(super) revision: u64,
     /// The value in base64, or `None` if the key was deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
@@ -115,10 +186,6 @@ impl KeyMirror {
     /// Returns the path and query of the request for the next page of changes.
     pub(super) fn next_path(&self, prefix: &str) -> String {
         page_path(prefix, self.since.as_deref())
-    }
-
-    fn keys(&self) -> impl Iterator<Item = &Change> {
-        self.keys.values()
     }
 
     /// Applies a page of changes to the mirror, and returns the changes that modified the mirror.
@@ -215,6 +282,35 @@ mod tests {
     }
 
     #[test]
+    fn listing_merges_concurrent_changes() {
+        let put = |key, revision| change(key, revision, Some("x"));
+        let (mut listing, mut keys) = (Listing::default(), Vec::new());
+        for page in [
+            page(1, true, true, &[put("before reset", 1)]),
+            page(2, true, true, &[put("b", 2), put("c", 2), put("d", 2), put("d", 3)]),
+            page(5, false, false, &[put("a", 4), change("c", 4, None), change("e", 5, None)]),
+        ] {
+            assert!(listing.apply(page).is_ok());
+        }
+        let result = listing.for_each_batch(|batch| {
+            keys.extend(batch);
+            Ok(())
+        });
+        assert_eq!((result.is_ok(), keys), (true, vec![put("a", 4), put("b", 2), put("d", 3)]));
+    }
+
+    #[test]
+    fn scan_fails_only_if_writers_stay_ahead() {
+        let mut rounds = Rounds::default();
+        let mut accepts = |oldest, now| {
+            let keys = [change("a", oldest, None), change("b", now, None)];
+            rounds.record(&page(now, false, true, &keys)).is_ok()
+        };
+        assert!((1..100).all(|now| accepts(1, now)));
+        assert!(!(100..200).all(|now| accepts(now - 3, now)));
+    }
+
+    #[test]
     fn reset_reports_only_differences() {
         let mut mirror = KeyMirror::default();
         let (a, b, c) =
@@ -226,7 +322,7 @@ mod tests {
         assert_eq!(mirror.apply(page(9, true, true, from_ref(&a))), []);
         let expected = [d.clone(), change("b", 9, None)];
         assert_eq!(mirror.apply(page(9, false, false, from_ref(&d))), expected);
-        assert_eq!(mirror.keys().cloned().collect::<Vec<_>>(), [a, d]);
+        assert_eq!(mirror.keys.values().cloned().collect::<Vec<_>>(), [a, d]);
     }
 
     #[test]
@@ -243,7 +339,7 @@ mod tests {
         let mut mirror = KeyMirror::default();
         mirror.apply(page(1, true, false, &expiring(9_000_000)));
         assert_eq!(mirror.apply(page(1, true, false, &expiring(7_139_001))), []);
-        let text = format_changes(mirror.keys(), Output::Table).ok().expect("text");
+        let text = format_changes(mirror.keys.values(), Output::Table).ok().expect("text");
         assert_eq!(text, "a  1  x  (expires in 1h 59m)\n");
     }
 
