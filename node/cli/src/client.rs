@@ -8,10 +8,12 @@ pub(crate) mod mock;
 mod retry;
 #[cfg(test)]
 mod tests;
+mod tls_hint;
 
 pub use crate::compat::client::*;
 pub use endpoint::Endpoint;
 pub(crate) use retry::{Mode, Retry};
+pub(crate) use tls_hint::tls_hint;
 
 use axum::http::header::{AUTHORIZATION, DATE, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
@@ -272,7 +274,7 @@ impl Client {
         result.unwrap_or_else(|_| Err(no_response(timeout))).map_err(|problem| {
             let is_connected = connection.connection_metadata().is_some();
             let sent = if is_connected { Sent::Perhaps } else { Sent::No };
-            ClientError { endpoint: endpoint.clone(), problem, sent }
+            ClientError { endpoint: endpoint.clone(), problem: tls_hint::explain(&problem), sent }
         })
     }
 }

@@ -2,6 +2,7 @@
 //! flags.
 
 mod backup;
+mod cert;
 mod client;
 mod completions;
 mod courier;
@@ -106,6 +107,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Init(args) => init::run(&args),
         Command::Keygen(args) => keygen::run(&args),
         Command::Token { action } => token::run(&action),
+        Command::Cert(action) => cert::run(&action),
         Command::Completions(args) => completions::run(&args),
         Command::Demo(DemoArgs { air_gap: true, .. }) => block_on(demo::air_gap::run()),
         Command::Demo(DemoArgs { witness: true, .. }) => block_on(demo::witness::run()),
@@ -302,6 +304,9 @@ enum Command {
         #[command(subcommand)]
         action: token::TokenAction,
     },
+    /// Issue TLS certificates for the HTTP API
+    #[command(subcommand)]
+    Cert(cert::CertAction),
     /// Print a shell completion script
     #[command(after_help = completions::EXAMPLES)]
     Completions(completions::CompletionsArgs),

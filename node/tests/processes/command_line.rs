@@ -156,10 +156,11 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 70] = [
+const FAILURES: [(&str, i32); 71] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
+    ("cert new --ca-key DIR/nothing --host a --dir DIR/new", 1),
     ("completions tcsh", 2),
     ("counter add n", 1),
     ("counter add n --key é", 1),

@@ -10,7 +10,7 @@
 
 use super::{
     BodyError, Client, ClientError, ClientRequest, ClientResponse, Endpoint, Head, Sent,
-    append_limited, server_timeout,
+    append_limited, server_timeout, tls_hint,
 };
 use axum::http::StatusCode;
 use holm_server::web::response::WITNESS_ERROR;
@@ -96,6 +96,7 @@ enum Rank {
     /// The endpoint is the witness, which says nothing about the data members.
     Witness,
     NoResponse,
+    TlsFailure,
     ProxyResponse,
     MemberResponse,
     UnknownOutcome,
@@ -310,7 +311,11 @@ impl<'a> Retry<'a> {
         let ready_at = now + retry_after.unwrap_or_default().max(target.backoff);
         let is_unreachable = result.as_ref().is_err_and(|error| error.sent == Sent::No);
         let rank = rank(self.request, &result);
-        let is_excluded = self.mode == Mode::Probe && is_unreachable || rank == Rank::Witness;
+        // A TLS failure gets a few retries, because a load balancer may choose another member.
+        let is_misconfigured = target.backoff == BACKOFF_MAX
+            && result.as_ref().is_err_and(|error| tls_hint(&error.problem).is_some());
+        let is_excluded =
+            is_misconfigured || self.mode == Mode::Probe && is_unreachable || rank == Rank::Witness;
         target.ready_at = target.ready_at.map(|at| at.max(ready_at)).filter(|_| !is_excluded);
         target.backoff = (target.backoff * 2).min(BACKOFF_MAX);
         self.deadline = self.deadline.min(now + self.timeout);
@@ -344,6 +349,7 @@ fn rank(request: &ClientRequest, result: &Result<ClientResponse, ClientError>) -
         Err(error) if request.is_write() && error.sent == Sent::Perhaps => {
             return Rank::UnknownOutcome;
         }
+        Err(error) if tls_hint(&error.problem).is_some() => return Rank::TlsFailure,
         Err(_) => return Rank::NoResponse,
     };
     let problem = response.problem();

@@ -4,7 +4,7 @@
 use super::{Consistency, CounterAction, Endpoint, Failure, Output, print, table_cell};
 use crate::client::{
     Access, Client, ClientError, ClientRequest, ClientResponse, ErrorBody, Mode, Retry,
-    percent_encode, random_key,
+    percent_encode, random_key, tls_hint,
 };
 use axum::http::StatusCode;
 use clap::Args;
@@ -402,6 +402,9 @@ impl ClientArgs {
             Ok(response) => {
                 let (problem, hint) = describe(&response);
                 (format!("{}: {problem}", self.endpoints()[index]), hint)
+            }
+            Err(error) if tls_hint(&error.problem).is_some() && !is_unknown => {
+                return Err(error.into());
             }
             Err(error) => {
                 let hint = "is a member running there? Specify other members with --endpoint";

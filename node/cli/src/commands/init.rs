@@ -1,5 +1,7 @@
 //! `holm init`: generates the configuration files, keys and shared secret of a new cluster.
 
+mod tls;
+
 use super::{Failure, print};
 use clap::{ArgGroup, Args};
 use holm_runtime::cluster::fault_tolerance::topology_warnings;
@@ -28,6 +30,7 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   holm init --members 3 --dir harbour
   holm init --cluster harbour --dir harbour --address 10.0.0.1 --address 10.0.0.2 --address 10.0.0.3
+  holm init --tls --dir harbour --address 10.0.0.1 --address 10.0.0.2 --address 10.0.0.3
   holm init --topology islands.toml --dir harbour
   holm init --dir harbour --site north --site south --witness cloud.example.com
   holm init --dir harbour --site north=10.1.0.1,10.1.0.2 --site south=10.2.0.1,10.2.0.2 \\
@@ -81,6 +84,10 @@ pub(super) struct InitArgs {
     /// Cluster name
     #[arg(long, value_name = "NAME", default_value = "holm")]
     cluster: String,
+    /// Serve HTTPS on the members' addresses: also create a CA, certificates, an admin token and
+    /// the client's settings
+    #[arg(long)]
+    tls: bool,
 }
 
 /// The value of `--site`.
@@ -97,9 +104,19 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     let topology = build_topology(args).map_err(Failure::usage)?;
     check_dir(dir).map_err(Failure::usage)?;
     let setup = Setup::generate(&args.cluster, topology);
-    let result = std::fs::create_dir_all(parent_directory(dir)).and_then(|()| setup.create(dir));
-    result.map_err(|error| format!("{} cannot be created: {error}", dir.display()))?;
-    print(next_steps(&setup, dir, &args.cluster).as_bytes())
+    let create = || {
+        std::fs::create_dir_all(parent_directory(dir))?;
+        if args.tls {
+            return tls::create(&setup, dir);
+        }
+        setup.create(dir)?;
+        Ok(String::new())
+    };
+    let client_steps = create().map_err(|Failure { code, message }| Failure {
+        code,
+        message: format!("{} cannot be created: {message}", dir.display()),
+    })?;
+    print((next_steps(&setup, dir, &args.cluster) + &client_steps).as_bytes())
 }
 
 /// Builds the topology from `--topology` or from the other flags, and validates it.

@@ -259,7 +259,7 @@ pub fn toml_string(text: &str) -> String {
 
 /// Returns a member's default HTTP address. The address is on loopback, because the HTTP API has no
 /// TLS. The port is `HTTP_PORT`, plus the member's id if several members share the host.
-fn default_http_address(topology: &Topology, member: &Member) -> String {
+pub fn default_http_address(topology: &Topology, member: &Member) -> String {
     let host = |member: &Member| {
         let address = member.address.as_deref().unwrap_or_default();
         address.rsplit_once(':').map(|(host, _)| host.to_owned())

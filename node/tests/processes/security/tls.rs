@@ -2,7 +2,9 @@
 
 use super::member::Member;
 use super::{entry, new_token};
-use crate::support::{Run, TestCluster, assert_contains, poll, write_file};
+use crate::support::{
+    PROGRAM, Run, TestCluster, assert_contains, command, free_address, holm, poll, write_file,
+};
 use std::fs;
 
 pub(crate) const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates");
@@ -57,7 +59,7 @@ fn tls_client_must_trust_certificate() {
     let member = start(&entry("operator", "write", &token));
     member.write_file("token", token.reveal(), 0o600);
     assert_eq!(add(&member, "--ca authority.pem --token-file token"), "1\n");
-    assert_rejected(&member, "--ca untrusted.pem --token-file token", "UnknownIssuer");
+    assert_rejected(&member, "--ca untrusted.pem --token-file token", "UnknownIssuer; the member");
     assert_rejected(&member, "--token-file token", "--ca");
     assert_rejected(&member, TRUSTING, "unauthorized");
     // A plaintext request is not served.
@@ -80,6 +82,7 @@ fn client_cert_from_other_ca_is_rejected() {
     // A certificate for servers is not valid for clients.
     for flags in [TRUSTING, FOREIGN, &CLIENT.replace("client", "member")] {
         assert_rejected(&member, flags, "alert");
+        assert_rejected(&member, flags, "with --cert and --cert-key");
     }
     assert_eq!(add(&member, CLIENT), "2\n", "no rejected request was applied");
 }
@@ -99,4 +102,35 @@ fn invalid_tls_files_are_named() {
         let serve = format!("serve --config node1/holm.toml --tls-cert {cert} --tls-key {key}");
         assert_contains(&cluster.holm(1, &serve).fails(2, expected).stderr, "holm.toml: ");
     }
+}
+
+#[test]
+fn init_tls_serves_and_renews_certificates() {
+    let (root, http) = (tempfile::tempdir().unwrap(), free_address());
+    let run = |line: &str| holm(line).current_dir(&root).ok();
+    run(&format!("init --tls --dir c --address {}", free_address()));
+    run("cert new --ca-key c/ca.key --host north --dir new");
+    let serve = |flags: &str| {
+        let line = format!("serve --config c/node1/holm.toml --http {http} {flags}");
+        holm(&line).current_dir(&root).stderr(std::process::Stdio::null()).background()
+    };
+    let client = |prefix: &str| {
+        let line = format!("members list --endpoint {http} --timeout 60s");
+        let mut shell = command("sh", "-c");
+        shell.arg(format!(". c/client/env.sh; {prefix} \"$0\" {line}")).arg(PROGRAM);
+        shell.current_dir(&root);
+        shell
+    };
+    for flags in ["--bootstrap", "--tls-cert new/tls.pem --tls-key new/tls.key"] {
+        let _member = serve(flags);
+        client("").ok();
+        client("unset HOLM_TOKEN_FILE;").fails(1, "unauthorized");
+    }
+    let _member = serve("--tls-cert c/client/ca.pem --tls-key c/ca.key");
+    client("").fails(1, "CA:FALSE");
+
+    run("init --tls --dir w --site a=north --site b=[fd00::2] --witness cloud");
+    let read = |name| fs::read_to_string(root.path().join("w").join(name));
+    assert_contains(&read("client/env.sh").unwrap(), "'https://north:7680,https://[fd00::2]:7680'");
+    assert!(read("node3/tls.key").is_err() && !read("node3/holm.toml").unwrap().contains("admin"));
 }

@@ -1,0 +1,118 @@
+//! `holm cert`, and the certificate authority that `holm init --tls` creates.
+
+use super::{Failure, print};
+use holm_server::file::secrets::read_private_file;
+use holm_server::setup::{create_private_directory, write_new};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose,
+};
+use rustls::pki_types::ServerName;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+use zeroize::Zeroizing;
+
+const DAY: Duration = Duration::from_hours(24);
+const CA_DAYS: u32 = 7_305;
+/// macOS rejects server certificates that are valid for more than 825 days.
+const CERTIFICATE_DAYS: u32 = 730;
+/// The first line of the key file. With another CA's key, certificates would name the wrong issuer.
+const KEY_HEADER: &str = "# The private key of a Holm CA. Keep it secret; no member needs it.";
+
+const EXAMPLES: &str = "\
+Examples:
+  holm cert new --ca-key harbour/ca.key --host 10.0.0.1 --host north.example.com --dir renewed
+
+Copy tls.pem and tls.key into the member's directory, and send SIGHUP to the member.";
+
+#[derive(clap::Subcommand)]
+pub(super) enum CertAction {
+    /// Issue a member's certificate from the CA of `holm init --tls`, valid for two years
+    #[command(after_help = EXAMPLES)]
+    New {
+        /// Private key of the CA
+        #[arg(long, value_name = "FILE")]
+        ca_key: PathBuf,
+        /// Host name or IP address at which clients reach the member; repeat for several
+        #[arg(long, required = true, value_delimiter = ',')]
+        host: Vec<String>,
+        /// Output directory for tls.pem and tls.key; existing files are not overwritten
+        #[arg(long)]
+        dir: PathBuf,
+    },
+}
+
+pub(super) fn run(CertAction::New { ca_key, host, dir }: &CertAction) -> Result<(), Failure> {
+    let hint = "specify the ca.key that `holm init --tls` created";
+    let text = read_private_file("--ca-key", ca_key, hint)?;
+    let key = KeyPair::from_pem(&text).ok().filter(|_| text.contains(KEY_HEADER));
+    let key = key.ok_or_else(|| format!("{} is not a Holm CA's key; {hint}", ca_key.display()))?;
+    let expiry = Authority(key).issue(host, dir)?;
+    print(
+        format!("created tls.pem and tls.key in {}, valid until {expiry}\n", dir.display())
+            .as_bytes(),
+    )
+}
+
+/// A certificate authority. Its name derives from its key, so issuing needs only the key.
+pub(super) struct Authority(KeyPair);
+
+impl Authority {
+    /// Generates a CA, and writes its private key and its certificate to new files.
+    pub(super) fn create(key: &Path, certificate: &Path) -> Result<Self, Failure> {
+        let ca = Self(KeyPair::generate()?);
+        let pem = Zeroizing::new(ca.0.serialize_pem());
+        write_new(key, Zeroizing::new(format!("{KEY_HEADER}\n{}", *pem)).as_bytes())?;
+        write_new(certificate, ca.params()?.self_signed(&ca.0)?.pem().as_bytes())?;
+        Ok(ca)
+    }
+
+    /// Writes `tls.pem` and `tls.key` for `hosts` and loopback. Returns the expiry date.
+    pub(super) fn issue(&self, hosts: &[String], dir: &Path) -> Result<String, Failure> {
+        let mut names = ["localhost", "127.0.0.1", "::1"].map(String::from).to_vec();
+        for host in hosts.iter().map(|host| host.trim_matches(['[', ']']).to_owned()) {
+            if ServerName::try_from(host.strip_prefix("*.").unwrap_or(&host)).is_err() {
+                let hint = "specify a host name or an IP address, without a scheme or a port";
+                return Err(Failure::usage(format!("a certificate can't name `{host}`; {hint}")));
+            }
+            if !names.contains(&host) {
+                names.push(host);
+            }
+        }
+        let mut params = base_params("Holm member", names, CERTIFICATE_DAYS)?;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        let key = KeyPair::generate()?;
+        let certificate = params.signed_by(&key, &Issuer::new(self.params()?, &self.0))?;
+        create_private_directory(dir)
+            .map_err(|error| format!("{} cannot be created: {error}", dir.display()))?;
+        write_new(&dir.join("tls.key"), Zeroizing::new(key.serialize_pem()).as_bytes())?;
+        write_new(&dir.join("tls.pem"), certificate.pem().as_bytes())?;
+        Ok(params.not_after.date().to_string())
+    }
+
+    fn params(&self) -> Result<CertificateParams, rcgen::Error> {
+        // Existing CA certificates have this name, so its form must not change.
+        let id = self.0.public_key_raw().last_chunk().map_or(0, |tail| u64::from_be_bytes(*tail));
+        let mut params = base_params(&format!("Holm CA {id:016x}"), Vec::new(), CA_DAYS)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        Ok(params)
+    }
+}
+
+fn base_params(
+    name: &str,
+    hosts: Vec<String>,
+    days: u32,
+) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    let now =
+        rcgen::date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    // Backdating tolerates clients whose clocks are behind.
+    (params.not_before, params.not_after) = (now - DAY, now + DAY * days);
+    Ok(params)
+}

@@ -1,0 +1,91 @@
+//! `holm init --tls`: adds a CA, the members' certificates, an admin token and the client's
+//! settings to the files of a new cluster.
+
+use crate::commands::Failure;
+use crate::commands::cert::Authority;
+use holm_runtime::cluster::topology::Member;
+use holm_runtime::config::setup::{
+    ListenAddresses, Setup, create_private_directory, default_http_address, parent_directory,
+    sync_directory,
+};
+use holm_server::setup::write_new;
+use holm_server::terminal::{shell_path, shell_word};
+use holm_server::web::access::Token;
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use zeroize::Zeroizing;
+
+/// Atomically creates `dir` with all files. Returns the instructions for clients.
+pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(".holm-init-").permissions(Permissions::from_mode(0o700));
+    let temporary = builder.tempdir_in(parent_directory(dir))?;
+    let (root, client) = (temporary.path(), temporary.path().join("client"));
+    let addresses = |member: &Member| ListenAddresses {
+        listen: member.address.clone(),
+        http: default_http_address(setup.topology(), member).replace(LOOPBACK, http_host(member)),
+    };
+    setup.write(root, addresses, "")?;
+    create_private_directory(&client)?;
+    let ca = Authority::create(&root.join("ca.key"), &client.join("ca.pem"))?;
+    let token = Token::generate()?;
+    let text = Zeroizing::new(format!("{}\n", token.reveal()));
+    write_new(&client.join("admin.token"), text.as_bytes())?;
+    let (mut endpoints, mut expiry) = (Vec::new(), String::new());
+    // With a certificate from this CA, the witness could get clients to send it their tokens.
+    for member in setup.topology().members.iter().filter(|member| !member.is_witness()) {
+        expiry =
+            ca.issue(&[http_host(member).into()], &Setup::member_directory(root, member.id))?;
+        let mut config = File::options().append(true).open(Setup::config_path(root, member.id))?;
+        writeln!(config, "{SETTINGS}hash = \"{}\"", token.hash())?;
+        config.sync_all()?;
+        endpoints.push(format!("https://{}", addresses(member).http));
+    }
+    endpoints.dedup();
+    let final_client = std::path::absolute(dir.join("client"))?;
+    write_new(&client.join("env.sh"), client_script(&endpoints, &final_client).as_bytes())?;
+    fs::rename(root, dir)?;
+    sync_directory(parent_directory(dir))?;
+    let script = shell_path(&dir.join("client/env.sh")).unwrap_or_else(|| "client/env.sh".into());
+    Ok(format!(
+        "\nclient/ has the CA certificate, the admin token and the client's settings:\n    \
+         . {script}\n    holm status\nThe certificates expire on {expiry}. Keep ca.key in a safe \
+         place, to renew them with\n`holm cert new`.\n"
+    ))
+}
+
+const LOOPBACK: &str = "127.0.0.1";
+const SETTINGS: &str = r#"tls_cert = "tls.pem"
+tls_key = "tls.key"
+
+# Other settings go above the first [[tokens]].
+[[tokens]]
+name = "admin"
+role = "admin"
+"#;
+
+/// Returns the host of a member's peer address. The witness and members without an address serve
+/// HTTP on loopback.
+fn http_host(member: &Member) -> &str {
+    let address = member.address.as_deref().filter(|_| !member.is_witness());
+    address.and_then(|address| address.rsplit_once(':')).map_or(LOOPBACK, |(host, _)| host)
+}
+
+/// Returns the script that sets the client's variables. Only bash and zsh tell a sourced script its
+/// path, so other shells fall back to `directory`.
+fn client_script(endpoints: &[String], directory: &Path) -> String {
+    format!(
+        r#"# The settings of Holm's client commands. Source this file: . ./env.sh
+holm_dir=$(CDPATH= cd -- "$(dirname -- "${{BASH_SOURCE:-$0}}")" && pwd)
+[ -f "$holm_dir/admin.token" ] || holm_dir={}
+export HOLM_ENDPOINT={}
+export HOLM_CA="$holm_dir/ca.pem"
+export HOLM_TOKEN_FILE="$holm_dir/admin.token"
+unset holm_dir
+"#,
+        shell_path(directory).unwrap_or_default(),
+        shell_word(&endpoints.join(",")).unwrap_or_default(),
+    )
+}
