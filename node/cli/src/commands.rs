@@ -13,6 +13,7 @@ mod join;
 mod keygen;
 mod keys;
 mod kv;
+mod lock;
 mod members;
 mod output;
 mod recover;
@@ -101,6 +102,14 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
 fn run(command: Command) -> Result<ExitCode, Failure> {
     let result = match command {
         Command::Serve(args) => return serve::run(&args),
+        Command::Lock(args) => {
+            let runtime = build_runtime(ThreadLayout::Shared)?;
+            let result = runtime.block_on(lock::run(&args));
+            // A pending DNS lookup must not delay the exit.
+            runtime.shutdown_background();
+            return result.map(ExitCode::from);
+        }
+        Command::LockHelper(helper) => helper.run(),
         Command::Inspect { target: Inspect::Wal(args) } => return inspect::wal(&args),
         Command::Inspect { target: Inspect::Backup(args) } => backup::inspect(&args),
         Command::Inspect { target: Inspect::Bundle(args) } => courier::inspect::run(&args),
@@ -228,6 +237,12 @@ enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
+    /// Run a command while holding a cluster-wide lock
+    #[command(after_help = lock::EXAMPLES)]
+    Lock(lock::LockArgs),
+    /// Internal to `holm lock`
+    #[command(subcommand, hide = true)]
+    LockHelper(lock::job::Helper),
     /// Exchange keys and requests with an air-gapped cluster through files
     #[command(after_help = courier::EXAMPLES)]
     Courier {

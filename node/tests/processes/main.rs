@@ -22,6 +22,7 @@ mod hosts;
 mod init;
 mod islands;
 mod keys;
+mod lock;
 mod members;
 mod memory;
 mod outbound_proxies;

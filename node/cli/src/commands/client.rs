@@ -337,6 +337,18 @@ impl ClientArgs {
         self.conclude(&retry, result, request.key.as_ref().and(self.write_key.get()))
     }
 
+    /// Like [`send`](Self::send), but with the request's own idempotency key and this timeout.
+    pub(super) async fn send_within(
+        &self,
+        request: &ClientRequest,
+        timeout: Duration,
+    ) -> Result<ClientResponse, Failure> {
+        let retry = Retry::new(self.client()?, self.endpoints(), request, Mode::Request, timeout);
+        let mut retry = retry.starting_at(self.preferred_endpoint.load(Relaxed));
+        let result = retry.send().await;
+        self.conclude(&retry, result, None)
+    }
+
     /// Like [`send`](Self::send), for a read that the member may hold until a key changes.
     pub(super) async fn long_poll(
         &self,

@@ -1,0 +1,193 @@
+//! [`Job`]: the process group of the command that `holm lock` runs, and its watchdog.
+//!
+//! The watchdog is a separate process, so that the group ends in time even if `holm lock` is
+//! stopped or killed.
+
+use super::{Failure, GRACE_PERIOD, LockArgs, now};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
+use rustix::process::{self, Pid, Signal, WaitOptions};
+use std::ffi::OsString;
+use std::future::poll_fn;
+use std::io::{self, PipeWriter, Write};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::task::Poll;
+use std::time::Duration;
+use tokio::signal::unix::{self, SignalKind};
+
+/// The interval between checks of the processes and the clock.
+const TICK: Duration = Duration::from_millis(25);
+const FORWARDED_SIGNALS: [Signal; 9] = [
+    Signal::HUP,
+    Signal::INT,
+    Signal::QUIT,
+    Signal::TERM,
+    Signal::USR1,
+    Signal::USR2,
+    Signal::ALARM,
+    Signal::WINCH,
+    Signal::TSTP,
+];
+
+/// A process group that is killed at a deadline, or when this value is dropped.
+pub(super) struct Job {
+    group: Pid,
+    /// `None` once the watchdog has been reaped.
+    watchdog: Option<Pid>,
+    /// Carries deadlines to the watchdog, each as 8 little-endian bytes of milliseconds.
+    pipe: PipeWriter,
+    deadline: Duration,
+    signals: Vec<(Signal, unix::Signal)>,
+    pub(super) exit_code: Option<u8>,
+    /// Whether the group is empty. Its id may then be reused, so it gets no more signals.
+    pub(super) is_gone: bool,
+}
+
+impl Job {
+    /// Starts both helpers from the executable `program`. The command runs after SIGCONT.
+    pub(super) fn spawn(
+        program: &Path,
+        args: &LockArgs,
+        token: u64,
+        deadline: Duration,
+    ) -> io::Result<Self> {
+        // In a container, process 1 may not reap orphans, whose zombies would stay in the group.
+        #[cfg(target_os = "linux")]
+        let _ = process::set_child_subreaper(Some(process::getpid()));
+        let mut command = Command::new(program);
+        command.args(["lock-helper", "exec", &std::process::id().to_string(), "--"]);
+        command.env("HOLM_LOCK_NAME", &args.name).env("HOLM_LOCK_TOKEN", token.to_string());
+        let group = Pid::from_child(&command.args(&args.command).spawn()?);
+        // Installed after the spawn, so that the command inherits ignored signals, as from `nohup`.
+        let listen = |it: Signal| Ok((it, unix::signal(SignalKind::from_raw(it.as_raw()))?));
+        let signals = FORWARDED_SIGNALS.into_iter().map(listen).collect::<io::Result<_>>()?;
+        let status = process::waitpid(Some(group), WaitOptions::UNTRACED)?;
+        if !status.is_some_and(|(_, status)| status.stopped()) {
+            return Err(io::Error::other("the child process exited early"));
+        }
+        let (reader, mut pipe) = io::pipe()?;
+        pipe.write_all(&deadline.as_millis().to_le_bytes()[..8])?;
+        let mut watchdog = Command::new(program);
+        watchdog.args(["lock-helper", "watchdog", &group.as_raw_nonzero().to_string()]);
+        watchdog.stdin(reader).stdout(Stdio::null()).process_group(0);
+        let watchdog = Some(Pid::from_child(&watchdog.spawn()?));
+        Ok(Self { group, watchdog, pipe, deadline, signals, exit_code: None, is_gone: false })
+    }
+
+    /// Moves the deadline. Returns false if the previous deadline has passed.
+    pub(super) fn extend(&mut self, deadline: Duration) -> bool {
+        if deadline != self.deadline {
+            // If the watchdog was killed, this process still enforces the deadline.
+            let _ = self.pipe.write_all(&deadline.as_millis().to_le_bytes()[..8]);
+        }
+        now() < std::mem::replace(&mut self.deadline, deadline)
+    }
+
+    /// Waits up to [`TICK`] for a signal and forwards it, then reaps the children that have exited.
+    pub(super) async fn tick(&mut self) {
+        let received = poll_fn(|cx| {
+            let mut signals = self.signals.iter_mut();
+            let ready =
+                signals.find_map(|(it, stream)| stream.poll_recv(cx).is_ready().then_some(*it));
+            ready.map_or(Poll::Pending, Poll::Ready)
+        });
+        if let Ok(signal) = tokio::time::timeout(TICK, received).await {
+            self.signal(signal);
+        }
+        while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
+            self.watchdog.take_if(|watchdog| *watchdog == pid);
+            if pid == self.group {
+                let code = status.terminating_signal().map(|signal| 128 + signal);
+                self.exit_code = code.or(status.exit_status()).and_then(|it| it.try_into().ok());
+            }
+        }
+        self.is_gone |= process::test_kill_process_group(self.group) == Err(Errno::SRCH);
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        if !self.is_gone {
+            // `kill` reports the processes that can't be signalled.
+            let _ = process::kill_process_group(self.group, signal);
+        }
+    }
+
+    /// Kills the group and the watchdog. Returns whether all processes of the group have exited.
+    pub(super) async fn kill(mut self) -> bool {
+        self.signal(Signal::KILL);
+        if let Some(pid) = self.watchdog {
+            let _ = process::kill_process(pid, Signal::KILL);
+            let _ = process::waitpid(Some(pid), WaitOptions::empty());
+        }
+        let deadline = now() + GRACE_PERIOD;
+        while !self.is_gone && now() < deadline {
+            self.tick().await;
+        }
+        self.is_gone
+    }
+}
+
+/// The child processes of `holm lock`.
+#[derive(clap::Subcommand)]
+pub(in crate::commands) enum Helper {
+    Exec {
+        parent: i32,
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
+    Watchdog {
+        // To `kill`, group 1 means all processes.
+        #[arg(value_parser = clap::value_parser!(i32).range(2..))]
+        group: i32,
+    },
+}
+
+impl Helper {
+    pub(in crate::commands) fn run(&self) -> Result<(), Failure> {
+        match self {
+            Self::Exec { parent, command } => exec(*parent, command),
+            Self::Watchdog { group } => {
+                let group = Pid::from_raw(*group).expect("clap has validated the id");
+                let result = wait_for_deadline();
+                // The group may have exited.
+                let _ = process::kill_process_group(group, Signal::KILL);
+                result
+            }
+        }
+    }
+}
+
+/// Stops this process until the watchdog exists, then executes the command.
+fn exec(parent: i32, command: &[OsString]) -> Result<(), Failure> {
+    // Unlike a background group of the same session, a new session may read from the terminal.
+    process::setsid()?;
+    // This covers `holm lock` and its watchdog being killed together.
+    #[cfg(target_os = "linux")]
+    process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    if Pid::as_raw(process::getppid()) != parent {
+        return Err("`holm lock` has exited".into());
+    }
+    process::kill_process(process::getpid(), Signal::STOP)?;
+    let error = Command::new(&command[0]).args(&command[1..]).exec();
+    let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
+    let hint = "check the command's path and permissions";
+    Err(Failure { code, message: format!("can't run {}: {error}; {hint}", command[0].display()) })
+}
+
+/// Returns when the last deadline from standard input has passed, or the input has ended.
+fn wait_for_deadline() -> Result<(), Failure> {
+    let (stdin, mut deadline, mut bytes) = (io::stdin(), Duration::MAX, [0; 8]);
+    loop {
+        let is_due = now() >= deadline;
+        let timeout = deadline.saturating_sub(now()).min(TICK).try_into()?;
+        match poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&timeout)) {
+            Ok(0) if !is_due => {}
+            Err(Errno::INTR) => {}
+            Ok(1) if rustix::io::read(&stdin, &mut bytes) == Ok(8) => {
+                deadline = Duration::from_millis(u64::from_le_bytes(bytes));
+            }
+            _ => return Ok(()),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! `holm lock`: exit codes, signals, and mutual exclusion under faults.
+
+use crate::support::{Process, RUNTIME, Run, TestCluster, free_address, holm, poll, request};
+use holm::server::cluster::{Proxy, ProxyMode};
+use holm::topology::Topology;
+use rustix::process::{Pid, Signal, kill_process};
+use std::process::Command;
+
+/// Prints the token from a child that ignores SIGTERM and keeps standard output open.
+const IGNORES_SIGTERM: &str = "trap '' TERM; (echo $HOLM_LOCK_TOKEN; sleep 60; echo survived) &";
+
+fn lock(cluster: &TestCluster, flags: &str, script: &str) -> Command {
+    let mut command = cluster.holm(1, &format!("lock {flags}"));
+    command.args(["--", "sh", "-c", script]);
+    command
+}
+
+fn signal(process: &Process, signal: Signal) {
+    kill_process(Pid::from_child(&process.0), signal).unwrap();
+}
+
+#[test]
+fn lock_forwards_signals_and_exit_codes() {
+    let cluster = TestCluster::start(1, "");
+    // Each command also shows that the previous one has released the lock.
+    let flags = "a/b --ttl 1h --wait 0 --idempotency-key shared";
+    lock(&cluster, flags, "echo $HOLM_LOCK_NAME >&2; exit 7").fails(7, "a/b");
+    lock(&cluster, flags, "kill -9 $$").fails(137, "");
+    for (program, code) in [("./missing", 127), ("./topology.toml", 126)] {
+        cluster.holm(1, &format!("lock {flags}")).args(["--", program]).fails(code, "can't run");
+    }
+    let script = format!("trap 'exit 9' TERM; ({IGNORES_SIGTERM} wait) & wait");
+    let mut holder = lock(&cluster, flags, &script).background();
+    let mut lines = holder.lines();
+    cluster.json(1, &request(&format!("PUT /v1/kv/k?claim=a/b&token={}", lines.next().unwrap())));
+    lock(&cluster, flags, "true").fails(124, "is held");
+    signal(&holder, Signal::TERM);
+    assert_eq!((holder.wait_for_exit(), lines.next()), (Some(9), None));
+}
+
+#[test]
+fn lock_watchdog_ends_command_of_killed_or_stopped_holder() {
+    let cluster = TestCluster::start(1, "");
+    for (flags, fault, code) in
+        [("a --ttl 1h", Signal::KILL, None), ("b --ttl 8s", Signal::STOP, Some(123))]
+    {
+        // The FIFO reaches its end once no process of the command is left.
+        let script = format!("rm -f fifo; mkfifo fifo; echo; exec >fifo; {IGNORES_SIGTERM} wait");
+        let mut holder = lock(&cluster, flags, &script).background();
+        holder.lines().next().unwrap();
+        let mut reader = Command::new("cat").arg(cluster.path("fifo")).background();
+        let mut lines = reader.lines();
+        lines.next().unwrap();
+        if fault == Signal::STOP {
+            // Only a renewal raises the remaining time.
+            let left = || cluster.json(1, &request("GET /v1/claims/b"))["left_ms"].as_u64();
+            let mut last = left();
+            poll(|| std::mem::replace(&mut last, left()) < last, |has_risen| *has_risen);
+        }
+        signal(&holder, fault);
+        assert_eq!(lines.next(), None);
+        signal(&holder, Signal::CONT);
+        assert_eq!(holder.wait_for_exit(), code);
+    }
+}
+
+#[test]
+fn lock_contenders_never_overlap_under_faults() {
+    // Member 3 only dials, and all connections between members pass through the proxies.
+    let listens = [free_address(), free_address()];
+    let proxies =
+        listens.clone().map(|to| RUNTIME.block_on(Proxy::start(to, ProxyMode::Open)).unwrap());
+    let addresses = proxies.each_ref().map(Proxy::address);
+    let mut topology = Topology::from_sites(&[("a", &addresses), ("b", &[])]);
+    topology.links.clear();
+    let cluster = TestCluster::with_topology(topology, "");
+    (1..).zip(listens).for_each(|(id, listen)| cluster.set(id, "listen", listen));
+    let mut cluster = cluster.bootstrap();
+    // Each contender reaches the members through its own proxies.
+    let links = [0, 1, 2, 3].map(|contender| {
+        let targets = [0, 1, 2].map(|n| cluster.endpoint((contender + n) % 3 + 1).to_string());
+        targets.map(|to| RUNTIME.block_on(Proxy::start(to, ProxyMode::Open)).unwrap())
+    });
+    let history = cluster.path("history");
+    let start = |id: usize| {
+        let endpoints = links[id].each_ref().map(Proxy::address).join(",");
+        let work = format!("while echo $HOLM_LOCK_TOKEN {id} >>\"$0\"; do sleep 0.02; done");
+        let mut command = holm(&format!("lock job --ttl 3s --endpoint {endpoints} -- sh -c"));
+        command.arg(format!("trap '' TERM; {work} & wait")).arg(&history).background()
+    };
+    let mut contenders = [0, 1, 2, 3].map(start);
+    // Restarts the contenders that have exited. Returns the number of records and the last record.
+    let mut observe = || {
+        for (id, contender) in contenders.iter_mut().enumerate() {
+            if contender.0.try_wait().unwrap().is_some() {
+                *contender = start(id);
+            }
+        }
+        let text = std::fs::read_to_string(&history).unwrap_or_default();
+        let records =
+            text.split_inclusive('\n').filter_map(|it| it.strip_suffix('\n')?.split_once(' '));
+        let records: Vec<(u64, usize)> =
+            records.map(|(token, id)| (token.parse().unwrap(), id.parse().unwrap())).collect();
+        assert!(records.is_sorted_by(|a, b| a == b || a.0 < b.0), "an overlap: {records:?}");
+        (records.len(), records.last().copied().unwrap_or_default())
+    };
+    let (_, (mut token, mut holder)) = poll(&mut observe, |(count, _)| *count > 0);
+    for round in 0..2 {
+        let leader = cluster.leader();
+        cluster.kill(leader);
+        cluster.add(leader % 3 + 1, 1);
+        cluster.restart(leader);
+        // The first partition isolates the holder, and the second also each member.
+        let cut = &links[holder];
+        cut.iter().for_each(|link| link.set_mode(ProxyMode::Silent));
+        if round == 1 {
+            proxies.iter().for_each(|link| link.set_mode(ProxyMode::Shut));
+            cluster.wait_for_status(leader % 3 + 1, |status| status.leader.is_none());
+            proxies.iter().for_each(|link| link.set_mode(ProxyMode::Open));
+        }
+        let (count, _) = poll(&mut observe, |(_, last)| last.0 > token);
+        cut.iter().for_each(|link| link.set_mode(ProxyMode::Open));
+        (_, (token, holder)) = poll(&mut observe, |(later, _)| *later > count + 10);
+    }
+}
