@@ -474,6 +474,11 @@ impl MemberState {
             let is_automatic = Random::new(shared.plan.settings.seed, 42).one_in(3);
             let builder = Node::builder(config).upgrade_automatically(is_automatic);
             let builder = builder.priority(shared.plan.priority(*node));
+            // Like `--bootstrap-if-empty`: a wiped founder must not start a second history.
+            let if_empty = *node <= shared.plan.founders()
+                && Random::new(shared.plan.settings.seed, 961).one_in(3);
+            let builder = builder.form_if_new(if_empty && start == Start::Join);
+            let builder = builder.join_if_formed(if_empty);
             finish(builder.environment(env.clone()))
         };
         if !self.is_founder.load(Ordering::Relaxed) {
