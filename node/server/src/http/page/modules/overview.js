@@ -118,6 +118,11 @@ function showTimeouts() {
     `${own.request_timeout_ms} ms.`;
 }
 
+const LIMIT_HINTS = new Map([
+  ["disk_space", "That member is short of disk space: free some, or delete keys."],
+  ["memory_pressure", "That member is short of memory: restart it, or add memory."],
+]);
+
 /** Shows the size of the store. Returns a problem if the store is nearly full. */
 function showStore() {
   byId("data-section").hidden = !state.store;
@@ -131,7 +136,7 @@ function showStore() {
   byId("store").classList.toggle("warn", isNearlyFull);
   const problem =
     `The store is ${percent} % full (${size}, the limit of member ${node}). ` +
-    "Delete keys, or raise store_bytes_max.";
+    (LIMIT_HINTS.get(state.store.limit_cause) ?? "Delete keys, or raise store_bytes_max.");
   return isNearlyFull ? [problem] : [];
 }
 

@@ -5,7 +5,7 @@
 /**
  * The size of the store. `limit_node` is the member with the lowest limit.
  * @typedef {{ keys: number, bytes: number, limit_bytes: number | null,
- *   limit_node: Id | null }} StoreUsage
+ *   limit_node: Id | null, limit_cause: string }} StoreUsage
  */
 /**
  * The timeouts in effect on the member that serves the page.
