@@ -162,7 +162,7 @@ Examples:
   holm demo
   holm serve --dev
   holm init --members 3 --dir harbour
-  holm serve --bootstrap --config harbour/node1/holm.toml
+  holm serve --bootstrap-if-empty --config harbour/node1/holm.toml
   holm status --endpoint 127.0.0.1:7681,127.0.0.1:7682,127.0.0.1:7683";
 
 /// Raft consensus for islands: replicated keys and counters for machines on isolated networks

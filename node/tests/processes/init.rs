@@ -51,7 +51,7 @@ fn init_writes_valid_private_files() {
     let root = temp_dir();
     let result = run_ok(root.path(), "init --members 3 --dir new --cluster harbour");
     assert!(
-        result.contains("    holm serve --bootstrap --config new/node2/holm.toml\n"),
+        result.contains("    holm serve --bootstrap-if-empty --config new/node2/holm.toml\n"),
         "{result}"
     );
     let mut expected = BTreeSet::from([("new".into(), 0o700), ("new/topology.toml".into(), 0o600)]);
@@ -81,7 +81,10 @@ fn init_writes_valid_private_files() {
 #[test]
 fn init_quotes_printed_commands() {
     let out = run_ok(temp_dir().path(), "init --members 1 --dir new/R&D");
-    assert!(out.contains("holm serve --bootstrap --config 'new/R&D/node1/holm.toml'\n"), "{out}");
+    assert!(
+        out.contains("holm serve --bootstrap-if-empty --config 'new/R&D/node1/holm.toml'\n"),
+        "{out}"
+    );
 }
 
 #[test]

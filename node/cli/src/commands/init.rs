@@ -218,10 +218,10 @@ fn next_steps(setup: &Setup, dir: &Path, cluster: &str) -> String {
     let mut text = format!(
         "Created cluster {cluster} in {dir_name}: the topology and, for each of the {count} \
          members, a\nconfiguration file, a private key and the shared secret.\n\nTo form the \
-         cluster, start each member with --bootstrap the first time, and without it later:\n"
+         cluster, and at every later start, run for each member:\n"
     );
     for id in ids() {
-        let command = serve_command("--bootstrap ", &Setup::config_path(dir, id));
+        let command = serve_command("--bootstrap-if-empty ", &Setup::config_path(dir, id));
         writeln!(text, "    {command}").expect("writing to a String can't fail");
     }
     text.push_str(
