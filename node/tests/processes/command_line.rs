@@ -156,7 +156,7 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 72] = [
+const FAILURES: [(&str, i32); 73] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
@@ -165,6 +165,7 @@ const FAILURES: [(&str, i32); 72] = [
     ("counter add n", 1),
     ("counter add n --key é", 1),
     ("counter get n", 1),
+    ("counter delete n", 1),
     ("counter list", 1),
     ("courier add plant --key nonsense", 2),
     ("courier answer plant 1", 1),
@@ -304,6 +305,7 @@ fn machine_readable_output_is_stable() {
     for (line, expected) in [
         ("counter add n 7", "7\n"),
         ("counter get n", "7\n"),
+        ("counter delete --prefix other", "0\n"),
         ("kv put k v", "1\n"),
         ("kv get k", "v"),
         ("kv get k --revision", "1\n"),
