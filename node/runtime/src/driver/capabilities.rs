@@ -103,8 +103,8 @@ impl CapabilityTable {
             (is_open || it.needs_refresh) && it.next_query_ms <= now
         });
         let postpone = |(node, connection): (&NodeId, &mut Connection)| {
-            let pause_ms = now.saturating_sub(connection.since_ms).min(QUERY_PAUSE_MS_MAX);
-            connection.next_query_ms = now + pause_ms.max(pause_ms_min);
+            let pause_ms = now.saturating_sub(connection.since_ms).max(pause_ms_min);
+            connection.next_query_ms = now + pause_ms.min(QUERY_PAUSE_MS_MAX);
             *node
         };
         due.map(postpone).collect()
@@ -222,6 +222,13 @@ fn reachable(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_election_timeout_does_not_postpone_query() {
+        let mut table = CapabilityTable::default();
+        table.on_connect(NodeId(2), 0);
+        assert_eq!([0, 1_999, 2_000].map(|now| table.take_due(0, now, 60_000).len()), [1, 0, 1]);
+    }
 
     #[test]
     fn path_ignores_stale_rows_and_non_relays() {
