@@ -229,6 +229,22 @@ impl Snapshots {
         })
     }
 
+    /// Extends a [`stream_job`](Self::stream_job) to read its file back. The job then fails with
+    /// `InvalidData` if the disk has corrupted the data.
+    #[doc(hidden)]
+    #[must_use = "nothing is saved until the job has run"]
+    pub fn with_verification(&self, job: Job) -> Job {
+        let shared = Arc::clone(&self.shared);
+        Box::new(move || {
+            job()?;
+            let saved = lock(&shared).saved.take();
+            let intact = saved.filter(|it| crc32fast::hash(&it.data) == it.id().checksum);
+            let error = || io::Error::new(io::ErrorKind::InvalidData, "the new file is corrupt");
+            lock(&shared).saved = Some(intact.ok_or_else(error)?);
+            Ok(())
+        })
+    }
+
     /// Takes the snapshot that the last [`save_job_with`](Self::save_job_with) or
     /// [`stream_job`](Self::stream_job) saved. The snapshot's data is a slice of the mapped file.
     #[must_use]

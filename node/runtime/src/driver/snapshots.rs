@@ -410,6 +410,8 @@ impl SnapshotManager {
         };
         let on_done = cx.disk_callback(DiskEvent::SnapshotSaved);
         let job = self.files.stream_job(meta, encode_snapshot);
+        // A fetched database is loaded from the file at once, without the check of a restart.
+        let job = if self.fetched.is_some() { self.files.with_verification(job) } else { job };
         cx.env.disk.run(cx.metrics.timed(MetricsRecorder::snapshot_saves, job), on_done);
     }
 
@@ -475,7 +477,7 @@ impl SnapshotManager {
             ErrorKind::OutOfMemory => (RETRY_UNMAPPED_TICKS, Error::Busy { limit: "ulimit -v" }),
             _ => return Err(save_failure(error)),
         };
-        self.retry_at = cx.ticks + ticks;
+        self.retry_at = cx.ticks + if self.fetched.is_some() { RETRY_TICKS } else { ticks };
         for (_, reply) in self.requests.drain(..) {
             let _ = reply.send(Err(failure.clone()));
         }

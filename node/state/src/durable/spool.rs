@@ -8,6 +8,7 @@ use bytes::Bytes;
 use holm_wal::{Disk, File};
 use std::io::{self, Write};
 use std::sync::Arc;
+use xxhash_rust::xxh64::Xxh64;
 
 const NAME_PREFIX: &str = "spool-";
 /// The size of the first file, in bytes. Each later file adds a quarter to the total.
@@ -24,18 +25,25 @@ pub struct Spool {
     /// The file that is being filled, and the number of bytes in it.
     current: Option<(Arc<dyn File>, u64)>,
     length: u64,
+    hasher: Xxh64,
 }
 
 impl Spool {
     /// Creates an empty spool. `number` must differ between the spools of a disk.
     pub fn new(disk: Arc<dyn Disk>, number: u64) -> Self {
         let name = format!("{NAME_PREFIX}{number:016x}.tmp");
-        Self { disk, name, parts: Vec::new(), current: None, length: 0 }
+        Self { disk, name, parts: Vec::new(), current: None, length: 0, hasher: Xxh64::new(0) }
     }
 
-    /// Returns the written bytes.
+    /// Returns the written bytes. Fails if the disk has corrupted them, because the caller's
+    /// checksum would then cover the corruption.
     pub fn finish(mut self) -> io::Result<Vec<Bytes>> {
         self.seal()?;
+        let mut stored = Xxh64::new(0);
+        self.parts.iter().for_each(|part| stored.update(part));
+        if stored.digest() != self.hasher.digest() {
+            return Err(io::Error::other("a temporary file is corrupt; check the disk"));
+        }
         Ok(std::mem::take(&mut self.parts))
     }
 
@@ -71,6 +79,7 @@ impl Write for Spool {
         };
         let count = bytes.len().min(usize::try_from(file.len() - *used).unwrap_or(usize::MAX));
         file.write(*used, &[&bytes[..count]])?;
+        self.hasher.update(&bytes[..count]);
         let steps = self.length / SYNC_STEP_BYTES;
         *used += count as u64;
         self.length += count as u64;
@@ -101,4 +110,19 @@ impl Drop for Spool {
 pub fn remove_leftovers(disk: &dyn Disk) -> io::Result<()> {
     let names = disk.list()?;
     names.iter().filter(|name| name.starts_with(NAME_PREFIX)).try_for_each(|name| disk.remove(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holm_wal::SimDisk;
+
+    #[test]
+    fn corrupt_spool_fails_to_finish() {
+        let disk = SimDisk::new(1, SimDisk::inline_runner());
+        let mut spool = Spool::new(disk.attach(), 1);
+        spool.write_all(b"image").unwrap();
+        spool.current.as_ref().unwrap().0.write(2, &[b"x"]).unwrap();
+        assert!(spool.finish().unwrap_err().to_string().contains("corrupt"));
+    }
 }
