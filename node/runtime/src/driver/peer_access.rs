@@ -85,8 +85,9 @@ impl PeerAccess {
         committed: (Index, &Configuration),
     ) -> bool {
         // Drop the configuration that a peer has reported (`vouched`) once the local log has
-        // reached it.
-        let has_caught_up = self.vouched.take_if(|(vouched, _)| *vouched <= committed.0).is_some();
+        // reached it, or proves a newer one committed.
+        let is_outdated = |index: Index| index <= committed.0 || index < self.confirmed.0;
+        let has_caught_up = self.vouched.take_if(|(index, _)| is_outdated(*index)).is_some();
         let has_changed = self.newest != *newest;
         if has_changed {
             self.newest.clone_from(newest);
@@ -110,7 +111,7 @@ impl PeerAccess {
     fn vouch(&mut self, index: Index, configuration: Configuration) -> VouchResult {
         // The index of the newest configuration that is already known to be committed.
         let known_index = self.vouched.as_ref().map_or(self.committed.0, |(index, _)| *index);
-        if index <= known_index || self.newest == configuration {
+        if index <= known_index || index < self.confirmed.0 || self.newest == configuration {
             return VouchResult::Known;
         }
         // A peer must not be able to change the key of a known member.

@@ -353,3 +353,16 @@ async fn new_member_stores_chains_before_log() {
     let chains = stored.chains;
     assert!(chains.get(&1).is_some_and(|chain| chain.leads_to(party(4))), "{chains:?}");
 }
+
+#[test]
+fn report_older_than_confirmed_configuration_is_ignored() {
+    let topology = encrypted(3).config(1).topology;
+    let voters = |count| configuration(&topology, &vec![MemberRole::Voter; count]);
+    // A power failure has lost the commit index, and the report arrives before the first tick.
+    let mut access = PeerAccess::new(voters(3));
+    assert_eq!(access.vouch(Index(5), voters(1)), VouchResult::Newer);
+    access.confirmed = (Index(7), voters(2));
+    assert!(access.update_from_log(&voters(3), (Index(1), &voters(1))));
+    assert_eq!(access.vouch(Index(6), voters(1)), VouchResult::Known);
+    assert_eq!(access.configurations().next(), Some(&voters(3)));
+}
