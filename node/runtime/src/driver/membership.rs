@@ -279,10 +279,10 @@ fn plan_change(
     // `u64::MAX` selects the newest configuration, committed or not.
     let (config_index, current) = cx.raft.configuration_at(Index(u64::MAX));
     let is_committed = config_index <= cx.raft.status_summary().committed;
-    let change = &resolve_incarnation(cx, change.clone(), current);
     if attempt == Attempt::Retry
         && config_index != expected_index
         && (current.is_joint() || is_already_applied(cx, change, current))
+        || repeats_witness_replacement(cx, change, current)
     {
         return Ok(if is_committed && !current.is_joint() {
             ChangePlan::Done(config_index)
@@ -322,17 +322,16 @@ fn plan_change(
     Ok(plan)
 }
 
-/// Resolves the unknown incarnation 0 in a replacement of the witness that has taken effect.
-/// A repetition would otherwise remove the running witness, which may be the sites' only relay.
-fn resolve_incarnation(cx: &Context, mut change: Change, current: &Configuration) -> Change {
-    if let Change::Replace { new } = &mut change
-        && new.incarnation.0 == 0
-        && let Some(member) = current.member(new.id().node).filter(|it| current.is_witness(it.id))
-        && member.info == new.to_raft_member(epoch_of(current)).info
-    {
-        new.incarnation.0 = connected_replacement(cx, member.id).unwrap_or(member.id).incarnation.0;
-    }
-    change
+/// Whether the change replaces the witness by its key alone (incarnation 0), and has taken effect.
+/// A repetition would remove the running witness, which may be the sites' only relay.
+fn repeats_witness_replacement(cx: &Context, change: &Change, current: &Configuration) -> bool {
+    let (Change::Replace { new }, Some(witness)) = (change, current.witness()) else {
+        return false;
+    };
+    let info = new.to_raft_member(epoch_of(current)).info;
+    new.incarnation.0 == 0
+        && current.member(new.id().node).is_some_and(|it| it.id == witness && it.info == info)
+        && (witness == new.id() || connected_replacement(cx, witness).is_none())
 }
 
 /// Translates a membership change into the steps that the Raft core applies to the
