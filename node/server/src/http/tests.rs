@@ -426,7 +426,7 @@ async fn invalid_input_never_reaches_node() {
         ("GET", "/v1/session-keys/1/2", 404),
         ("GET", "/v2/kv/a", 404),
         ("PUT", "/v1/counters/n", 405),
-        ("DELETE", "/v1/counters/n", 405),
+        ("PATCH", "/v1/counters/n", 405),
         ("POST", "/v1/kv/k", 405),
         ("POST", "/v1/status", 405),
         ("GET", "/health", 404),

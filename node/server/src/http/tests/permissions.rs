@@ -108,6 +108,8 @@ const DECISIONS: &[(&str, &str)] = &[
     ("GET /v1/counters", "rwaRWF"),
     ("GET /v1/counters/{name}", "rwaRW"),
     ("POST /v1/counters/{name}", "waW"),
+    ("DELETE /v1/counters", "waWF"),
+    ("DELETE /v1/counters/{name}", "waW"),
     ("GET /v1/rendezvous/{key}", "rwaRW"),
     ("GET /v1/claims/{key}", "rwaRW"),
     ("PUT /v1/claims/{key}", "waW"),
@@ -259,6 +261,7 @@ async fn listing_pages_through_own_prefixes() {
         assert_eq!(names(&page["counters"], "name"), expected);
     }
     assert_eq!(client.status("GET", "/v1/counters?prefix=c").await, 403);
+    assert_eq!(client.status("DELETE", "/v1/counters?all=true").await, 403);
 }
 
 #[tokio::test(start_paused = true)]

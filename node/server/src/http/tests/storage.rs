@@ -88,7 +88,8 @@ async fn full_store_rejects_growth_with_507() {
             (&json!("store_bytes_max"), None)
         );
     }
-    let store = json!({ "keys": 1, "bytes": LIMIT, "limit_bytes": LIMIT, "limit_node": 1 });
+    let store = json!({ "keys": 1, "bytes": LIMIT, "limit_bytes": LIMIT, "limit_node": 1,
+        "limit_cause": "store_bytes_max" });
     for path in ["/v1/status", "/v1/cluster"] {
         assert_eq!(send(&router, "GET", path, "").await.json()["store"], store);
     }
