@@ -6,9 +6,11 @@
 //! writes, and accepts writes again once the disk recovers. The disk is an ext4 image, frozen with
 //! `fsfreeze` so that writes hang. The test needs root and loop devices.
 
-use crate::support::{RUNTIME, Run, TestCluster, assert_contains, command, request};
+use crate::memory::usage;
+use crate::support::{RUNTIME, Run, TestCluster, assert_contains, command, poll, request};
 use holm::server::client::{ClientRequest, ClientResponse};
 use holm::status::DiskState;
+use holm::store::LimitCause;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::symlink;
@@ -81,7 +83,7 @@ fn attempt(cluster: &TestCluster, request: &ClientRequest) -> Option<ClientRespo
 #[test]
 #[ignore = "needs user namespaces; run `cargo xtask ignored`"]
 fn full_disk_rejects_writes_then_recovers() {
-    let mount = r#"mount -t tmpfs -o size=64m holm "$0""#;
+    let mount = r#"mount -t tmpfs -o size=256m holm "$0""#;
     on_file_system("--user --map-root-user --mount", mount, fill_and_recover);
 }
 
@@ -89,6 +91,8 @@ fn fill_and_recover(mut cluster: TestCluster, mount_point: &Path) {
     cluster.json(1, &put(0));
     let ballast = mount_point.join("ballast");
     fill(&ballast);
+    // Not even the log fits any more, so the member stops limiting the store by its disk.
+    poll(|| usage(&cluster, 1), |it| it.limit_cause != LimitCause::DiskSpace);
     let mut writes = (1..2_000).map(|number| (number, attempt(&cluster, &put(number)).unwrap()));
     let (acknowledged, refused) = writes.find(|(_, it)| it.status != 200).expect("a full disk");
     // The entry that did not fit waits in memory, so its outcome is unknown.
@@ -99,6 +103,10 @@ fn fill_and_recover(mut cluster: TestCluster, mount_point: &Path) {
     assert_eq!(cluster.get(1, &(acknowledged - 1).to_string()).body, value(acknowledged - 1));
 
     fs::remove_file(&ballast).expect("removed");
+    poll(
+        || usage(&cluster, 1),
+        |it| it.limit_cause == LimitCause::DiskSpace && !it.is_nearly_full(),
+    );
     wait_for_disk(&cluster, DiskState::Ok);
     for number in acknowledged..acknowledged + 20 {
         cluster.json(1, &put(number));

@@ -22,7 +22,7 @@ fn put(cluster: &TestCluster, id: u64, number: u64, value: &Bytes) -> u16 {
 }
 
 /// Returns the store's usage on the member `id`, once the member has caught up.
-fn usage(cluster: &TestCluster, id: u64) -> StoreUsage {
+pub(crate) fn usage(cluster: &TestCluster, id: u64) -> StoreUsage {
     cluster.hits(id);
     serde_json::from_value(cluster.json(id, &request("GET /v1/status"))["store"].take()).unwrap()
 }
