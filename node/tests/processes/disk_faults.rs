@@ -5,6 +5,7 @@
 //! A real process on a hanging disk. The member reports the stall, stays responsive, rejects
 //! writes, and accepts writes again once the disk recovers. The disk is an ext4 image, frozen with
 //! `fsfreeze` so that writes hang. The test needs root and loop devices.
+#![cfg(target_os = "linux")]
 
 use crate::memory::usage;
 use crate::support::{RUNTIME, Run, TestCluster, assert_contains, command, poll, request};
