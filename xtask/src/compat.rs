@@ -121,7 +121,7 @@ fn check_api() -> Result<(), String> {
             std::fs::write(&path, added.collect::<String>()).map_err(failed)?;
         }
         released.extend(std::fs::read_to_string(&path).map_err(failed)?.lines().map(String::from));
-        let is_missing = |fact: &&str| !canonical.contains(&renames.canonical(fact));
+        let is_missing = |fact: &&str| !is_kept(&canonical, &renames.canonical(fact));
         let missing: Vec<&str> = released.iter().map(String::as_str).filter(is_missing).collect();
         if !missing.is_empty() {
             let missing = missing.join("\n");
@@ -131,6 +131,14 @@ fn check_api() -> Result<(), String> {
     }
     println!("a program with all {} released paths compiles", aliases::compile_uses(&released)?);
     Ok(())
+}
+
+/// Whether `api` has `fact`. A non-exhaustive variant may append fields, because other crates can
+/// neither construct it nor match it without `..`.
+fn is_kept(api: &BTreeSet<String>, fact: &str) -> bool {
+    let fields = fact.strip_suffix(" }").filter(|_| fact.contains(": #[non_exhaustive] "));
+    let start = fields.map(|fields| format!("{fields}, "));
+    api.contains(fact) || start.is_some_and(|start| api.iter().any(|it| it.starts_with(&start)))
 }
 
 /// Documents the workspace in `source`, and lists the API on the resulting pages.
