@@ -88,7 +88,7 @@ fn leader_stops_without_successor() {
 const CLIENTS: u64 = 128;
 const VALUE_BYTES: usize = 512 << 10;
 /// The number of further writes that must be rejected. Together they have 512 MiB.
-const REJECTIONS: usize = 1024;
+const REJECTIONS: usize = 512;
 /// The allowed growth of the member's memory. Waiting commands take up to 64 MiB
 /// (`waiting_bytes_max`). The log's tail takes up to 64 MiB too, and up to 128 MiB are in flight
 /// from the clients. The rest is allocator overhead.
@@ -114,10 +114,14 @@ fn overload_is_rejected_with_limit_name() {
     let before = cluster.own_memory_of(leader).unwrap();
     // Pause the other member, so that nothing can be committed.
     cluster.pause(3 - leader).unwrap();
-    let value = Bytes::from(vec![7; VALUE_BYTES]);
     let (sender, responses) = mpsc::channel();
     let mut clients = JoinSet::new();
-    for (limit, rejections) in [("waiting_bytes_max", 8), ("http_bodies_bytes_max", REJECTIONS)] {
+    // The waiting writes leave room for one more body of their size, but for no larger one.
+    for (limit, bytes, rejections) in [
+        ("waiting_bytes_max", VALUE_BYTES, 8),
+        ("http_bodies_bytes_max", 2 * VALUE_BYTES, REJECTIONS),
+    ] {
+        let value = Bytes::from(vec![7; bytes]);
         for _ in 0..CLIENTS {
             let client = write(cluster.endpoint(leader).clone(), value.clone(), sender.clone());
             clients.spawn_on(client, RUNTIME.handle());
