@@ -106,18 +106,7 @@ async fn recovery_survives_power_loss_at_any_point() {
     cluster.stop(1..=3).await;
     let original = cluster.disk(1).clone();
     for operations in 0.. {
-        let disk = copy_of(&*original.attach(), operations);
-        cluster.set_disk(1, disk.clone());
-        let recovery = cluster.plan_recovery(1, &[1]).await.unwrap();
-        disk.stop_after(disk.operations() + operations);
-        let completed = recovery.execute().await.is_ok();
-        disk.power_cut();
-        match cluster.plan_recovery(1, &[1]).await {
-            Ok(again) if !completed => drop(again.execute().await.unwrap()),
-            Err(RecoverError::Quorum { .. }) => {}
-            other => panic!("after {operations} operations: {:?}", other.err()),
-        }
-        disk.power_cut();
+        let completed = recover_with_power_loss(&mut cluster, &original, operations).await;
         let node = cluster.open(1).await;
         let revisions = |store: &Store| -> Vec<_> {
             (1..=25)
@@ -132,4 +121,50 @@ async fn recovery_survives_power_loss_at_any_point() {
             break;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_recovery_keeps_configuration_after_corrupt_entry() {
+    let mut cluster = Cluster::<Store>::start(3).await;
+    cluster[1].change_members(holm::members::Change::Remove { node: 3 }, None).await.unwrap();
+    cluster[1].client().propose(put("key", None)).await.unwrap();
+    cluster.stop(1..=3).await;
+    let original = cluster.disk(1).clone();
+    let files = original.attach();
+    let name = files.list().unwrap().into_iter().find(|it| it.starts_with("segment-")).unwrap();
+    let (bytes, address) = (files.open(&name).unwrap().copy(0, 4_096).unwrap(), cluster.address(2));
+    // The first entry is a configuration, which contains the address.
+    let offset = bytes.windows(address.len()).position(|it| it == address.as_bytes()).unwrap();
+    original.flip(&name, offset, 1);
+    for operations in 0.. {
+        let completed = recover_with_power_loss(&mut cluster, &original, operations).await;
+        let node = cluster.open(1).await;
+        assert_eq!(node.members().await.unwrap().members.len(), 1, "{operations} operations");
+        node.shutdown().await;
+        if completed {
+            break;
+        }
+    }
+}
+
+/// Recovers member 1 from a copy of `original`, with a power failure after `operations`, and then
+/// again if necessary. Returns whether the first attempt completed.
+async fn recover_with_power_loss(
+    cluster: &mut Cluster<Store>,
+    original: &SimDisk,
+    operations: u64,
+) -> bool {
+    let disk = copy_of(&*original.attach(), operations);
+    cluster.set_disk(1, disk.clone());
+    let recovery = cluster.plan_recovery(1, &[1]).await.unwrap();
+    disk.stop_after(disk.operations() + operations);
+    let completed = recovery.execute().await.is_ok();
+    disk.power_cut();
+    match cluster.plan_recovery(1, &[1]).await {
+        Ok(again) if !completed => drop(again.execute().await.unwrap()),
+        Err(RecoverError::Quorum { .. }) => {}
+        other => panic!("after {operations} operations: {:?}", other.err()),
+    }
+    disk.power_cut();
+    completed
 }

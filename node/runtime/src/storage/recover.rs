@@ -42,7 +42,7 @@ use survey::{find_available_members, is_quorum};
 /// Entries that only the lost members had are lost, even if they were acknowledged.
 pub struct Recovery {
     env: Environment,
-    files: Files,
+    log: Log,
     /// The last entry that was durable, if it was lost to corruption.
     lost: Option<EntryId>,
     /// The highest term that the member knows.
@@ -190,7 +190,7 @@ impl Recovery {
         // entry anyway, and corruption must be found first so that the plan can account for it.
         config.verify_log = VerifyLog::All;
         let survivor = Survivor::read(&config, &env)?.ok_or(RecoverError::Empty { node })?;
-        let Survivor { me, configuration, term, end, state, lost, files } = survivor;
+        let Survivor { me, configuration, term, end, state, lost, log } = survivor;
         if configuration.is_witness(me) || config.is_witness() {
             return Err(RecoverError::Witness { node });
         }
@@ -240,7 +240,7 @@ impl Recovery {
             waits_for: others().filter(|id| members.contains(id)).collect(),
             drops: others().filter(|id| !members.contains(id)).collect(),
         };
-        Ok(Self { env, files, lost, term, end, state, configuration: next, me, summary })
+        Ok(Self { env, log, lost, term, end, state, configuration: next, me, summary })
     }
 
     /// Describes the effects of the recovery, including the entries that may be lost.
@@ -294,23 +294,17 @@ impl Recovery {
     /// the snapshot is the commit point: after a crash, startup prefers the snapshot to the older
     /// log.
     async fn replace_log(self, last: EntryId) -> Result<(), holm_wal::Error> {
-        let Self { env, files, me, end, state, configuration, .. } = self;
-        let hard_state = HardState { term: last.term, vote: Some(me) };
+        let Self { env, log, me, end, state, configuration, .. } = self;
+        let hard_state = Some(HardState { term: last.term, vote: Some(me) });
         let disk = &env.disk;
-        let (mut wal, snapshots) = files.open(disk)?;
-        // First make the new term and vote durable, then save the snapshot, then drop the old
-        // entries.
-        append_and_sync(
-            disk,
-            &mut wal,
-            &Batch { hard_state: Some(hard_state), ..Batch::default() },
-        )
-        .await?;
+        let (snapshots, ..) = Snapshots::open_checked(Arc::clone(disk))?;
         let meta =
             SnapshotMeta { last, time: end.time, configuration, configuration_index: last.index };
         let compact = Some(meta.log_start());
         save_epoch_start(disk, &snapshots, meta, state).await?;
-        append_and_sync(disk, &mut wal, &Batch { compact, ..Batch::default() }).await?;
+        // Not before the commit point: a salvage may drop the newest configuration entry.
+        let mut wal = log.open(disk)?;
+        append_and_sync(disk, &mut wal, &Batch { hard_state, compact, ..Batch::default() }).await?;
         // Remove older snapshots, which would bring back the old epoch if the new one became
         // corrupt.
         snapshots.remove_older()?;
@@ -367,12 +361,12 @@ struct Survivor {
     state: EpochStart,
     /// The last entry that was durable, if it was lost to corruption.
     lost: Option<EntryId>,
-    files: Files,
+    log: Log,
 }
 
-/// The surviving member's log and snapshots, which have not been modified yet.
-enum Files {
-    Open(Box<(Wal, Snapshots)>),
+/// The surviving member's log, which has not been modified yet.
+enum Log {
+    Open(Box<Wal>),
     Corrupt(Box<Salvage>, Options),
 }
 
@@ -401,7 +395,7 @@ impl Survivor {
         // This Raft core only reveals the configuration and never runs, so its boot id and seed are
         // arbitrary.
         let configuration = create_raft(config, me, Boot(0), 0, &storage)?.configuration().clone();
-        let OpenedStorage { wal, snapshots, snapshot, .. } = storage;
+        let OpenedStorage { wal, snapshot, .. } = storage;
         let start = snapshot.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.meta.last);
         let mut entries = Vec::new();
         // After a crash during a snapshot installation, the log may not connect to the snapshot.
@@ -411,8 +405,8 @@ impl Survivor {
             entries = wal.entries(start.index.next()..=wal.last().index, u64::MAX)?;
         }
         let ((end, state), term) = (final_state(snapshot, entries), wal.hard_state().term);
-        let files = Files::Open(Box::new((wal, snapshots)));
-        Ok(Self { me, configuration, term, end, state, lost, files })
+        let log = Log::Open(Box::new(wal));
+        Ok(Self { me, configuration, term, end, state, lost, log })
     }
 
     /// Collects the configuration, term and final state from the salvageable part of corrupt
@@ -424,20 +418,19 @@ impl Survivor {
         let (me, term, lost) =
             (salvage.identity().member, salvage.hard_state().term, salvage.lost());
         let options = Options { segment_bytes: config.segment_bytes };
-        let files = Files::Corrupt(Box::new(salvage), options);
-        Ok(Self { me, configuration, term, end, state, lost, files })
+        let log = Log::Corrupt(Box::new(salvage), options);
+        Ok(Self { me, configuration, term, end, state, lost, log })
     }
 }
 
-impl Files {
-    /// Opens the files for writing. A corrupt log is salvaged first.
-    fn open(self, disk: &Arc<dyn Disk>) -> Result<(Wal, Snapshots), Error> {
+impl Log {
+    /// Opens the log for writing. A corrupt log is salvaged first.
+    fn open(self, disk: &Arc<dyn Disk>) -> Result<Wal, Error> {
         match self {
-            Self::Open(files) => Ok(*files),
+            Self::Open(log) => Ok(*log),
             Self::Corrupt(salvage, options) => {
                 salvage.apply()?;
-                let (wal, _) = Wal::open(Arc::clone(disk), options)?;
-                Ok((wal, Snapshots::open_checked(Arc::clone(disk))?.0))
+                Ok(Wal::open(Arc::clone(disk), options)?.0)
             }
         }
     }
