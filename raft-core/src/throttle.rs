@@ -48,6 +48,8 @@ struct CatchUp {
     allowed_rate: u64,
     /// At the last tick: the match index if it was exact, and the stored bytes of a snapshot.
     position: (Option<Index>, Option<u64>),
+    /// The match index at the last tick, exact or not.
+    matched: Index,
     /// The size of the last snapshot that the voter was sent.
     snapshot_bytes: u64,
     sample_bytes: u64,
@@ -107,15 +109,15 @@ impl Core {
     }
 
     /// Whether a lagging voter that has installed a snapshot still needs the entries up to `index`,
-    /// and they are smaller than another snapshot. A small snapshot yields no sample of the voter's
-    /// rate, so the entries may always be as large as the initial rate permits.
+    /// and those that are not in flight yet are smaller than another snapshot. A small snapshot
+    /// yields no sample of the voter's rate, so they may be as large as the initial rate permits.
     pub(crate) fn catches_up_from_log(&self, progress: &Progress, index: Index) -> bool {
         let lagging = self.throttle.credit.and(self.throttle.lagging.get(&progress.member.node));
         let snapshot_bytes = lagging.map_or(0, |it| it.snapshot_bytes);
         let bytes_max = snapshot_bytes.max(INITIAL_BYTES_PER_SECOND_MIN * GRACE_MILLIS / 1_000);
         snapshot_bytes > 0
             && (self.log.start().index..index).contains(&progress.matched)
-            && self.weights.between(progress.matched, index) < bytes_max
+            && self.weights.between(progress.next.prev().min(index), index) < bytes_max
     }
 }
 
@@ -185,10 +187,12 @@ impl CatchUp {
         let (stored, length) = transfer.unzip();
         self.snapshot_bytes = length.unwrap_or(self.snapshot_bytes);
         let matched = progress.pipelined_appends().map(|_| progress.matched);
+        let has_matched = core::mem::replace(&mut self.matched, progress.matched) < self.matched;
         match (core::mem::replace(&mut self.position, (matched, stored)), self.position) {
             ((Some(from), _), (Some(to), _)) if from < to => Some(core.weights.growth(from, to)),
             ((_, Some(from)), (_, Some(to))) if from < to => Some(to - from),
-            _ => None,
+            // The appends that were in flight before a snapshot delay its first chunk.
+            _ => has_matched.then_some(0),
         }
     }
 }
