@@ -80,7 +80,7 @@ pub(crate) enum ControlMessage {
     /// with an older log accepts connections from the configuration's members.
     Members(Index, Configuration),
     /// The sender requests endorsement chains, with which it can prove its membership to the
-    /// members with these ids.
+    /// members with these ids. Without ids, it requests the committed configuration.
     ChainRequest(BTreeSet<u64>),
     /// An endorsement chain for one of the requested recipients.
     Chain(Chain),

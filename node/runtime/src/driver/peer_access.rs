@@ -442,6 +442,9 @@ impl PeerAccess {
     /// Handles a request for endorsement chains. Sends the member `from` one chain for each member
     /// id in `requested`, with which `from` can prove its membership to that member.
     pub(super) fn on_chain_request(&self, cx: &Context, from: MemberId, requested: &BTreeSet<u64>) {
+        if requested.is_empty() {
+            self.send_confirmed_configuration(cx, |node| node == from.node);
+        }
         self.endorsements.on_chain_request(cx, &self.confirmed, from, requested);
     }
 

@@ -146,8 +146,14 @@ impl Endorsements {
         let has_chains = !self.recipients.is_empty() && self.recipients.iter().all(is_covered);
         let is_ready = has_chains && self.writer.is_idle();
         // The first dropped message starts the bounded wait.
-        !is_ready
-            && cx.ticks < *self.deferred_at.get_or_insert(cx.ticks) + cx.exchange_ticks(DEFER_TICKS)
+        let deferred_at = *self.deferred_at.get_or_insert(cx.ticks);
+        let is_overdue = cx.ticks >= self.request_at.max(deferred_at) + DEFER_TICKS / 8;
+        if self.recipients.is_empty() && is_overdue {
+            // The configuration was lost in transit. An empty request asks for it again.
+            self.request_at = cx.ticks;
+            cx.send_control(message.from.node, &ControlMessage::ChainRequest(BTreeSet::new()));
+        }
+        !is_ready && cx.ticks < deferred_at + cx.exchange_ticks(DEFER_TICKS)
     }
 
     /// Maintains the endorsement chains with which this member proves its membership to peers with
