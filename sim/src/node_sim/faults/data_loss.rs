@@ -38,11 +38,14 @@ impl Nemesis {
         let is_idle = !member.host.is_reserved() && !member.disk_busy.get();
         let is_beyond_disks = self.plan.settings.mode() == Mode::BeyondDisks;
         // Beside an active witness, the disk may hold the only copy of committed commands.
-        let is_replaced = matches!(planned.action, Action::Wipe { .. } | Action::Lie { .. });
+        let is_lost = matches!(
+            planned.action,
+            Action::Wipe { .. } | Action::Lie { .. } | Action::Misdirect { .. }
+        );
         if !member.is_formed()
             || !is_idle
             || member.is_in_memory()
-            || Excuse::SingleCopy.applies_if(is_replaced && !self.is_redundant())
+            || Excuse::SingleCopy.applies_if(is_lost && !self.is_redundant())
             || !(is_beyond_disks || self.has_quorum_without(member))
         {
             return;

@@ -112,6 +112,10 @@ impl MemberState {
             }
             return None;
         }
+        // Each start takes seconds, and formation and recovery have deadlines.
+        if event_count("starts of another program") >= 4 {
+            return None;
+        }
         count_event("starts of another program");
         let node = self.open_with(env.clone(), |it| it.open(Store::default())).await.ok()?;
         let proposal = node.propose(Command::Add { name: "sum".into(), by: 1 });
