@@ -161,7 +161,7 @@ impl Wal {
 
     /// Like [`create`](Self::create), but the first segment has only about `first_bytes`. Each
     /// further segment has twice the size of its predecessor, up to
-    /// [`segment_bytes`](Options::segment_bytes), so a short log takes little space.
+    /// [`segment_bytes`](Options::segment_bytes), unless compaction keeps the log short.
     ///
     /// # Errors
     /// As for [`create`](Self::create).

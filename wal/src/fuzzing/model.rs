@@ -526,6 +526,17 @@ mod tests {
     }
 
     #[test]
+    fn compacted_log_grows_segments_only_when_long() {
+        let (_, _, mut wal) = small_log();
+        for _ in 0..40 {
+            assert!(append_to(&mut wal, 40_000).iter().all(|kib| *kib <= 256));
+            let compact = Some(LogStart { id: wal.last(), ..LogStart::default() });
+            wal.append(&Batch { compact, ..Batch::default() }).expect("written");
+        }
+        assert!((0..100).any(|_| append_to(&mut wal, 40_000).contains(&1024)));
+    }
+
+    #[test]
     fn large_entry_skips_small_segments() {
         let (disk, options, mut wal) = small_log();
         let length = usize::try_from(options.entry_bytes_max()).expect("small");

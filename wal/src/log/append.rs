@@ -279,7 +279,11 @@ impl Wal {
             let size_bytes = records.clone().map(|record| record.size_bytes()).sum();
             self.write_records(records, size_bytes, batch)?;
         }
-        self.spares.grow_if_empty(self.options.bytes_after(self.active()));
+        // Files of a new size must be zero-filled, whereas those of the same size are recycled.
+        let is_long = self.bytes() >= SHORT_LOG_SEGMENTS * self.active().file.len();
+        if is_long || self.start().id == EntryId::ZERO {
+            self.spares.grow_if_empty(self.options.bytes_after(self.active()));
+        }
         // Replenish the spare files in the background, with no leftover files to remove.
         self.start_maintenance(Vec::new());
         Ok(())
@@ -448,6 +452,8 @@ fn end_marker(segment: &Segment, offset: usize) -> &'static [u8] {
 
 /// The maximum capacity of the scratch buffer that is retained for the next batch, in bytes.
 const SCRATCH_BYTES_MAX: usize = 256 << 10;
+/// Segments stop growing while compaction keeps the log shorter than this many of them.
+const SHORT_LOG_SEGMENTS: u64 = 4;
 
 /// Tracks the segment offset of the next record while a batch is encoded.
 struct RecordCursor {

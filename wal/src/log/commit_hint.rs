@@ -320,7 +320,7 @@ fn encode_record(magic: [u8; 8], seed: u32, prefix: &[u8], words: &[u64]) -> Vec
     // A placeholder for the checksum, which is written to bytes 12..16 below.
     bytes.put_u32_le(0);
     bytes.put_slice(prefix);
-    words.iter().for_each(|word| bytes.put_u64_le(*word));
+    words.iter().for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
     let mut hasher = Hasher::new_with_initial(seed);
     hasher.update(&bytes[PREFIX_BYTES..]);
     bytes[12..PREFIX_BYTES].copy_from_slice(&hasher.finalize().to_le_bytes());
