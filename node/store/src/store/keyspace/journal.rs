@@ -11,6 +11,8 @@ use std::sync::Arc;
 /// A run is closed after this many entries, or once it reaches `RUN_BYTES`.
 const RUN_ENTRIES: u64 = 512;
 const RUN_BYTES: usize = 16 << 10;
+/// The number of entries between two indexed entries of the open run.
+const INDEX_INTERVAL: u64 = 8;
 
 /// An append-only list of key names, split into *runs* of consecutive entries. Full runs are in
 /// `closed`, keyed by the slot (address) of their first entry, even after that entry is removed.
@@ -18,6 +20,8 @@ const RUN_BYTES: usize = 16 << 10;
 pub(super) struct Journal {
     closed: Tree<Slot, Run<Arc<[u8]>>>,
     open: Option<(Slot, Run<Vec<u8>>)>,
+    /// A sparse index of the open run, as revisions and offsets, because watchers read its end.
+    open_index: Vec<(u64, usize)>,
     /// The slot for the next entry, if that entry has the same revision as the previous one.
     next: Slot,
 }
@@ -66,6 +70,9 @@ impl Journal {
         let slot = Slot { revision, nth };
         // `open` is the run being filled, and `start` is that run's first slot.
         let (start, run) = self.open.get_or_insert_with(|| (slot, Run::default()));
+        if position.is_multiple_of(INDEX_INTERVAL) {
+            self.open_index.push((revision, run.bytes.len()));
+        }
         for number in slot.header(*start, name) {
             varint::write(number, |byte| run.bytes.push(byte));
         }
@@ -78,6 +85,7 @@ impl Journal {
         {
             self.closed.insert(*start, run.compacted());
             self.open = None;
+            self.open_index.clear();
             // If the run was closed early for its size, skip its unused positions.
             self.next.nth = self.next.nth.next_multiple_of(RUN_ENTRIES);
         }
@@ -121,8 +129,13 @@ impl Journal {
         let from = self.closed.floor(&Slot { revision, nth: 0 });
         let closed = self.closed.range(from.map_or(Unbounded, |(start, _)| Included(start)));
         let closed = closed.map(|(start, run)| run.live.entries(*start, &run.bytes));
-        let open = self.open.iter().map(|(start, run)| run.live.entries(*start, &run.bytes));
-        let mut runs = closed.chain(open).peekable();
+        let earlier = &self.open_index[..self.open_index.partition_point(|it| it.0 < revision)];
+        let (offset, closed) = earlier.last().map_or((0, Some(closed)), |it| (it.1, None));
+        let open = self
+            .open
+            .iter()
+            .map(move |(start, run)| run.live.entries(*start, &run.bytes[offset..]));
+        let mut runs = closed.into_iter().flatten().chain(open).peekable();
         // One revision may span many runs, so skip to the last run that starts before the cursor.
         let mut first = None;
         while let Some(run) =
@@ -238,6 +251,8 @@ mod tests {
                     "after {cursor_revision}"
                 );
             }
+            let latest = model.range((revision, Vec::new())..).map(|(it, _)| (it.0, &it.1[..]));
+            assert!(journal.after(revision, None).eq(latest), "at {revision}");
             assert!(journal.closed.values().all(|run| run.dead_bytes * 3 <= run.bytes.len()));
         }
         assert!(journal.closed.len() > 3);
