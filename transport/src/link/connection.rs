@@ -17,6 +17,7 @@ use bytes::BufMut;
 use holm_raft_core::MemberId;
 use std::fmt;
 use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -204,8 +205,12 @@ impl<'a> ConnectionIo<'a> {
             // A peer that dialled is still waiting for the confirmation of its connection.
             self.encode_welcome(out);
         }
+        let mut ping_timer = pin!(sleep_until(*started_at));
         loop {
             let ping_at = self.path().keepalive.ping_due_at(&self.shared.keepalive_policy());
+            if ping_timer.deadline() != *started_at + ping_at {
+                ping_timer.as_mut().reset(*started_at + ping_at);
+            }
             tokio::select! { biased;
                 _ = &mut superseded => {
                     if let Err(error) = self.finish_fragmented(writer, out, &mut scheduler).await {
@@ -214,7 +219,7 @@ impl<'a> ConnectionIo<'a> {
                     return self.close(writer, out).await;
                 }
                 () = scheduler.wait_for_work() => (),
-                () = sleep_until(*started_at + ping_at) => (),
+                () = &mut ping_timer => (),
             }
             let now = self.shared.now();
             if now >= ping_at {

@@ -38,7 +38,8 @@ pub(crate) struct KeepalivePolicy {
 #[derive(Debug)]
 pub(crate) struct Keepalive {
     kind: PathKind,
-    handshake_round_trip: Option<Duration>,
+    /// The estimate from the samples, or else from the handshake. Every frame needs it.
+    round_trip: Option<Duration>,
     /// The latest round-trip times, oldest first.
     samples: VecDeque<Duration>,
     /// The time at which the ping of the latest sample was sent, or the path was established.
@@ -85,7 +86,7 @@ impl Keepalive {
     pub(super) fn new(kind: PathKind, round_trip: Option<Duration>, now: Duration) -> Self {
         Self {
             kind,
-            handshake_round_trip: round_trip,
+            round_trip,
             samples: VecDeque::new(),
             sampled_at: now,
             pinged_at: None,
@@ -97,14 +98,8 @@ impl Keepalive {
 
     /// Returns the highest of the recent round-trip times after `OUTLIERS_MAX` are discarded, or
     /// the lowest one if there are too few.
-    pub(crate) fn round_trip(&self) -> Option<Duration> {
-        let mut highest = [None; OUTLIERS_MAX + 1];
-        for mut sample in self.samples.iter().copied().map(Some) {
-            for slot in &mut highest {
-                (*slot, sample) = (sample.max(*slot), sample.min(*slot));
-            }
-        }
-        highest.into_iter().flatten().last().or(self.handshake_round_trip)
+    pub(crate) const fn round_trip(&self) -> Option<Duration> {
+        self.round_trip
     }
 
     /// Returns the time since the last bytes arrived.
@@ -143,6 +138,9 @@ impl Keepalive {
         }
         self.samples.push_back(round_trip);
         self.sampled_at = sent_at;
+        let mut sorted = Vec::from(self.samples.clone());
+        sorted.sort_unstable();
+        self.round_trip = Some(sorted[sorted.len().saturating_sub(OUTLIERS_MAX + 1)]);
     }
 
     /// Returns the time at which the next ping is due.

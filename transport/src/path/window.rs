@@ -72,6 +72,8 @@ pub(crate) struct SendWindow {
     is_limited: bool,
     /// The latest three round-trip times of the unloaded path, if any is known.
     unloaded: Option<[Duration; 3]>,
+    /// The round-trip time of the unloaded path: the median of those samples.
+    base: Duration,
     /// The highest delivery rates of the previous and the current period, in bytes per second.
     rates: [u64; 2],
     rate_period_start: Duration,
@@ -119,6 +121,7 @@ impl SendWindow {
             paced_until: now,
             is_limited: false,
             unloaded: None,
+            base: Duration::ZERO,
             rates: [0; 2],
             rate_period_start: now,
             delayed_since: None,
@@ -153,8 +156,8 @@ impl SendWindow {
     /// Returns the sender's next step. The window is capped at `bytes_max`.
     pub(crate) fn permit(&mut self, bytes_max: usize, now: Duration) -> Permit {
         self.window_bytes = self.window_bytes.min(bytes_max);
-        let drain_interval = (self.cycle() * DRAIN_ROUND_TRIPS).max(DRAIN_INTERVAL_MIN);
-        let is_draining = self.delayed_since.is_some_and(|since| now >= since + drain_interval);
+        let drain_interval = || (self.cycle() * DRAIN_ROUND_TRIPS).max(DRAIN_INTERVAL_MIN);
+        let is_draining = self.delayed_since.is_some_and(|since| now >= since + drain_interval());
         if is_draining && self.in_flight() == 0 {
             self.delayed_since = None;
             return Permit::Probe;
@@ -176,13 +179,13 @@ impl SendWindow {
         self.sent += bytes as u64;
         // The pacing rate is a quarter above one window per round trip.
         let share = bytes as f64 / self.window_bytes as f64;
-        self.paced_until = self.paced_until.max(now) + self.base().mul_f64(share.min(1.0) * 0.8);
+        self.paced_until = self.paced_until.max(now) + self.base.mul_f64(share.min(1.0) * 0.8);
         self.is_limited |=
             self.paced_until > now + BURST_TIME || self.in_flight() >= self.window_bytes;
         let unprobed = to_usize(self.sent - self.probed);
         // On a thin link, a probe behind several fragments would measure their transmission time
         // as queueing delay, and keep the window small while the link is idle.
-        if self.window_bytes < 4 * PROBE_SPACING_BYTES && self.base() > PROBE_INTERVAL_MIN {
+        if self.window_bytes < 4 * PROBE_SPACING_BYTES && self.base > PROBE_INTERVAL_MIN {
             return unprobed >= (self.window_bytes / 4).max(FRAGMENT_BYTES_MIN);
         }
         let divisor = if now >= self.probed_at + PROBE_INTERVAL_MIN { 8 } else { 2 };
@@ -215,18 +218,18 @@ impl SendWindow {
         let round_trip = now.saturating_sub(ping.sent_at);
         let is_unloaded = ping.in_flight <= WINDOW_BYTES_MIN
             || self.window_bytes <= WINDOW_BYTES_MIN
-            || round_trip + self.target() < self.base();
+            || round_trip + self.target() < self.base;
         if is_unloaded || self.unloaded.is_none() {
             self.sample_unloaded(round_trip);
             self.delayed_since = None;
         }
         let Some(next_window) = next_window else { return };
         let rate = self.sample_rate(ping.in_flight, round_trip, now);
-        let window_bytes = if round_trip < self.base() + self.target() / 2 {
+        let window_bytes = if round_trip < self.base + self.target() / 2 {
             self.delayed_since = None;
             self.window_bytes.max(next_window)
-        } else if now < self.rising_until && self.base() > self.target() * 2 {
-            let bytes = u128::from(rate) * 2 * self.base().as_micros() / 1_000_000;
+        } else if now < self.rising_until && self.base > self.target() * 2 {
+            let bytes = u128::from(rate) * 2 * self.base.as_micros() / 1_000_000;
             self.window_bytes.max(to_usize(bytes))
         } else {
             self.delayed_since.get_or_insert(now);
@@ -250,8 +253,9 @@ impl SendWindow {
     fn sample_unloaded(&mut self, round_trip: Duration) {
         if let Some([_, older, newer]) = self.unloaded {
             self.unloaded = Some([older, newer, round_trip]);
+            self.base = round_trip.clamp(older.min(newer), older.max(newer));
         } else {
-            self.unloaded = Some([round_trip; 3]);
+            (self.unloaded, self.base) = (Some([round_trip; 3]), round_trip);
             self.window_bytes = self.per_cycle(INITIAL_BYTES_PER_SECOND).max(2 * WINDOW_BYTES_MIN);
         }
     }
@@ -274,25 +278,18 @@ impl SendWindow {
         to_usize(self.sent - self.acknowledged)
     }
 
-    /// Returns the round-trip time of the unloaded path: the median of the latest three.
-    fn base(&self) -> Duration {
-        let mut samples = self.unloaded.unwrap_or_default();
-        samples.sort_unstable();
-        samples[1]
-    }
-
     /// Returns the target of the queueing delay.
     fn target(&self) -> Duration {
         let target = match self.kind {
             PathKind::Direct => TARGET_DELAY,
             PathKind::Relayed => TARGET_DELAY * RELAYED_TARGET_FACTOR,
         };
-        target.max(self.base() / 8)
+        target.max(self.base / 8)
     }
 
     /// Returns the round-trip time of the saturated path, in which it delivers one window.
     fn cycle(&self) -> Duration {
-        self.base() + self.target()
+        self.base + self.target()
     }
 
     /// Returns the bytes that a path with this `rate` delivers in one `cycle`.
