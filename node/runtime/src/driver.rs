@@ -102,6 +102,9 @@ const EXPIRY_TICKS: u64 = 64;
 /// The status grows with the cluster, so each this many members add a tick between its updates. A
 /// new leader is published at once.
 const MEMBERS_PER_STATUS_TICK: u64 = 10;
+/// Without any input or output, only timers and traffic counters change, so the status is updated
+/// this many times less often.
+const IDLE_STATUS_FACTOR: u64 = 4;
 
 /// The event loop that runs one member, and the components to which it dispatches.
 struct Driver {
@@ -133,6 +136,8 @@ struct Driver {
     removal_check: RemovalCheck,
     negotiation: Negotiation,
     status: StatusPublisher,
+    /// Whether there were only ticks without output since the last status.
+    is_idle: bool,
     witness: WitnessMonitor,
     /// The number of undecodable control messages. A warning is logged whenever it has doubled.
     undecodable_total: u64,
@@ -192,6 +197,7 @@ impl Driver {
             removal_check: RemovalCheck::default(),
             negotiation: Negotiation::default(),
             status,
+            is_idle: false,
             witness: WitnessMonitor::default(),
             undecodable_total: 0,
         }
@@ -296,6 +302,7 @@ impl Driver {
         if let Input::Inbound(inbound) = &input {
             trace::inbox(&self.cx, inbound);
         }
+        self.is_idle &= matches!(input, Input::Tick);
         match input {
             Input::Tick => self.tick(),
             Input::Yielded => Ok(()),
@@ -415,7 +422,9 @@ impl Driver {
         self.removal_check.advance(&self.cx, &self.access)?;
         readmit_restarted_members(&mut self.cx);
         let members = self.cx.raft.configuration().members().count() as u64;
-        if self.cx.ticks.is_multiple_of(1 + members / MEMBERS_PER_STATUS_TICK) {
+        let factor = if self.is_idle { IDLE_STATUS_FACTOR } else { 1 };
+        if self.cx.ticks.is_multiple_of(factor * (1 + members / MEMBERS_PER_STATUS_TICK)) {
+            self.is_idle = true;
             self.publish_status(None);
         }
         self.witness.advance(&self.cx, &self.status)
@@ -452,6 +461,7 @@ impl Driver {
             if ready.is_empty() {
                 break;
             }
+            self.is_idle = false;
             if let Some(mut persist) = ready.persist.take() {
                 if let Some(meta) = persist.snapshot.take() {
                     self.install_snapshot(&meta).await?;
