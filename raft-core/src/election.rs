@@ -238,8 +238,9 @@ impl Raft {
     fn expects_leader(&self) -> bool {
         let core = &self.core;
         let silence_ticks = self.leader_transmission_silence().unwrap_or(u32::MAX);
-        core.config.check_quorum.is_on()
-            && core.ticks_since_leader.min(silence_ticks) < core.timeouts.effective_ticks
+        let wait_ticks =
+            core.timeouts.effective_ticks.saturating_sub(core.timeouts.shortened_ticks);
+        core.config.check_quorum.is_on() && core.ticks_since_leader.min(silence_ticks) < wait_ticks
     }
 }
 

@@ -6,6 +6,7 @@ use crate::install_snapshot::ChunkLimits;
 use crate::log::GAP_BYTES_MAX;
 use crate::peers::PeerLink;
 use crate::progress::{InflightLimits, Progress};
+use crate::quorum;
 use crate::raft::Core;
 use crate::replication::Leader;
 use crate::types::{Index, NodeId};
@@ -120,6 +121,22 @@ impl Core {
     pub(crate) fn is_heartbeat_due(&self, progress: &Progress, round_interval: u32) -> bool {
         let age = progress.pacing.heartbeat_age_ticks;
         age.is_none_or(|age| age.saturating_add(round_interval) > self.heartbeat_interval(progress))
+    }
+
+    /// Selects the voters that confirm the pending reads: returns the round that they must have
+    /// acknowledged, and their number. On a local network, the quorum that responded first to the
+    /// previous round suffices. If one of these fails, the reads wait for the next heartbeats.
+    pub(crate) fn voters_for_reads(&self, leader: &Leader) -> (u64, usize) {
+        let configuration = self.configuration();
+        if !leader.reads.is_confirming() {
+            return (0, 0);
+        }
+        let is_local = |link: &PeerLink| link.round_trip_millis < self.config.tick_millis;
+        let is_simple = !configuration.is_joint() && configuration.is_voter(self.config.me);
+        if !is_simple || !self.peers.links.values().all(is_local) {
+            return (0, usize::MAX);
+        }
+        (self.confirmed_round(leader), quorum::majority(configuration.voters().count()) - 1)
     }
 
     pub(crate) const fn record_heartbeat(&self, progress: &mut Progress) {

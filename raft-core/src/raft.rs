@@ -412,6 +412,7 @@ impl Raft {
         }
         self.core.elapsed_ticks = 0;
         self.core.ticks_since_leader = 0;
+        self.core.timeouts.shortened_ticks = 0;
     }
 
     /// Becomes a follower in `term`.

@@ -140,7 +140,7 @@ impl Raft {
     }
 
     /// Starts a heartbeat round, with the followers whose heartbeat is due. While reads are
-    /// pending, the round includes all voters, whose responses confirm the reads.
+    /// pending, the round also includes the voters whose responses confirm the reads.
     fn broadcast_heartbeat(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.round += 1;
@@ -151,9 +151,12 @@ impl Raft {
         }
         let round = self.core.request_promises(leader.round).encode();
         let round_interval = self.core.round_interval(leader);
+        let (round_min, mut voters_left) = self.core.voters_for_reads(leader);
         for progress in leader.followers.values_mut() {
-            let confirms_reads =
-                leader.reads.is_confirming() && self.core.configuration().is_voter(progress.member);
+            let confirms_reads = voters_left > 0
+                && progress.round >= round_min
+                && self.core.configuration().is_voter(progress.member);
+            voters_left -= usize::from(confirms_reads);
             if !confirms_reads && !self.core.is_heartbeat_due(progress, round_interval) {
                 continue;
             }

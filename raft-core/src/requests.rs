@@ -15,6 +15,7 @@ use crate::mutation::bug;
 use crate::promise::Promises;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
+use crate::replication::Leader;
 use crate::types::{Boot, EntryId, EntryKind, Index, MemberId, RequestNumber};
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -403,11 +404,7 @@ impl Raft {
     /// lease.
     pub(crate) fn confirm_reads(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let own_round = leader.round;
-        // The leader is not among the followers, and counts with its latest round.
-        let confirmed_round = quorum::majority_value(self.core.configuration(), |node| {
-            leader.followers.get(&node).map_or(own_round, |progress| progress.round)
-        });
+        let confirmed_round = self.core.confirmed_round(leader);
         self.core.lease.round_confirmed(confirmed_round);
         for (reader, index) in leader.reads.take_confirmed(confirmed_round) {
             self.core.respond_to_reader(reader, Some(index));
@@ -423,6 +420,14 @@ impl Raft {
 }
 
 impl Core {
+    /// Returns the latest heartbeat round that a quorum has acknowledged.
+    pub(crate) fn confirmed_round(&self, leader: &Leader) -> u64 {
+        // The leader is not among the followers, and counts with its latest round.
+        quorum::majority_value(self.configuration(), |node| {
+            leader.followers.get(&node).map_or(leader.round, |progress| progress.round)
+        })
+    }
+
     /// Whether this leader may serve reads. A leader must first commit an entry of its own term
     /// (§8).
     pub(crate) fn can_serve_reads(&self) -> bool {

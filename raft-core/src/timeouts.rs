@@ -45,6 +45,8 @@ pub(crate) struct Timeouts {
     decay_ticks: u32,
     /// The term in which this member has yielded to a rival, until a leader is known.
     yielded_term: Option<Term>,
+    /// The ticks by which the wait for a disconnected leader is shortened, until a leader is heard.
+    pub(crate) shortened_ticks: u32,
 }
 
 impl Timeouts {
@@ -56,6 +58,7 @@ impl Timeouts {
             backoff_ticks: 0,
             decay_ticks: 0,
             yielded_term: None,
+            shortened_ticks: 0,
         }
     }
 
@@ -156,6 +159,19 @@ impl Raft {
         let effective_ticks = timeouts.measured_ticks.max(floor);
         self.core.set_effective_timeout(effective_ticks);
         self.postpone_election_during_transmission();
+        self.shorten_wait_for_disconnected_leader();
+    }
+
+    /// Halves the part of the timeout that allows for delayed heartbeats, once no path to the
+    /// leader remains. Voters that still reach the leader refuse the pre-vote.
+    fn shorten_wait_for_disconnected_leader(&mut self) {
+        let Some(leader) = self.leader() else { return };
+        let Core { config, timeouts, peers, elapsed_ticks, .. } = &mut self.core;
+        let is_disconnected = leader != config.me && !peers.links.contains_key(&leader.node);
+        if is_disconnected && config.pre_vote.is_on() && timeouts.shortened_ticks == 0 {
+            timeouts.shortened_ticks = (timeouts.measured_ticks - config.election_ticks) / 2;
+            *elapsed_ticks = elapsed_ticks.saturating_add(timeouts.shortened_ticks);
+        }
     }
 
     /// Whether this member is a permanent learner that is connected to its leader.

@@ -41,7 +41,7 @@ fn adaptation_off_keeps_base_timeout() {
 }
 
 #[test]
-fn every_failover_within_ten_round_trips() {
+fn failover_after_crash_within_eight_round_trips() {
     let failover = |seed| {
         let mut cluster = Cluster::new(3, &[], 600, seed);
         cluster.run_until(|cluster| cluster.leader().is_some());
@@ -51,7 +51,7 @@ fn every_failover_within_ten_round_trips() {
     };
     let mut failovers: Vec<u64> = (0..41).map(failover).collect();
     failovers.sort_unstable();
-    assert!(failovers[40] <= 6_000, "{failovers:?}");
+    assert!(failovers[40] <= 4_800, "{failovers:?}");
 }
 
 #[test]
@@ -108,6 +108,29 @@ fn heartbeats_follow_each_announcement() {
     cluster.unannounced.insert(3);
     cluster.run(24_000);
     assert_eq!([2, 3, 4].map(|node| cluster.heartbeats_to(node)), [50, 800, 40]);
+}
+
+#[test]
+fn frequent_local_reads_use_the_first_quorum() {
+    for (round_trip, expected) in [(0, &[id(3)][..]), (20, &[id(2), id(3)])] {
+        let mut cluster = Cluster::led(3, &[], round_trip);
+        cluster.run_until(|it| it.heartbeats_to(2) > 10);
+        // The next heartbeats are due for both followers.
+        cluster.run(10);
+        let read = |number| {
+            cluster.raft(1).handle(Event::Read { number: RequestNumber(number) });
+            let heartbeats = cluster.members.get_mut(&1).unwrap().settle();
+            // Only member 3 responds.
+            for heartbeat in heartbeats.iter().filter(|it| it.to == id(3)) {
+                cluster.raft(3).handle(Event::Message(heartbeat.clone()));
+            }
+            for response in cluster.members.get_mut(&3).unwrap().settle() {
+                cluster.raft(1).handle(Event::Message(response));
+            }
+            heartbeats.iter().map(|it| it.to).collect::<Vec<_>>()
+        };
+        assert_eq!([1, 2].map(read)[1], expected, "{round_trip} ms");
+    }
 }
 
 #[test]
