@@ -92,7 +92,7 @@ impl Default for Limits {
 
 impl Limits {
     /// Returns the request rate limit for `address`, or `None` if the address is not limited.
-    fn rate_of(&self, address: IpAddr) -> Option<u32> {
+    pub(crate) fn rate_of(&self, address: IpAddr) -> Option<u32> {
         match self.requests_per_second {
             None if address.is_loopback() => None,
             None => Some(REQUESTS_PER_SECOND_FOREIGN),

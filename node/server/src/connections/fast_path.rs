@@ -10,7 +10,7 @@ use super::stream::TimedStream;
 use super::{HttpServer, Routes};
 use crate::http::ClientInfo;
 use crate::limits::Slot;
-use axum::body::{Body, Bytes};
+use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING, UPGRADE};
 use axum::http::response::Parts;
@@ -92,8 +92,13 @@ impl HttpServer {
             if is_last {
                 mark_last(&mut response);
             }
-            let (head, body) = response.into_parts();
-            let body = body.collect().await.ok()?.to_bytes();
+            let (head, mut frames) = response.into_parts();
+            let frame = frames.frame().await.transpose().ok()?;
+            let mut body = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+            // `collect` allocates, and one frame is the rule.
+            if !frames.is_end_stream() {
+                body = [body, frames.collect().await.ok()?.to_bytes()].concat().into();
+            }
             stream.state.finish_response();
             for bytes in encoder.encode(&head, &body) {
                 stream.write_all(bytes).await.ok()?;

@@ -167,10 +167,13 @@ impl Gate {
         }
         // Only a request that comes directly from a client connection has a `ClientInfo`.
         if let Some(ClientInfo { address, .. }) = request.extensions().get() {
-            let is_poll = may_long_poll(request);
-            let limiter = if is_poll { &self.long_poll_rate_limiter } else { &self.rate_limiter };
-            if !limiter.try_acquire(&self.limits, *address, Instant::now()) {
-                return Err(Problem::rate_limited());
+            if self.limits.rate_of(*address).is_some() {
+                let is_poll = may_long_poll(request);
+                let limiter =
+                    if is_poll { &self.long_poll_rate_limiter } else { &self.rate_limiter };
+                if !limiter.try_acquire(&self.limits, *address, Instant::now()) {
+                    return Err(Problem::rate_limited());
+                }
             }
             check_host_header(request.version(), request.headers())?;
         }

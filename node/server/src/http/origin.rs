@@ -128,7 +128,8 @@ pub(super) fn check_host_header(version: Version, headers: &HeaderMap) -> Result
 fn parse_host_name(host: &[u8]) -> Option<&str> {
     let host = std::str::from_utf8(host).ok()?;
     // A colon inside the brackets of an IPv6 address does not start the port.
-    let colon = host.rfind(':').filter(|position| !host[*position..].contains(']'));
+    let colon = host.bytes().rposition(|byte| matches!(byte, b':' | b']'));
+    let colon = colon.filter(|position| host[*position..].starts_with(':'));
     let (name, port) =
         colon.map_or((host, ""), |position| (&host[..position], &host[position + 1..]));
     let is_valid = match name.strip_prefix('[') {

@@ -336,19 +336,24 @@ pub fn json_response(status: StatusCode, body: &impl serde::Serialize) -> Respon
 }
 
 pub(crate) fn index_header(index: Index) -> (HeaderName, HeaderValue) {
-    (const { HeaderName::from_static(INDEX_HEADER) }, HeaderValue::from(index.0))
+    (const { HeaderName::from_static(INDEX_HEADER) }, number(index.0))
 }
 
 pub(crate) fn revision_header(revision: u64) -> (HeaderName, HeaderValue) {
-    (const { HeaderName::from_static(REVISION_HEADER) }, HeaderValue::from(revision))
+    (const { HeaderName::from_static(REVISION_HEADER) }, number(revision))
 }
 
 pub(crate) fn ttl_header(ttl_ms: u64) -> (HeaderName, HeaderValue) {
-    (const { HeaderName::from_static(TTL_HEADER) }, HeaderValue::from(ttl_ms))
+    (const { HeaderName::from_static(TTL_HEADER) }, number(ttl_ms))
 }
 
 /// Returns the `ETag` header for a key's revision (RFC 9110, section 8.8.3).
 pub(crate) fn etag(revision: u64) -> (HeaderName, HeaderValue) {
     let tag = ["\"", itoa::Buffer::new().format(revision), "\""].concat();
     (ETAG, tag.try_into().expect("digits and quotes"))
+}
+
+/// Like `HeaderValue::from`, with one allocation fewer.
+fn number(value: u64) -> HeaderValue {
+    HeaderValue::from_str(itoa::Buffer::new().format(value)).expect("digits")
 }
